@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.spec import content_hash
 
 from ..config.model.cluster import Cluster
 from ..config.model.secrets import Secrets
@@ -158,14 +159,7 @@ def desired_acls(cluster: Cluster, secrets: Secrets) -> DesiredAcls:
 
 def acl_digest(desired: DesiredAcls) -> str:
     """Return a digest of the policies and tokens as 16 hex digits. A deploy syncs Consul's ACLs when it changes."""
-    # The digest is saved in the state directory. Changing this text makes every existing cluster sync once.
-    policies = _format_tuple([f"Policy(name={p.name!r}, rules={p.rules!r})" for p in desired.policies])
-    grants = _format_tuple([f"Grant(name={g.name!r}, accessor={g.accessor!r}, policy={g.policy!r})" for g in desired.tokens])
-    return hashlib.sha256(f"Wanted(policies={policies}, grants={grants})".encode()).hexdigest()[:16]
-
-
-def _format_tuple(items: Sequence[str]) -> str:
-    return f"({items[0]},)" if len(items) == 1 else f"({', '.join(items)})"
+    return content_hash(desired)[:16]
 
 
 def policy_name(name: str) -> str:

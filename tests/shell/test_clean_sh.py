@@ -239,7 +239,7 @@ def test_unmanaged_files_in_managed_directory_remain(shell: str, root: Path) -> 
 
 
 def test_clean_without_origin_records_restores_backups(shell: str, root: Path, tmp_path: Path) -> None:
-    """Earlier versions did not record the original state, so the script reports what it cannot determine."""
+    """If the records of the original state are lost, the script reports what it cannot determine."""
     (root / PROGRAM.lstrip("/")).unlink()
     deploy(shell, root, generation(1), tmp_path / "in1")
     shutil.rmtree(state_dir(root) / "origin")

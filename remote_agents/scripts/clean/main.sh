@@ -30,7 +30,6 @@ load_items() {
       BEGIN { has = 1 }
       $1 == "role" { has = index(roles, "\"" $2 "\"") }
       has' | item_keys)
-    if [ -z "$roles" ]; then other_items=$(printf '%s\n' "$other_items" "$1" | item_keys); fi   # written by an early version
   fi
   other_items=$(printf '%s\n' "$other_items" | sort -u | grep -vxF -e "$active_items") || :
   final_dirs=

@@ -60,6 +60,6 @@ def test_deployed_host_keeps_id_after_data_directory_is_wiped() -> None:
 
 
 def test_probe_reads_node_id_and_config_files() -> None:
-    """Otherwise an older cluster's IDs would be unknown, and a deploy would change them."""
+    """Otherwise the existing IDs would be unknown, and a deploy would change them."""
     assert NODE_ID_FILE in MANAGED_PATHS
     assert CONSUL_CONFIG_FILE in MANAGED_PATHS

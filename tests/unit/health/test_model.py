@@ -235,7 +235,6 @@ def test_agent_with_rejected_token_is_a_problem() -> None:
 
 @pytest.mark.parametrize("text", ["reads and writes Consul", "has not reached Consul yet", ""])
 def test_agent_with_normal_or_empty_status_is_healthy(text: str) -> None:
-    """Older agents report no status text."""
     assert evaluate(facts=facts_with_status(text)).problems == ()
 
 

@@ -389,7 +389,7 @@ def test_change_from_replicas_all_to_one_prefers_a_host_with_data(
 
 @pytest.mark.parametrize(("everywhere", "hosts"), [(True, {"w1", "w2"}), (False, {"w2"})])
 def test_volume_copies_come_from_markers_and_assignments(everywhere: bool, hosts: set[str]) -> None:
-    """An older worker writes no marker for `replicas: all`, so its assignment is used instead."""
+    """With `replicas: all`, an assignment counts as a copy even if the worker has written no marker."""
     spec = make_spec("db", replicas=Replicas(all=everywhere), volumes=(VolumeMount(source="data", target="/x"),))
     assert find_volume_copies(
         [keys.volume_marker_key("w1", "data"), keys.reports_prefix("w3") + "other"], {"w2": {"db": spec}}

@@ -43,7 +43,7 @@ def test_build_applies_to_static_files_source_or_image(entry: str, build: tuple[
 
 
 def test_static_site_has_no_instances() -> None:
-    """Zero replicas also stops older agents from starting any. The route is marked as having no backend."""
+    """The route is marked as having no backend."""
     site, app = service(STATIC), service(f"{STATIC}, command: run, port: 1, routes: [{{domain: b.test}}]")
     assert (site.is_static_site, site.replicas.max, site.route_entries()[0].static_only) == (True, 0, True)
     assert (app.is_static_site, app.replicas.max) == (False, 1)
