@@ -100,7 +100,9 @@ def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, comm
         key_changed or (host.name in facts and not identity_matches),
         drained.replacement_address if drained else None,
         command,
-        tuple(sorted({name for spec in specs for name in named_volumes(spec, "each")})) if host.has_role("worker") else (),
+        tuple(sorted({name for spec in specs for name in named_volumes(spec, "per-host")}))
+        if host.has_role("worker")
+        else (),
         shortages=shortages_without(health.workload, host.name),
         workload=health.workload,
     )

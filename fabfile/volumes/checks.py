@@ -165,7 +165,7 @@ def plan_removal(survey: VolumeSurvey, name: str, host: str) -> tuple[VolumeDire
         InputError: The volume does not exist.
     """
     require_no_rename(survey, name)
-    users = survey.services(name) + survey.services(name, "each") + survey.services(name, "shared")
+    users = survey.services(name) + survey.services(name, "per-host") + survey.services(name, "shared")
     placement = survey.placements.get(name)
     target = host or (placement.host if placement else "")
     if users and (not placement or target == placement.host):
@@ -215,7 +215,7 @@ def require_single_host(survey: VolumeSurvey, name: str) -> None:
             Refusal.VOLUME_SHARED,
             f"{name} is shared by all workers ({_join_names(users)}): Nexus Ops does not move or copy shared volumes",
         )
-    if users := survey.services(name, "each"):
+    if users := survey.services(name, "per-host"):
         raise RefusedError(
             Refusal.VOLUME_PER_HOST,
             f"{name} is not on a single host: with `replicas: all`, every worker of {_join_names(users)} has its own data",

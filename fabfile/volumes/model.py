@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Literal
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
@@ -19,6 +19,7 @@ from nexus_agents.protocol.volumes import RENAMING, VOLUME_NAME, VolumeHold, Vol
 
 from ..common.formatting import format_local_time, sanitize_line
 
+VolumeKind = Literal["pinned", "shared", "per-host"]
 AWAITING_RESTORE = "its directory is empty until its backup is restored"
 COMMITTING_RESTORE = "volume.restore has not finished switching to the restored data"
 PERSISTENT_HOLDS = (AWAITING_RESTORE, COMMITTING_RESTORE, RENAMING)  # a failed command does not release these
@@ -116,7 +117,7 @@ class VolumeSurvey:
         directory = self.directory(placement.name, placement.host)
         return directory.size if directory else 0
 
-    def services(self, name: str, kind: str = "home") -> tuple[str, ...]:
+    def services(self, name: str, kind: VolumeKind = "pinned") -> tuple[str, ...]:
         """Return the names of the services that use the volume. See `named_volumes` for `kind`."""
         return tuple(sorted({spec.name for spec in self.specs if name in named_volumes(spec, kind)}))
 
@@ -176,16 +177,16 @@ class VolumeState:
         }
 
 
-def named_volumes(spec: ServiceSpec, kind: str = "home") -> set[str]:
+def named_volumes(spec: ServiceSpec, kind: VolumeKind = "pinned") -> set[str]:
     """Return the service's named volumes of one kind.
 
     Args:
-        kind: `home` for volumes on a single host, `shared` for those that all workers share, or `each` for those of which
-            every worker has its own (`replicas: all`).
+        kind: `pinned` for volumes on a single host, `shared` for those that all workers share, or `per-host` for those
+            of which every worker has its own (`replicas: all`).
     """
     names = set()
     for volume in spec.volumes:
-        volume_kind = "shared" if volume.shared else "each" if spec.replicas.all else "home"
+        volume_kind = "shared" if volume.shared else "per-host" if spec.replicas.all else "pinned"
         if volume_kind == kind and volume.is_named:
             names.add(volume.source)
     return names
@@ -264,7 +265,7 @@ def _waiting_note(services: tuple[str, ...]) -> str:
 
 
 def _unplaced_copy_state(survey: VolumeSurvey, directory: VolumeDirectory) -> VolumeState:
-    services, per_host_services, ok = survey.services(directory.name), survey.services(directory.name, "each"), True
+    services, per_host_services, ok = survey.services(directory.name), survey.services(directory.name, "per-host"), True
     if per_host_services:
         state = "in use: every worker has its own"
     elif copy := _OLD_COPY_PATTERN.fullmatch(directory.name):

@@ -116,9 +116,7 @@ def _check_volume_backups(diagnostics: Diagnostics) -> Iterator[Issue]:
     consul = diagnostics.health.consul
     if diagnostics.health.cluster.backups and not consul.leader:  # the schedules are unknown
         return
-    volumes = {
-        name for spec in diagnostics.specs.values() for kind in ("home", "each") for name in named_volumes(spec, kind)
-    }
+    volumes = {name for spec in diagnostics.specs.values() for name in named_volumes(spec) | named_volumes(spec, "per-host")}
     volumes -= {*diagnostics.disposable_volumes, *(consul.backups.volumes if consul.backups else ())}
     backed_up_at = diagnostics.maintenance.backed_up_at
     yield from _issue_for_names(sorted(volumes - backed_up_at.keys()), how="never backed up from this machine")
