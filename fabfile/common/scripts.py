@@ -84,7 +84,7 @@ def bundle_python_script(name: str, *modules: str) -> bytes:
 
     Args:
         name: The name of the program.
-        *modules: The `nexus_agents` modules that it needs, such as `shared.runtime`. List each after its own imports.
+        *modules: The `nexus_agents` modules that it needs, such as `common.runtime`. List each after its own imports.
     """
     sources = [*((f"nexus_agents.{module}", _agent_source(module)) for module in modules), (name, _program_source(name))]
     return (ascii(_LOAD_MODULES.format(sources) + "sys.exit(module.main(sys.argv[1:]))\n") + "\n").encode()

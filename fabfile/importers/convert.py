@@ -62,7 +62,7 @@ def convert_files(files: Mapping[str, str], project_files: ProjectFiles, environ
     """Convert the input files to services.yml.
 
     Args:
-        files: File contents by name. Only systemd units and Compose files can be combined.
+        files: File contents by name. Only Compose files can be combined.
         environment: The operator's environment variables.
 
     Raises:
