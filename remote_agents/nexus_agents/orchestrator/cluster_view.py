@@ -18,6 +18,7 @@ from ..common.consul import Consul, decode_entry
 from ..common.runtime import Event
 from ..common.watch import Watch
 from ..protocol import keys
+from ..protocol.assignments import AssignmentVersion
 from ..protocol.codec import MAX_TEXT, try_from_data
 from ..protocol.hosts import Drain
 from ..protocol.leadership import Heartbeat
@@ -117,11 +118,12 @@ class ClusterView:
 
     def reported_epochs(self) -> list[int]:
         """Return the epochs in the workers' reports. A compromised worker can report any number."""
-        return list(self.report_epochs().values())
+        return [report.epoch for report in self._raw_reports().values() if report.epoch]
 
-    def report_epochs(self) -> dict[str, int]:
-        """Return the epoch of the assignment that each worker's report reflects, by host."""
-        return {host: report.epoch for host, report in self._raw_reports().items() if report.epoch}
+    def reported_versions(self) -> dict[str, AssignmentVersion]:
+        """Return the version of the assignment that each worker's report reflects, by host."""
+        reports = self._raw_reports().items()
+        return {host: AssignmentVersion(report.epoch, report.index) for host, report in reports if report.index is not None}
 
     def can_be_primary(self, host: str) -> bool:
         """Return whether the host's Serf check and its orchestrator's check are both passing."""

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from ..common.consul import Consul, set_operation
 from ..common.runtime import now
 from ..protocol import keys
+from ..protocol.assignments import AssignmentVersion
 from ..protocol.codec import to_data, try_from_data
 from ..protocol.leadership import Event
 from ..protocol.network import AddressLedger, NetworkTable, TableVersion
@@ -26,6 +28,7 @@ class NetworkStore:
     def __init__(self, consul: Consul, lock: FencedLock) -> None:
         self._consul, self._lock = consul, lock
         self.table: NetworkTable | None = None
+        self.assignment_versions: dict[str, AssignmentVersion] = {}  # by host; the caller sets them after `load`
         self._ledger: AddressLedger | None = None
         self._indexes = dict.fromkeys(_KEYS, 0)
         self._seen = TableVersion()
@@ -49,6 +52,7 @@ class NetworkStore:
         return any(self._consul.read(key, consistent=True)[0] != index for key, index in self._indexes.items())
 
     def planner(self, inputs: NetworkInputs) -> NetworkPlanner:
+        inputs = replace(inputs, stored_versions=self.assignment_versions)
         return NetworkPlanner(self.table, self._ledger, inputs, self._lock.epoch, self._seen)
 
     def write(
@@ -76,8 +80,14 @@ class NetworkStore:
             index = self._lock.write([*writes, *operations], events) if fits else self._lock.write(writes, [])
             (self.table, self._ledger), self._indexes = records, dict.fromkeys(_KEYS, index)
             if fits:
+                self._record_assignments(operations, index)
                 return True
         if operations:
             unchanged = {"Verb": "check-index", "Key": keys.NETWORK_TABLE, "Index": self._indexes[keys.NETWORK_TABLE]}
-            self._lock.write([unchanged, *operations], events)
+            self._record_assignments(operations, self._lock.write([unchanged, *operations], events))
         return bool(records or operations)
+
+    def _record_assignments(self, operations: Sequence[Mapping[str, Any]], index: int) -> None:
+        for key in (operation["Key"] for operation in operations):
+            if key.startswith(keys.ASSIGNMENTS) and key == keys.assignment_key(host := keys.host_of(key)):
+                self.assignment_versions[host] = AssignmentVersion(self._lock.epoch, index)

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from ..protocol import keys
+from ..protocol.assignments import AssignmentVersion
 from ..protocol.network import AddressLedger, DesiredHosts, Endpoint, HttpSettings, NetworkTable, ServiceEntry, TableVersion
 from ..protocol.reports import InstanceReport
 from ..protocol.spec import DesiredServices, NetworkMode, PortMapping, ServiceSpec
@@ -26,7 +27,8 @@ class NetworkInputs:
     reports: InstanceReports = field(default_factory=dict)
     confirmations: Mapping[str, TableVersion] = field(default_factory=dict)  # by `keys.confirmation_key`
     unreadable: Unreadable = field(default_factory=dict)
-    report_epochs: Mapping[str, int] = field(default_factory=dict)  # by host, if its report has one
+    reported_versions: Mapping[str, AssignmentVersion] = field(default_factory=dict)  # by host, if its report has one
+    stored_versions: Mapping[str, AssignmentVersion] = field(default_factory=dict)  # of the assignments; set by the store
     fenced: frozenset[tuple[str, str]] = frozenset()  # (host, service); see `volume_store.fenced_services`
     offline_hosts: tuple[str, ...] = ()
 
@@ -46,7 +48,7 @@ class NetworkPlanner:
             is_first = stored == TableVersion() and not inputs.confirmations
             owners = listed_addresses(self.previous)
             ledger = AddressLedger(version=stored, owners=owners, complete_from=None if is_first else self._version)
-        self.inputs, self.ledger, self._epoch = inputs, ledger, epoch
+        self.inputs, self.ledger = inputs, ledger
         self.pool = AddressPool(ledger, inputs.hosts, inputs.confirmations)
 
     def next_table(self, assignments: Assignments) -> tuple[NetworkTable, AddressLedger] | None:
@@ -124,16 +126,21 @@ class NetworkPlanner:
             elif (host, keys.service_of(instance)) in self.inputs.fenced:
                 continue
             elif spec is None or endpoint.draining:
-                # Reports can be delayed during a failover, so an older report can lack a running instance.
-                epoch = endpoint.unassigned_in or self._epoch
-                if is_reported(endpoint, report) or self.inputs.report_epochs.get(host, epoch) < epoch:
-                    yield replace(endpoint, draining=True, unassigned_in=epoch)
+                if is_reported(endpoint, report) or self._may_be_unreported(endpoint):
+                    yield replace(endpoint, draining=True)
             else:
                 # Reports lag, so the latest predecessor also stays until the assigned revision is reported.
                 may_run = (host, instance) not in superseded and (report is None or report.revision != spec.revision)
                 superseded.add((host, instance))
                 if may_run or is_reported(endpoint, report):
                     yield endpoint
+
+    def _may_be_unreported(self, endpoint: Endpoint) -> bool:
+        """Return whether the worker's report is from before the instance's removal. It may have started it since."""
+        reported = self.inputs.reported_versions.get(endpoint.host)
+        if reported is None:
+            return False
+        return not endpoint.draining or reported < self.inputs.stored_versions.get(endpoint.host, reported)
 
     def _is_on_its_host(self, endpoint: Endpoint) -> bool:
         host = self.inputs.hosts.hosts.get(endpoint.host)

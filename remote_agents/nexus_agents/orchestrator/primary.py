@@ -9,7 +9,7 @@ from typing import Any
 from ..common.consul import Consul, ConsulError, decode_entry, set_operation
 from ..common.runtime import now, wall_time
 from ..protocol import keys
-from ..protocol.assignments import Assignment
+from ..protocol.assignments import Assignment, AssignmentVersion
 from ..protocol.codec import to_data, try_from_data, valid_entries
 from ..protocol.hosts import Drain, HostRequestStatus, RemainingReason, RemainingService
 from ..protocol.leadership import Event, EventKind
@@ -164,7 +164,7 @@ class PrimaryLoop:
             reports,
             confirmations=self._view.confirmations(),
             unreadable=self._unreadable,
-            report_epochs=self._view.report_epochs(),
+            reported_versions=self._view.reported_versions(),
             fenced=fenced,
             offline_hosts=offline,
         )
@@ -482,11 +482,14 @@ class PrimaryLoop:
 
     def _read_assignments(self) -> Assignments:
         _, entries = self._consul.get(f"/v1/kv/{keys.ASSIGNMENTS}?recurse&consistent")
+        by_host = {host: e for e in entries or () if e["Key"] == keys.assignment_key(host := keys.host_of(e["Key"]))}
         stored = {
             # A damaged value counts as empty, so that it does not crash each primary in turn.
             host: try_from_data(Assignment, decode_entry(entry)) or Assignment(epoch=0, services={})
-            for entry in entries or ()
-            if entry["Key"] == keys.assignment_key(host := keys.host_of(entry["Key"]))
+            for host, entry in by_host.items()
+        }
+        self._network.assignment_versions = {
+            host: AssignmentVersion(stored[host].epoch, entry["ModifyIndex"]) for host, entry in by_host.items()
         }
         self._unreadable = {
             host: {r.key: r.data for r in assignment.rejected} for host, assignment in stored.items() if assignment.rejected

@@ -27,6 +27,14 @@ class Assignment(TracksRejected):
     services: Mapping[str, ServiceSpec] = field(metadata=wire(skip_invalid=True))
 
 
+@dataclass(frozen=True, slots=True, order=True)
+class AssignmentVersion:
+    """The epoch of a worker's `Assignment` and the ModifyIndex of its key. An index can decrease only in a new epoch."""
+
+    epoch: int
+    index: int
+
+
 class ReleaseState(StrEnum):
     """The state of a release command. Only workers report PULLING, PULL_FAILED and WAITING."""
 

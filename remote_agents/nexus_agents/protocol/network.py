@@ -116,7 +116,6 @@ class Endpoint:
     host_network: bool = field(default=False, metadata=OPTIONAL)
     http: HttpSettings | None = field(default=None, metadata=OPTIONAL)  # None if its version has no known route
     draining: bool = field(default=False, metadata=OPTIONAL)  # unassigned, but may still run and open connections
-    unassigned_in: int = field(default=0, metadata=OPTIONAL)  # the epoch in which it began `draining`
 
     def target_port(self, port: int, protocol: PortProtocol = PortProtocol.TCP) -> int:
         """Return the port at `address` to which a port of the service leads."""

@@ -110,6 +110,7 @@ class WorkerReport:
     """The state of one worker, which writes it to `keys.report_key`. `services` is keyed by instance name."""
 
     epoch: int = field(default=0, metadata=LENIENT)  # of the latest assignment that it has seen
+    index: int | None = field(default=None, metadata=wire(omit=True, lenient=True))  # that assignment's ModifyIndex
     at: float = field(default=0.0, metadata=LENIENT_TIMESTAMP)  # Unix seconds
     services: Mapping[str, InstanceReport] = field(default_factory=dict, metadata=wire(lenient=True, skip_invalid=True))
     releases: Mapping[str, ReleaseReport] = field(

@@ -139,9 +139,8 @@ class WorkerAgent:
         if systemd.is_host_stopping():
             log("the host is shutting down: draining its instances")
             if report := self._reporter.last_report():
-                self._report(
-                    report.epoch, {n: r if r.run else replace(r, passing=False) for n, r in report.services.items()}
-                )
+                failing = {name: r if r.run else replace(r, passing=False) for name, r in report.services.items()}
+                self._reporter.update(replace(report, services=failing))
             self._publisher.announce_shutdown(WITHDRAWAL_TIMEOUT)
             sleep(self._drain_time)
         log("stopped; services keep running")
@@ -238,7 +237,7 @@ class WorkerAgent:
         if is_health_known:
             reports = service_reports(evaluations, units, cpu_percents)
             detailed = {n: self._with_details(n, specs.get(n), report, evaluations[n]) for n, report in reports.items()}
-            self._report(assignments.epoch, detailed)
+            self._report(assignments.epoch, assignments.index, detailed)
 
     def _remove_stopped(self, units: Mapping[str, Unit]) -> dict[str, Unit]:
         """Remove the units of unassigned instances that have stopped, and return the others."""
@@ -357,8 +356,8 @@ class WorkerAgent:
             recent_restarts=self._restarts.report(name, spec.memory_mb if spec else None, now()),
         )
 
-    def _report(self, epoch: int, services: Mapping[str, InstanceReport]) -> None:
-        self._reporter.update(WorkerReport(epoch=epoch, services=services, releases=self._releases.report))
+    def _report(self, epoch: int, index: int, services: Mapping[str, InstanceReport]) -> None:
+        self._reporter.update(WorkerReport(epoch=epoch, index=index, services=services, releases=self._releases.report))
 
     def _reconcile_unassigned(self) -> None:
         """Reconcile a host that has no assignments yet.
@@ -377,7 +376,7 @@ class WorkerAgent:
         if self._is_health_known():
             self._publish_health(units, {})
         if self._releases.report or not units:
-            self._report(self._releases.epoch, {})
+            self._report(self._releases.epoch, 0, {})
 
     def _start_blocker(self, spec: ServiceSpec) -> Wait | None:
         index = self._assignments.index if self._assignments else 0

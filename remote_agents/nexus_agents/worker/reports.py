@@ -61,7 +61,7 @@ class Reporter(Thread):
             name: (s.state, s.revision, s.address, s.passing, s.check_timed_out, s.drilled, s.failures, s.recent_restarts)
             for name, s in report.services.items()
         }
-        states = (report.epoch, services, report.releases)
+        states = (report.epoch, report.index, services, report.releases)
         if states != self._states:
             self._states = states
             self._due.set()

@@ -266,15 +266,23 @@ def test_a_draining_instance_keeps_its_slot_and_address(primary: Primary) -> Non
     assert primary.addresses() == {"web": FIRST, "web.3": "198.19.1.4"}
 
 
-def test_a_report_from_before_a_failover_does_not_free_an_address(primary: Primary) -> None:
+@pytest.mark.parametrize("fails_over", [False, True])
+def test_a_report_from_before_the_removal_does_not_free_an_address(primary: Primary, fails_over: bool) -> None:
+    """The worker may have started the instance since it wrote that report."""
+
+    def report_nothing() -> None:
+        index, assignment = primary.consul.read(keys.assignment_key("m1"))
+        primary.put(keys.report_key("m1"), WorkerReport(epoch=assignment["epoch"], index=index))
+        primary.run()
+
     primary.deploy(service("web"))
-    primary.put(keys.report_key("m1"), WorkerReport(epoch=primary.lock.epoch))
-    primary.fail_over()
+    report_nothing()
     primary.deploy(service("web", 0))
+    if fails_over:
+        primary.fail_over()
+    primary.confirm()
     assert primary.endpoints("web") == [("r1", FIRST, True)]
-    primary.put(keys.report_key("m1"), WorkerReport(epoch=primary.lock.epoch))
-    primary.fail_over()
-    primary.run()
+    report_nothing()
     assert primary.endpoints("web") == []
 
 

@@ -328,7 +328,7 @@ def test_idle_worker_without_assignment_reports_job_support(host: Host) -> None:
     assert agent._reporter._report is None
     host.units.clear()
     host.run_for(agent, 1)
-    assert agent._reporter._report == WorkerReport()
+    assert agent._reporter._report == WorkerReport(index=0)
 
 
 def test_report_includes_output_of_failing_check(host: Host) -> None:
