@@ -65,7 +65,7 @@ class AlertAgent:
         self._evaluator = Evaluator(consul, settings, self._managers) if is_manager else None
         self._started = self._leader_seen_at = now()
         self._leader_seen_unix = wall_time()
-        self._facts_collected_at = self._facts_published_at = self._tried_at = float("-inf")
+        self._facts_collected_at = self._facts_published_at = self._tried_at = self._isolated_at = float("-inf")
         self._published_facts: HostFacts | None = None
         self._systemd_responded_at = now()
         self._muting_state = ClusterState()  # the last known silences, drains and pauses
@@ -153,6 +153,10 @@ class AlertAgent:
     def _no_leader_conditions(self, leaderless_for: float) -> list[Condition]:
         members = self._members()
         host, threshold = self._settings["host"], self._settings["rules"]["no_primary"]
+        if no_leader.is_isolated(host, members):
+            self._isolated_at = now()
+        elif now() - self._isolated_at < threshold:  # it has just rejoined, and an election takes a few seconds
+            return []
         delay = no_leader.send_delay(host, self._settings["order"], members)
         threshold += no_leader.maintenance_grace(
             self._managers, members, hosts_in_maintenance(self._muting_state, wall_time())

@@ -31,6 +31,11 @@ def send_delay(host: str, order: Sequence[str], alive: Mapping[str, bool]) -> fl
     return isolation_delay + position * BACKUP_SENDER_DELAY
 
 
+def is_isolated(host: str, alive: Mapping[str, bool]) -> bool:
+    """Return whether `host` sees no other live host. `alive` is empty if its Consul agent is unreachable."""
+    return not any(is_alive for name, is_alive in alive.items() if name != host)
+
+
 def maintenance_grace(managers: Sequence[str], alive: Mapping[str, bool], in_maintenance: Collection[str]) -> float:
     """Return the extra seconds to wait if the quorum was lost only because managers are under maintenance."""
     dead = [name for name in managers if not alive.get(name, False)]

@@ -139,6 +139,23 @@ def test_lost_cluster_contact_fires_once_and_resolves(
     assert receiver.json()[1]["state"] == "resolved"
 
 
+def test_returning_manager_waits_for_an_election_before_it_alerts(
+    server: RealConsul, receiver: ReceivedRequests, clock: Clock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It sees the other hosts a moment before there is a leader. One of them has already reported the outage."""
+    monkeypatch.setattr(no_leader, "ISOLATED_DELAY", 1000.0)
+    alerter, members = make_agent("m1", server, receiver, tmp_path), dict[str, bool]()
+    clock.until(lambda: alerter._local_state.joined, alerter.tick)
+    monkeypatch.setattr(alerter, "_members", lambda: members)
+    server.stop()
+    clock.run(2 * RULES["no_primary"], alerter.tick)
+    members |= {"m1": True, "w1": True}
+    clock.run(RULES["no_primary"] / 2, alerter.tick)
+    assert not receiver.requests
+    clock.until(lambda: receiver.requests, alerter.tick)
+    assert "the managers have no quorum" in receiver.json()[0]["title"]
+
+
 @restarts_consul
 def test_no_leader_alert_retries_only_the_failed_channel(
     server: RealConsul, receiver: ReceivedRequests, clock: Clock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
