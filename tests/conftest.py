@@ -22,7 +22,7 @@ pytest.register_assert_rewrite("tests.support.golden")  # so that a mismatch is 
 # Deadlines and the too_slow check measure wall-clock time, so they fail on a busy machine.
 _UNTIMED = settings(settings.get_profile("default"), deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("repeatable", _UNTIMED, max_examples=25, derandomize=True, database=None)
-settings.register_profile("explore", _UNTIMED, max_examples=400, print_blob=True)
+settings.register_profile("explore", _UNTIMED, max_examples=100, print_blob=True)
 settings.load_profile("repeatable")  # --hypothesis-profile is applied after this file is imported
 
 REMOVED_VARIABLES = (

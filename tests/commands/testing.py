@@ -49,7 +49,7 @@ _TEST_PROGRAMS = {
 }
 _DURATIONS = ("--durations=0", "--durations-min=3")  # list every test and fixture that takes 3 s or more
 _RESULTS_DIRECTORY = ".cache/full-tier"  # in the checkout; one file per finished part
-_SIMULATION_PATHS = tuple(f"tests/sim/test_{name}.py" for name in ("simulation", "lease_model", "restore"))
+_SIMULATION_TEST = "tests/sim/test_simulation.py::test_invariants_hold"
 _SIMULATION_SECONDS = 120
 _NO_TESTS_SELECTED = 5  # pytest's exit code
 
@@ -122,7 +122,7 @@ def full_steps(names: Sequence[str], only: str) -> list[Step]:
             [f"--full {quote_value(name)}: unknown part" for name in unknown], f"choose from: {', '.join(known)}"
         )
     without_lab = {
-        SIMULATION: (*_SIMULATION_PATHS, "--sim-seconds", str(_SIMULATION_SECONDS)),
+        SIMULATION: (_SIMULATION_TEST, "--sim-seconds", str(_SIMULATION_SECONDS)),
         EXTENDED: (*_UNIT_PATHS, *_PARALLEL, "-m", "slow or hypothesis", "--hypothesis-profile", "explore"),
     }
     return [

@@ -15,8 +15,6 @@ from dataclasses import dataclass
 from multiprocessing import get_context
 from typing import Any
 
-import pytest
-
 from fabfile.common.resources import RESOURCES_DIR
 from tests.support.platforms import IS_LINUX
 
@@ -101,11 +99,6 @@ def _run_and_trim(seed: int) -> RunResult:
     if not result.violations:
         result.timeline, result.faults = [], ()
     return result
-
-
-def is_full_run(config: pytest.Config) -> bool:
-    """Return whether --sim-seconds or --hours was given, which also enables the larger variants of other tests."""
-    return any(config.getoption(option, None) for option in ("--sim-seconds", "--hours"))
 
 
 def git_commit() -> str:

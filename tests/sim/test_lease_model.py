@@ -10,7 +10,6 @@ from nexus_agents.orchestrator.election.session import WRITE_TIMEOUT
 from nexus_agents.orchestrator.election.standby import HEARTBEAT_INTERVAL
 from nexus_agents.protocol.timing import LAN, PROFILES, TimingProfile
 
-from .batch import is_full_run
 from .lease_model import Rules, counterexample, lease_lapses, rules_for
 
 pytestmark = pytest.mark.slow
@@ -34,11 +33,9 @@ def test_configured_timers_are_safe_in_every_interleaving(profile: TimingProfile
 
 
 @pytest.mark.parametrize(("old", "new"), list(combinations(PROFILES, 2)))
-def test_managers_with_different_profiles_are_safe(old: str, new: str, pytestconfig: pytest.Config) -> None:
+def test_managers_with_different_profiles_are_safe(old: str, new: str) -> None:
     """That requires each manager's session to have the lock-delay of its own profile."""
     before, after = rules_for(PROFILES[old]), rules_for(PROFILES[new])
-    if not is_full_run(pytestconfig):  # the real timers take half a minute
-        before, after = Rules(1, 1, 2), Rules(2, 1, 3)
     assert not counterexample(before._replace(other_profile=(after.lease, after.delay)), "P1", "P5")[1]
     assert counterexample(before._replace(other_profile=(after.lease, before.delay)), "P5")[1]
 
@@ -57,23 +54,9 @@ def test_shorter_lock_delay_is_unsafe() -> None:
     ]
 
 
-@pytest.mark.parametrize(("lease", "write_timeout"), [(1, 1), (2, 1), (1, 2)])
-def test_formula_is_tight_for_small_timers(lease: int, write_timeout: int) -> None:
-    """L + A <= D is safe, and a lock-delay half a second shorter is not."""
-    assert not counterexample(Rules(lease, write_timeout, lease + write_timeout), "P1", "P5")[1]
-    assert counterexample(Rules(lease, write_timeout, lease + write_timeout - 1), "P5")[1]
-
-
-def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Check large timer values only with --sim-seconds or --hours, because the state space grows quickly."""
-    if "timers" in metafunc.fixturenames:
-        timers = product(range(1, 7), range(1, 4)) if is_full_run(metafunc.config) else [(1, 1)]
-        metafunc.parametrize("timers", list(timers), ids=str)
-
-
-def test_formula_is_exact(timers: tuple[int, int]) -> None:
+@pytest.mark.parametrize(("lease", "write_timeout"), list(product(range(1, 5), range(1, 4))))
+def test_formula_is_exact(lease: int, write_timeout: int) -> None:
     """For every lock-delay up to more than required, two primaries are possible exactly when L + A > D."""
-    lease, write_timeout = timers
     for delay in range(lease + write_timeout + 2):
         _, lines = counterexample(Rules(lease, write_timeout, delay), "P1", "P5")
         assert bool(lines) == (lease + write_timeout > delay), (lease, write_timeout, delay, lines)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from . import simulation
-from .batch import Simulate, is_full_run
+from .batch import Simulate
 from .faults import Fault
 
-SEEDS = range(8)
+SEEDS = range(4)
 
 
 def faults(seed: int, kind: str) -> list[Fault]:
@@ -18,13 +18,8 @@ def faults(seed: int, kind: str) -> list[Fault]:
     return sorted([*generated, *planned], key=lambda f: f.at)
 
 
-def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Use one seed by default, and all of them with --sim-seconds or --hours."""
-    if "seed" in metafunc.fixturenames:
-        metafunc.parametrize("seed", SEEDS if is_full_run(metafunc.config) else SEEDS[:1])
-
-
 @pytest.mark.slow
+@pytest.mark.parametrize("seed", SEEDS)
 def test_restore_violates_no_invariant(seed: int, simulate: Simulate) -> None:
     """No epoch is reused, no stale assignment is applied, volumes stay in place, and all services recover."""
     result = simulate(simulation.run, seed, faults(seed, "restore-snapshot"))

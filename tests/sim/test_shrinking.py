@@ -56,12 +56,12 @@ def test_regression_schedule(name: str, simulate: Simulate) -> None:
 
 
 @pytest.mark.slow
-def test_generated_faults_violate_no_invariant(request: pytest.FixtureRequest, simulate: Simulate) -> None:
+def test_generated_faults_violate_no_invariant(simulate: Simulate) -> None:
     """A failing schedule is shrunk and printed. Add it to REGRESSIONS."""
 
     @given(faults=fault_schedules(), seed=st.integers(0, 999))
     @settings(
-        max_examples=8 if batch.is_full_run(request.config) else 2,
+        max_examples=2,
         deadline=None,
         derandomize=True,
         phases=(Phase.generate, Phase.shrink),

@@ -28,7 +28,7 @@ COUNT = st.integers(0, 10**12)
 
 
 def examples(count: int) -> int:
-    """Scale `count` with the Hypothesis profile: a quarter by default, because records are slow to generate and render."""
+    """Scale `count` down with the Hypothesis profile, because records are slow to generate and render."""
     return count * settings().max_examples // 400
 
 
