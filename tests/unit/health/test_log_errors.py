@@ -39,6 +39,12 @@ def test_caddy_reload_error_is_harmless_only_for_caddy() -> None:
     assert classify_log_lines([bind_error], [])[0] == [bind_error]
 
 
+def test_agents_check_for_its_configuration_is_harmless() -> None:
+    """After a restart, Caddy does not have the configuration, and logs the agent's request as an error."""
+    text = '{"level":"error","logger":"admin.api","error":"unknown object ID \'nexus-f1ee16de\'","status_code":404}'
+    assert classify_log_lines([LogLine("caddy.service", text)], [])[0] == []
+
+
 def test_unknown_token_is_harmless_only_right_after_deploy() -> None:
     """A Consul agent caches the failed lookup for 30 s."""
     assert classify_log_lines([UNKNOWN_TOKEN], [])[0] == []
