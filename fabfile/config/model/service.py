@@ -12,6 +12,7 @@ from dataclasses import Field, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any, TypeVar
 
+from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.backups import BackupPolicies
 from nexus_agents.protocol.codec import StrEnum
 from nexus_agents.protocol.network import DesiredHosts
@@ -241,11 +242,15 @@ class Services:
         entries: The services, in file order.
         source: The path of services.yml, or None if there is no such file.
         contents: The content of the local files that services refer to, by SHA-256.
+        app: The application. An environment is an application of its own, such as `shop-staging`.
+        environment: The name that was passed to `--env`, or "".
     """
 
     entries: tuple[Service, ...] = ()
     source: Path | None = None
     contents: Mapping[str, bytes] = field(default_factory=dict, repr=False)
+    app: str = DEFAULT_APP
+    environment: str = ""
 
     def __iter__(self) -> Iterator[Service]:
         return iter(self.entries)

@@ -68,6 +68,7 @@ METRICS = "nexus/metrics/"  # monitoring.MetricsHistory
 DRILL_HOLD = "nexus/drills/hold"  # monitoring.DrillHold
 
 # Used only by the operator.
+APPLICATIONS = "nexus/applications/"  # the deployed definition of each application
 AUDIT = "nexus/audit/"
 ROLLING_OPERATIONS = "nexus/rolling-operations/"
 OPERATOR_STATE = "nexus/state"

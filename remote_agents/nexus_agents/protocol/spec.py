@@ -7,6 +7,7 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
+from .applications import DEFAULT_APP
 from .codec import (
     LENIENT,
     OPTIONAL,
@@ -171,6 +172,7 @@ VARIANT_KEYS = frozenset(("architectures", "variants"))
 UNVERSIONED_KEYS = frozenset(
     (
         "name",
+        "app",
         "revision",
         "replicas",
         "labels",
@@ -204,8 +206,9 @@ class ServiceSpec(Extensible):
     A new field must be OPTIONAL. Otherwise it changes every revision, and an upgrade restarts every service.
     """
 
-    name: str
+    name: str  # qualified; see `applications`
     revision: str
+    app: str = field(default=DEFAULT_APP, metadata=OPTIONAL)
     command: tuple[str, ...] | None = None  # with an image, its arguments
     image: str | None = None
     port: int | None = None  # as clients specify it
