@@ -13,6 +13,7 @@ from pathlib import Path
 
 import yaml
 
+from nexus_agents.protocol.applications import qualified_name
 from nexus_agents.protocol.spec import Replicas
 
 from ..artifacts.project_paths import ProjectPaths
@@ -20,7 +21,7 @@ from ..common.errors import InputError, InvalidFile, MultipleErrors
 from ..common.formatting import quote_value
 from ..config.model.cluster import Cluster
 from ..config.model.routes import MaintenancePage
-from ..config.model.service import Service, Services
+from ..config.model.service import Application, Service, Services
 from ..config.services import parser
 from ..config.services.keys.replicas import MAX_REPLICAS
 from ..config.yaml import schema
@@ -41,6 +42,22 @@ def load_services_file(cluster: Cluster, path: Path | None = None) -> Services:
         _load_default_file(cluster.source, cluster.state)
         if path is None
         else parse_services_text(read_config_text(path, SERVICES_FILE_HINT), path, cluster.state)
+    )
+
+
+def load_application(directory: Path) -> Application:
+    """Read `app` and `cluster` from a project's services.yml, ignoring errors in its services.
+
+    A missing file yields the default application.
+
+    Raises:
+        InputError: The file is unreadable or not valid YAML, or one of the two keys is invalid.
+    """
+    path = directory / SERVICES_FILE
+    return (
+        parser.parse_application(read_config_text(path, SERVICES_FILE_HINT), path)
+        if os.path.lexists(path)
+        else Application()
     )
 
 
@@ -81,7 +98,7 @@ def _default_file_errors(hosts: Path) -> list[InputError]:
 
 
 def set_replicas(path: Path, name: str, count: int) -> FileEdit:
-    """Set a service's replica count. `editing.undo_edit` restores the previous value.
+    """Set the replica count of the service with this short name. `editing.undo_edit` restores the previous value.
 
     Raises:
         InputError: The file is invalid before or after the edit, the service is not found, or the edit would affect other
@@ -90,13 +107,13 @@ def set_replicas(path: Path, name: str, count: int) -> FileEdit:
 
     def change(old: str) -> tuple[str, UndoCheck]:
         before = parse_services_text(old, path)
-        if any(service.name == name and service.schedule for service in before):
+        if any(service.short_name == name and service.schedule for service in before):
             raise InputError(
                 [f"{name} is a job: it runs on a schedule and has no replicas"],
                 f"to stop it, remove it from {path.name}, then run inv service.deploy",
             )
         new = _set_replicas_checked(old, before, path, name, count)
-        previous = before.service(name).replicas
+        previous = _service(before, name).replicas
         return (
             new,
             lambda current, reverted: (
@@ -107,15 +124,19 @@ def set_replicas(path: Path, name: str, count: int) -> FileEdit:
     return edit_file(path, SERVICES_FILE_HINT, change)
 
 
+def _service(services: Services, name: str) -> Service:
+    return services.service(qualified_name(services.app, name))
+
+
 def _set_replicas_checked(old: str, before: Services, path: Path, name: str, count: int) -> str:
     """Return the text with the new count, after verifying that nothing else changes."""
     location = f"{path.name}: services.{quote_value(name)}"
     if not 0 <= count <= MAX_REPLICAS:
         raise InputError([f"{location}.replicas: {count} is out of range (0-{MAX_REPLICAS})"])
-    if name not in {service.name for service in before}:
-        suggestion = schema.did_you_mean(name, [service.name for service in before])
+    if name not in {service.short_name for service in before}:
+        suggestion = schema.did_you_mean(name, [service.short_name for service in before])
         raise InputError([f"{location}: service not found" + (f"; {suggestion}" if suggestion else "")], "inv service.list")
-    if before.service(name).replicas == (desired := Replicas(min=count, max=count)):
+    if _service(before, name).replicas == (desired := Replicas(min=count, max=count)):
         return old
     bom, body = split_bom(old)
     new = bom + _write_replicas(body, name, count, location)
@@ -141,7 +162,7 @@ def _restore_replicas(current: Services, name: str, replicas: Replicas) -> Servi
 
 
 def _with_replicas(entries: tuple[Service, ...], name: str, replicas: Replicas) -> tuple[Service, ...]:
-    return tuple(replace(s, replicas=replicas) if s.name == name else s for s in entries)
+    return tuple(replace(s, replicas=replicas) if s.short_name == name else s for s in entries)
 
 
 def _parse_entries_or_empty(text: str, path: Path) -> tuple[Service, ...]:
@@ -186,13 +207,13 @@ def set_maintenance(path: Path, name: str, on: bool, page: str = "") -> FileEdit
     def change(old: str) -> tuple[str, UndoCheck]:
         before = parse_services_text(old, path)
         location = f"{path.name}: services.{quote_value(name)}"
-        known = [service.name for service in before]
+        known = [service.short_name for service in before]
         if name not in known:
             suggestion = schema.did_you_mean(name, known)
             raise InputError(
                 [f"{location}: service not found" + (f"; {suggestion}" if suggestion else "")], "inv service.list"
             )
-        previous = before.service(name).maintenance
+        previous = _service(before, name).maintenance
         new = (
             old
             if _maintenance_matches(previous, on, page)
@@ -200,7 +221,7 @@ def set_maintenance(path: Path, name: str, on: bool, page: str = "") -> FileEdit
         )
         after = parse_services_text(new, path)
         if (
-            not _maintenance_matches(after.service(name).maintenance, on, page)
+            not _maintenance_matches(_service(after, name).maintenance, on, page)
             or _with_maintenance(after, name, previous) != before.entries
         ):
             raise InputError(
@@ -222,7 +243,7 @@ def _maintenance_matches(current: MaintenancePage | None, on: bool, page: str) -
 
 
 def _with_maintenance(services: Services, name: str, maintenance: MaintenancePage | None) -> tuple[Service, ...]:
-    return tuple(replace(s, maintenance=maintenance) if s.name == name else s for s in services)
+    return tuple(replace(s, maintenance=maintenance) if s.short_name == name else s for s in services)
 
 
 def _write_maintenance(old: str, name: str, text: str, location: str) -> str:

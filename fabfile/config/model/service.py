@@ -12,7 +12,7 @@ from dataclasses import Field, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any, TypeVar
 
-from nexus_agents.protocol.applications import DEFAULT_APP
+from nexus_agents.protocol.applications import DEFAULT_APP, short_name
 from nexus_agents.protocol.backups import BackupPolicies
 from nexus_agents.protocol.codec import StrEnum
 from nexus_agents.protocol.network import DesiredHosts
@@ -144,9 +144,14 @@ class Service(ServiceSpec):
         configured = _as_message(ServiceSpec, self)
         return configured if self.rollback_spec is None else with_current_settings(self.rollback_spec, configured)
 
+    @property
+    def short_name(self) -> str:
+        """The name in services.yml."""
+        return short_name(self.app, self.name)
+
     def error_at(self, key: KeyPath, message: str) -> ValidationError:
         """Return an error at the line of one of the service's keys, or of its nearest ancestor that is in the file."""
-        path = ("services", self.name, *key)
+        path = ("services", self.short_name, *key)
         lines = (self.key_lines.get(path[:length]) for length in range(len(path), 2, -1))
         return ValidationError(path, message, next(filter(None, lines), self.line))
 
@@ -235,8 +240,20 @@ KEY_TO_FIELD: Mapping[str, Field[Any]] = {"memory" if f.name == "memory_mb" else
 
 
 @dataclass(frozen=True, slots=True)
+class Application:
+    """The keys of services.yml that identify the application and its cluster.
+
+    Attributes:
+        cluster: The managers' SSH addresses as `[user@]host[:port]`. Empty if hosts.yml describes the cluster.
+    """
+
+    name: str = DEFAULT_APP
+    cluster: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class Services:
-    """The validated content of services.yml.
+    """The validated content of services.yml. The names of services, volumes and networks are qualified.
 
     Attributes:
         entries: The services, in file order.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
+from nexus_agents.protocol.applications import qualified_name
 from nexus_agents.protocol.network import DEFAULT_NETWORK, HOST_NAMES
 from nexus_agents.protocol.spec import NetworkMode, PortProtocol
 
@@ -61,7 +62,7 @@ def _localhost_warnings(service: Service, others: list[Service]) -> _Warnings:
         if ports and ports <= own_ports:
             continue
         servers = (
-            (other.name, port)
+            (other.short_name, port)
             for port in sorted(ports - own_ports)
             for other in others
             if port in _port_targets(other) and not (service.uses_host_ports and port in other.tcp_ports())
@@ -85,13 +86,12 @@ def _bypass_warnings(service: Service, others: list[Service]) -> _Warnings:
         if is_open and port.protocol == PortProtocol.TCP and port.container in targets:
             yield ("publish",), f"{problem}, but port {port.host} bypasses that; remove the entry or set its allow_from"
     # Sharing a named network is a decision; sharing the default one is not.
+    default = qualified_name(service.app, DEFAULT_NETWORK)
     clients = [
-        other
-        for other in others
-        if _can_connect(other, service) and {*other.networks} & {*service.networks} <= {DEFAULT_NETWORK}
+        other for other in others if _can_connect(other, service) and {*other.networks} & {*service.networks} <= {default}
     ]
     if clients:
-        names = ", ".join(client.name for client in clients[:_MAX_LISTED_SERVICES])
+        names = ", ".join(client.short_name for client in clients[:_MAX_LISTED_SERVICES])
         if len(clients) > _MAX_LISTED_SERVICES:
             names += f" and {len(clients) - _MAX_LISTED_SERVICES} more"
         on_host = any(party.uses_host_ports for party in (service, *clients))

@@ -1,8 +1,8 @@
 """Parse services.yml into Services, reporting all errors at once.
 
 The `keys` package declares each key and its validator. `_find_cross_key_errors` checks the rules that involve several keys
-or services, such as duplicate ports and routes. `_build_service` applies the defaults. Later code trusts the result and
-does not validate it again.
+or services, such as duplicate ports and routes. `_build_service` applies the defaults, and `qualify` adds the
+application to all names. Later code trusts the result and does not validate it again.
 """
 
 from __future__ import annotations
@@ -16,23 +16,26 @@ from typing import Any
 
 from voluptuous import Invalid, Optional, Required, Schema
 
+from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.routes import Scheme
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, NetworkMode, Replicas
 
 from ...common.errors import InputError, KeyPath, ValidationError
 from ...common.formatting import quote_value
-from ..model.service import KEY_TO_FIELD, Service, Services, desired_routes, desired_services
+from ..model.service import KEY_TO_FIELD, Application, Service, Services, desired_routes, desired_services
 from ..yaml import schema, validators
 from ..yaml.document import YamlDocument, parse_yaml
 from ..yaml.file_reader import FileReader, null_reader
 from ..yaml.schema import find_missing_dependencies, restore_spelling, schema_for_keys
 from . import suggestions
 from .keys import container_options, health, image, network, ports, process, rollout, routes, schedule, source, volumes
+from .keys.application import APPLICATION_KEYS, find_application_errors
 from .keys.files import attach_file_contents, attach_route_files, find_route_file_errors, read_referenced_files
 from .keys.secrets import find_secret_env_conflicts, split_secret_env, split_secret_files
 from .keys.table import SERVICE_KEYS
 from .normalize import coerce_numbers, normalize_services
+from .qualify import LONG_NAME_HINT, find_long_names, qualify
 from .shared_releases import link_releases
 
 REFERENCE_HINT = "inv service.keys lists all keys"
@@ -59,6 +62,7 @@ _SOURCE_SCHEMA, _IMAGE_AND_SOURCE_SCHEMA = (
 )
 _STATIC_SCHEMA = Schema(schema_for_keys(map(source.key_with_static, SERVICE_KEYS), suggestions.suggest_service_key))
 
+_OTHER_TOP_KEYS = ("services", "networks", "environments")
 _KEY_NAMES = [key.name for key in SERVICE_KEYS]
 
 
@@ -88,6 +92,7 @@ def _validate_service_map(value: object) -> Any:
 SERVICES_SCHEMA = Schema(
     schema.strict_mapping(
         {
+            **{Optional(key.name): key.validator for key in APPLICATION_KEYS},
             Required("services", "is required: a mapping of names to services"): _validate_service_map,
             Optional("networks"): network.DECLARED_NETWORKS_KEY.validator,
         },
@@ -96,15 +101,36 @@ SERVICES_SCHEMA = Schema(
 )
 
 
+_APPLICATION_SCHEMA = Schema(schema_for_keys(APPLICATION_KEYS))
+
+
+def parse_application(text: str, source: Path) -> Application:
+    """Parse only `app` and `cluster`, for commands that must work while the services have errors.
+
+    Raises:
+        InputError: The text is not valid YAML, or one of these keys is invalid or may be misspelled.
+    """
+    tree = parse_yaml(text, merges=True)
+    top = tree.value if isinstance(tree.value, dict) else {}
+    keys = [key.name for key in APPLICATION_KEYS]
+    # Without `app`, an unknown key may be a typo for it, and the command would act on the default application.
+    ignored = top.keys() - keys if "app" in top else {key for key in top if key in _OTHER_TOP_KEYS or key.startswith("x-")}
+    errors = tuple(error for error in tree.errors if not error.path or error.path[0] not in ignored)
+    tree = replace(tree, value={key: value for key, value in top.items() if key not in ignored}, errors=errors)
+    value, problems = schema.validate_document(_APPLICATION_SCHEMA, tree)
+    schema.raise_if_errors([*problems, *find_application_errors(tree)], source.name, "see docs/guides/applications.md")
+    return Application(value.get("app", DEFAULT_APP), value.get("cluster", ()))
+
+
 def parse_services(
-    text: str, source: Path, read: FileReader = null_reader, environment: Mapping[str, str] = MappingProxyType({})
+    text: str, source: Path, read: FileReader = null_reader, variables: Mapping[str, str] = MappingProxyType({})
 ) -> Services:
     """Parse and validate the text of a services.yml.
 
     Args:
         source: The path of the file, for messages.
         read: Reads a file relative to services.yml.
-        environment: The operator's environment, for `${NAME}` and for variables that are listed without a value.
+        variables: The operator's environment, for `${NAME}` and for variables that are listed without a value.
 
     Raises:
         InputError: With every error, each formatted as `services.yml:LINE: path: …`.
@@ -116,7 +142,7 @@ def parse_services(
         raise InputError([error.render(source.name)], MINIMAL_FILE_HINT)
     if isinstance(tree.value, dict) and (other_format := suggestions.detect_other_format(tree.value)):
         raise InputError([f"{source.name}: {other_format[0]}"], other_format[1])
-    tree = normalize_services(tree, environment, read)
+    tree = normalize_services(tree, variables, read)
     contents, read_errors = read_referenced_files(tree, read)
     value, tree = _validate(tree, source, [*read_errors, *find_route_file_errors(tree, contents)])
     entries = (_build_service(name, service, value.get("networks", {}), tree) for name, service in value["services"].items())
@@ -129,6 +155,8 @@ def parse_services(
     )
     schema.raise_if_errors(volumes.find_backup_errors(services, tree), source.name, volumes.BACKUP_HINT)
     services = attach_route_files(attach_file_contents(services, contents), contents)
+    services = qualify(services, value.get("app", DEFAULT_APP))
+    schema.raise_if_errors(find_long_names(services), source.name, LONG_NAME_HINT)
     if (size := len(encode([desired_services(services), desired_routes(services)]))) > MAX_DESIRED_SERVICES_BYTES:
         limit = f"the services total {size >> 10} KiB; the limit is {MAX_DESIRED_SERVICES_BYTES >> 10} KiB"
         raise InputError([f"{source.name}: {limit}"], "move large env values, arguments and pages into files on the hosts")
@@ -164,6 +192,7 @@ def _error_hint(errors: Sequence[ValidationError], tree: YamlDocument) -> str:
 
 def _find_cross_key_errors(tree: YamlDocument) -> Iterator[ValidationError]:
     """Yield errors that involve several values. This reads the unvalidated document, so all errors appear together."""
+    yield from find_application_errors(tree)
     services = tree.value.get("services") if isinstance(tree.value, dict) else None
     if not isinstance(services, dict):
         return

@@ -179,7 +179,7 @@ TOP_LEVEL_SUGGESTIONS = KeySuggestions(
     _expand_aliases(
         {
             "version": "remove it",
-            "name": "the cluster name is set in hosts.yml",
+            "name": "use app for the name of the application",
             "include": "all services must be in one file",
         }
     ),
@@ -215,7 +215,9 @@ def detect_other_format(document: Mapping[str, Any]) -> tuple[str, str] | None:
     if "service" in document and _KAMAL_TOP_KEYS & document.keys():
         hint = "use services: NAME: {image: …, port: …, domain: …}, where Kamal's keys get suggested replacements"
         return "looks like a Kamal deploy.yml", f"{hint}; or {_IMPORT_HINT}"
-    if all(isinstance(line, str) and re.fullmatch(r"[A-Za-z0-9_-]+", name) for name, line in document.items()):
+    if "app" not in document and all(
+        isinstance(line, str) and re.fullmatch(r"[A-Za-z0-9_-]+", name) for name, line in document.items()
+    ):
         return "looks like a Procfile", f"indent its lines under services:, or {_IMPORT_HINT}"
     return None
 

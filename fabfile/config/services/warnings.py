@@ -11,6 +11,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_address
 
+from nexus_agents.protocol.applications import short_name
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.secret_detection import looks_secret
@@ -54,7 +55,9 @@ def find_backup_warnings(services: Services, cluster: Cluster, volume_hosts: Map
     declared = {volume: service for service in services for volume in service.volume_backups}
     users = {volume: s for s in reversed(services.entries) if not s.replicas.all for volume in s.pinned_volumes}
     return tuple(
-        service.error_at(service.volume_key(volume), f"the volume {volume} {problem}").render(source)
+        service.error_at(service.volume_key(volume), f"the volume {short_name(service.app, volume)} {problem}").render(
+            source
+        )
         for volume, service in sorted((users | declared).items())
         for problem in _backup_problems(volume, service, cluster, volume_hosts.get(volume))
     )
@@ -71,7 +74,7 @@ def _backup_problems(volume: str, service: Service, cluster: Cluster, host: str 
         verb, advice = ("is", "") if stores == candidates else ("may be placed", ", or choose another worker with labels")
         yield f"{verb} on {min(stores)}, which also has its only backups; add a repository elsewhere{advice}"
     if service.backup and len(service.pinned_volumes) > 1:
-        yield f"is backed up as files: the backup command is not used, because {service.name} has several volumes"
+        yield f"is backed up as files: the backup command is not used, because {service.short_name} has several volumes"
     if backup.live and database_data_directory(service.image or ""):
         yield "is copied while the database writes to it, so its backups may be corrupt; remove `live`"
 
@@ -93,7 +96,7 @@ def find_anonymous_volume_warnings(services: Services, declared: Mapping[str, It
             continue
         message = (
             f"the image stores data in {', '.join(directories)}, which is lost on every restart; to keep it, set volumes: "
-            f"[{service.name}:{directories[0]}]; to discard it, set tmpfs: [{directories[0]}]"
+            f"[{service.short_name}:{directories[0]}]; to discard it, set tmpfs: [{directories[0]}]"
         )
         warnings.append(service.error_at(("image",), message).render(source))
     return tuple(warnings)
@@ -155,7 +158,7 @@ def _service_warnings(service: Service, cluster: Cluster) -> KeyWarnings:
         yield (
             ("image",),
             f"its data is stored in the container and lost on every restart; "
-            f"to keep it, set volumes: [{service.name}:{directory}]",
+            f"to keep it, set volumes: [{service.short_name}:{directory}]",
         )
     if service.volumes and not service.hostname and stores_data_by_hostname(service.image or "", service.env):
         yield (
@@ -175,8 +178,8 @@ def _service_warnings(service: Service, cluster: Cluster) -> KeyWarnings:
     yield from _domain_bypass_warnings(service)
     yield from _strip_bypass_warnings(service)
     yield from _option_warnings(service, eligible_workers)
-    if any(service.name == host.name for host in cluster.hosts):
-        yield (), f"is also the name of a host; inside services, {service.name} resolves to this service"
+    if any(service.short_name == host.name for host in cluster.hosts):
+        yield (), f"is also the name of a host; inside services, {service.short_name} resolves to this service"
 
 
 def _secret_file_warnings(service: Service, contents: Mapping[str, bytes]) -> KeyWarnings:
@@ -314,7 +317,8 @@ def find_volume_owner_warnings(services: Services, published: Published | None) 
                 continue
             owner = "UID" if spec.image and not user.isdigit() else user
             message = (
-                f"{volume} was written by {', '.join(sorted(previous_writers[volume]))}, and its files keep their owner, so "
+                f"{short_name(service.app, volume)} was written by {', '.join(sorted(previous_writers[volume]))}, "
+                "and its files keep their owner, so "
                 f"{user} may be unable to write to it; set `user` to the previous owner, or after the deploy run this "
                 f"on the volume's host: chown -R {owner} /var/lib/nexus-volumes/{volume}/"
             )

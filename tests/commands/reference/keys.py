@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from fabfile.config.reference import ReferenceRow, inventory_rows, service_rows
+from fabfile.config.services.keys.application import APPLICATION_KEYS
 from fabfile.config.services.keys.network import DECLARED_NETWORKS_KEY, NETWORK_OPTION_KEYS
 from fabfile.config.services.keys.table import SERVICE_KEYS
 from tests.commands.reference.markup import code, facts, link, page, paragraph, sentence
@@ -58,10 +59,12 @@ def services_page() -> str:
 
 def _services() -> Iterator[str]:
     name, *rows = service_rows()
-    yield "`services.yml` describes what the cluster runs. It belongs next to `hosts.yml`."
+    yield "`services.yml` describes one application. It belongs next to `hosts.yml`, or names its `cluster`."
     yield code("yaml", [_SERVICES_EXAMPLE])
     yield from _usage("service", "services.yml")
-    yield from ("## Top-level keys", "### `services.NAME`")
+    yield "## Top-level keys"
+    yield from _sections((ReferenceRow(f"`{k.name}`", k.doc, k.default, k.display_range) for k in APPLICATION_KEYS), level=3)
+    yield "### `services.NAME`"
     yield paragraph("""A service: a mapping of the keys below, or only a command (the short form).
         [Service runtime](service-runtime.md) describes the accepted forms and the environment of an instance.""")
     yield facts({"Name": name.range})

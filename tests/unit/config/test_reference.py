@@ -56,6 +56,7 @@ def test_every_service_key_maps_to_model_field() -> None:
         "architectures",
         "variants",
         "name",
+        "app",
         "options",
         "home_paths",
         "https_ports",

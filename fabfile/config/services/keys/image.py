@@ -163,7 +163,12 @@ def with_default_image_name(service: Mapping[str, Any], name: str) -> Mapping[st
         return service
     if "static" in service and "port" not in service and isinstance(service["build"], str):
         return service  # `build` is the command that generates a static site
-    return {"image": re.sub(r"[^a-z0-9]+", "-", name.lower()).strip("-") or "app", **service}
+    return {"image": default_image_name(name), **service}
+
+
+def default_image_name(service: str) -> str:
+    """Return the name of the image that a service builds if it has no `image`."""
+    return re.sub(r"[^a-z0-9]+", "-", service.lower()).strip("-") or "app"
 
 
 def find_image_conflicts(service: Mapping[str, Any]) -> Iterator[tuple[tuple[str, ...], str]]:

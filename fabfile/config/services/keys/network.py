@@ -1,7 +1,7 @@
 """The `network`, `networks`, `aliases` and `hostname` keys, and the top-level `networks`.
 
-Two services can connect to each other only if they share a network. DNS names are the same on all networks, so each name
-belongs to one service.
+Two services can connect to each other only if they share a network. A network belongs to one application unless it is
+`shared`. DNS names are the same on all networks of an application, so each name belongs to one of its services.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from ...yaml.document import YamlDocument
 from ...yaml.schema import Key, entry_name_validator, validator
 
 RESERVED_NAMES = ("consul", "host", "localhost")  # `host` would resolve as host.nexus.internal
+SHARED_NETWORK_PREFIX = "shared."  # the name of a private network cannot contain a dot
 _DNS_LABEL = re.compile(r"[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?")
 _MAX_HOSTNAME_LENGTH = 64  # the kernel's HOST_NAME_MAX
 _KEYS_THAT_NEED_A_NETWORK = ("port", "ports", "publish", "domain", "routes", "networks", "aliases", "dns")
@@ -103,6 +104,12 @@ NETWORK_KEYS = (
 )
 NETWORK_OPTION_KEYS = (
     Key("internal", validators.validate_boolean, "the network gives no access to the internet or to the hosts", "`false`"),
+    Key(
+        "shared",
+        validators.validate_boolean,
+        "the network also connects to [other applications](../guides/applications.md) that declare it as shared",
+        "`false`: it is private to this application",
+    ),
 )
 _OPTIONS_SCHEMA = Schema(schema.schema_for_keys(NETWORK_OPTION_KEYS))
 DECLARED_NETWORKS_KEY = Key(
@@ -126,7 +133,8 @@ def network_fields(service: Mapping[str, Any], declared: Mapping[str, Any]) -> d
         return {"network": service["network"]}
     networks = service.get("networks", (DEFAULT_NETWORK,))
     internal = all(_is_internal(name, declared) for name in networks)
-    return {"network": NetworkMode.CLUSTER, "networks": networks, "internal": internal}
+    names = (SHARED_NETWORK_PREFIX + name if declared.get(name, {}).get("shared") else name for name in networks)
+    return {"network": NetworkMode.CLUSTER, "networks": tuple(sorted(names)), "internal": internal}
 
 
 def _is_internal(network: str, declared: Mapping[str, Any]) -> bool:

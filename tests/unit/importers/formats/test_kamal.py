@@ -87,7 +87,7 @@ def test_proxy_without_host_becomes_catch_all_domain() -> None:
     """Only one service can be the catch-all, so a second one needs a domain."""
     roles = {"web": ["192.0.2.1"], "api": {"proxy": {"app_port": 3000}}}
     result = import_kamal({"proxy": {"app_port": 80, "response_timeout": 5}, "servers": roles})
-    services = parser.parse_services(result.text, Path("services.yml"), environment={"SHOP_API_DOMAIN": "b.test"})
+    services = parser.parse_services(result.text, Path("services.yml"), variables={"SHOP_API_DOMAIN": "b.test"})
     assert [(each.domain, each.route.timeout) for each in services] == [("*", 5), ("b.test", 5)]
     assert "over plain HTTP; set a domain to get HTTPS" in messages(result)
 
