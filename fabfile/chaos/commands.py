@@ -17,12 +17,13 @@ from ..config.model.cluster import ROLES, Cluster
 from ..console.audit_hooks import record_change_start
 from ..console.command import command
 from ..console.inputs import load_inventory
+from ..console.names import resolve_service
 from ..console.options import parse_comma_list
 from ..console.output import confirm, print_errors, print_json, print_message, substitute_program_name
 from ..console.terminal import create_console
 from ..lab.power import find_power_switch, is_lab_node
 from ..ssh.fleet import Fleet
-from ..volumes.commands import open_context
+from ..volumes.commands import open_context, resolve_volume_argument
 from . import operations, restore_drill, store, views
 from .faults.catalog import ALL_FAULTS, get_fault
 from .faults.guarantees import GUARANTEES
@@ -233,6 +234,7 @@ def restore_volume(
     yes: bool = False,
     json: bool = False,
     junit: str = "",
+    env: str = "",
     inventory_: str = "",
     debug: bool = False,
 ) -> None:
@@ -241,6 +243,7 @@ def restore_volume(
     The copy has no network, and is deleted afterwards. The running service and its data are not touched.
     """
     views.check_junit_path(junit)
+    name = resolve_volume_argument(inventory_, name, env)
     with open_context(inventory_, f"chaos.restore-volume {name}", name) as context:
         plan, cluster = restore_drill.prepare(context, name, host=host, destination=from_), context.fleet.cluster.name
         if dry_run and json:
@@ -289,6 +292,8 @@ def make_fault_task(fault: Fault) -> Any:
 
     kind = inspect.Parameter.POSITIONAL_OR_KEYWORD
     defaults: dict[str, str | bool] = {**{name: a.default for name, a in arguments.items()}, **_DRILL_OPTIONS}
+    if "service" in fault.target_kinds:
+        defaults["env"] = ""
     parameters = [inspect.Parameter(name, kind, default=default) for name, default in defaults.items()]
     body.__signature__ = inspect.Signature([inspect.Parameter("c", kind), *parameters])  # type: ignore[attr-defined]
     body.__name__ = fault.name.replace("-", "_")
@@ -305,7 +310,7 @@ def _run_drill_command(fault: Fault, values: dict[str, str], options: dict[str, 
     cluster = load_inventory(options["inventory_"])
     views.check_junit_path(options["junit"])
     request = DrillRequest(
-        options["target"],
+        _qualify_target(cluster, options["target"], options.get("env", "")),
         values,
         _parse_positive_int("ttl", "seconds", options["ttl"]),
         options["force"].strip(),
@@ -331,6 +336,17 @@ def _run_drill_command(fault: Fault, values: dict[str, str], options: dict[str, 
     views.write_junit(options["junit"], [record])
     if code := views.drill_exit_code([record]):
         raise Exit(code=code)
+
+
+def _qualify_target(cluster: Cluster, target: str, env: str) -> str:
+    """Resolve the name in `service:NAME@HOST`. Other targets are not specific to an application."""
+    kind, _, rest = target.partition(":")
+    if kind != "service":
+        if env:
+            raise InputError(["--env: requires --target service:NAME"], "other targets are chosen from all applications")
+        return target
+    name, separator, host = rest.partition("@")
+    return f"service:{resolve_service(cluster, name, env)}{separator}{host}"
 
 
 def _parse_positive_int(option: str, unit: str, text: str) -> int | None:

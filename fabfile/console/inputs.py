@@ -18,9 +18,10 @@ from .audit_hooks import set_audited_cluster
 from .output import print_message
 
 
-def load_inventory(path: str | None) -> Cluster:
-    """Load and validate hosts.yml, and print its warnings."""
-    return _prepare_cluster(*load_hosts_file(path, os.environ, Path.cwd()))
+def load_inventory(path: str | None, warn: bool = True) -> Cluster:
+    """Load and validate hosts.yml, and print its warnings if `warn` is set."""
+    cluster, warnings = load_hosts_file(path, os.environ, Path.cwd())
+    return _prepare_cluster(cluster, warnings if warn else ())
 
 
 def load_with_services(path: str | None, warn: bool = True) -> tuple[Cluster, Services]:

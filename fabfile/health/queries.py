@@ -7,12 +7,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.backup_health import BackupHealth
 from nexus_agents.protocol.keys import BACKUP_HEALTH_INPUTS, BACKUP_POLICIES, CATALOG_NODE, INSTANCE_PREFIX, ROUTES, VOLUMES
 from nexus_agents.protocol.routes import Route, RouteTable
 
 from ..artifacts.model import parse_version
 from ..common.errors import HostError, InputError, parsing_host_data
+from ..console.names import NameScope
 from ..consul_client.acl_drift import detect_acl_drift
 from ..consul_client.api import Consul, parse_member_liveness, query_first_server
 from ..consul_client.kv import KvEntry, KvStore
@@ -40,6 +42,8 @@ def find_service(health: ServicesHealth, name: str) -> ServiceHealth:
     """Return the health of one service. Raises InputError if there is no such service."""
     services = {s.name: s for s in health.services}
     if name not in services:
+        if suggestion := NameScope(DEFAULT_APP, {s.name: s.app for s in health.services}).suggest(name):
+            raise InputError([f"{name}: service not found; {suggestion}"], "inv service.list")
         raise InputError([f"{name}: service not found (deployed: {', '.join(services) or 'none'})"], "inv service.list")
     return services[name]
 

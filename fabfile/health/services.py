@@ -8,6 +8,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.capacity import Shortage
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.dns import DnsStatus
@@ -169,6 +170,7 @@ class ServiceHealth:
     postponed_reason: str = ""
     shortage: Shortage | None = None
     has_drained_hosts: bool = False
+    app: str = DEFAULT_APP
 
     @property
     def is_reverted(self) -> bool:
@@ -260,6 +262,7 @@ class ServiceHealth:
         """Return the stable `--json` representation."""
         return {
             "name": self.name,
+            "app": self.app,
             "address": self.address,
             "desired": "all" if self.desired is None else self.desired,
             "passing": self.passing,

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any, TypeVar
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.assignments import Assignment, PlacementFailure, ReleaseRecord, ReleaseState
 from nexus_agents.protocol.capacity import Shortage
 from nexus_agents.protocol.codec import try_from_data, valid_entries
@@ -75,9 +76,9 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
     replica_counts = valid_entries(int, values.get(keys.REPLICA_COUNTS))
     waiting = valid_entries(str, values.get(keys.BLOCKED_SERVICES))
     shortages = valid_entries(Shortage, values.get(keys.SHORTAGES))
-    updates = parse_updates(
-        desired.services, [s for a in assignments.values() for s in a.services.values()], waiting, values
-    )
+    assigned = [spec for assignment in assignments.values() for spec in assignment.services.values()]
+    apps = {spec.name: spec.app for spec in (*assigned, *desired.services.values())}  # a removed service may still run
+    updates = parse_updates(desired.services, assigned, waiting, values)
     desired = replace(desired, services={name: update.spec for name, update in updates.items() if update.spec})
     anonymous = valid_entries(AnonymousVolumes, values.get(keys.ANONYMOUS_VOLUMES))
     requests = try_from_data(HostRequestStatus, values.get(keys.HOST_REQUEST_STATUS)) or HostRequestStatus()
@@ -120,6 +121,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
                 awaits=tuple(map(sanitize_line, update.awaits)),
                 shortage=shortages.get(name),
                 has_drained_hosts=bool(drained),
+                app=sanitize_line(apps.get(name, DEFAULT_APP)),
             )
         )
     epoch = as_count(try_from_data(int, values.get(keys.EPOCH)))

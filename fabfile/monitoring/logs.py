@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import sys
 import time
+from dataclasses import replace
 from datetime import datetime, timezone
 
 from invoke.context import Context
@@ -15,6 +16,7 @@ from ..common.errors import HostError, InputError
 from ..common.formatting import format_local_time, quote_value
 from ..console.command import command
 from ..console.inputs import load_inventory, select_hosts
+from ..console.names import fetch_service_scope, resolve_service
 from ..console.options import parse_comma_list
 from ..console.output import print_errors, print_message
 from ..console.terminal import create_console
@@ -35,6 +37,7 @@ from ..ssh.queries import find_unit
 PRIORITIES = ("emerg", "alert", "crit", "err", "warning", "notice", "info", "debug")
 _ERROR_PRIORITY, _WARNING_PRIORITY = 3, 4
 _SERVICE_UNIT_PREFIX = "nexus-svc-"  # stripped, so that a service's unit is shown as the service name
+_CLUSTER_UNITS = ["nexus-*", "consul.service", "caddy.service"]
 _HELP = {
     "service": "show only these services, such as web,api",
     "unit": "show only these units, such as caddy,consul; quote glob patterns",
@@ -61,6 +64,7 @@ def logs(
     lines: int = -1,
     follow: bool = False,
     json: bool = False,
+    env: str = "",
     inventory_: str = "",
     debug: bool = False,
 ) -> None:
@@ -69,6 +73,7 @@ def logs(
         inventory_,
         hosts,
         service=service,
+        env=env,
         unit=unit,
         until=until,
         priority=priority,
@@ -89,11 +94,14 @@ def service_logs(
     since: str = "",
     grep: str = "",
     json: bool = False,
+    env: str = "",
     inventory_: str = "",
     debug: bool = False,
 ) -> None:
     """Show a service's logs from all instances. Short for `logs --service NAME --hosts workers`."""
-    _show_logs(inventory_, "workers", service=name, since=since, grep=grep, lines=lines, follow=follow, as_json=json)
+    _show_logs(
+        inventory_, "workers", service=name, env=env, since=since, grep=grep, lines=lines, follow=follow, as_json=json
+    )
 
 
 @command(
@@ -128,12 +136,16 @@ def _show_logs(
     follow: bool,
     as_json: bool,
     service: str = "",
+    env: str = "",
     unit: str = "",
     until: str = "",
     priority: str = "",
 ) -> None:
     """Print the lines that the options of `logs` select. Exit with code 1 if there are none, or a host is unreadable."""
-    query = _build_log_query(_select_units(service, unit), lines, since, until, grep, priority)
+    services, units = _parse_services(service), parse_comma_list("--unit", unit)
+    query = _build_log_query(units, lines, since, until, grep, priority)
+    if env and not service:
+        raise InputError(["--env: requires a service"], f"inv logs web --env {quote_value(env)}")
     if follow and until:
         raise InputError(["--until: cannot be combined with --follow"], "omit --follow or --until")
     cluster = load_inventory(inventory)
@@ -143,6 +155,8 @@ def _show_logs(
             "give a host that role, or run inv add-worker ADDRESS",
         )
     selected = select_hosts(cluster, hosts)
+    services = [resolve_service(cluster, name, env) for name in services]
+    query = replace(query, units=[*(unit for name in services for unit in service_units(name)), *units] or _CLUSTER_UNITS)
     view = LogView(max(len(host.name) for host in selected), as_json, follow)
     with Fleet(cluster, selected) as fleet:
         started = time.monotonic()
@@ -155,17 +169,16 @@ def _show_logs(
         if result.errors:  # some lines may be missing
             raise Exit(code=1)
         if not result.lines:
-            raise _no_logs_error(fleet, service, unit)
+            raise _no_logs_error(fleet, ",".join(services), unit)
 
 
-def _select_units(service: str, unit: str) -> list[str]:
-    """Return the unit names or globs to read; all of the cluster's units by default. Raises InputError."""
-    services, units = parse_comma_list("--service", service), parse_comma_list("--unit", unit)
+def _parse_services(service: str) -> list[str]:
+    """Split `--service`. Raises InputError if a name is invalid."""
+    services = parse_comma_list("--service", service)
     for name in services:
-        if not name.replace("-", "").isalnum():
+        if not name.replace("-", "").replace("_", "").isalnum():
             raise InputError([f"--service {quote_value(name)}: is not a valid service name"], "inv service.list")
-    expanded = [unit_name for name in services for unit_name in service_units(name)]
-    return [*expanded, *units] or ["nexus-*", "consul.service", "caddy.service"]
+    return services
 
 
 def _build_log_query(units: list[str], lines: int, since: str, until: str, grep: str, priority: str) -> JournalQuery:
@@ -195,6 +208,8 @@ def _no_logs_error(fleet: Fleet, service: str, unit: str) -> Exception:
     if unit and not service and not any(character in unit for character in "*?[,"):
         find_unit(fleet, unit)
     hint = "inv service.list shows the running services" if service else "widen the search: --since 2d, or fewer filters"
+    if service and service not in (scope := fetch_service_scope(fleet.cluster)).owners:
+        hint = scope.suggest(service) or hint
     return HostError(service or unit or "all units", "no matching log lines on any host", hint)
 
 

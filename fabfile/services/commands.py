@@ -19,6 +19,7 @@ from ..console.attach import AttachedTerminal, run_attached
 from ..console.audit_hooks import record_change_start
 from ..console.command import command
 from ..console.inputs import load_inventory, load_with_services, trailing_command
+from ..console.names import resolve_service
 from ..console.options import parse_comma_list
 from ..console.output import confirm, print_json, print_message
 from ..consul_client.api import query_first_server
@@ -47,9 +48,10 @@ _INSTANCE_HELP = {
 
 
 @command(name="list", help={"name": "list the instances of this service, with their addresses"})
-def list_(c: Context, name: str = "", inventory_: str = "", json: bool = False, debug: bool = False) -> None:
+def list_(c: Context, name: str = "", env: str = "", inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """List the services with their desired and passing instances and hosts."""
-    cluster, _ = load_with_services(inventory_)
+    cluster = load_inventory(inventory_)
+    name = resolve_service(cluster, name, env)
     with Fleet(cluster) as fleet:
         check_vault_present(fleet)
         health = fetch_services_health(manager_remotes(fleet))
@@ -176,9 +178,10 @@ def _wait_and_finish(cluster: Cluster, services: Services, names: set[str] | Non
 
 
 @command(positional=["name"], help={"name": "service name"})
-def restart(c: Context, name: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
+def restart(c: Context, name: str, env: str = "", inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
     """Restart a service's instances one at a time. Unless it is stop-first, each replacement becomes healthy first."""
-    cluster, _ = load_with_services(inventory_)
+    cluster = load_inventory(inventory_)
+    name = resolve_service(cluster, name, env)
     with Fleet(cluster) as fleet:
         state = fetch_restart_state(fleet, name)
         hosts = ", ".join(summarize_places(instance.host for instance in state.service.instances))
@@ -191,9 +194,10 @@ def restart(c: Context, name: str, inventory_: str = "", yes: bool = False, debu
 @command(
     positional=["name"], help={"name": "job name (a service with a schedule)", "detach": "do not wait for it to finish"}
 )
-def start(c: Context, name: str, detach: bool = False, inventory_: str = "", debug: bool = False) -> None:
+def start(c: Context, name: str, detach: bool = False, env: str = "", inventory_: str = "", debug: bool = False) -> None:
     """Run a job now and wait for it to finish."""
-    cluster, _ = load_with_services(inventory_)
+    cluster = load_inventory(inventory_)
+    name = resolve_service(cluster, name, env)
     with Fleet(cluster) as fleet:
         record_change_start(f"run {name}")
         host, due = jobs.start_run(fleet, name)
@@ -271,20 +275,21 @@ def rollback(
 
 
 @command(name="exec", positional=["name"], help=_INSTANCE_HELP)
-def exec_(c: Context, name: str, host: str = "", inventory_: str = "", debug: bool = False) -> None:
+def exec_(c: Context, name: str, host: str = "", env: str = "", inventory_: str = "", debug: bool = False) -> None:
     """Run a command in a running instance, with a terminal if available. Exits with the command's exit code."""
-    _run_program("exec", load_inventory(inventory_), name, host)
+    _run_program("exec", load_inventory(inventory_), name, host, env)
 
 
 @command(positional=["name"], help=_INSTANCE_HELP)
-def run(c: Context, name: str, host: str = "", inventory_: str = "", debug: bool = False) -> None:
+def run(c: Context, name: str, host: str = "", env: str = "", inventory_: str = "", debug: bool = False) -> None:
     """Run a command in a temporary instance. Exits with the command's exit code."""
-    _run_program("run", load_inventory(inventory_), name, host)
+    _run_program("run", load_inventory(inventory_), name, host, env)
 
 
-def _run_program(verb: str, cluster: Cluster, name: str, host: str) -> None:
+def _run_program(verb: str, cluster: Cluster, name: str, host: str, env: str) -> None:
     """Run the command that follows `--` through the worker agent. If it fails, exit with its exit code."""
     program = trailing_command(f"service.{verb} {name} -- sh")
+    name = resolve_service(cluster, name, env)
     terminal = AttachedTerminal()
     with Fleet(cluster) as fleet:
         instance_host, slot = _select_instance(fleet, name, host)

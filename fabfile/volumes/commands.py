@@ -19,6 +19,7 @@ from ..common.errors import InputError, NexusError
 from ..common.formatting import format_bytes, format_local_time, format_seconds
 from ..console.command import command
 from ..console.inputs import load_inventory, load_with_services
+from ..console.names import resolve_volume
 from ..console.output import confirm, confirm_by_name, print_errors, print_json, print_message, print_table
 from ..health.backups import BACKUP_COLUMNS, backup_problems, backup_rows, volume_backups_json
 from ..health.capacity import check_change_fits
@@ -57,6 +58,12 @@ def open_context(inventory: str, command_line: str, name: str = "", read_only: b
     with Fleet(cluster) as fleet:
         survey, servers = survey_volumes(fleet, services, name, read_only)
         yield VolumeContext(fleet, servers, survey, command_line, print_message, services)
+
+
+def resolve_volume_argument(inventory: str, name: str, env: str) -> str:
+    """Return the cluster-wide name of a volume that a command line names. Raises InputError if it is invalid."""
+    check_volume_name(name)
+    return resolve_volume(load_inventory(inventory, warn=False), name, env)
 
 
 def _wait_for_services(context: VolumeContext, name: str, stopped_at: float | None) -> None:
@@ -120,8 +127,11 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
 
 
 @command(positional=["name", "host"], help={"name": _NAME_HELP, "host": "the target host"})
-def move(c: Context, name: str, host: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
+def move(
+    c: Context, name: str, host: str, env: str = "", inventory_: str = "", yes: bool = False, debug: bool = False
+) -> None:
     """Move a volume and its services to another host, retaining the old copy. If interrupted, re-run it or move it back."""
+    name = resolve_volume_argument(inventory_, name, env)
     with open_context(inventory_, f"volume.move {name} {host}", name) as context:
         placements = plan_move(context.survey, context.fleet.cluster, name, host)
         placements = [
@@ -148,9 +158,13 @@ def move(c: Context, name: str, host: str, inventory_: str = "", yes: bool = Fal
 
 
 @command(positional=["old", "new"], help={"old": "the volume's name in the cluster", "new": "its new name"})
-def rename(c: Context, old: str, new: str, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
+def rename(
+    c: Context, old: str, new: str, env: str = "", inventory_: str = "", yes: bool = False, debug: bool = False
+) -> None:
     """Rename a volume, copy its backups and restart its services. Edit services.yml before or after. Safe to re-run."""
     check_names(old, new)
+    old, new = (resolve_volume_argument(inventory_, name, env) for name in (old, new))
+    check_names(old, new)  # the application's prefix can make them equal, or too long
     with open_context(inventory_, f"volume.rename {old} {new}") as context:
         if (plan := prepare_rename(context, old, new)) is None:
             print_message(f"nothing to rename: {old} does not exist, and {new} is on {context.survey.placements[new].host}")
@@ -209,6 +223,7 @@ def backup(
     files: bool = False,
     file: str = "",
     to: str = "",
+    env: str = "",
     inventory_: str = "",
     yes: bool = False,
     json: bool = False,
@@ -218,6 +233,7 @@ def backup(
     if file:
         _reject_with_file({"--to": to, "--json": json and file == STDIO}, file)
         check_backup_target(file)
+    name = resolve_volume_argument(inventory_, name, env)
     with open_context(inventory_, f"volume.backup {name}", name, read_only=live and bool(file)) as context:
         if file:
             result = _back_up_to_file(context, name, file, live=live, files=files, yes=yes)
@@ -295,9 +311,17 @@ def _back_up_to_repositories(
 
 @command(positional=["name"], help={"name": _NAME_HELP, "from_": _FROM_HELP, "all_": "also list the older backups"})
 def backups(
-    c: Context, name: str, from_: str = "", all_: bool = False, inventory_: str = "", json: bool = False, debug: bool = False
+    c: Context,
+    name: str,
+    from_: str = "",
+    all_: bool = False,
+    env: str = "",
+    inventory_: str = "",
+    json: bool = False,
+    debug: bool = False,
 ) -> None:
     """List a volume's backups in the repositories, newest last. Also works for a volume that has been removed."""
+    name = resolve_volume_argument(inventory_, name, env)
     with open_context(inventory_, f"volume.backups {name}", name, read_only=True) as context:
         listing = list_backups(context, load_keyring(context.fleet.cluster), name, from_)
     shown = listing.backups if all_ else listing.backups[-_LISTED_BACKUPS:]
@@ -334,6 +358,7 @@ def restore(
     host: str = "",
     from_: str = "",
     partial: bool = False,
+    env: str = "",
     inventory_: str = "",
     yes: bool = False,
     json: bool = False,
@@ -343,6 +368,7 @@ def restore(
     if file:
         _reject_with_file({"--at": at, "--from": from_, "--partial": partial}, file)
         size, kind = verify_backup(file)
+    name = resolve_volume_argument(inventory_, name, env)
     with open_context(inventory_, f"volume.restore {name}", name) as context:
         if file:
             with open_backup_for_reading(file) as content:
@@ -401,6 +427,7 @@ def check(
     repair: bool = False,
     accept: bool = False,
     from_: str = "",
+    env: str = "",
     inventory_: str = "",
     yes: bool = False,
     json: bool = False,
@@ -409,6 +436,7 @@ def check(
     """Read all data of a volume's backups, and list the open findings. The primary also reads it in rotation."""
     if repair and accept:
         raise InputError(["--repair cannot be combined with --accept"], "repair first, then accept what remains")
+    name = name if name == CONSUL else resolve_volume_argument(inventory_, name, env)
     with open_context(inventory_, f"volume.check {name}", "" if name == CONSUL else name) as context:
         destinations, errors = integrity.maintained_destinations(context, name, from_), {}
         if accept:
@@ -434,8 +462,11 @@ def check(
     positional=["name"],
     help={"name": "the volume, or a copy shown by volume.list", "host": "the host to delete it from, if several have it"},
 )
-def remove(c: Context, name: str, host: str = "", inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
+def remove(
+    c: Context, name: str, host: str = "", env: str = "", inventory_: str = "", yes: bool = False, debug: bool = False
+) -> None:
     """Permanently delete a volume or an old copy. Fails if a service uses it."""
+    name = resolve_volume_argument(inventory_, name, env)
     with open_context(inventory_, f"volume.remove {name}", name) as context:
         directory, placement = plan_removal(context.survey, name, host)
         changed = f", last changed {format_local_time(directory.changed, '%Y-%m-%d %H:%M')}" if directory.changed else ""
@@ -458,6 +489,7 @@ def download(
     file: str,
     at: str = "",
     from_: str = "",
+    env: str = "",
     inventory_: str = "",
     json: bool = False,
     debug: bool = False,
@@ -466,6 +498,7 @@ def download(
     if json and file == STDIO:
         raise InputError(["--json cannot be combined with FILE (-)"], "specify a file")
     check_backup_target(file)
+    name = resolve_volume_argument(inventory_, name, env)
     with open_context(inventory_, f"volume.download {name}", name, read_only=True) as context:
         saved = download_backup(context, name, file, at=at, destination=from_)
     if file != STDIO:
@@ -479,9 +512,11 @@ def download(
     positional=["name"],
     help={"name": _NAME_HELP, "from_": "also print the location and any S3 key of this entry of `backups` in hosts.yml"},
 )
-def key(c: Context, name: str, from_: str = "", inventory_: str = "", json: bool = False, debug: bool = False) -> None:
-    """Print the secret shell variables with which restic opens a volume's backups. Contacts no host."""
-    check_volume_name(name)
+def key(
+    c: Context, name: str, from_: str = "", env: str = "", inventory_: str = "", json: bool = False, debug: bool = False
+) -> None:
+    """Print the secret shell variables with which restic opens a volume's backups. Needs no running host."""
+    name = resolve_volume_argument(inventory_, name, env)
     variables = restic_environment(load_inventory(inventory_), name, from_)
     if json:
         print_json(variables)

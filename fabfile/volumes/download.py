@@ -73,7 +73,7 @@ def _warn_about_newest(context: VolumeContext, name: str, listing: BackupListing
 def restic_environment(cluster: Cluster, name: str, destination: str) -> dict[str, str]:
     """Return restic's variables for a volume: its password and, for a `destination`, the location and any S3 key.
 
-    The location in a repository host is a path on that host. No host is contacted.
+    The location in a repository host is a path on that host.
 
     Raises:
         RefusedError: The secrets are missing.

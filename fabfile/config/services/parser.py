@@ -63,6 +63,7 @@ _SOURCE_SCHEMA, _IMAGE_AND_SOURCE_SCHEMA = (
 _STATIC_SCHEMA = Schema(schema_for_keys(map(source.key_with_static, SERVICE_KEYS), suggestions.suggest_service_key))
 
 _OTHER_TOP_KEYS = ("services", "networks", "environments")
+_SERVICES_BLOCK = re.compile(r"^services:.*(\n([ \t\r#].*)?$)*", re.MULTILINE)
 _KEY_NAMES = [key.name for key in SERVICE_KEYS]
 
 
@@ -108,9 +109,11 @@ def parse_application(text: str, source: Path) -> Application:
     """Parse only `app` and `cluster`, for commands that must work while the services have errors.
 
     Raises:
-        InputError: The text is not valid YAML, or one of these keys is invalid or may be misspelled.
+        InputError: The text outside `services` is not valid YAML, or one of these keys is invalid or may be misspelled.
     """
     tree = parse_yaml(text, merges=True)
+    if tree.value is None:  # a syntax error in the services must not block `logs` or `service.restart`
+        tree = parse_yaml(_SERVICES_BLOCK.sub(lambda block: "\n" * block[0].count("\n"), text), merges=True)
     top = tree.value if isinstance(tree.value, dict) else {}
     keys = [key.name for key in APPLICATION_KEYS]
     # Without `app`, an unknown key may be a typo for it, and the command would act on the default application.

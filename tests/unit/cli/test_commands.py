@@ -64,11 +64,9 @@ def run_failing(task: Any, *args: object, **options: object) -> int:
     [
         (deploy_commands.plan, ()),
         (deploy_commands.deploy, ()),
-        (services_commands.list_, ()),
         (services_commands.deploy, ()),
         (services_commands.scale, ("web", "2")),
         (services_commands.stop, ("web",)),
-        (services_commands.restart, ("web",)),
         (membership.add_worker, ("192.0.2.2",)),
         (secrets.rotate, ("gossip",)),
     ],

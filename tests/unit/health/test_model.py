@@ -187,6 +187,7 @@ def test_json_has_documented_keys() -> None:
     assert fields["services"] == [
         {
             "name": "app",
+            "app": "default",
             "address": None,
             "desired": 3,
             "passing": 1,

@@ -213,6 +213,7 @@ def test_json_has_documented_keys() -> None:
     service = parse_service({"web": spec(all=True, low=0)}, ON_W1, RUNNING_ON_W1, ALL_PASSING)
     assert json.loads(json.dumps(service.json())) == {
         "name": "web",
+        "app": "default",
         "address": None,
         "desired": "all",
         "passing": 1,
