@@ -9,7 +9,7 @@
 #        instance-network.sh rebind-resolver                   mount resolv.conf into the running commands again
 #        instance-network.sh dns                               become dnsmasq
 # ID is an instance's address, or the name of a one-off run, which gets a free address.
-# RESOLVER is `recursive`, `internal` or `none`.
+# RESOLVER is `recursive`, `internal` or `none`. On the host network, `:APP` after it selects a named application's server.
 #
 # The interface group of a bridge port ends in the last octet of its address. The router's rules drop frames with any other IP or
 # MAC address, and an instance cannot change the host's end of its veth pair.
@@ -31,7 +31,7 @@ fail() {
 # The router writes these before it lets anything start.
 read_settings() {
   read -r gateway service_range resolver dns_port internal_resolver internal_dns_port first_lease last_lease mark \
-    <"$runtime/settings"
+    first_app_dns_port <"$runtime/settings"
   prefix=${gateway%.*}
 }
 
@@ -211,7 +211,8 @@ cgroup_parent() {
 
 docker_run() {
   id=$1
-  case "$2" in
+  case "$2" in *:*) read -r resolver internal_resolver <"$runtime/apps/${2#*:}/resolvers" ;; esac
+  case "${2%:*}" in
     internal) resolver=$internal_resolver ;;
     none) resolver= ;;
   esac
@@ -259,15 +260,41 @@ rebind_resolver() {
   done
 }
 
-# The second server has no upstream. If either one exits, systemd restarts both.
+# `become_dnsmasq recursive|internal DIRECTORY PORT`. An internal server has no upstream.
+become_dnsmasq() {
+  if [ "$1" = internal ]; then options=--no-resolv; else options='--cache-size=1000 --dns-forward-max=1000'; fi
+  # shellcheck disable=SC2086  # a list of options
+  exec dnsmasq --keep-in-foreground --conf-file=/dev/null --pid-file --bind-interfaces "--listen-address=$gateway" "--port=$3" \
+    --no-hosts "--hostsdir=$2" --domain-needed --local=/nexus.internal/service.consul/host.docker.internal/ $options
+}
+
+# Run the two servers of each numbered directory that the router creates. A server that exits restarts without the others.
+serve_applications() {
+  exec 3<>"$runtime/app-dns.wake"
+  number=0 port=$first_app_dns_port
+  while :; do
+    while [ -d "$runtime/app-dns/$number" ]; do
+      for kind in recursive internal; do
+        while :; do
+          (become_dnsmasq "$kind" "$runtime/app-dns/$number" "$port") || :
+          sleep 0.2
+        done &
+        port=$((port + 1))
+      done
+      number=$((number + 1))
+    done
+    read -r _ <&3
+  done
+}
+
+# If a server of the default application exits, systemd restarts all servers.
 run_dns() {
-  set -- dnsmasq --keep-in-foreground --conf-file=/dev/null --pid-file --bind-interfaces "--listen-address=$gateway" \
-    --no-hosts "--hostsdir=$runtime/dns" --domain-needed --local=/nexus.internal/service.consul/host.docker.internal/
+  { (serve_applications) || kill $$; } &
   {
-    "$@" "--port=$internal_dns_port" --no-resolv || :
+    (become_dnsmasq internal "$runtime/dns" "$internal_dns_port") || :
     kill $$
   } &
-  exec "$@" "--port=$dns_port" --cache-size=1000 --dns-forward-max=1000
+  become_dnsmasq recursive "$runtime/dns" "$dns_port"
 }
 
 main() {

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from ..common.atomic_files import write_atomically
 from ..common.runtime import Thread, now, sleep, wall_time
+from ..protocol.applications import short_name
 from ..protocol.backups import FailureReason
 from ..protocol.keys import instance_id
 from ..protocol.rollouts import HEALTHY_DEADLINE
@@ -81,8 +82,9 @@ def describe_isolation(spec: ServiceSpec, volume: str) -> str:
 
 def isolated_spec(spec: ServiceSpec, mounts: Sequence[VolumeMount], host: str) -> ServiceSpec:
     """Return the spec of the copy. In a container, the service's own names lead to the copy, as in `psql -h db`."""
-    hostname = spec.hostname or container_hostname(spec.name, host)  # some programs store it with their data
-    own_names = tuple(f"{name}:{_LOOPBACK}" for name in dict.fromkeys((spec.name, hostname, *spec.aliases)))
+    name = short_name(spec.app, spec.name)
+    hostname = spec.hostname or container_hostname(name, host)  # some programs store it with their data
+    own_names = tuple(f"{each}:{_LOOPBACK}" for each in dict.fromkeys((name, hostname, *spec.aliases)))
     return replace(
         spec.unassigned(),
         network=NetworkMode.NONE,

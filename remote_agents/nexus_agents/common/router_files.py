@@ -5,9 +5,12 @@ from __future__ import annotations
 SCRIPT = "/usr/local/lib/nexus/instance-network.sh"
 ROUTER_DIR = "/run/nexus-router"
 RESOLV_CONF = f"{ROUTER_DIR}/resolv.conf"  # for instances; exists once the router has loaded its rules
+# A directory for each named application. On the host network, the source address does not identify the application, so these
+# files name virtual addresses of its own DNS servers: `resolv.conf`, and `resolvers` with the line `RECURSIVE INTERNAL`.
+APPS_DIR = f"{ROUTER_DIR}/apps"
 # A file for each local address that has rules. It contains the service's name, or a one-off run's lease.
 ROUTED_DIR = f"{ROUTER_DIR}/routed"
-# A file for each address that a one-off run has claimed, with the line `NAME internal|external NETWORK...`.
+# A file for each address that a one-off run has claimed, with the line `NAME internal|external APP NETWORK...`.
 LEASES_DIR = f"{ROUTER_DIR}/leases"
 # The router drops packets to port 0 of this address. Caddy dials it to wait without a timer; see `balancer.caddy.delivery`.
 BLACK_HOLE = "127.0.0.9"

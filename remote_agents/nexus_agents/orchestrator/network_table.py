@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from ..protocol import keys
+from ..protocol.applications import short_name
 from ..protocol.assignments import AssignmentVersion
 from ..protocol.network import AddressLedger, DesiredHosts, Endpoint, HttpSettings, NetworkTable, ServiceEntry, TableVersion
 from ..protocol.reports import InstanceReport
@@ -198,10 +199,12 @@ def make_endpoint(host: str, instance: str, spec: ServiceSpec, address: str) -> 
 def _spec_entry(spec: ServiceSpec) -> ServiceEntry:
     """Return a spec's entry, without its address and endpoints."""
     if spec.unverified:  # from a worker's disk, so it must not claim names or open ports on other hosts
-        return ServiceEntry(address="", networks=spec.networks, internal=spec.internal)
+        return ServiceEntry(address="", app=spec.app, networks=spec.networks, internal=spec.internal)
+    own_name = short_name(spec.app, spec.name)
     return ServiceEntry(
         address="",
-        aliases=tuple(name for name in dict.fromkeys((*spec.aliases, spec.hostname)) if name and name != spec.name),
+        app=spec.app,
+        aliases=tuple(name for name in dict.fromkeys((*spec.aliases, spec.hostname)) if name and name != own_name),
         networks=spec.networks,
         internal=spec.internal,
         publish=tuple(port for port in spec.ports if port.public),

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network
 
+from .applications import DEFAULT_APP
 from .codec import LENIENT, OPTIONAL, StrEnum, wire
 from .spec import PortMapping, PortProtocol
 
@@ -19,10 +20,16 @@ HOST_NAMES = (f"host.{DNS_DOMAIN}", "host.docker.internal")  # an instance reach
 DEFAULT_NETWORK = "default"
 # dnsmasq listens on these ports of the mesh address, so that port 53 stays free for other programs.
 DNS_PORT, INTERNAL_DNS_PORT = 8304, 8305
+APP_DNS_PORTS = range(61056, 62000)  # two for each named application on the host, above the ephemeral ports
 
 # The last octet of the addresses in a host's /24. The host itself has 1.
 INSTANCE_OCTETS = range(2, 231)  # assigned by the primary
 ONE_OFF_OCTETS = range(231, 255)  # chosen on the host, for release commands and `service.run`; never a destination
+
+
+def application_domain(app: str) -> str:
+    """Return the domain in which other applications find this one's services. `web.shop` alone could be a public name."""
+    return f"{app}.{DNS_DOMAIN}"
 
 
 def resolver_address(network_range: str) -> str:
@@ -127,6 +134,7 @@ class ServiceEntry:
     """A service's place in the network."""
 
     address: str  # stable for as long as the service exists
+    app: str = field(default=DEFAULT_APP, metadata=OPTIONAL)
     aliases: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # additional DNS names, including its `hostname`
     networks: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # empty on the host network
     internal: bool = field(default=False, metadata=OPTIONAL)  # it reaches only the services of its networks

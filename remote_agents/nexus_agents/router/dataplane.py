@@ -13,11 +13,13 @@ from dataclasses import astuple
 from pathlib import Path
 
 from ..common.notify import log, notify
-from ..common.router_files import LEASES_DIR, RESOLV_CONF, ROUTED_DIR, ROUTER_DIR, SCRIPT
+from ..common.router_files import APPS_DIR, LEASES_DIR, RESOLV_CONF, ROUTED_DIR, ROUTER_DIR, SCRIPT
 from ..common.runtime import now
-from ..protocol.network import DNS_PORT, INTERNAL_DNS_PORT, ONE_OFF_OCTETS
+from ..protocol.applications import DEFAULT_APP
+from ..protocol.network import APP_DNS_PORTS, DNS_PORT, INTERNAL_DNS_PORT, ONE_OFF_OCTETS
 from .dns import render_hosts, render_resolv_conf
 from .model import Flows, RouterSettings, Routing
+from .resolvers import SERVERS_DIR, AppResolvers, start_servers
 from .rules import PERMIT_MARK, render_reset, render_rules
 
 _CONFIGURE_INTERVAL = 30.0  # seconds between repairs of routes and sysctls, whose changes are not detected
@@ -43,8 +45,10 @@ class Dataplane:
         self._resolver_identity = _identity(_HOST_RESOLV_CONF)
         for directory in (LEASES_DIR, ROUTED_DIR, _HOSTS_FILE.parent):
             os.makedirs(directory, exist_ok=True)
+        self._app_resolvers = AppResolvers()
         resolvers = (settings.resolver, DNS_PORT, settings.internal_resolver, INTERNAL_DNS_PORT)
-        values = (settings.address, settings.service_range, *resolvers, ONE_OFF_OCTETS[0], ONE_OFF_OCTETS[-1], PERMIT_MARK)
+        leases = (ONE_OFF_OCTETS[0], ONE_OFF_OCTETS[-1])
+        values = (settings.address, settings.service_range, *resolvers, *leases, PERMIT_MARK, APP_DNS_PORTS[0])
         _write(Path(ROUTER_DIR, "settings"), " ".join(map(str, values)) + "\n")  # see `read_settings` in the script
         if _read(Path("/proc/sys/net/ipv4/ip_forward")) == "0\n":
             _FORWARDING_MARKER.touch()
@@ -55,11 +59,20 @@ class Dataplane:
 
     def apply(self, routing: Routing) -> None:
         """Load the rules, and publish the names."""
-        self._load(render_rules(self._settings, routing, _FORWARDING_MARKER.exists()))
+        numbers = self._app_resolvers.assign(routing.named_apps)
+        self._load(render_rules(self._settings, routing, _FORWARDING_MARKER.exists(), numbers))
         if self._publishes != bool(routing.published):
             self._publishes, self._configure_at = bool(routing.published), 0.0
         self._configure_host()
-        _write(_HOSTS_FILE, render_hosts(self._settings, routing))
+        _write(_HOSTS_FILE, render_hosts(self._settings, routing, DEFAULT_APP))
+        for app, number in numbers.items():
+            _write(SERVERS_DIR / str(number) / "hosts", render_hosts(self._settings, routing, app))
+        servers = {app: self._settings.app_resolvers(number) for app, number in numbers.items()}
+        start_servers([server.port for pair in servers.values() for server in pair])
+        for app, (recursive, internal) in servers.items():
+            if recursive.address:
+                _write(Path(APPS_DIR, app, "resolvers"), f"{recursive.address} {internal.address}\n")
+                _write_resolv_conf(Path(APPS_DIR, app, "resolv.conf"), recursive.address)
 
     def delete_flows(self, flows: Collection[Flows]) -> None:
         """Delete the connection tracking entries that match any of the filters."""
@@ -83,8 +96,7 @@ class Dataplane:
 
     def mark_routed(self, routing: Routing) -> None:
         """Let the instances and one-off runs of an applied routing start."""
-        if not os.path.exists(RESOLV_CONF):  # running commands could not mount a replaced file again
-            _write(Path(RESOLV_CONF), render_resolv_conf(self._settings, _read(_HOST_RESOLV_CONF)))
+        _write_resolv_conf(Path(RESOLV_CONF), self._settings.resolver)
         for address in set(os.listdir(ROUTED_DIR)) - routing.sources.keys():
             Path(ROUTED_DIR, address).unlink()
         for address, source in routing.sources.items():
@@ -168,6 +180,11 @@ def _read(path: Path) -> str:
     with contextlib.suppress(FileNotFoundError):
         return path.read_text(encoding="utf-8", errors="replace")
     return ""
+
+
+def _write_resolv_conf(path: Path, resolver: str) -> None:
+    if not path.exists():  # running commands could not mount a replaced file again
+        _write(path, render_resolv_conf(resolver, _read(_HOST_RESOLV_CONF)))
 
 
 def _write(path: Path, text: str) -> None:

@@ -12,7 +12,9 @@ from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network
 
 from ..common.network_state import NetworkState
+from ..protocol.applications import DEFAULT_APP, qualified_name, short_name
 from ..protocol.network import (
+    APP_DNS_PORTS,
     DNS_PORT,
     INTERNAL_DNS_PORT,
     ONE_OFF_OCTETS,
@@ -29,6 +31,16 @@ from ..protocol.spec import PortMapping, PortProtocol
 # 870 to 872 are the ports of protocol/backups.py.
 CLUSTER_PORTS = (870, 871, 872, 8300, 8301, 8302, 8303, DNS_PORT, INTERNAL_DNS_PORT)
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,252}")
+_APP = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")  # a DNS label, and a directory's name
+_FIRST_APP_RESOLVER = 56  # the last octet of its address
+
+
+@dataclass(frozen=True, slots=True)
+class Resolver:
+    """A local DNS server: its port on the mesh address, and the virtual address whose port 53 leads there, if it has one."""
+
+    port: int
+    address: str | None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -63,12 +75,19 @@ class RouterSettings:
         """The virtual address of the DNS server that refuses names outside the cluster."""
         return str(self.network[54])
 
+    def app_resolvers(self, number: int) -> tuple[Resolver, Resolver]:
+        """Return the recursive and the internal DNS server of a named application. Only the first 100 have addresses."""
+        octet, port = _FIRST_APP_RESOLVER + 2 * number, APP_DNS_PORTS[2 * number]
+        recursive, internal = (str(self.network[octet + n]) if octet < 256 else None for n in (0, 1))
+        return Resolver(port, recursive), Resolver(port + 1, internal)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Source:
     """A local instance or one-off run. `owner` is its service's name, or the run's lease."""
 
     owner: str
+    app: str
     networks: tuple[str, ...]
     internal: bool
 
@@ -78,6 +97,7 @@ class ServiceRoute:
     """A service, as seen from this host."""
 
     address: str
+    app: str
     aliases: tuple[str, ...]
     networks: tuple[str, ...]
     endpoints: tuple[Endpoint, ...]  # all in the table
@@ -117,6 +137,15 @@ class Routing:
     published: tuple[PublishedPort, ...] = ()
     invalid: tuple[str, ...] = ()  # names of the hosts and services that were left out
 
+    @property
+    def named_apps(self) -> set[str]:
+        """The applications, except the default one, that need DNS on this host.
+
+        A one-off run on the host network has no lease, so an application with such a service needs it on every host.
+        """
+        on_host = (s for s in self.services.values() if not s.networks or any(e.host_network for e in s.endpoints))
+        return ({source.app for source in self.sources.values()} | {service.app for service in on_host}) - {DEFAULT_APP}
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Flows:
@@ -133,7 +162,7 @@ def plan_routing(settings: RouterSettings, state: NetworkState | None, leases: M
     """Return the host's routing. An invalid host, service or lease is left out, so that it cannot block the others.
 
     Args:
-        leases: The one-off runs' lines `NAME internal|external NETWORK...`, by address.
+        leases: The one-off runs' lines `NAME internal|external APP NETWORK...`, by address.
     """
     if state is None:
         return Routing()
@@ -148,6 +177,7 @@ def plan_routing(settings: RouterSettings, state: NetworkState | None, leases: M
         targets = _select(states)
         services[name] = ServiceRoute(
             address=entry.address,
+            app=entry.app,
             aliases=entry.aliases,
             networks=entry.networks,
             endpoints=entry.endpoints,
@@ -157,7 +187,7 @@ def plan_routing(settings: RouterSettings, state: NetworkState | None, leases: M
             publish=entry.publish,
         )
         published += (p for p in _published(settings, name, entry, states) if p.port.host not in reserved)
-        source = Source(owner=name, networks=entry.networks, internal=entry.internal)
+        source = Source(owner=name, app=entry.app, networks=entry.networks, internal=entry.internal)
         sources |= {e.address: source for e in entry.endpoints if e.host == settings.host and not e.host_network}
     invalid = sorted((table.hosts.keys() - hosts.keys()) | (table.services.keys() - entries.keys()))
     return Routing(hosts=hosts, services=services, sources=sources, published=tuple(published), invalid=tuple(invalid))
@@ -233,8 +263,9 @@ def _is_listed(port: PortMapping, ports: Collection[PortMapping]) -> bool:
 
 def _leased_sources(settings: RouterSettings, leases: Mapping[str, str]) -> Iterator[tuple[str, Source]]:
     for address in (str(settings.subnet[octet]) for octet in ONE_OFF_OCTETS):
-        if len(words := leases.get(address, "").split()) >= 2:
-            yield address, Source(owner=leases[address], networks=tuple(words[2:]), internal=words[1] != "external")
+        if len(words := leases.get(address, "").split()) >= 3 and _APP.fullmatch(words[2]):
+            internal = words[1] != "external"
+            yield address, Source(owner=leases[address], app=words[2], networks=tuple(words[3:]), internal=internal)
 
 
 def _is_valid_host(host: ClusterHost, settings: RouterSettings) -> bool:
@@ -249,6 +280,8 @@ def _is_valid_service(name: str, entry: ServiceEntry, settings: RouterSettings) 
     ports = (*entry.publish, *(port for endpoint in entry.endpoints for port in (*endpoint.ports, *endpoint.published)))
     return (
         all(_NAME.fullmatch(text) for text in (name, *entry.aliases))
+        and _APP.fullmatch(entry.app) is not None
+        and name == qualified_name(entry.app, short_name(entry.app, name))  # or two services could have one short name
         and _is_address(entry.address, settings.service_range)
         and all(_is_address(endpoint.address, settings.network) for endpoint in entry.endpoints)
         and all(0 < number < 65536 for port in ports for number in (port.host, port.container))

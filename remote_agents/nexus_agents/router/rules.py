@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Network, collapse_addresses
 
 from ..common.router_files import BLACK_HOLE
-from ..protocol.network import DNS_PORT, INSTANCE_OCTETS, INTERNAL_DNS_PORT, ONE_OFF_OCTETS
+from ..protocol.network import APP_DNS_PORTS, DNS_PORT, INSTANCE_OCTETS, INTERNAL_DNS_PORT, ONE_OFF_OCTETS
 from ..protocol.spec import PortMapping
 from .model import RouterSettings, Routing, protected_ports
 
@@ -80,17 +80,18 @@ def render_reset(settings: RouterSettings) -> str:
     )
 
 
-def render_rules(settings: RouterSettings, routing: Routing, owns_forwarding: bool) -> str:
+def render_rules(settings: RouterSettings, routing: Routing, owns_forwarding: bool, dns_numbers: Mapping[str, int]) -> str:
     """Render the commands that replace the rules of the `inet` table.
 
     Args:
         owns_forwarding: Whether IP forwarding was off until the router enabled it. Other traffic is then not forwarded.
+        dns_numbers: The number of the DNS servers of each of `routing.named_apps`.
     """
     chains = {
         "permit": [f"meta mark set meta mark | {PERMIT_MARK} accept"],
         "refuse": ["meta l4proto tcp reject with tcp reset", "reject"],
         "validate": _validate(settings),
-        "services": _services(settings, routing),
+        "services": [*_resolvers(settings, routing, dns_numbers), *_services(routing)],
         "published": _published(routing),
         "translate_incoming": [
             _hook("nat", "prerouting", -110),
@@ -129,12 +130,25 @@ def _validate(settings: RouterSettings) -> Iterator[str]:
     yield f"iifname {_DOCKER} meta nfproto ipv4 fib saddr . iif oif missing drop"
 
 
-def _services(settings: RouterSettings, routing: Routing) -> Iterator[str]:
+def _resolvers(settings: RouterSettings, routing: Routing, numbers: Mapping[str, int]) -> Iterator[str]:
+    """Send DNS queries to the servers of the client's application. All other clients get those of the default one."""
     to_dns = f"{_TRANSPORT} th dport 53 dnat ip to {settings.address}"
+    for app, number in sorted(numbers.items()):
+        servers = settings.app_resolvers(number)
+        sources = {address: source for address, source in routing.sources.items() if source.app == app}
+        if external := _set(address for address, source in sources.items() if not source.internal):
+            yield f"ip saddr {external} ip daddr {settings.resolver} {to_dns}:{servers[0].port}"
+        if sources:
+            both = f"{{ {settings.resolver}, {settings.internal_resolver} }}"
+            yield f"ip saddr {_set(sources)} ip daddr {both} {to_dns}:{servers[1].port}"
+        yield from (f"ip saddr {settings.address} ip daddr {s.address} {to_dns}:{s.port}" for s in servers if s.address)
     if internal := _set(address for address, source in routing.sources.items() if source.internal):
         yield f"ip saddr {internal} ip daddr {settings.resolver} {to_dns}:{INTERNAL_DNS_PORT}"
     yield f"ip daddr {settings.resolver} {to_dns}:{DNS_PORT}"
     yield f"ip daddr {settings.internal_resolver} {to_dns}:{INTERNAL_DNS_PORT}"
+
+
+def _services(routing: Routing) -> Iterator[str]:
     yield from _skip_isolated(routing)
     for service in routing.services.values():
         for port, protocol in sorted({(p.host, p.protocol) for endpoint in service.endpoints for p in endpoint.ports}):
@@ -182,11 +196,13 @@ def _input(settings: RouterSettings, routing: Routing) -> Iterator[str]:
     yield _hook("filter", "input", -10)
     yield f"iifname {_BRIDGE} ct state established,related goto permit"
     yield f"iifname {_BRIDGE} ct state invalid drop"
-    yield f"ct status dnat ct original ip daddr {{ {settings.resolver}, {settings.internal_resolver} }} goto permit"
+    yield f"ct status dnat ct original ip daddr {settings.network[0]}/24 goto permit"  # a DNS server
     yield 'iifname "lo" accept'
     yield _FILTER_DOCKER
     # The primary relies on this reset; see `orchestrator.mesh_probes`.
     yield f"ip daddr {settings.address} {_TRANSPORT} th dport {{ {DNS_PORT}, {INTERNAL_DNS_PORT} }} goto refuse"
+    app_ports = f"th dport {APP_DNS_PORTS[0]}-{APP_DNS_PORTS[-1]} ct direction original"  # replies can use any port
+    yield f"ip daddr {settings.address} {_TRANSPORT} {app_ports} ct status & dnat == 0 goto refuse"
     if external := _external_sources(routing):
         protected = _set(protected_ports(routing.hosts.get(settings.host)))
         yield f"iifname {_BRIDGE} {_TRANSPORT} th dport {protected} goto refuse"

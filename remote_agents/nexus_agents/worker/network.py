@@ -11,7 +11,8 @@ import os
 from collections.abc import Collection
 from pathlib import Path
 
-from ..common.router_files import RESOLV_CONF, ROUTED_DIR, SCRIPT
+from ..common.router_files import APPS_DIR, RESOLV_CONF, ROUTED_DIR, SCRIPT
+from ..protocol.applications import DEFAULT_APP, short_name
 from ..protocol.network import DNS_DOMAIN
 from ..protocol.spec import NetworkMode, ServiceSpec
 
@@ -38,7 +39,7 @@ def service_lines(spec: ServiceSpec, targets: Collection[str] = ()) -> list[str]
     if spec.network is NetworkMode.NONE:
         return ["PrivateNetwork=yes"]
     paths = () if _RESOLV_CONF_TARGET in targets else (_RESOLV_CONF_TARGET, _RESOLV_CONF_SPARE)
-    lines = [f"BindReadOnlyPaths={RESOLV_CONF}:{path}" for path in paths]
+    lines = [f"BindReadOnlyPaths={_resolv_conf(spec)}:{path}" for path in paths]
     if spec.network is NetworkMode.CLUSTER:
         lines.append(f"NetworkNamespacePath=/run/netns/nexus-{_attachment(spec)}")
     return lines
@@ -50,13 +51,15 @@ def docker_run(spec: ServiceSpec) -> list[str]:
         return ["/bin/sh", SCRIPT, "docker-run", "-", "none"]
     # The internal resolver refuses outside names, so that clients go on to the service's own DNS servers.
     resolver = "internal" if spec.options.dns else "recursive"
+    if _has_own_resolver(spec):
+        resolver += f":{spec.app}"
     return ["/bin/sh", SCRIPT, "docker-run", _attachment(spec) if spec.network is NetworkMode.CLUSTER else "-", resolver]
 
 
 def docker_flags(spec: ServiceSpec, host: str, targets: Collection[str] = ()) -> list[str]:
     """Return the flags for the network mode, hostname, DNS and `extra_hosts`. See `service_lines` for `targets`."""
     options = spec.options
-    flags = ["--hostname", spec.hostname or container_hostname(spec.instance, host)]
+    flags = ["--hostname", spec.hostname or container_hostname(short_name(spec.app, spec.instance), host)]
     flags += [word for entry in options.extra_hosts for word in ("--add-host", entry)]
     if spec.network is NetworkMode.NONE:
         return [*flags, "--network", "none"]
@@ -67,7 +70,7 @@ def docker_flags(spec: ServiceSpec, host: str, targets: Collection[str] = ()) ->
     flags += [word for server in options.dns for word in ("--dns", server)]
     if not options.dns and _RESOLV_CONF_TARGET not in targets:
         # Docker's resolver would answer a local container's hostname with that instance's address, which is not stable.
-        flags += ["--mount", f"type=bind,source={RESOLV_CONF},target={_RESOLV_CONF_TARGET},readonly"]
+        flags += ["--mount", f"type=bind,source={_resolv_conf(spec)},target={_RESOLV_CONF_TARGET},readonly"]
     return flags
 
 
@@ -82,8 +85,8 @@ def lease_request_path(name: str) -> str:
 
 
 def render_lease_request(spec: ServiceSpec) -> str:
-    """Render the networks that a one-off run of the service joins."""
-    return " ".join(("internal" if spec.internal else "external", *spec.networks)) + "\n"
+    """Render the application and the networks of a one-off run of the service."""
+    return " ".join(("internal" if spec.internal else "external", spec.app, *spec.networks)) + "\n"
 
 
 def release_argv(spec: ServiceSpec) -> list[str]:
@@ -97,11 +100,20 @@ def is_ready(spec: ServiceSpec) -> bool:
     if spec.network is NetworkMode.NONE:
         return True
     if spec.address is None or _is_one_off(spec):
-        return os.path.exists(RESOLV_CONF)
+        return os.path.exists(_resolv_conf(spec))
     try:
         return Path(ROUTED_DIR, spec.address).read_text(encoding="utf-8").strip() == spec.name
     except OSError:
         return False
+
+
+def _has_own_resolver(spec: ServiceSpec) -> bool:
+    """Return whether it must name its application's DNS server, because the router cannot identify it by its address."""
+    return spec.network is NetworkMode.HOST and spec.app != DEFAULT_APP
+
+
+def _resolv_conf(spec: ServiceSpec) -> str:
+    return f"{APPS_DIR}/{spec.app}/resolv.conf" if _has_own_resolver(spec) else RESOLV_CONF
 
 
 def _is_one_off(spec: ServiceSpec) -> bool:

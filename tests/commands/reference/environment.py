@@ -39,6 +39,7 @@ _VARIABLES = {
         ),
     },
     "Set for each instance": {
+        "NEXUS_APP": "The name of the application, unless it is the default one.",
         "NEXUS_SERVICE": "The name of the service.",
         "NEXUS_INSTANCE": "The name of the instance.",
         "NEXUS_HOST": "The name of its host in `hosts.yml`.",

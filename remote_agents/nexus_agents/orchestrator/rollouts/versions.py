@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
 from ...protocol import keys
+from ...protocol.applications import short_name
 from ...protocol.rollouts import Rollout, RolloutState
 from ...protocol.spec import DesiredServices, NetworkMode, ServiceSpec
 from ..assignments import Assignments, Specs
@@ -70,7 +71,8 @@ def _without_conflicts(running: ServiceSpec, published: ServiceSpec, others: Col
     names, ports = set(_names(running)) - set(_names(published)), _public_ports(running) - _public_ports(published)
     if not names and not ports:
         return running
-    names &= {name for other in others for name in (other.name, *_names(other))}
+    siblings = [other for other in others if other.app == published.app]  # each application has its own names
+    names &= {name for other in siblings for name in (short_name(other.app, other.name), *_names(other))}
     ports &= {port for other in others for port in _public_ports(other)}
     return replace(
         running,

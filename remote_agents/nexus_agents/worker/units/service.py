@@ -6,6 +6,7 @@ import math
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 
+from ...protocol.applications import DEFAULT_APP, short_name
 from ...protocol.keys import SERVICES_SLICE, instance_id, service_of
 from ...protocol.spec import DEFAULT_JOB_TIMEOUT, NetworkMode, ServiceSpec
 from .. import network
@@ -296,7 +297,9 @@ def render_env(spec: ServiceSpec, host: str, secrets: Mapping[str, str] = Mappin
     `one_off` is the name of a one-off run, which replaces that of the instance.
     """
     port = spec.target_port or spec.port  # the port that the program should listen on
-    defaults = {"NEXUS_SERVICE": spec.name, "NEXUS_INSTANCE": one_off or spec.instance, "NEXUS_HOST": host}
+    service, instance = (short_name(spec.app, name) for name in (spec.name, one_off or spec.instance))
+    defaults = {"NEXUS_SERVICE": service, "NEXUS_INSTANCE": instance, "NEXUS_HOST": host}
+    defaults |= {"NEXUS_APP": spec.app} if spec.app != DEFAULT_APP else {}
     defaults |= {"PORT": str(port)} if port else {}
     values = {**defaults, **spec.env, **secrets}
     if spec.image is not None:

@@ -29,7 +29,9 @@ def destinations(passing: set[str], port: int) -> set[str]:
     entry = ServiceEntry(address="198.19.240.1", publish=publish, endpoints=tuple(endpoints))
     table = NetworkTable(version=TableVersion(), hosts={}, services={"web": entry})
     state = NetworkState(table=table, health={"w1": from_data(HostHealth, {"instances": health})}, live_hosts=("w1",))
-    rules = [r for r in render_rules(SETTINGS, plan_routing(SETTINGS, state, {}), False).splitlines() if "dnat ip to" in r]
+    rules = [
+        r for r in render_rules(SETTINGS, plan_routing(SETTINGS, state, {}), False, {}).splitlines() if "dnat ip to" in r
+    ]
     for_any_port = {f"{rule.split()[-1]}:{port}" for rule in rules if "dport" not in rule}
     return {rule.split()[-1] for rule in rules if f"dport {port} " in rule} or for_any_port
 

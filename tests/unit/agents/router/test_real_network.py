@@ -423,7 +423,7 @@ def test_invalid_service_is_reported_and_does_not_block_the_others(cluster: Clus
 
 
 def test_one_off_runs_get_their_own_addresses_and_networks(cluster: Cluster) -> None:
-    host, requests = cluster.h2, {"new.release": "internal back", "web.run-1": "external front"}
+    host, requests = cluster.h2, {"new.release": "internal default back", "web.run-1": "external default front"}
     footprint = "ls /run/netns /run/nexus-router/leases /run/nexus-router/routed /sys/class/net; nft list ruleset"
     before = host.namespace.run(footprint)
     for name, request in requests.items():
