@@ -173,7 +173,7 @@ def _valid_specs(services: Specs) -> Specs:
 
 
 def _is_valid_spec(spec: ServiceSpec) -> bool:
-    names = (spec.name, spec.revision, *(volume.source for volume in spec.volumes if volume.is_named))
+    names = (spec.name, spec.app, spec.revision, *(volume.source for volume in spec.volumes if volume.is_named))
     ports = (spec.port, spec.target_port, *(number for port in spec.ports for number in (port.host, port.container)))
     return (
         "." not in spec.name

@@ -9,8 +9,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.applications import DEFAULT_APP, short_name
 from nexus_agents.protocol.codec import decode
-from nexus_agents.protocol.network import DNS_DOMAIN, HOST_NAMES, NetworkTable, resolver_address
+from nexus_agents.protocol.network import DNS_DOMAIN, HOST_NAMES, NetworkTable, application_domain, resolver_address
 
 from ..common.errors import HostError, parsing_host_data
 from ..common.formatting import join_truncated
@@ -85,18 +86,28 @@ def probe_routers(remotes: Sequence[Remote], network: NetworkHealth) -> tuple[di
         host = remote.host.name
         addresses = sorted({e.address for entry in table.services.values() for e in entry.endpoints if e.host == host})
         with parsing_host_data(host, "the routing probe results"):
-            arguments = (resolver_address(network_range), list(expected_answers(table, host)), addresses)
+            apps = {name: app for name, (app, _) in expected_answers(table, host).items()}
+            arguments = (resolver_address(network_range), apps, addresses)
             return decode(RoutingProbe, run_probe(remote, "check_routing", arguments, timeout=60))
 
     routers = {name for name, host in table.hosts.items() if host.confirming_agents}
     return for_each_host([remote for remote in remotes if remote.host.name in routers], probe)
 
 
-def expected_answers(table: NetworkTable, host: str) -> dict[str, str]:
-    """Return the address of each full DNS name on a host. An alias wins over the name of a removed service."""
-    addresses = {name: entry.address for name, entry in table.services.items()}
-    addresses |= {alias: entry.address for entry in table.services.values() for alias in entry.aliases}
-    return {f"{name}.{DNS_DOMAIN}": a for name, a in addresses.items()} | {HOST_NAMES[0]: table.hosts[host].address}
+def expected_answers(table: NetworkTable, host: str) -> dict[str, tuple[str, str]]:
+    """Return (application, address) for each full DNS name on a host. An alias wins over the name of a removed service.
+
+    A named application has DNS servers only on the hosts where it runs.
+    """
+    local = {DEFAULT_APP} | {s.app for s in table.services.values() if any(e.host == host for e in s.endpoints)}
+    entries = {name: entry for name, entry in table.services.items() if entry.app in local}
+    names = [(short_name(entry.app, name), entry) for name, entry in entries.items()]
+    names += [(alias, entry) for entry in entries.values() for alias in entry.aliases]
+    answers = {
+        f"{name}.{DNS_DOMAIN if entry.app == DEFAULT_APP else application_domain(entry.app)}": (entry.app, entry.address)
+        for name, entry in names
+    }
+    return answers | {HOST_NAMES[0]: (DEFAULT_APP, table.hosts[host].address)}
 
 
 def find_probe_problems(network: NetworkHealth, probes: Mapping[str, RoutingProbe]) -> Iterator[Problem]:
@@ -109,7 +120,7 @@ def find_probe_problems(network: NetworkHealth, probes: Mapping[str, RoutingProb
             yield Problem(ProblemKind.RULES_MISSING, {"tables": ", ".join(probe.missing_tables), "unit": ROUTER_UNIT}, host)
         elif probe.dns_error:
             yield _dns_problem(host, f"the DNS server does not respond ({probe.dns_error})")
-        elif wrong := [name for name, address in expected.items() if probe.answers.get(name) != address]:
+        elif wrong := [name for name, (_, address) in expected.items() if probe.answers.get(name) != address]:
             yield _dns_problem(host, f"DNS returns no address, or the wrong one, for {join_truncated(wrong, _MAX_LISTED)}")
     yield from find_loopback_listeners(network, probes)
 

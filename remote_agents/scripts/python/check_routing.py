@@ -50,6 +50,13 @@ def resolve(server: tuple[str, int], name: str) -> str:
     raise OSError(f"timed out after {ATTEMPTS * TIMEOUT:.0f} s")
 
 
+def resolver_of(app: str, default: str) -> str:
+    """Return the address of an application's own DNS server, or `default` if it has none."""
+    with contextlib.suppress(OSError):
+        return Path("/run/nexus-router/apps", app, "resolvers").read_text().split()[0]
+    return default
+
+
 def listeners(addresses: list[str]) -> dict[str, dict[str, list[int]]]:
     """Return the listening TCP ports in the network namespace of each address. One without a process is omitted."""
     seen, found = set(), {}
@@ -76,10 +83,11 @@ def listening_ports(process: Path) -> dict[str, list[int]]:
     return ports
 
 
-def main(resolver: str, names: list[str], addresses: list[str]) -> None:
+def main(resolver: str, apps: dict[str, str], addresses: list[str]) -> None:
+    """`apps` has the application whose server must answer each DNS name."""
     result: dict[str, object] = {"missing_tables": missing_tables(), "listeners": listeners(addresses)}
     try:
-        result["answers"] = {name: resolve((resolver, 53), name) for name in names}
+        result["answers"] = {name: resolve((resolver_of(app, resolver), 53), name) for name, app in apps.items()}
     except OSError as error:
         result["dns_error"] = error.strerror or str(error)
     print(json.dumps(result))

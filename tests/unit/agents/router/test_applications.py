@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -10,12 +12,14 @@ from typing import Any
 
 import pytest
 
+from fabfile.common.resources import SCRIPTS_DIR
+from fabfile.health.routing import expected_answers
 from nexus_agents.protocol.applications import qualified_name
 from nexus_agents.protocol.network import ServiceEntry
 from tests.support.polling import wait_for
 
 from .test_real_network import endpoint, pytestmark
-from .testbed import INTERNET, SCRIPT, TCP, UDP, Cluster, network_state
+from .testbed import INTERNET, RESOLVER, SCRIPT, TCP, UDP, Cluster, network_state
 
 __all__ = ["pytestmark"]
 INTERNAL_RESOLVER = ("198.19.0.54", 53)
@@ -103,6 +107,15 @@ def test_host_network_has_a_resolver_for_each_application_also_after_a_restart(c
     cluster.h1.start_router()
     cluster.h1.tick()
     assert (answers("a"), answers("shop")) == (["198.19.240.9"] * 3, [SERVICES["shop_web"].address] * 3)
+
+
+def test_verify_queries_the_servers_of_the_applications_on_a_host(cluster: Cluster) -> None:
+    expected = expected_answers(network_state(SERVICES).table, "h2")
+    apps = {name: app for name, (app, _) in expected.items()}
+    program = (SCRIPTS_DIR / "python/check_routing.py").read_text() + f"main({RESOLVER!r}, {apps!r}, [])"
+    answers = json.loads(cluster.h2.namespace.run(f"{sys.executable} -", program))["answers"]
+    assert answers == {name: address for name, (_, address) in expected.items()}
+    assert {"db.nexus.internal", "db.shop.nexus.internal", "rss.blog.nexus.internal"} <= answers.keys()
 
 
 def test_one_off_run_resolves_the_names_of_its_application(cluster: Cluster) -> None:
