@@ -108,6 +108,7 @@ def render_rules(settings: RouterSettings, routing: Routing, owns_forwarding: bo
         "translate_source": _translate_source(settings, routing),
         "input": _input(settings, routing),
         "from_instance": _from_instance(settings, routing),
+        "to_other_apps": _to_other_apps(settings, routing),
         "from_docker": _from_docker(settings, routing),
         "forward": _forward(settings, routing, owns_forwarding),
         "output": [
@@ -206,6 +207,7 @@ def _input(settings: RouterSettings, routing: Routing) -> Iterator[str]:
     if external := _external_sources(routing):
         protected = _set(protected_ports(routing.hosts.get(settings.host)))
         yield f"iifname {_BRIDGE} {_TRANSPORT} th dport {protected} goto refuse"
+        yield f"iifname {_BRIDGE} jump to_other_apps"
         yield f"iifname {_BRIDGE} ip saddr {external} ip daddr != {_METADATA} goto permit"
     yield f"iifname {_BRIDGE} goto refuse"
     if declared := _set(_host_network_ports(settings, routing)):
@@ -234,6 +236,7 @@ def _from_instance(settings: RouterSettings, routing: Routing) -> Iterator[str]:
     if external := _external_sources(routing):
         yield f"ip saddr != {external} goto refuse"
         yield f"ip daddr {_METADATA} goto refuse"
+        yield "jump to_other_apps"
         hosts = routing.hosts.values()
         if hosts:
             yield _refuse_protected_ports(routing)
@@ -241,6 +244,21 @@ def _from_instance(settings: RouterSettings, routing: Routing) -> Iterator[str]:
         yield f"ct status dnat ct original ip daddr != {settings.service_range} goto permit"  # a published port
         yield f'ip daddr != {settings.network} oifname != {_DOCKER} oifname != "br-*" goto permit'
     yield "goto refuse"
+
+
+def _to_other_apps(settings: RouterSettings, routing: Routing) -> Iterator[str]:
+    """Refuse the unpublished ports of services on the host network to the instances of other applications."""
+    yield f"ct status dnat ct original ip daddr != {settings.service_range} return"  # a published port
+    for service in routing.services.values():
+        on_host = [endpoint for endpoint in service.endpoints if endpoint.host_network]
+        if not on_host or not (others := _set(a for a, source in routing.sources.items() if source.app != service.app)):
+            continue
+        public = {(port.protocol, port.container) for port in service.publish if not port.on_balancers}
+        for endpoint in on_host:
+            declared = {(port.protocol, port.container) for port in (*endpoint.ports, *service.publish)}
+            if ports := _set(f"{protocol.value} . {number}" for protocol, number in declared - public):
+                host = "fib daddr type local" if endpoint.host == settings.host else f"ip daddr {endpoint.address}"
+                yield f"ip saddr {others} {host} meta l4proto . th dport {ports} goto refuse"
 
 
 def _from_docker(settings: RouterSettings, routing: Routing) -> Iterator[str]:

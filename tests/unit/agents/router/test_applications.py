@@ -16,6 +16,7 @@ from fabfile.common.resources import SCRIPTS_DIR
 from fabfile.health.routing import expected_answers
 from nexus_agents.protocol.applications import qualified_name
 from nexus_agents.protocol.network import ServiceEntry
+from nexus_agents.protocol.spec import PortMapping
 from tests.support.polling import wait_for
 
 from .test_real_network import endpoint, pytestmark
@@ -89,6 +90,20 @@ def test_other_applications_are_unreachable_by_address(cluster: Cluster, kind: i
     for client, server in (("blog_web", "db"), ("blog_feed", "shop_db"), ("web", "shop_web"), ("shop_web", "blog_web")):
         for address in (SERVICES[server].address, SERVICES[server].endpoints[0].address):
             assert cluster.instances[client].is_blocked(address, 80, kind)
+
+
+@pytest.mark.parametrize("host", ["198.19.1.1", "198.19.2.1"])
+def test_service_on_the_host_network_is_closed_to_other_applications_unless_published(cluster: Cluster, host: str) -> None:
+    own, other = cluster.instances["shop_web"], cluster.instances["blog_web"]
+    endpoints = (endpoint("shop_agent", host, host_network=True, ports=(PortMapping(host=9000, container=9000),)),)
+    entry = ServiceEntry(address="198.19.240.9", app="shop", endpoints=endpoints)
+    for on_balancers in (True, False):
+        port = PortMapping(host=7000 if on_balancers else 9001, container=9001, public=True, on_balancers=on_balancers)
+        cluster.apply(SERVICES | {"shop_agent": replace(entry, publish=(port,))})
+        assert other.call(cluster.h1.external if on_balancers else host, port.host)
+        for address in (entry.address, host):
+            assert own.call(address, 9000)
+            assert other.is_blocked(address, 9000)
 
 
 def test_instance_cannot_query_the_servers_of_another_application(cluster: Cluster) -> None:
