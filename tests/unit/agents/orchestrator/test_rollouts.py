@@ -347,6 +347,8 @@ def test_network_table_follows_the_version_that_runs(cluster: Cluster) -> None:
     assert entry() == (("b",), ("b",), [2])
     cluster.settle(b=CRASHED)
     assert entry() == (("a",), ("a",), [1])
+    cluster.deploy(web("b"), replace(version("a", 1), name="shop_other", app="shop"))
+    assert (entry(), cluster.table().services["shop_other"].app) == ((("a",), ("a",), []), "shop")
     cluster.deploy(web("b"), replace(version("a", 1), name="other"))
     assert entry() == (("a",), (), [])
 

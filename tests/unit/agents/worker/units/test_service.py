@@ -22,7 +22,7 @@ from fabfile.config.yaml.validators import validate_user_name as user_name
 from fabfile.facts.paths import STOP_INSTANCE_SCRIPT
 from nexus_agents.protocol.codec import decode, encode
 from nexus_agents.protocol.spec import CheckKind, ContainerOptions, HealthCheck, NetworkMode, ServiceSpec, VolumeMount
-from nexus_agents.worker.network import container_hostname
+from nexus_agents.worker.network import container_hostname, render_lease_request
 from nexus_agents.worker.units.one_off import parse_exec_start
 from nexus_agents.worker.units.service import env_path, parse_revision, quote_argv, render_env, render_unit
 from nexus_agents.worker.volumes.mounts import service_user
@@ -472,6 +472,20 @@ def test_docker_run_has_specified_flags_image_and_arguments(
         "--dns-search": "nexus.internal",
         "--dns-option": "timeout:2",
     }
+
+
+def test_instance_of_an_application_sees_its_short_name() -> None:
+    service = spec(name="shop_web", app="shop", slot=2, image="nginx", network=NetworkMode.CLUSTER, networks=("bus",))
+    assert '"--hostname" "web-2-w1"' in render_unit(service, "w1")
+    assert {"NEXUS_APP=shop", "NEXUS_SERVICE=web", "NEXUS_INSTANCE=web.2"} <= set(render_env(service, "w1").split())
+    assert render_lease_request(service) == "external shop bus\n"
+
+
+@pytest.mark.parametrize("image", [None, "nginx"])
+def test_host_network_uses_the_resolver_of_its_application(image: str | None) -> None:
+    text = render_unit(spec(name="shop_web", app="shop", image=image, network=NetworkMode.HOST), "w1")
+    assert set(re.findall(r"/run/nexus-router/[^:,]+", text)) == {"/run/nexus-router/apps/shop/resolv.conf"}
+    assert image is None or '"recursive:shop"' in text
 
 
 def test_docker_run_omits_unset_flags() -> None:
