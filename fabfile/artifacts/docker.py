@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
+import tempfile
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any
 
@@ -19,8 +22,10 @@ _ERROR_TAIL_LINES = 20  # lines of output to show for a failed build
 _DOCKER_HINT = "check that Docker is installed and running on this machine: docker info"
 
 
-def build_image(build: ImageBuild, context: Path, tag: str, arch: str, output: Reporter) -> None:
-    """Build and tag an image, as Docker Compose does.
+def build_image(build: ImageBuild, context: Path, tag: str, arch: str, output: Reporter) -> str:
+    """Build and tag an image, as Docker Compose does. Returns its ID, or "" if Docker cannot report it.
+
+    Callers must prefer the ID, because a concurrent build from another checkout can move the tag.
 
     Args:
         context: The result of `check_context`.
@@ -32,7 +37,12 @@ def build_image(build: ImageBuild, context: Path, tag: str, arch: str, output: R
     """
     platform = ["--platform", f"linux/{docker_arch(arch)}"]
     file = ["--file", str(context / build.dockerfile)]
-    _run_build(["docker", "build", "--tag", tag, *file, *platform, *build_options(build, arch), str(context)], tag, output)
+    with tempfile.TemporaryDirectory(prefix="nexus-build-") as directory:
+        id_file = Path(directory, "id")
+        is_snap = (shutil.which("docker") or "").startswith("/snap/")  # it has a /tmp of its own
+        options = [*file, *platform, *build_options(build, arch), *([] if is_snap else ["--iidfile", str(id_file)])]
+        _run_build(["docker", "build", "--tag", tag, *options, str(context)], tag, output)
+        return id_file.read_text().strip() if id_file.exists() else ""
 
 
 def build_options(build: ImageBuild, arch: str) -> list[str]:
@@ -73,8 +83,15 @@ def local_arch() -> str:
     return host_arch(_run_docker("version", "--format", "{{.Server.Arch}}").decode().strip())
 
 
-def inspect_image(image: str) -> Any:
-    """Return the image's entry from `docker image inspect`. Raises NexusError if the image is not found."""
+def inspect_image(image: str, image_id: str = "") -> Any:
+    """Return the image's entry from `docker image inspect`. Raises NexusError if the image is not found.
+
+    Args:
+        image_id: Tried first. With the containerd image store, some builders report an ID that Docker does not know.
+    """
+    if image_id:
+        with suppress(NexusError):
+            return inspect_image(image_id)
     try:
         return json.loads(_run_docker("image", "inspect", "--", image))[0]
     except (ValueError, LookupError) as error:

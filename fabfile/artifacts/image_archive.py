@@ -8,10 +8,14 @@ With the containerd image store, Docker requires every layer.
 from __future__ import annotations
 
 import gzip
+import hashlib
+import io
 import json
 import posixpath
 import tarfile
+import zlib
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from threading import Lock
 from typing import IO
@@ -21,18 +25,23 @@ from ..config.model.image import LocalImage
 
 _CHUNK_SIZE = 1 << 17
 _MAX_JSON_BYTES = 8 << 20  # for the manifest and the configuration, which are read into memory
+_GZIP_MAGIC = b"\x1f\x8b\x08"
 _GZIP_LEVEL = 1  # the fastest level, which outruns most networks; higher levels gain little on most layers
 
 
 class ImageArchive:
-    """The output of `docker save`. Each layer is compressed once, next to that file, and shared by all hosts."""
+    """The output of `docker save`. Each layer is compressed once, next to that file, and shared by all hosts.
+
+    Attributes:
+        config: The image's configuration, as JSON.
+    """
 
     def __init__(self, image: LocalImage, file: Path) -> None:
         """Read the manifest in `file`. Raises NexusError if the file is not an archive of `image`."""
-        self._image, self._file, self._lock = image, file, Lock()
+        self.image, self._file, self._lock = image, file, Lock()
         try:
-            with tarfile.open(file, "r:") as tar:
-                self._config, self._layers = self._read_manifest(tar)
+            with _LimitedFile(file) as limited, tarfile.open(fileobj=limited, mode="r:") as tar:
+                self.config, self._layers = self._read_manifest(tar)
                 for name in self._layers.values():  # an archive from a worker may be forged
                     _open_member(tar, _resolve_member(tar, name))
         except (tarfile.TarError, LookupError, ValueError, TypeError, AttributeError) as error:
@@ -42,9 +51,24 @@ class ImageArchive:
         """Return the image's configuration and a mapping from each layer to its file in the archive."""
         for item in json.loads(_read_member(tar, "manifest.json")):
             config = _read_member(tar, item["Config"])
-            if tuple(json.loads(config)["rootfs"]["diff_ids"]) == self._image.layers:
-                return config, dict(zip(self._image.layers, item["Layers"], strict=True))
+            if tuple(json.loads(config)["rootfs"]["diff_ids"]) == self.image.layers:
+                return config, dict(zip(self.image.layers, item["Layers"], strict=True))
         raise ValueError("the image's layers are missing")
+
+    def has_valid_layers(self) -> bool:
+        """Return whether the content of each layer matches its digest. The containerd image store saves it compressed."""
+        with suppress(tarfile.TarError, gzip.BadGzipFile, EOFError, zlib.error), tarfile.open(self._file, "r:") as tar:
+            for layer, name in self._layers.items():
+                reader, digest = _open_member(tar, _resolve_member(tar, name)), hashlib.sha256()
+                is_compressed = reader.read(len(_GZIP_MAGIC)) == _GZIP_MAGIC
+                reader.seek(0)
+                content = gzip.GzipFile(fileobj=reader, mode="rb") if is_compressed else reader
+                while chunk := content.read(_CHUNK_SIZE):
+                    digest.update(chunk)
+                if f"sha256:{digest.hexdigest()}" != layer:
+                    return False
+            return True
+        return False
 
     def upload_size(self, existing_layers: int) -> int:
         """Return the bytes to upload to a host that already has the first `existing_layers` layers."""
@@ -52,10 +76,10 @@ class ImageArchive:
 
     def stream(self, existing_layers: int) -> Iterator[bytes]:
         """Yield a tar.gz for `docker load`, omitting the first `existing_layers` layers. It can be called repeatedly."""
-        layers = [_layer_file_name(layer) for layer in self._image.layers]
-        manifest = {"Config": "config.json", "RepoTags": [self._image.name], "Layers": layers}
+        layers = [_layer_file_name(layer) for layer in self.image.layers]
+        manifest = {"Config": "config.json", "RepoTags": [self.image.name], "Layers": layers}
         yield _compressed_member("manifest.json", json.dumps([manifest]).encode())
-        yield _compressed_member("config.json", self._config)
+        yield _compressed_member("config.json", self.config)
         for layer in self._missing_layers(existing_layers):
             with self._compress_layer(layer).open("rb") as reader:
                 while chunk := reader.read(_CHUNK_SIZE):
@@ -63,7 +87,7 @@ class ImageArchive:
         yield _gzip(bytes(2 * tarfile.BLOCKSIZE))
 
     def _missing_layers(self, existing_layers: int) -> list[str]:
-        return list(dict.fromkeys(self._image.layers[existing_layers:]))
+        return list(dict.fromkeys(self.image.layers[existing_layers:]))
 
     def _compress_layer(self, layer: str) -> Path:
         """Compress a layer as a separate gzip member. Concatenated members form a valid gzip stream."""
@@ -71,13 +95,25 @@ class ImageArchive:
         with self._lock:
             if not compressed.exists():
                 temporary = compressed.with_suffix(".half")
-                with tarfile.open(self._file) as tar, gzip.open(temporary, "wb", compresslevel=_GZIP_LEVEL) as writer:
+                with tarfile.open(self._file, "r:") as tar, gzip.open(temporary, "wb", compresslevel=_GZIP_LEVEL) as writer:
                     member = _resolve_member(tar, self._layers[layer])
                     writer.write(_tar_header(_layer_file_name(layer), member.size))
                     _copy(_open_member(tar, member), writer)
                     writer.write(bytes(-member.size % tarfile.BLOCKSIZE))
                 temporary.rename(compressed)
         return compressed
+
+
+class _LimitedFile(io.FileIO):
+    """A file from which only the headers and the JSON of an archive can be read. `tarfile` keeps all headers in memory."""
+
+    _remaining = 4 * _MAX_JSON_BYTES
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        if size is None or not 0 <= size <= self._remaining:
+            raise ValueError("its metadata is too large")
+        self._remaining -= size
+        return super().read(size)
 
 
 def _layer_file_name(layer: str) -> str:

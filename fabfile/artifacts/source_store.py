@@ -6,7 +6,7 @@ worker that joins later can get a version that the project directory no longer c
     objects/SHA256     the content of a file
     manifests/SHA256   a version
     indexes/KEY        what the last scan of one source found
-    pins/CLUSTER       the versions that a cluster needs
+    pins/NAME          the versions that one application needs in one cluster
 """
 
 from __future__ import annotations
@@ -14,8 +14,9 @@ from __future__ import annotations
 import fcntl
 import hashlib
 import os
+import tempfile
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -25,6 +26,7 @@ from ..common.atomic_write import write_atomically
 
 CHUNK_SIZE = 1 << 20
 UNDEPLOYED_LIFETIME = 86400  # seconds; a running deploy may still be about to upload such a version
+RELEASED_LIFETIME = 3600  # seconds after its last scan; a deploy of another application may have the same version
 UNUSED_LIFETIME = 180 * 86400  # seconds after which a cluster or project that was not deployed counts as abandoned
 
 
@@ -58,6 +60,20 @@ class SourceStore:
         else:
             write_atomically(path, manifest)
         return sha256
+
+    def add_object(self, sha256: str, chunks: Iterable[bytes]) -> None:
+        """Store a file's content. Raises DamagedObjectError, and stores nothing, if it has another checksum."""
+        actual, (fd, temporary) = hashlib.sha256(), tempfile.mkstemp(dir=self.objects, prefix=".")
+        try:
+            with os.fdopen(fd, "wb") as writer:
+                for chunk in chunks:
+                    actual.update(chunk)
+                    writer.write(chunk)
+            if actual.hexdigest() != sha256:
+                raise DamagedObjectError(sha256)
+            os.replace(temporary, self.objects / sha256)
+        finally:
+            Path(temporary).unlink(missing_ok=True)
 
     def manifest(self, sha256: str) -> bytes:
         """Return a version's manifest, or b"" if it is missing or corrupt."""
@@ -99,23 +115,23 @@ class SourceStore:
             raise DamagedObjectError(sha256)
         yield pending
 
-    def pinned(self, cluster_id: str) -> set[str]:
-        """Return the versions that a cluster needed at its last deploy."""
-        path = self._pins / cluster_id
+    def pinned(self, name: str) -> set[str]:
+        """Return the versions that an application needed at its last deploy."""
+        path = self._pins / name
         return set(path.read_text().split()) if path.exists() else set()
 
-    def pin(self, cluster_id: str, versions: Collection[str]) -> None:
-        """Record the versions that a cluster needs, and remove its former ones unless another cluster needs them."""
-        path = self._pins / cluster_id
+    def pin(self, name: str, versions: Collection[str]) -> None:
+        """Record the versions that an application needs, and remove its former ones unless another one needs them."""
+        path = self._pins / name
         with self.locked():
-            former = self.pinned(cluster_id)
+            former = self.pinned(name)
             if former != set(versions):
                 write_atomically(path, "\n".join(sorted(versions)).encode())
             path.touch()
         self.prune(time.time(), released=former)
 
     def prune(self, now: float, released: Collection[str] = ()) -> None:
-        """Remove the unpinned versions that are old or `released`. Does nothing while another command is writing."""
+        """Remove the unpinned versions that are old, sooner if `released`. Does nothing while another command is writing."""
         with suppress(BlockingIOError), self.locked(fcntl.LOCK_EX | fcntl.LOCK_NB):
             for path in (*self._pins.iterdir(), *self.indexes.iterdir()):
                 if now - path.stat().st_mtime > UNUSED_LIFETIME:
@@ -124,7 +140,8 @@ class SourceStore:
             unneeded = [
                 path
                 for path in self._manifests.iterdir()
-                if path.name not in pinned and (path.name in released or now - path.stat().st_mtime > UNDEPLOYED_LIFETIME)
+                if path.name not in pinned
+                and now - path.stat().st_mtime > (RELEASED_LIFETIME if path.name in released else UNDEPLOYED_LIFETIME)
             ]
             for path in unneeded:
                 path.unlink()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -15,11 +15,12 @@ from invoke.exceptions import Exit
 
 from nexus_agents.protocol.rollouts import RolloutState
 
-from ..common.errors import MultipleErrors
+from ..common.errors import HostError, LockBusyError, MultipleErrors
 from ..config.model.cluster import Cluster, Host
 from ..config.model.service import Published, Service, Services, desired_routes
 from ..config.services.warnings import find_backup_warnings
 from ..console.output import confirm, print_message
+from ..consul_client.lock import cluster_lock
 from ..consul_client.secrets_version import check_vault_current, record_secrets_version
 from ..consul_client.snapshots import take_safety_snapshot
 from ..facts.managers import running_managers
@@ -56,7 +57,9 @@ from .rollout.execute import TimingChangedError, refuse_unlisted_primary, roll_o
 from .rollout.existing_backups import guard_existing_backups
 from .rollout.network import connect_hosts
 from .uploads.build_sources import build_and_pack_sources
-from .uploads.prune import prune_unused
+from .uploads.prune import has_leftovers, prune_unused
+from .uploads.replicate import plan_earlier_versions
+from .uploads.replication_plan import unavailable_warnings
 from .uploads.resolve_images import resolve_service_images
 from .uploads.source_variants import build_source_variants
 from .wait import wait_for_services
@@ -214,7 +217,16 @@ def _show_endpoints(plan: DeployPlan) -> None:
 @contextmanager
 def _pruning_afterwards(fleet: Fleet, prepared: _PreparedDeploy, progress: ConsoleProgress) -> Iterator[None]:
     """Remove unneeded sources and images after the block, even if the new version of a service failed."""
-    prune = partial(prune_unused, fleet, prepared.plan, (prepared.published or Published()).needed, progress)
+    plan = prepared.plan
+
+    def prune() -> None:
+        if plan.has_changes or has_leftovers(plan.facts, plan.services.app, prepared.published):
+            with (
+                suppress(HostError, LockBusyError),
+                cluster_lock(fleet.select(plan.reachable_managers()), "remove old versions"),
+            ):
+                prune_unused(fleet, plan.facts, plan.services.app, progress, plan.source_uploads)
+
     try:
         yield
     except Exit:
@@ -260,6 +272,9 @@ def _prepare(
         read_stored=partial(fetch_stored_file, fleet),
     )
     plan = replace(plan, images=images, rollouts={name: r for name, r in plan.rollouts.items() if name in options.retry})
+    plan = replace(plan, replication=plan_earlier_versions(fleet, plan.services, selected, facts, published))
+    for warning in unavailable_warnings(plan.replication.unavailable):
+        print_message(f"warning: {warning}")
     refuse_orphans_and_duplicates(fleet, facts, selected)
     if plan.has_changes:
         refuse_unlisted_members(fleet, facts, print_message, options.removed_host)
@@ -343,7 +358,7 @@ def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions,
             distances=distances,
             read_stored=partial(fetch_stored_file, fleet),
         )
-        return replace(plan, data_risks=initial.data_risks)
+        return replace(plan, data_risks=initial.data_risks, replication=initial.replication)
 
     if initial.new_links and initial.running_managers():
         distances += connect_hosts(fleet, plan_pass(), options.command, progress)

@@ -133,6 +133,7 @@ def _cluster_steps(plan: DeployPlan) -> Iterator[str]:
     )
     yield from (f"{name}: + image {image.name}" for image, names in plan.images.uploads for name in names)
     yield from (f"+ image {image.description}" for image in plan.images.from_workers)
+    yield from plan.replication.lines
     yield from (f"services: {line}" for line in plan.service_changes)
     yield from (f"backups: {line}" for line in plan.backup_changes)
     yield from (f"data risk: {risk.message}" for risk in plan.data_risks)

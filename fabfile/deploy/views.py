@@ -86,6 +86,10 @@ def plan_lines(plan: DeployPlan, diffs: bool, verbose: bool = True) -> Iterator[
         yield "images"
         yield from (f"  {line}" for line in image_lines(plan))
         yield ""
+    if plan.replication.has_work:
+        yield "published versions"
+        yield from (f"  {line}" for line in plan.replication.lines)
+        yield ""
     if plan.host_changes:
         yield "published hosts"
         yield from (f"  {line}" for line in plan.host_changes)
@@ -236,7 +240,7 @@ def plan_json(plan: DeployPlan, diffs: bool = True) -> dict[str, object]:
         "packages": {name: list(packages) for name, packages in plan.packages.items()},
         "engines": list(plan.docker_installs),
         "sources": list(source_archive_lines(plan)),
-        "images": list(image_lines(plan)),
+        "images": [*image_lines(plan), *plan.replication.lines],
         "timing": plan.timing.name if plan.timing else None,
         **({"dns": list(plan.record_changes)} if plan.record_changes else {}),
         "hosts": [

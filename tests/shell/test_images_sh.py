@@ -81,21 +81,36 @@ def test_old_managed_images_are_pruned(shell: str, host: Path) -> None:
     (managed / "db:7").touch()
     (host / "has/db:7@sha256:1").hardlink_to(host / "has/db@sha256:1")
     (host / "has/db:7").hardlink_to(host / "has/db@sha256:1")  # another name of a needed image
-    removed = run(shell, host, "prune", "other:1", "app:3", "db:7@sha256:1").lines
+    removed = run(shell, host, "prune", "default", "other:1", "app:3", "db:7@sha256:1").lines
     retained = {"app:1", "app:2", "app:3", "db:7", "db:7@sha256:1"}
     assert set(removed) == {f"removed {name.replace('+', '/')}" for name in set(names) - retained}
     assert {p.name for p in managed.iterdir()} == retained
     assert (host / "has/theirs:1").exists()
     (host / "has/app:2").unlink()
-    assert run(shell, host, "prune", "app:3", "db:7@sha256:1").lines == ()
+    assert run(shell, host, "prune", "default", "app:3", "db:7@sha256:1").lines == ()
     assert not (managed / "app:2").exists()
+
+
+@pytest.mark.parametrize(("app", "own"), [("default", "web:1"), ("shop", "apps/shop/web:1")])
+def test_uploads_of_other_applications_are_not_pruned(shell: str, host: Path, app: str, own: str) -> None:
+    for name in ("web:1", "apps+shop+web:1", "apps+shop-staging+web:1"):
+        for directory in ("has", "var/lib/nexus-worker/images"):
+            (host / directory / f"nexus.invalid+{name}").touch()
+    assert run(shell, host, "prune", app).lines == (f"removed nexus.invalid/{own}",)
 
 
 def test_images_stay_managed_while_docker_is_down(shell: str, host: Path) -> None:
     record = host / "var/lib/nexus-worker/images/app:1"
     record.touch()
     (host / "down").touch()
-    call(shell, script_file("images", host, host / "bin"), host, "prune", env={"HAS": f"{host}/has", "LOG": f"{host}/log"})
+    call(
+        shell,
+        script_file("images", host, host / "bin"),
+        host,
+        "prune",
+        "default",
+        env={"HAS": f"{host}/has", "LOG": f"{host}/log"},
+    )
     assert record.exists()
 
 
@@ -112,4 +127,4 @@ def test_build_stages_are_retained_for_a_day(shell: str, host: Path) -> None:
         (managed / name).touch()
         (host / "has" / name).touch()
     os.utime(managed / "sha256:1", (1, 1))
-    assert run(shell, host, "prune").lines == ("removed sha256:1",)
+    assert run(shell, host, "prune", "default").lines == ("removed sha256:1",)

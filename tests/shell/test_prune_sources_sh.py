@@ -17,8 +17,9 @@ def prune(shell: str, root: Path, store: str, existing: str, *needed: str) -> se
     directory = root / "var/lib" / store
     for path in existing.split():
         (directory / path).mkdir(parents=True)
-    subprocess.run([shell, SCRIPTS / "service/prune-sources.sh", root, *needed], check=True, capture_output=True)
-    return {str(path.relative_to(directory)) for path in directory.glob("*/*")}
+        (directory / path).with_name(".app").write_text("shop-staging\n" if path.startswith("other/") else "shop\n")
+    subprocess.run([shell, SCRIPTS / "service/prune-sources.sh", root, "shop", *needed], check=True, capture_output=True)
+    return {str(path.relative_to(directory)) for path in directory.glob("*/*") if path.is_dir()}
 
 
 def test_only_needed_and_running_sources_remain(shell: str, tmp_path: Path) -> None:
@@ -29,6 +30,11 @@ def test_only_needed_and_running_sources_remain(shell: str, tmp_path: Path) -> N
     remaining = prune(shell, tmp_path, "nexus-releases", existing, "source/web/a", "source/late/a")
     assert remaining == {"web/a", "web/.a.clone", "web/b", "late/.incoming"}
     assert not (tmp_path / "var/lib/nexus-releases/gone").exists()
+
+
+def test_unpublished_uploads_of_another_application_remain(shell: str, tmp_path: Path) -> None:
+    others = {"other/a", "other/.new", "other/.incoming"}
+    assert prune(shell, tmp_path, "nexus-releases", f"web/a {' '.join(others)}") == others
 
 
 def test_linked_static_files_remain_until_the_service_is_removed(shell: str, tmp_path: Path) -> None:

@@ -137,9 +137,9 @@ def test_host_cleanup_spares_mount_in_state_directory(tmp_path: Path) -> None:
 
 def test_old_source_with_mount_is_not_deleted(tmp_path: Path) -> None:
     steps = """
-    mkdir -p ../nexus-releases/web; cd ../nexus-releases/web; mkdir -p mounted/uploads old b c
+    mkdir -p ../nexus-releases/web; cd ../nexus-releases/web; mkdir -p mounted/uploads old b c; echo shop >.app
     mount --bind "$root/share" mounted/uploads
-    dash "$scripts/service/prune-sources.sh" "$root" >&2
+    dash "$scripts/service/prune-sources.sh" "$root" shop >&2
     [ -d mounted ]; [ ! -e old ]"""
     run(tmp_path, steps)
 

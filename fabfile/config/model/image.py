@@ -75,6 +75,7 @@ class WorkerImage:
     """An image that one worker provides for the others of its architecture."""
 
     name: str
+    build_id: str
     origin: str  # the worker that has it or builds it
     build: WorkerBuild | None  # None if `origin` already has it
     copies: tuple[str, ...]  # the other hosts that lack it

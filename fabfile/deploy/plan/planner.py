@@ -49,6 +49,7 @@ from ..desired.firewall import known_chains
 from ..desired.host import ClusterContext, desired_manifest
 from ..desired.services import check_secrets_current, service_files_in, with_current_service_files, with_secret_digests
 from ..uploads.model import SourceUpload, rollback_warnings, with_rolled_back_versions
+from ..uploads.replication_plan import ReplicationPlan
 from ..uploads.sources import plan_source_uploads
 from . import checks
 from .binaries import Binaries, resolve_binaries, vulnerability_warnings
@@ -86,6 +87,7 @@ class DeployPlan:
         timing: The timing profile that the selected hosts get. None in a rollback.
         deployed_timing: The profile that the cluster has, if any.
         distances: The round trips that this deploy has measured so far, longest first.
+        replication: The published versions that hosts get from other hosts.
         repeats_first_start: Whether this deploy has only just started the managers, so there is no quorum to protect.
     """
 
@@ -117,6 +119,7 @@ class DeployPlan:
     repeats_first_start: bool = False
     backup_changes: tuple[str, ...] = ()
     data_risks: tuple[DataRisk, ...] = ()
+    replication: ReplicationPlan = field(default_factory=ReplicationPlan)
 
     @property
     def retries(self) -> dict[str, str]:
@@ -140,7 +143,7 @@ class DeployPlan:
     def has_changes(self) -> bool:
         """Whether a deploy would change anything."""
         published = self.host_changes or self.service_changes or self.backup_changes
-        return bool(self.changed_hosts or self.acl_stale or published or self.images.has_work)
+        return bool(self.changed_hosts or self.acl_stale or published or self.images.has_work or self.replication.has_work)
 
     def joining_first(self) -> tuple[str, ...]:
         """Return the new managers that must become voters before the running ones restart."""
@@ -215,7 +218,7 @@ def plan_deploy(
     network_checks.check_peers_known({name: facts[name] for name in identities if name not in nodes}, nodes)
     services = with_rolled_back_versions(with_secret_digests(services, secrets), published)
     changes = diff_services(published, services)
-    source_uploads = plan_source_uploads(services, selected, facts, published, report)
+    source_uploads = plan_source_uploads(services, selected, facts, published)
     if warn:
         for line in (
             *vulnerability_warnings(builds),

@@ -61,6 +61,7 @@ from ..previous_versions import save_previous_versions
 from ..progress import ProgressListener, run_with_progress
 from ..uploads.images import extract_assets, upload_images
 from ..uploads.registry_images import with_registry_architectures
+from ..uploads.replicate import replicate
 from ..uploads.sources import upload_sources
 from . import apply
 from .apply import apply_plan, upload_size
@@ -153,6 +154,7 @@ def roll_out(
         if acl_sync.has_synced:
             wait_for_tokens(fleet, {name: verified.get(name, plan.facts[name]) for name in plan.host_plans}, progress)
         _complete_catalog(fleet, plan, verified)
+        replicate(fleet, plan.replication, progress)
         if plan.images.has_work:
             upload_images(fleet, plan.images, progress)
         if plan.source_uploads:

@@ -7,10 +7,8 @@ ID is therefore a digest of its inputs, whereas the ID of an image in the operat
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cache
-from itertools import product
 from pathlib import Path
 
 from nexus_agents.protocol.spec import content_hash
@@ -19,7 +17,7 @@ from ...artifacts import docker
 from ...artifacts.build_context import check_context, check_isolation, read_context
 from ...common.errors import NexusError
 from ...common.formatting import Reporter
-from ...config.model.image import LOCAL_IMAGE_REGISTRY, WORKER_BUILD_TAG, ImageBuild, LocalImage, WorkerBuild
+from ...config.model.image import WORKER_BUILD_TAG, ImageBuild, LocalImage, WorkerBuild
 from ...config.model.service import Service
 from ...console.activity import collapsed_output
 from . import model
@@ -31,6 +29,7 @@ class ImageBuilder:
     """The images of one deploy.
 
     Attributes:
+        app: The application.
         directory: The directory of services.yml.
         state: The cluster's state directory.
         variants: The builds of each image name. It starts with the published ones.
@@ -38,6 +37,7 @@ class ImageBuilder:
         deferred: The builds that are left to workers, likewise.
     """
 
+    app: str
     directory: Path
     state: Path
     report: Reporter
@@ -74,21 +74,12 @@ class ImageBuilder:
             names |= {service.name: name for service in group}
         return names
 
-    def find_earlier(self, ids: Collection[str]) -> None:
-        """Add those of the builds to `local` that the operator's Docker still has."""
-        missing = [name for name in ids if name not in self.local and WORKER_BUILD_TAG not in name]
-        with suppress(NexusError):  # this machine may have no Docker
-            for name, entry in product(missing, docker.inspect_all_images() if missing else ()):
-                with suppress(LookupError, TypeError, AttributeError):  # such as an image without layers
-                    if (image := model.parse_local_image(name, entry)).name == name:
-                        self.local[name] = image
-
     def _build(self, service: Service, build: ImageBuild, architectures: Collection[str]) -> dict[str, str]:
         """Return the ID of the build for each architecture, or for this machine's if there is none."""
         reference = service.image or ""
         directory = check_context(build, self.directory, self.state, reference, self.report)
         context = cache(lambda: read_context(build, directory))
-        prefix = f"{LOCAL_IMAGE_REGISTRY}/{model.image_repository(reference)}{WORKER_BUILD_TAG}"
+        prefix = model.worker_repository(reference, self.app) + WORKER_BUILD_TAG
         on_workers = {name for builds in self.variants.values() for name in builds.values() if name.startswith(prefix)}
 
         def defer(arch: str) -> str:
@@ -118,8 +109,8 @@ class ImageBuilder:
         if native in pending or not pending:
             self.report(f"{service.name}: building {reference}")
             with collapsed_output(f"building {service.name}") as output:
-                docker.build_image(build, directory, reference, native, output)
-            image = self._inspect(reference)
+                image_id = docker.build_image(build, directory, reference, native, output)
+            image = self._inspect(reference, image_id)
             model.check_image_arch(image, service, architectures)
             builds.setdefault(image.arch, image.name)
         return builds
@@ -132,8 +123,8 @@ class ImageBuilder:
         self.report(f"{service}: building {tag} for {arch}")
         with collapsed_output(f"building {service} for {arch}") as output:
             try:
-                docker.build_image(build, directory, tag, arch, output)
-                if (image := self._inspect(tag)).arch == arch:
+                image_id = docker.build_image(build, directory, tag, arch, output)
+                if (image := self._inspect(tag, image_id)).arch == arch:
                     return image.name
                 reason = f"the result is for {image.arch}"
             except NexusError as error:
@@ -141,9 +132,9 @@ class ImageBuilder:
         self.report(f"{service}: a worker builds for {arch}, because this machine cannot ({reason})")
         return None
 
-    def _inspect(self, reference: str) -> LocalImage:
+    def _inspect(self, reference: str, image_id: str = "") -> LocalImage:
         try:
-            image = model.parse_local_image(reference, docker.inspect_image(reference))
+            image = model.parse_local_image(reference, docker.inspect_image(reference, image_id), self.app)
         except (LookupError, TypeError, AttributeError) as error:
             raise NexusError(f"cannot parse the output of docker image inspect {reference}: {error!r}") from error
         self.local[image.name] = image

@@ -2,18 +2,11 @@
 
 from __future__ import annotations
 
-import gzip
 import json
-import re
-import shutil
 import tempfile
-import zlib
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import replace
-from functools import partial
 from pathlib import Path
-from typing import IO
 
 from ...artifacts import docker
 from ...artifacts.build_context import read_context
@@ -23,7 +16,7 @@ from ...common.formatting import format_bytes, sanitize_line
 from ...common.scripts import load_shell_script
 from ...config.inventory.registries import docker_auth_key, image_registry
 from ...config.model.cluster import Host
-from ...config.model.image import ImagePlan, LocalImage, WorkerBuild, WorkerImage, docker_arch
+from ...config.model.image import ImagePlan, LocalImage, WorkerBuild, docker_arch
 from ...config.model.service import Services
 from ...facts.model import Facts
 from ...facts.paths import AGENT_ZIPAPP
@@ -33,13 +26,13 @@ from ...ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
 from ...ssh.remote import Remote
 from ..plan.observe import fetch_published_services
 from ..progress import ProgressListener, run_with_progress
-from .model import ImageAssets, assets_to_extract, count_shared_layers, image_repository, parse_local_image
+from .downloads import download_image
+from .model import ImageAssets, assets_to_extract, count_shared_layers, image_repository
 
 _DOCKER_TIMEOUT = 180.0  # seconds; a Docker daemon that has just started first reads its images
 _LOAD_LIMIT = CommandLimits(idle_timeout=7200, total_timeout=7200)  # `docker load` prints nothing until the upload ends
 _EXTRACT_LIMIT = CommandLimits(idle_timeout=1800, total_timeout=1800)  # a pull prints nothing until it ends
-_STREAM_LIMIT = CommandLimits(idle_timeout=3600, total_timeout=7200, max_output_bytes=0)  # for a build or a download
-_MIN_FREE_BYTES = 1 << 26  # a download stops before it fills the disk
+_BUILD_LIMIT = CommandLimits(idle_timeout=3600, total_timeout=7200, max_output_bytes=0)
 _ERROR_TAIL_LINES = 20  # lines of output to show for a failed build
 # $1: the file that marks the image as managed by Nexus Ops, so that it can be pruned later
 _LOAD_SCRIPT = 'gzip -dc | docker load --quiet || exit 1; if [ -d "${1%/*/*}" ]; then mkdir -p "${1%/*}"; touch "$1"; fi'
@@ -67,13 +60,15 @@ def upload_images(fleet: Fleet, images: ImagePlan, progress: ProgressListener) -
             if item.build:
                 _build_on_worker(fleet[item.origin], item.name, item.build, Path(directory), progress)
             if item.copies:
-                _copy_from_worker(fleet, item, Path(directory), progress)
+                progress.wave(f"image {image_repository(item.name)} from {item.origin}", item.copies)
+                archive = download_image(fleet[item.origin], item.name, item.build_id, Path(directory))
+                upload_image(fleet, archive, item.copies, progress)
     for image, hosts in images.uploads:
         progress.wave(f"image {image.local_name}", hosts)
         with tempfile.TemporaryDirectory(prefix="nexus-image-") as directory:
             file = Path(directory) / "saved.tar"
             docker.save_image(image.id, file)
-            _upload_image(fleet, image, ImageArchive(image, file), hosts, progress)
+            upload_image(fleet, ImageArchive(image, file), hosts, progress)
 
 
 def _build_on_worker(remote: Remote, name: str, build: WorkerBuild, temporary: Path, progress: ProgressListener) -> None:
@@ -97,7 +92,7 @@ def _build_on_worker(remote: Remote, name: str, build: WorkerBuild, temporary: P
             [*script, *arguments, *docker.build_options(build.settings, build.arch)],
             iter(lambda: reader.read(1 << 17), b""),
             on_line=on_line,
-            limit=_STREAM_LIMIT,
+            limit=_BUILD_LIMIT,
         )
     if result.code:
         progress.failed(host, "the build failed")
@@ -114,42 +109,10 @@ def _build_on_worker(remote: Remote, name: str, build: WorkerBuild, temporary: P
     progress.done(host, f"built {title}")
 
 
-def _copy_from_worker(fleet: Fleet, item: WorkerImage, temporary: Path, progress: ProgressListener) -> None:
-    """Copy an image through this machine. The archive is rewritten, so that its origin cannot replace other images."""
-    remote, compressed, file = fleet[item.origin], temporary / "saved.tar.gz", temporary / "saved.tar"
-    progress.wave(f"image {image_repository(item.name)} from {item.origin}", item.copies)
-    with parsing_host_data(item.origin, f"the image {item.name}"):
-        [inspected] = json.loads("".join(_run_images_script(remote, "inspect", item.name)))
-        image = replace(parse_local_image(image_repository(item.name), inspected), name=item.name)
-        if not all(re.fullmatch("sha256:[0-9a-f]+", layer) for layer in image.layers):  # they become file names here
-            raise ValueError("invalid layer digest")
+def upload_image(fleet: Fleet, archive: ImageArchive, hosts: Iterable[str], progress: ProgressListener) -> None:
+    """Load an image on these hosts, sending only the layers that each lacks. Raises MultipleErrors if any host fails."""
+    image = archive.image
 
-    def write(writer: IO[bytes], chunk: bytes) -> None:
-        if writer.write(chunk) and shutil.disk_usage(temporary).free < _MIN_FREE_BYTES:
-            raise HostError(item.origin, f"its image does not fit in {temporary.parent}", "free space, or set TMPDIR")
-
-    with compressed.open("wb") as writer:
-        result = remote.run(
-            ["sh", "-c", 'docker save "$1" | gzip -1', "save", item.name],
-            limit=_STREAM_LIMIT,
-            on_chunk=partial(write, writer),
-        )
-    if result.code:
-        raise command_error(remote.host, result)
-    try:
-        with gzip.open(compressed) as reader, file.open("wb") as writer:
-            while chunk := reader.read(1 << 20):
-                write(writer, chunk)
-    except (OSError, EOFError, zlib.error) as error:
-        raise HostError(
-            item.origin, f"cannot unpack its image: {error}", f"check the free space in {temporary.parent}"
-        ) from error
-    _upload_image(fleet, image, ImageArchive(image, file), item.copies, progress)
-
-
-def _upload_image(
-    fleet: Fleet, image: LocalImage, archive: ImageArchive, hosts: Iterable[str], progress: ProgressListener
-) -> None:
     def work(remote: Remote) -> str:
         _run_images_script(remote, "start")
         name, existing_layers = remote.host.name, _count_existing_layers(remote, image)
@@ -198,9 +161,13 @@ class _RestartableStream:
         return self._archive.stream(self._existing_layers)
 
 
-def prune_images(remote: Remote, needed: Iterable[str]) -> list[str]:
-    """Remove all other managed images, and return `removed IMAGE` for each. Raises HostError."""
-    return _run_images_script(remote, "prune", *sorted(needed))
+def prune_images(remote: Remote, app: str, needed: Iterable[str]) -> list[str]:
+    """Remove all other managed images, except those uploaded by other applications. Raises HostError.
+
+    Returns:
+        `removed IMAGE` for each.
+    """
+    return _run_images_script(remote, "prune", app, *sorted(needed))
 
 
 def _run_images_script(remote: Remote, verb: str, *args: str) -> list[str]:

@@ -9,10 +9,12 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Any, Literal
 
+from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.errors import RefusedError
@@ -41,6 +43,25 @@ _RUNTIME_CONFIG_KEYS = (
     "Volumes",
     "WorkingDir",
 )
+# The other keys that builders write, in `config` and at the top level. Docker ignores them when it creates a container.
+_INERT_CONFIG_KEYS = frozenset(
+    (
+        "ArgsEscaped",
+        "AttachStderr",
+        "AttachStdin",
+        "AttachStdout",
+        "Domainname",
+        "Hostname",
+        "Image",
+        "OpenStdin",
+        "StdinOnce",
+        "Tty",
+    )
+)
+_INERT_IMAGE_KEYS = frozenset(
+    ("author", "comment", "container", "container_config", "created", "docker_version", "history", "variant")
+)
+_SOURCE_DIRECTORIES = {"source": "/var/lib/nexus-releases", "static": "/var/lib/nexus-static"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +73,6 @@ class SourceUpload:
         active_sha256: The checksum of the published version, or "" for a new service.
         size: The uncompressed bytes of the files that the host is not known to have.
         kind: "static" for files that the load balancers serve.
-        is_fallback: Whether only a revert or a rollback needs this version.
         variant: The checksum of the build for the host's architecture, if the version has one per architecture.
     """
 
@@ -61,8 +81,8 @@ class SourceUpload:
     active_sha256: str = ""
     size: int = 0
     kind: Literal["source", "static"] = "source"
-    is_fallback: bool = False
     variant: str = ""
+    app: str = DEFAULT_APP
 
     @property
     def checksum(self) -> str:
@@ -73,6 +93,11 @@ class SourceUpload:
     def path(self) -> str:
         """The path on a host, relative to the directory of all sources."""
         return f"{self.service}/{self.sha256}"
+
+    @property
+    def directory(self) -> str:
+        """The directory on a host that contains the service's versions."""
+        return f"{_SOURCE_DIRECTORIES[self.kind]}/{self.service}"
 
 
 def with_source_digests(
@@ -133,7 +158,8 @@ def sources_of(specs: Iterable[ServiceSpec]) -> list[SourceUpload]:
     """Return the distinct sources and static files of these versions."""
     sources = []
     for spec in specs:
-        sources += [SourceUpload(spec.name, spec.source_sha256), SourceUpload(spec.name, spec.static_sha256, kind="static")]
+        sources.append(SourceUpload(spec.name, spec.source_sha256, app=spec.app))
+        sources.append(SourceUpload(spec.name, spec.static_sha256, kind="static", app=spec.app))
     return [source for source in dict.fromkeys(sources) if source.sha256]
 
 
@@ -145,29 +171,31 @@ def stored_checksums(specs: Iterable[ServiceSpec]) -> set[str]:
     return checksums - {""}
 
 
-def has_unneeded_sources(existing: frozenset[str], needed: Iterable[ServiceSpec]) -> bool:
-    """Return whether a host with these paths has one to remove. Earlier static files do not count: they are still served."""
-    sources = sources_of(needed)
-    served = {source.service for source in sources if source.kind == "static"}
-    return any(path.partition("/")[0] not in served for path in existing - {source.path for source in sources})
+def has_unneeded_sources(
+    existing: frozenset[str], needed: Collection[ServiceSpec], app: str, include_static: bool = False
+) -> bool:
+    """Return whether a host with these paths may have one that the application should remove.
+
+    Args:
+        needed: The needed versions of all applications.
+        include_static: Also count earlier static files, which the host may still serve.
+    """
+    ignored = {spec.name for spec in needed if spec.app != app or (spec.static_sha256 and not include_static)}
+    return any(path.partition("/")[0] not in ignored for path in existing - {source.path for source in sources_of(needed)})
 
 
 def missing_sources(
     services: Services, host: Host, existing: frozenset[str], published: Published | None
 ) -> tuple[SourceUpload, ...]:
-    """Return the sources and static files that the host may need and lacks. `existing` has the paths that it has.
-
-    They include the versions that a revert or a rollback returns to, which a new host lacks. The desired one comes last.
-    """
+    """Return the desired sources and static files that the host may need and lacks. `existing` has the paths that it has."""
     needed, published = [], published or Published()
     for service in services:
         current, spec = published.services.get(service.name), service.spec()
         desired = sources_of([replace(spec, static_sha256=service.static_sha256 or "")])
         active = {source.kind: source.sha256 for source in sources_of([current] if current else [])}
-        earlier = [s for s in sources_of(published.needed or ()) if s.service == service.name and s not in desired]
-        for source in (*earlier, *desired):
+        for source in desired:
             if host.has_role("loadbalancer") if source.kind == "static" else can_run_on(spec, host, published.volume_hosts):
-                needed.append(replace(source, active_sha256=active.get(source.kind, ""), is_fallback=source in earlier))
+                needed.append(replace(source, active_sha256=active.get(source.kind, "")))
     return tuple(upload for upload in needed if upload.path not in existing)
 
 
@@ -175,15 +203,57 @@ def _published_specs(published: Published | None) -> Mapping[str, ServiceSpec]:
     return published.services if published else {}
 
 
-def parse_local_image(reference: str, inspected: Any) -> LocalImage:
+def parse_local_image(reference: str, inspected: Any, app: str = DEFAULT_APP) -> LocalImage:
     """Parse one entry of `docker image inspect`. Raises LookupError or TypeError if it is malformed."""
     layers = tuple(str(layer) for layer in inspected["RootFS"]["Layers"] or ())
-    config = {key: value for key, value in (inspected["Config"] or {}).items() if key in _RUNTIME_CONFIG_KEYS and value}
+    config = _runtime_config(inspected["Config"])
     content = json.dumps([inspected["Architecture"], layers, config], sort_keys=True)
     digest = hashlib.sha256(content.encode()).hexdigest()
-    name = f"{LOCAL_IMAGE_REGISTRY}/{image_repository(reference)}:{digest[:32]}"
+    name = f"{worker_repository(reference, app)}:{digest[:32]}"
     size, volumes = int(inspected.get("Size") or 0), tuple(sorted(config.get("Volumes", {})))
     return LocalImage(reference, inspected["Id"], name, host_arch(inspected["Architecture"]), layers, size, volumes)
+
+
+def _runtime_config(config: Any) -> dict[str, Any]:
+    return {key: value for key, value in (config or {}).items() if key in _RUNTIME_CONFIG_KEYS and value}
+
+
+def has_content_digest(image: LocalImage, build: str) -> bool:
+    """Return whether an image from `parse_local_image` is the build with this ID, whatever their repositories are."""
+    return image.name.rpartition(":")[2] == build.rpartition(":")[2]
+
+
+def verified_image_config(saved: bytes, inspected: Any) -> bytes:
+    """Return an image configuration that runs exactly what `inspected` describes.
+
+    This is `saved`, from an untrusted archive, if it has nothing else that Docker could act on; the image then keeps its ID.
+    Docker matches keys in any case and merges duplicates, so every unknown or repeated key causes it to be replaced.
+    """
+    essential = {
+        "architecture": inspected["Architecture"],
+        "os": "linux",
+        "config": _runtime_config(inspected["Config"]),
+        "rootfs": {"type": "layers", "diff_ids": inspected["RootFS"]["Layers"]},
+    }
+    with suppress(ValueError, LookupError, AttributeError):
+        parsed = json.loads(saved.decode(), object_pairs_hook=_without_duplicates)
+        found = {key: value for key, value in parsed.items() if key not in _INERT_IMAGE_KEYS}
+        has_known_keys = parsed["config"].keys() <= {*_RUNTIME_CONFIG_KEYS, *_INERT_CONFIG_KEYS}
+        if has_known_keys and found | {"config": _runtime_config(parsed["config"])} == essential:
+            return saved
+    return json.dumps(essential).encode()
+
+
+def _without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    if len(result := dict(pairs)) != len(pairs):
+        raise ValueError("duplicate key")
+    return result
+
+
+def worker_repository(reference: str, app: str) -> str:
+    """Return the repository of a local image on the workers. It names the application, which images.sh needs to prune it."""
+    owner = "" if app == DEFAULT_APP else f"apps/{app}/"
+    return f"{LOCAL_IMAGE_REGISTRY}/{owner}{image_repository(reference)}"
 
 
 def image_repository(image: str) -> str:
@@ -208,13 +278,6 @@ def services_with_local_images(services: Services) -> list[Service]:
         if s.release_target and s.image and s.image_build
     ]
     return [*filter(has_local_image, services), *release_stages]
-
-
-def with_earlier_images(services: Services, published: Published | None) -> list[ServiceSpec]:
-    """Return each container's spec once per local image that it runs now, or that a revert or a rollback returns to."""
-    needed = (published.needed if published else None) or ()
-    local = [spec for spec in needed if (spec.image or "").startswith(f"{LOCAL_IMAGE_REGISTRY}/")]
-    return [replace(s.spec(), image=old.image) for s in services for old in local if s.image and s.name == old.name]
 
 
 def _release_image_key(service: Service) -> str:

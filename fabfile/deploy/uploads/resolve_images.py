@@ -55,8 +55,8 @@ def _resolve_local_images(
     published: Published | None,
     report: Reporter,
 ) -> tuple[Services, ImagePlan]:
-    local, earlier = model.services_with_local_images(services), model.with_earlier_images(services, published)
-    if not local and not earlier:
+    local = model.services_with_local_images(services)
+    if not local:
         return services, ImagePlan()
     cluster, selected_names = fleet.cluster, {host.name for host in selected}
     with_docker = {name: fact for name, fact in facts.items() if fact.docker == "ready" or name in selected_names}
@@ -70,10 +70,12 @@ def _resolve_local_images(
         return {arch for name in workers(service.spec()) if (arch := facts[name].arch)} or current.architectures
 
     directory = (services.source or cluster.source).parent
-    builder = ImageBuilder(directory=directory, state=cluster.state, report=report, variants=published_variants(published))
+    builder = ImageBuilder(
+        app=services.app, directory=directory, state=cluster.state, report=report, variants=published_variants(published)
+    )
     names = builder.resolve(local, {service.name: architectures(service) for service in local})
     required: dict[str, list[str]] = {}
-    for spec in (*(replace(s.spec(), image=names[s.name]) for s in local), *earlier):
+    for spec in (replace(s.spec(), image=names[s.name]) for s in local):
         for host in workers(spec):
             if spec.image and can_run_on(builder.variants[spec.image], facts[host].arch):
                 required.setdefault(host, []).append(spec.image)
@@ -111,7 +113,6 @@ def _plan_transfers(
         for (name, arch), hosts in users.items()
         if any(name in missing[host] for host in hosts)
     }
-    builder.find_earlier(ids.values())
     uploads, from_workers, deployed = [], [], published_variants(published)
     for (name, arch), build_id in ids.items():
         lacking = tuple(host for host in users[name, arch] if name in missing[host])
@@ -119,15 +120,11 @@ def _plan_transfers(
         origins = users[name, arch] if arch in deployed.get(name, ()) else users[name, arch][:1]
         holders = [host for host in origins if host not in lacking]
         if image := builder.local.get(build_id):
-            if image.arch == arch:  # an earlier version has no build for an architecture that was added later
-                uploads.append((replace(image, name=name), lacking))
-        elif holders and WORKER_BUILD_TAG in build_id:  # workers are not trusted to provide any other image
-            from_workers.append(WorkerImage(name=name, origin=holders[0], build=None, copies=lacking))
+            uploads.append((replace(image, name=name), lacking))
+        elif holders and WORKER_BUILD_TAG in build_id:
+            from_workers.append(WorkerImage(name=name, build_id=build_id, origin=holders[0], build=None, copies=lacking))
         elif build := builder.deferred.get(build_id):
-            from_workers.append(WorkerImage(name=name, origin=lacking[0], build=build, copies=lacking[1:]))
-        else:
-            builder.report(
-                f"warning: {', '.join(lacking)} cannot run an earlier version after a revert or rollback: this machine "
-                f"does not have {name}; deploy from the machine that built it, or deploy a new version"
+            from_workers.append(
+                WorkerImage(name=name, build_id=build_id, origin=lacking[0], build=build, copies=lacking[1:])
             )
     return ImagePlan(uploads=tuple(uploads), from_workers=tuple(from_workers))

@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cache, partial
 from queue import SimpleQueue
+from urllib.parse import quote
 
 from nexus_agents.protocol.source_manifest import parse_record, split_pages, split_records
 
@@ -21,7 +22,7 @@ from ...artifacts.source_store import DamagedObjectError, SourceStore
 from ...common.errors import HostError
 from ...common.formatting import Reporter, format_bytes, pluralize
 from ...common.scripts import PYTHON_BOOTSTRAP, bundle_python_script
-from ...config.model.cluster import Host
+from ...config.model.cluster import Cluster, Host
 from ...config.model.service import Published, Services
 from ...facts.model import Facts
 from ...ssh.errors import command_error
@@ -33,7 +34,6 @@ from ..progress import ProgressListener, run_with_progress
 from .model import SourceUpload, missing_sources
 from .variants import published_variants
 
-_DIRECTORIES = {"source": "/var/lib/nexus-releases", "static": "/var/lib/nexus-static"}
 MIN_ENTRIES_TO_CLONE = 2000  # a host links fewer in under 0.1 s
 _COMPRESSION_LEVEL = 4  # each host has its own stream, so speed matters more than the last few percent
 _PROGRESS_INTERVAL = 5.0  # seconds between the progress lines of an upload
@@ -41,13 +41,13 @@ _UPLOAD_LIMIT = CommandLimits(idle_timeout=1800, total_timeout=7200, max_output_
 
 
 def plan_source_uploads(
-    services: Services, hosts: Collection[Host], facts: Mapping[str, Facts], published: Published | None, report: Reporter
+    services: Services, hosts: Collection[Host], facts: Mapping[str, Facts], published: Published | None
 ) -> dict[str, tuple[SourceUpload, ...]]:
-    """Return the sources to upload to each host. Warns about those that are not in the local cache.
+    """Return the sources to upload to each host from the local cache.
 
-    A version can be missing because another operator deployed it.
+    The cache may lack a version to which a service was rolled back. `replicate` provides that one.
     """
-    by_host, absent = dict[str, tuple[SourceUpload, ...]](), dict[tuple[str, str], list[str]]()
+    by_host = dict[str, tuple[SourceUpload, ...]]()
     new_bytes = cache(partial(_count_new_bytes, SourceStore(cache_dir(os.environ))))
     variants = published_variants(published)
     for name, builds in (item for service in services for item in service.variants.items()):
@@ -63,17 +63,8 @@ def plan_source_uploads(
             versions = frozenset(own.get(name) or name for owner, _, name in paths if owner == source.service)
             if (size := new_bytes(source, versions)) is not None:
                 pending.append(replace(source, size=size))
-            else:
-                verb = "serve the files of" if source.kind == "static" else "run"
-                verb = "revert or roll back" if source.is_fallback else verb
-                absent.setdefault((verb, source.service), []).append(host.name)
         if pending:
             by_host[host.name] = tuple(pending)
-    for (verb, service), names in absent.items():
-        report(
-            f"warning: {', '.join(dict.fromkeys(names))} cannot {verb} {service} yet: this machine does not have that "
-            "version; deploy from the machine that packed it, or deploy a new version"
-        )
     return by_host
 
 
@@ -91,10 +82,10 @@ def upload_sources(fleet: Fleet, pending: Mapping[str, Sequence[SourceUpload]], 
     """Upload the sources to each host. Raises MultipleErrors if any host fails; the others keep what they received."""
     progress.wave("service sources", pending)
     store = SourceStore(cache_dir(os.environ))
-    if cluster_id := StateDirectory(fleet.cluster.state).cluster_id:  # now, because the deploy may be interrupted
-        store.pin(
-            cluster_id, store.pinned(cluster_id) | {source.checksum for sources in pending.values() for source in sources}
-        )
+    sources = {source for uploads in pending.values() for source in uploads}
+    for app in {source.app for source in sources}:  # now, because the deploy may be interrupted
+        pin = pin_name(fleet.cluster, app)
+        store.pin(pin, store.pinned(pin) | {source.checksum for source in sources if source.app == app})
 
     def work(remote: Remote) -> str:
         report = partial(progress.step, remote.host.name)
@@ -102,6 +93,11 @@ def upload_sources(fleet: Fleet, pending: Mapping[str, Sequence[SourceUpload]], 
         return f"{format_bytes(size)} uploaded"
 
     run_with_progress([fleet[name] for name in pending], work, progress, MAX_PARALLEL_UPLOADS)
+
+
+def pin_name(cluster: Cluster, app: str) -> str:
+    """Return the name under which the local cache records the versions that an application needs in this cluster."""
+    return quote(f"{StateDirectory(cluster.state).cluster_id or cluster.name}.{app}", safe="")
 
 
 def upload_source(remote: Remote, store: SourceStore, source: SourceUpload, report: Reporter) -> int:
@@ -121,6 +117,7 @@ def upload_source(remote: Remote, store: SourceStore, source: SourceUpload, repo
         hashlib.sha256(manifest).hexdigest(),
         source.active_sha256 or "-",
         "caddy" if source.kind == "static" else "-",
+        source.app,
     ]
     sent, remaining = 0, None
     while True:
@@ -151,8 +148,7 @@ def prepare_next_upload(remote: Remote, store: SourceStore, source: SourceUpload
 
 
 def _receiver_argv(verb: str, source: SourceUpload) -> list[str]:
-    directory = f"{_DIRECTORIES[source.kind]}/{source.service}"
-    return ["python3", "-I", "-S", "-X", "utf8", "-c", PYTHON_BOOTSTRAP, verb, directory, source.sha256]
+    return ["python3", "-I", "-S", "-X", "utf8", "-c", PYTHON_BOOTSTRAP, verb, source.directory, source.sha256]
 
 
 def _receiver_code() -> bytes:

@@ -25,7 +25,7 @@ def published_variants(published: Published | None) -> dict[str, Builds]:
     published = published or Published()
     known: dict[str, Builds] = {}
     for spec in (*published.services.values(), *(published.needed or ())):
-        for name in (*images_of(spec), *spec.variants):
+        for name in () if spec.unverified else (*images_of(spec), *spec.variants):
             known[name] = {**spec.variants.get(name, {}), **known.get(name, {})}
     return known
 

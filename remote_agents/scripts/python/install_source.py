@@ -1,11 +1,12 @@
 """Install one version of a service's source atomically, receiving only what the host lacks.
 
-usage: install_source install DIRECTORY VERSION CHECKSUM ACTIVE GROUP
+usage: install_source install DIRECTORY VERSION CHECKSUM ACTIVE GROUP APP
        install_source clone DIRECTORY VERSION
   DIRECTORY  the directory of the service's versions
   CHECKSUM   the SHA-256 of the version's manifest
   ACTIVE     the published version, or -
   GROUP      the group that may read the sources of all services, or -
+  APP        the application, which is the only one that prunes DIRECTORY
 
 Stdin is one zlib stream. It starts with a line that lists the manifest's pages as `SHA256:SIZE`. The program then requests
 the missing pages, and after that the missing files: it prints `need SHA256 OFFSET` for each, then `send`, and reads their
@@ -18,7 +19,7 @@ modification time even if it returns to older content, which matters to servers 
 Creating the directories and links of a large source takes about a second. `clone` does that in advance, so that the next
 `install` only applies the differences.
 
-DIRECTORY contains VERSION/, .VERSION.manifest, .VERSION.clone/, and during an upload .new/ and .incoming/SHA256.
+DIRECTORY contains .app, VERSION/, .VERSION.manifest, .VERSION.clone/, and during an upload .new/ and .incoming/SHA256.
 """
 
 import fcntl
@@ -291,8 +292,8 @@ def _clone(version: Path) -> None:
 def _lock(directory: Path) -> None:
     """Become the only upload of this service until the process exits.
 
-    Uploads run under the cluster lock. Another one is therefore waiting for data from a lost connection, which the SSH
-    server may not notice for hours, and is killed.
+    Uploads run under the lock of the application or the cluster. Another one is therefore waiting for data from a lost
+    connection, which the SSH server may not notice for hours, and is killed.
     """
     fd = os.open(directory / ".lock", os.O_RDWR | os.O_CREAT, 0o600)
     try:
@@ -327,9 +328,10 @@ def main(arguments: list[str]) -> int:
             _lock(directory)
             _clone(directory / version)
             return 0
-        checksum, active, group = rest
+        checksum, active, group, app = rest
         _create_directory(directory, group)
         _lock(directory)
+        (directory / ".app").write_text(f"{app}\n")
         if not (directory / version).is_dir():
             _install(directory / version, checksum, active)
     except (OSError, EOFError, ValueError, zlib.error, subprocess.CalledProcessError) as error:

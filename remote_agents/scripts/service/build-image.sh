@@ -56,7 +56,9 @@ main() {
   shift 4
   records_dir=$root/var/lib/nexus-worker/images
   mkdir -p "$records_dir"
-  rm -rf "$root"/var/lib/nexus-worker/build.*   # left by a power loss; the cluster lock allows one build at a time
+  exec 9>"$root/var/lib/nexus-worker/build-lock"
+  flock 9   # one build at a time, because each may use all free memory
+  rm -rf "$root"/var/lib/nexus-worker/build.*   # left by a power loss
   work=$(mktemp -d "$root/var/lib/nexus-worker/build.XXXXXX")
   trap finish EXIT
   trap 'exit 129' HUP INT TERM PIPE

@@ -5,11 +5,10 @@
 #                                        the containerd image store
 #        images.sh ROOT start            start Docker if it is installed but not running
 #        images.sh ROOT layers           print one JSON list of layers per image, base layer first
-#        images.sh ROOT inspect IMAGE    print the output of `docker image inspect`
 #        images.sh ROOT pull IMAGE KEY   pull the image if it is missing, with the credentials for registry KEY if a deploy
 #                                        installed them
-#        images.sh ROOT prune IMAGE…     remove unneeded managed images and print `removed IMAGE` for each; the given images
-#                                        are retained, because this or another host may need them
+#        images.sh ROOT prune APP IMAGE… remove unneeded managed images and print `removed IMAGE` for each; the given images
+#                                        are retained, and so are those that applications other than APP have uploaded
 #
 # An image is managed if it has a file in /var/lib/nexus-worker/images, named after it with `+` for each slash. Docker does
 # not remove an image that a container uses. The untagged stages of a build are its cache, and are retained for a day.
@@ -27,10 +26,6 @@ missing() {
 # An instance's unit starts Docker automatically, but the image is needed earlier. The next Docker command reports a failure.
 start() {
   if [ -z "$root" ]; then systemctl start docker.service >/dev/null 2>&1 || :; fi
-}
-
-inspect() {
-  docker image inspect "$1"
 }
 
 layers() {
@@ -70,19 +65,30 @@ image_id() {
   docker image inspect --format '{{.Id}}' "$1" 2>/dev/null </dev/null
 }
 
+# is_foreign IMAGE: succeeds if another application uploaded the image. Its deploy may be about to publish it.
+is_foreign() {
+  case $1 in
+    nexus.invalid/apps/"$app"/*) return 1 ;;
+    nexus.invalid/apps/*/*) return 0 ;;
+    nexus.invalid/*) [ "$app" != default ] ;;
+    *) return 1 ;;
+  esac
+}
+
 # Compare IDs as well as names: removing an image's last tag also removes the digest by which a service may refer to it.
 prune() {
   [ -d "$records_dir" ] || return 0
-  needed_ids=
+  app=$1 needed_ids=
+  shift
   find "$records_dir" -type f ! \( -name 'sha256:*' -mtime -1 \) -printf '%f\n' | LC_ALL=C sort | tr + / | awk '{
     name = $1; sub(/@.*/, "", name); sub(/:[^\/:]*$/, "", name)
     at = index($1, "@"); print $1, at ? name substr($1, at) : $1
   }' | while read -r image reference; do
     for needed; do if [ "$needed" = "$image" ]; then continue 2; fi; done
-    if is_assigned "$image"; then continue; fi
+    if is_foreign "$image" || is_assigned "$image"; then continue; fi
     if [ -z "$needed_ids" ]; then
       docker info >/dev/null </dev/null   # if Docker is down, every image would appear to be gone
-      needed_ids=-$(for needed; do image_id "$needed" || :; done)
+      needed_ids=-$(for needed; do case $needed in nexus.invalid/*) ;; *) image_id "$needed" || : ;; esac done)
     fi
     if id=$(image_id "$reference"); then
       case "$needed_ids" in *"$id"*) continue ;; esac

@@ -1,9 +1,9 @@
 #!/bin/sh
-# Remove the versions of sources and static files that nothing needs, and the remains of interrupted uploads.
+# Remove an application's sources and static files that nothing needs, and the remains of its interrupted uploads.
 #
-# usage: prune-sources.sh ROOT source/SERVICE/VERSION… static/SERVICE/VERSION…
-# The arguments are the versions to retain. A version that is in use on this host is also retained. Prints
-# `removed SERVICE VERSION` for each of the others. The caller holds the cluster lock, so no upload is running.
+# usage: prune-sources.sh ROOT APP source/SERVICE/VERSION… static/SERVICE/VERSION…
+# The other arguments are the versions to retain. A version that is in use on this host is also retained. Prints
+# `removed SERVICE VERSION` for each of the others. The caller holds the application's lock, so it has no upload running.
 set -eu
 LC_ALL=C
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
@@ -56,13 +56,13 @@ prune_service() {
 prune_kind() {
   kind=$1
   for directory in "$2"/*; do
-    if [ -d "$directory" ]; then prune_service; fi
+    if grep -qsxF -e "$app" "$directory/.app"; then prune_service; fi
   done
 }
 
 main() {
-  root=$1
-  shift
+  root=$1 app=$2
+  shift 2
   needed=" $* "
   prune_kind source "$root/var/lib/nexus-releases"
   prune_kind static "$root/var/lib/nexus-static"

@@ -16,7 +16,7 @@ import pytest
 
 from fabfile.artifacts.project_paths import ProjectPaths
 from fabfile.artifacts.source_scan import SourceVersion, scan_source
-from fabfile.artifacts.source_store import UNDEPLOYED_LIFETIME, SourceStore
+from fabfile.artifacts.source_store import RELEASED_LIFETIME, UNDEPLOYED_LIFETIME, SourceStore
 from nexus_agents.protocol.source_manifest import EXECUTABLE, FILE, Entry
 
 Edit = Callable[[tarfile.TarFile], None]
@@ -113,6 +113,8 @@ def test_cache_retains_what_any_cluster_needs(tmp_path: Path) -> None:
     store.pin("production", [versions["shared"]])
     store.pin("staging", [versions["shared"], versions["old"]])
     store.pin("staging", [versions["new"]])
+    assert store.manifest(versions["old"])  # a concurrent deploy may have scanned the same files
+    store.prune(time.time() + 2 * RELEASED_LIFETIME, released=[versions["old"]])
     with store.locked():  # a concurrent scan
         store.prune(time.time() + 2 * UNDEPLOYED_LIFETIME)
     assert {path.read_text() for path in store.objects.iterdir()} == {"shared", "new", "planned"}

@@ -11,7 +11,6 @@ import pytest
 from fabfile.common.errors import InputError, NexusError
 from fabfile.config.model.cluster import Host
 from fabfile.config.model.service import Services, desired_services
-from fabfile.config.model.versions import ServiceVersions
 from fabfile.deploy.uploads.build_sources import build_and_pack_sources
 from fabfile.deploy.uploads.sources import plan_source_uploads
 from fabfile.workspace.services_file import load_services_file
@@ -100,7 +99,6 @@ def test_published_source_is_reused_without_building(project: Project) -> None:
 
 
 def test_source_is_uploaded_to_eligible_workers_that_lack_it(project: Project) -> None:
-    """An archive that is missing locally causes a warning, not an error."""
     services = project.build(WEB + ", labels: {disk: ssd}")
     sha256 = services.service("web").source_sha256
     hosts = [
@@ -109,21 +107,11 @@ def test_source_is_uploaded_to_eligible_workers_that_lack_it(project: Project) -
         Host("w3", "c", ("worker",)),
     ]
     facts = {h.name: bare_facts() for h in hosts} | {"w2": bare_facts(source_archives=frozenset({f"web/{sha256}"}))}
-    uploads = plan_source_uploads(services, hosts, facts, None, project.messages.append)
+    uploads = plan_source_uploads(services, hosts, facts, None)
     assert {name: [r.path for r in archives] for name, archives in uploads.items()} == {"w1": [f"web/{sha256}"]}
     assert uploads["w1"][0].size > 0
     (project.path / "cache/sources/manifests" / sha256).unlink()
-    assert plan_source_uploads(services, hosts, facts, None, project.messages.append) == {}
-    assert "w1 cannot run web yet" in project.messages[-1]
-
-
-def test_new_worker_gets_the_source_for_a_revert(project: Project) -> None:
-    old = project.build().service("web").spec()
-    project.write("broken")
-    services, hosts = project.build(), [Host("w1", "a", ("worker",))]
-    published = replace(as_published(services), versions=ServiceVersions(active=(old, services.service("web").spec())))
-    uploads = plan_source_uploads(services, hosts, {"w1": bare_facts()}, published, project.messages.append)
-    assert [upload.sha256 for upload in uploads["w1"]] == [old.source_sha256, services.service("web").source_sha256]
+    assert plan_source_uploads(services, hosts, facts, None) == {}
 
 
 def test_static_files_go_to_balancers_and_source_to_workers(project: Project) -> None:
@@ -133,7 +121,7 @@ def test_static_files_go_to_balancers_and_source_to_workers(project: Project) ->
     web = services.service("web")
     hosts = [Host("lb1", "a", ("loadbalancer",)), Host("w1", "b", ("worker",))]
     facts = {h.name: bare_facts() for h in hosts}
-    uploads = plan_source_uploads(services, hosts, facts, None, project.messages.append)
+    uploads = plan_source_uploads(services, hosts, facts, None)
     by_host = {name: [(r.sha256, r.kind) for r in archives] for name, archives in uploads.items()}
     assert by_host == {"lb1": [(web.static_sha256, "static")], "w1": [(web.source_sha256, "source")]}
     project.write("half")

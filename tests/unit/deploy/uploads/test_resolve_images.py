@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import tarfile
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -16,7 +17,6 @@ from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import Cluster, Host
 from fabfile.config.model.image import ImagePlan
 from fabfile.config.model.service import Published, Services
-from fabfile.config.model.versions import ServiceVersions
 from fabfile.config.services import parser
 from fabfile.deploy.uploads import images, registry_images
 from fabfile.deploy.uploads.images import upload_images
@@ -93,7 +93,8 @@ def dockers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[DockerP
 
 
 def log(directory: Path) -> list[str]:
-    return (directory / "log").read_text().splitlines() if (directory / "log").exists() else []
+    text = (directory / "log").read_text() if (directory / "log").exists() else ""
+    return re.sub(r" --iidfile \S+", "", text).splitlines()
 
 
 def test_registry_image_needs_no_docker_calls(dockers: DockerPair) -> None:
@@ -123,16 +124,12 @@ def test_release_target_is_built_and_uploaded_too(dockers: DockerPair) -> None:
     )
 
 
-def test_new_worker_gets_the_image_of_a_reverted_version(dockers: DockerPair) -> None:
-    old = dockers.resolve("build: .")[0].service("web").spec()
-    published = Published(versions=ServiceVersions(active=(old,)))
-    (dockers.local / "image.json").write_text(json.dumps([IMAGE[0] | {"Id": "sha256:2", "Config": {}}, *IMAGE]))
-    assert [image.id for image, _ in dockers.resolve("build: .", published)[1].uploads] == ["sha256:2"]
-    assert "m1 cannot run an earlier version" in dockers.messages[-1]
-    (dockers.local / "held").touch()
-    for fields in ("build: .", "image: nginx"):
-        image, hosts = dockers.resolve(fields, published)[1].uploads[-1]
-        assert (image.id, image.name, hosts) == ("sha256:1", old.image, ("m1",))
+def test_built_image_is_found_by_id(dockers: DockerPair) -> None:
+    """A concurrent deploy on this machine may have moved the tag."""
+    script = _DOCKER.replace("case ", 'for a; do [ "$last" != --iidfile ] || echo sha256:1 >"$a"; last=$a; done\ncase ', 1)
+    (dockers.local / "docker").write_text(script)
+    dockers.resolve("build: .")
+    assert log(dockers.local)[-1] == "image inspect -- sha256:1"
 
 
 def test_failed_build_reports_cause(dockers: DockerPair) -> None:

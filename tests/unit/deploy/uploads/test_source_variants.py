@@ -49,7 +49,7 @@ class Project:
     def uploaded(self, services: Services) -> dict[str, bytes]:
         """Return the program that each worker would receive."""
         store, programs = SourceStore(self.path / "cache"), {}
-        for host, [upload] in plan_source_uploads(services, self.hosts, self.facts, None, pytest.fail).items():
+        for host, [upload] in plan_source_uploads(services, self.hosts, self.facts, None).items():
             assert upload.path == f"web/{services.service('web').source_sha256}"
             assert upload.checksum in stored_checksums(services)
             [entry] = map(parse_record, split_records(store.manifest(upload.checksum)))

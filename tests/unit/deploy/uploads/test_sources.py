@@ -171,7 +171,7 @@ def test_host_rejects_corrupt_content(site: Site) -> None:
     next(site.versions.glob(".incoming/*")).write_bytes(b"corrupt")
     with pytest.raises(HostError, match="checksum mismatch"):
         site.deploy()
-    assert os.listdir(site.versions) == [".lock"]
+    assert sorted(os.listdir(site.versions)) == [".app", ".lock"]
     site.deploy()
 
 
@@ -180,7 +180,7 @@ def test_failed_write_frees_the_space(site: Site) -> None:
     site.host.wrapper = ["prlimit", "--fsize=100000"]
     with pytest.raises(HostError, match="File too large"):
         site.deploy()
-    assert os.listdir(site.versions) == [".lock"]
+    assert sorted(os.listdir(site.versions)) == [".app", ".lock"]
 
 
 def test_damaged_local_copies_are_replaced_by_the_next_deploy(site: Site) -> None:
@@ -198,7 +198,7 @@ def test_host_rejects_paths_that_leave_the_version(site: Site, path: str) -> Non
         version = site.store.save_manifest(encode_manifest([Entry("link", LINK, target=".."), Entry(path, DIRECTORY)]))
     with pytest.raises(HostError, match="invalid path"):
         site.host.upload(site.store, SourceUpload("web", version))
-    assert os.listdir(site.versions) == [".lock"]
+    assert sorted(os.listdir(site.versions)) == [".app", ".lock"]
 
 
 def test_host_cannot_request_a_file_of_another_source(site: Site) -> None:

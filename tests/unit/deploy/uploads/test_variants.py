@@ -49,12 +49,14 @@ class Project:
         self.directory, self.published = directory, Published()
         self.stored: set[tuple[str, str]] = set()
 
-    def deploy(self, *hosts: str, services: str = "web: {build: .}") -> tuple[ServiceSpec, ImagePlan]:
+    def deploy(self, *hosts: str, services: str = "web: {build: .}", app: str = "default") -> tuple[ServiceSpec, ImagePlan]:
         """Deploy with these hosts reachable. Returns the spec of web and the plan."""
         cluster = replace(CLUSTER, hosts=tuple(Host(name, name, ("worker",)) for name in FACTS))
         parsed = parse_services(f"services: {{{services}}}", self.directory / "services.yml")
         facts = {name: FACTS[name] for name in hosts}
-        resolved, plan = resolve_service_images(Fleet(cluster), parsed, cluster.hosts, facts, self.published, print)
+        resolved, plan = resolve_service_images(
+            Fleet(cluster), replace(parsed, app=app), cluster.hosts, facts, self.published, print
+        )
         self.stored |= {(host, image.name) for image, targets in plan.uploads for host in targets}
         self.stored |= {(host, image.name) for image in plan.from_workers for host in (image.origin, *image.copies)}
         specs = {service.name: service.spec() for service in resolved}
@@ -123,12 +125,17 @@ def test_version_has_only_the_architectures_that_were_built(project: Project) ->
     assert (rolled_back.architectures, rolled_back.variants) == (BOTH, old.variants)
 
 
-def test_new_worker_gets_current_and_previous_builds_from_its_peer(project: Project) -> None:
-    old, _ = project.deploy("a1")
-    (project.directory / "code").write_text("two")
-    new, _ = project.deploy("a1")
+def test_new_worker_gets_the_build_from_its_peer(project: Project) -> None:
+    spec, _ = project.deploy("a1")
     transfers = [image.description for image in project.deploy("a1", "a2")[1].from_workers]
-    assert transfers == [f"{spec.image}: take from a1, copy to a2" for spec in (new, old)]
+    assert transfers == [f"{spec.image}: take from a1, copy to a2"]
+
+
+def test_applications_do_not_share_the_name_of_an_image(project: Project) -> None:
+    """Otherwise one could prune an image on which the plan of the other relies."""
+    web = "web: {image: app, local: true}"
+    assert str(project.deploy("x1", services=web)[0].image).startswith("nexus.invalid/app:")
+    assert str(project.deploy("x1", services=web, app="shop")[0].image).startswith("nexus.invalid/apps/shop/app:")
 
 
 def test_local_image_has_one_architecture_unless_another_service_builds_it(project: Project) -> None:
