@@ -10,6 +10,7 @@ NexusError                        an error that the operator can act on
 │   ├── HostKeyError              its SSH host key is unknown or has changed
 │   └── ApplyError                it did not reach its desired state
 ├── LockBusyError                 another process holds a lock
+├── LockLostError                 this process no longer holds its lock
 ├── RefusedError                  the command is unsafe, for example because a host belongs to another cluster
 └── ArtifactError                 a binary could not be downloaded or does not match its pinned checksum
     └── ArtifactUnavailableError  its source is unreachable or no longer has it
@@ -84,7 +85,14 @@ class HostKeyError(HostError):
 
 
 class LockBusyError(NexusError):
-    """Another process holds the cluster lock or a local lock file."""
+    """Another process holds the cluster lock, an application's lock or a local lock file."""
+
+
+class LockLostError(NexusError):
+    """This process has lost a lock, and must change nothing more."""
+
+    def __init__(self, lock: str) -> None:
+        super().__init__(f"stopped: {lock} expired or was removed with inv unlock", "run the command again")
 
 
 class RefusedError(NexusError):

@@ -78,6 +78,14 @@ class Delete:
     key: str
 
 
+@dataclass(frozen=True, slots=True)
+class CheckSession:
+    """A condition in a transaction: the session still holds the key as a lock."""
+
+    key: str
+    session: str
+
+
 class KvStore:
     """Typed operations on the KV store. Each raises HostError if no server completes it.
 
@@ -137,6 +145,10 @@ class KvStore:
         value = json.dumps(to_data(message))  # unsorted, because a rolling operation resumes in the order of its hosts
         return self._call(lambda consul: _expect(bool, consul.kv.put(key, value, cas=index)))
 
+    def acquire(self, key: str, message: object, session: str) -> bool:
+        """Store a message and lock its key, unless another session holds it. Return whether `session` holds it now."""
+        return self._call(lambda consul: _expect(bool, consul.kv.put(key, encode(message), acquire=session)))
+
     def delete(self, key: str, *, index: int | None = None) -> None:
         """Delete a key if it exists. With `index`, an entry that has changed since it was read is kept."""
         self._call(lambda consul: _expect(bool, consul.kv.delete(key, cas=index)))
@@ -145,11 +157,11 @@ class KvStore:
         """Delete all keys that start with `prefix`."""
         self._call(lambda consul: _expect(bool, consul.kv.delete(prefix, recurse=True)))
 
-    def transact(self, operations: Iterable[Put | Delete]) -> None:
+    def transact(self, operations: Iterable[Put | Delete | CheckSession]) -> None:
         """Apply all operations or none. Consul allows 64 of them, and 512 KiB in total.
 
         Raises:
-            KvConflictError: The index of a `Put` does not match.
+            KvConflictError: The index of a `Put` does not match, or a `CheckSession` fails.
         """
         payload = [{"KV": _encode_operation(operation)} for operation in operations]
 
@@ -213,7 +225,9 @@ def _parse_entries(found: Iterable[Mapping[str, Any]] | None) -> list[KvEntry]:
     return [_parse_entry(fields) for fields in found or ()]
 
 
-def _encode_operation(operation: Put | Delete) -> dict[str, object]:
+def _encode_operation(operation: Put | Delete | CheckSession) -> dict[str, object]:
+    if isinstance(operation, CheckSession):
+        return {"Verb": "check-session", "Key": operation.key, "Session": operation.session}
     if isinstance(operation, Delete):
         return {"Verb": "delete", "Key": operation.key}
     fields = {"Key": operation.key, "Value": base64.b64encode(encode(operation.message)).decode()}

@@ -1,193 +1,253 @@
-"""Acquire and release the cluster lock, which allows one deploy or drill at a time.
+"""Hold the cluster lock, which excludes every other cluster change, drill and application deploy.
 
-The lock is a file on every reachable manager and on every host being changed, so it works before Consul is installed and
-while Consul is down. Each file is written under flock, so only one process can acquire it. A process that cannot acquire
-all of the files releases those that it has.
+The lock is a file on the managers and on every host being changed, so it works before Consul is installed and while Consul
+is down. A process has it if no host reports another holder and a majority of the managers has stored it. One thread per
+host renews it, so a host that hangs does not delay the others.
+
+While the lock is held, every command and Consul request of this process first calls `ClusterLock.check`.
 """
 
 from __future__ import annotations
 
-import os
-import re
-import secrets
-import socket
-import subprocess
-import sys
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
-from functools import cache
-from pathlib import Path
-from threading import Event, Thread
+from enum import Enum, auto
+from threading import Event, Lock, Thread
 
-from ..common.errors import HostError, LockBusyError, parsing_host_data
-from ..common.formatting import format_local_time
-from ..common.operator_name import operator_name
-from ..common.scripts import load_shell_script
-from ..facts.model import LockFact
-from ..facts.probe import parse_lock
+from ..common.errors import HostError, LockBusyError, LockLostError
+from ..common.formatting import Reporter
+from ..common.polling import Attempts
+from ..facts.model import Facts, LockFact
 from ..ssh.fleet import for_each_host
-from ..ssh.remote import Remote
+from ..ssh.remote import Remote, guarded_by
+from .application_lock import SESSION_TTL, ApplicationHolder, fetch_application_holders, held_application_locks
+from .lock_holders import (
+    POLL_INTERVAL,
+    LockReply,
+    describe_cluster_lock,
+    find_blocking_lock,
+    is_other_process,
+    new_lock_holder,
+    run_lock_script,
+)
 
-LOCK_TTL = 1800  # seconds until a lock expires, by the host's clock
-_RENEW_INTERVAL = 600.0  # seconds
+LOCK_TTL = 45  # seconds until a lock expires, by the host's clock
+_LEASE = 35.0  # seconds for which a renewal lets this process start commands; the rest of the TTL lets them arrive
+_RENEW_INTERVAL = 10.0  # seconds
+_RETRY_INTERVAL = 1.0  # seconds after a failed renewal
+_CONFIRM_TIMEOUT = 20.0  # seconds that `check` waits for a renewal after the lease has ended
 # If two processes race for the lock, the one that got the first manager waits this many seconds for the other to back off.
 _CONTENTION_TIMEOUT = 3
+_BUSY_HINT = "run the command again when that one has finished; if it hangs: inv unlock"
 
-_released_ids: set[str] = set()  # locks that this process released; a host that was unreachable may still have one
+_held: list[ClusterLock] = []  # the lock of this process, if it has one
+
+
+class Wait(Enum):
+    """Which holders `cluster_lock` waits for. Any other raises LockBusyError, as it may invalidate the caller's plan."""
+
+    NEVER = auto()
+    FOR_APPLICATIONS = auto()
+    ALWAYS = auto()  # for a caller that plans under the lock, or calls `ClusterLock.is_first_since`
 
 
 @dataclass(frozen=True, slots=True)
-class LockHolder:
-    """The holder of the lock, as shown to other processes that try to acquire it.
+class _Moment:
+    """A time on both clocks: the monotonic one stops while a laptop is suspended, and the other can be set back."""
+
+    monotonic: float
+    wall: float
+
+    @classmethod
+    def now(cls) -> _Moment:
+        return cls(time.monotonic(), time.time())
+
+    @property
+    def age(self) -> float:
+        return max(time.monotonic() - self.monotonic, time.time() - self.wall)
+
+
+class ClusterLock:
+    """The cluster lock, held by this process.
 
     Attributes:
         id: A random ID for this acquisition.
         owner: `user@machine`.
-        operation: The command that holds the lock.
-        origin: The machine name, boot ID and process ID, for `is_lock_stale`.
     """
 
-    id: str
-    owner: str
-    operation: str
-    origin: str
+    def __init__(self, remotes: Sequence[Remote], command: str) -> None:
+        holder = new_lock_holder(command)
+        self.id, self.owner = holder.id, holder.owner
+        self._arguments = (holder.id, str(LOCK_TTL), holder.origin, holder.owner, holder.operation)
+        self._voters = {remote.host.name for remote in _managers(remotes) or remotes}
+        self._remotes: dict[str, Remote] = {}  # the hosts that have stored the lock
+        self._previous_ids: dict[str, str] = {}
+        self._renewed_at: dict[str, _Moment | None] = {}  # None if the host refused the last renewal
+        self._renewing: defaultdict[str, Lock] = defaultdict(Lock)  # so that no renewal follows the release
+        self._released, self._is_lost = Event(), False
 
+    def is_first_since(self, facts: Mapping[str, Facts]) -> bool:
+        """Return whether no other command has held the cluster lock since the probe that returned `facts`.
 
-def new_lock_holder(operation: str) -> LockHolder:
-    """Describe this process as a lock holder, with a new random ID."""
-    owner = operator_name()
-    return LockHolder(secrets.token_hex(6), owner, " ".join(operation.split()), f"{_machine_id()}:{os.getpid()}")
+        Application deploys do not count. They leave no trace in the lock files.
+        """
+        seen = {name: fact.lock.id if fact.lock else "" for name, fact in facts.items()}
+        is_same = all(seen.get(name, previous) in (previous, self.id) for name, previous in self._previous_ids.items())
+        return is_same and not find_blocking_lock(facts)
+
+    def check(self) -> None:
+        """Return if the lock is certainly still held. This sends no request.
+
+        Half of the managers are enough to keep the lock, because another process needs a majority to acquire it.
+
+        Raises:
+            LockLostError: The lock was revoked, or it expired and another command has run since.
+            HostError: Too few managers are reachable to tell. A later call can succeed, for example after a reboot.
+        """
+        for _ in Attempts(_CONFIRM_TIMEOUT, 0.1):
+            if self._is_lost:
+                raise LockLostError("the cluster lock")
+            if 2 * sum(renewal.age < _LEASE for renewal in self._voter_renewals()) >= len(self._voters):
+                return
+        raise HostError("cluster", "cannot renew the cluster lock: too few managers are reachable", "inv status")
+
+    def release(self) -> None:
+        """Release the lock, if that has not happened yet. On an unreachable host, it expires."""
+
+        def release_on(remote: Remote) -> None:
+            with self._renewing[remote.host.name]:
+                run_lock_script(remote, "release", self.id)
+
+        if not self._released.is_set():
+            self._released.set()
+            for_each_host(self._remotes.values(), release_on)
+
+    def acquire(self, remotes: Sequence[Remote]) -> LockFact | None:
+        """Store the lock on more hosts and start renewing it there. On failure, those hosts are left as they were.
+
+        Returns:
+            None on success, or the lock of another process.
+
+        Raises:
+            HostError: No majority of the managers has stored the lock.
+        """
+        remotes = [remote for remote in remotes if remote.host.name not in self._remotes]
+        started_at = _Moment.now()
+        replies, errors = self._take(remotes)
+        taken = {name: reply.previous_id for name, reply in replies.items() if reply.previous_id is not None}
+        other = next((reply.held for reply in replies.values() if reply.held), None)
+        stored = [remote for remote in remotes if remote.host.name in taken]
+        if other or (errors and 2 * len(self._voters & {*taken, *self._remotes}) <= len(self._voters)):
+            for_each_host(stored, lambda remote: run_lock_script(remote, "withdraw", self.id))
+            if other:
+                return other
+            raise next((error for error in errors if error.host in self._voters), errors[0])
+        self._previous_ids |= taken
+        for remote in stored:
+            self._remotes[remote.host.name], self._renewed_at[remote.host.name] = remote, started_at
+            Thread(target=self._renew_until_released, args=(remote,), daemon=True).start()
+        return None
+
+    def _take(self, remotes: Sequence[Remote]) -> tuple[dict[str, LockReply], list[HostError]]:
+        def take(remote: Remote) -> LockReply:
+            reply = run_lock_script(remote, "take", *self._arguments)
+            if reply.held and not is_other_process(reply.held.origin):
+                run_lock_script(remote, "release", reply.held.id)
+                return run_lock_script(remote, "take", *self._arguments)
+            return reply
+
+        for _ in Attempts(_CONTENTION_TIMEOUT, 0.3):
+            replies, errors = for_each_host(remotes, take)
+            if not any(reply.held for reply in replies.values()) or replies[min(self._voters & {*replies} or replies)].held:
+                break
+        return replies, errors
+
+    def _renew_until_released(self, remote: Remote) -> None:
+        name = remote.host.name
+        while not (self._released.wait(_RETRY_INTERVAL) or self._is_lost):
+            if (last := self._renewed_at[name]) and last.age < _RENEW_INTERVAL:
+                continue
+            started_at = _Moment.now()
+            with suppress(HostError), self._renewing[name]:
+                if self._released.is_set():
+                    return
+                is_renewed = run_lock_script(remote, "renew", *self._arguments).previous_id is not None
+                self._renewed_at[name] = started_at if is_renewed else None
+                if 2 * len(self._voter_renewals()) < len(self._voters):
+                    self._is_lost = True
+
+    def _voter_renewals(self) -> list[_Moment]:
+        return [renewal for name in self._voters if (renewal := self._renewed_at.get(name))]
 
 
 @contextmanager
-def cluster_lock(managers: Sequence[Remote], operation: str) -> Iterator[LockHolder]:
-    """Hold the lock on these hosts while the block runs. Raises LockBusyError if another process holds it."""
-    holder = new_lock_holder(operation)
-    acquire_lock(managers, holder)
-    try:
-        yield holder
-    finally:
-        release_lock(managers, holder.id)
+def cluster_lock(
+    remotes: Sequence[Remote], command: str, report: Reporter, *, wait: Wait = Wait.FOR_APPLICATIONS, guard: bool = True
+) -> Iterator[ClusterLock]:
+    """Hold the cluster lock while the block runs. A nested call adds its hosts to the lock that is already held.
 
-
-@contextmanager
-def renewing_cluster_lock(managers: Sequence[Remote], operation: str) -> Iterator[LockHolder]:
-    """Hold the lock like `cluster_lock`, and renew it in the background so that the block can run for hours."""
-    with cluster_lock(managers, operation) as holder:
-        stop = Event()
-
-        def renew_periodically() -> None:
-            while not stop.wait(_RENEW_INTERVAL):
-                renew_lock(managers, holder)
-
-        renewer = Thread(target=renew_periodically, daemon=True)
-        renewer.start()
-        try:
-            yield holder
-        finally:
-            stop.set()
-            renewer.join()  # a late renewal would acquire the lock again after its release
-
-
-def acquire_lock(managers: Sequence[Remote], holder: LockHolder) -> None:
-    """Acquire the lock on all hosts, or extend it if `holder` already has it. Stale locks are released first.
-
-    On failure, the lock is released on the hosts where it was acquired.
+    Args:
+        remotes: The reachable managers, and the other hosts that change.
+        command: Shown to the processes that wait for this one.
+        report: Receives a line for each holder that this process waits for.
+        guard: False if the block must reach hosts while the managers are down. It then calls `check` itself.
 
     Raises:
-        LockBusyError: Another process holds the lock.
-        HostError: A host is unreachable.
+        LockBusyError: Another process holds a lock that `wait` does not cover. A process that has an application lock
+            never waits for the cluster lock, whose holder is waiting for that application.
+        HostError: No majority of the managers is reachable.
     """
-    deadline = time.monotonic() + _CONTENTION_TIMEOUT
-    args = ("take", holder.id, str(LOCK_TTL), holder.origin, holder.owner, holder.operation)
-    while True:
-        locks, errors = for_each_host(managers, lambda r: _run_lock_script(r, *args))
-        foreign = {name: lock for name, lock in locks.items() if lock and lock.id != holder.id}
-        if not foreign and not errors:
-            return
-        stale = [lock.id for lock in foreign.values() if is_lock_stale(lock)]
-        if stale and len(stale) == len(foreign):
-            for lock_id in set(stale):
-                release_lock(managers, lock_id)
-            continue
-        first = managers[0].host.name
-        if errors or first in foreign or time.monotonic() > deadline:
-            release_lock(managers, holder.id)
-            raise errors[0] if errors else lock_busy_error(next(iter(foreign.values())))
-        time.sleep(0.3)
-
-
-def renew_lock(managers: Sequence[Remote], holder: LockHolder) -> LockFact | None:
-    """Reset the lock's TTL, skipping unreachable hosts.
-
-    Returns:
-        None if `holder` still has the lock. Otherwise the lock that replaced it after it expired, for example while this
-        machine was suspended.
-    """
-    args = ("take", holder.id, str(LOCK_TTL), holder.origin, holder.owner, holder.operation)
-    locks, _ = for_each_host(managers, lambda r: _run_lock_script(r, *args))
-    return next((lock for lock in locks.values() if lock and lock.id != holder.id), None)
-
-
-def release_lock(managers: Sequence[Remote], lock_id: str) -> list[HostError]:
-    """Release the lock, and return the errors of the hosts that are unreachable.
-
-    Those hosts keep the lock until it expires, but this process treats it as stale.
-    """
-    _released_ids.add(lock_id)
-    return for_each_host(managers, lambda r: _run_lock_script(r, "release", lock_id))[1]
-
-
-def lock_busy_error(lock: LockFact) -> LockBusyError:
-    """Build the error that reports the lock's owner, operation, start time and expiry."""
-    since, until = format_local_time(lock.since, "%H:%M:%S"), format_local_time(lock.expires, "%H:%M")
-    return LockBusyError(
-        f"{lock.owner} has held the cluster lock since {since}: {lock.operation}",
-        f"wait for it to finish; if it is no longer running: inv unlock (the lock expires at {until})",
-    )
-
-
-def is_lock_stale(lock: LockFact) -> bool:
-    """Return True only if the lock is certainly abandoned.
-
-    That is the case if this process released it, or if it was acquired on this machine, since the last boot, by a process
-    that no longer exists.
-    """
-    if lock.id in _released_ids:
-        return True
-    machine, _, pid = lock.origin.rpartition(":")
-    if machine != _machine_id() or not re.fullmatch(r"[1-9][0-9]{0,8}", pid):
-        return False
+    if _held:
+        if other := _held[0].acquire(remotes):
+            raise LockBusyError(describe_cluster_lock(other), _BUSY_HINT)
+        yield _held[0]
+        return
+    lock, reported = ClusterLock(remotes, command), None
     try:
-        os.kill(int(pid), 0)
-    except ProcessLookupError:
-        return True
-    except PermissionError:
-        return False
-    return False
+        _held.append(lock)
+        while other := lock.acquire(remotes):
+            if wait is not Wait.ALWAYS or held_application_locks:
+                raise LockBusyError(describe_cluster_lock(other), _BUSY_HINT)
+            if other.id != reported:
+                report(f"waiting: {describe_cluster_lock(other)}")
+            reported = other.id
+            time.sleep(POLL_INTERVAL)
+        _wait_for_applications(_managers(remotes), wait, report)
+        with guarded_by(lock.check) if guard else nullcontext():
+            yield lock
+    finally:
+        _held.clear()
+        lock.release()
 
 
-def _machine_id() -> str:
-    return f"{socket.gethostname()}:{_boot_id()}"
+def revoke_cluster_lock(remotes: Sequence[Remote], lock_id: str) -> list[HostError]:
+    """Make another process lose the lock within `LOCK_TTL` seconds. Returns the errors of the unreachable hosts."""
+    return for_each_host(remotes, lambda remote: run_lock_script(remote, "revoke", lock_id, str(LOCK_TTL)))[1]
 
 
-@cache
-def _boot_id() -> str:
-    """Return an ID that no other machine has. Host names are not unique: many laptops are called MacBook-Pro.local."""
-    with suppress(OSError, subprocess.SubprocessError):
-        if sys.platform == "darwin":
-            argv = ["/usr/sbin/sysctl", "-n", "kern.bootsessionuuid"]
-            return subprocess.check_output(argv, stderr=subprocess.DEVNULL, text=True, timeout=5).strip()
-        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    return secrets.token_hex(16)  # no other process's lock is then considered stale
+def _wait_for_applications(servers: Sequence[Remote], wait: Wait, report: Reporter) -> None:
+    """Wait for the running application deploys. If Consul does not respond, they cannot publish either."""
+    holders: list[ApplicationHolder] = []
+    fetched_at = time.monotonic()
+    while True:
+        known = holders
+        try:
+            holders, fetched_at = fetch_application_holders(servers), time.monotonic()
+        except HostError:
+            if time.monotonic() - fetched_at > SESSION_TTL:  # a shorter failure may be an election
+                return
+        if not holders:
+            return
+        if wait is Wait.NEVER:
+            raise LockBusyError(holders[0].describe(), _BUSY_HINT)
+        for holder in holders:
+            if holder not in known:
+                report(f"waiting: {holder.describe()}")
+        time.sleep(POLL_INTERVAL)
 
 
-def _run_lock_script(remote: Remote, *args: str) -> LockFact | None:
-    """Run lock.sh on the host, and return the lock that it reports, if any."""
-    result = remote.run_script(load_shell_script("lock"), "", *args, repeat=True)  # both operations are idempotent
-    lines = result.stdout.decode("utf-8", "replace").splitlines()
-    pairs = [line[5:].partition(" ") for line in lines if line.startswith("held ")]
-    with parsing_host_data(remote.host.name, "the lock file", "on the host: cat /var/lib/nexus/lock"):
-        return parse_lock({key: value for key, _, value in pairs}) if pairs else None
+def _managers(remotes: Sequence[Remote]) -> list[Remote]:
+    return [remote for remote in remotes if remote.host.has_role("manager")]

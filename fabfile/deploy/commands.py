@@ -7,13 +7,15 @@ from dataclasses import replace
 from invoke.context import Context
 from invoke.exceptions import Exit
 
-from ..common.errors import InputError
+from ..common.errors import HostError, InputError
 from ..config.model.cluster import Host
 from ..console.command import command
 from ..console.inputs import load_inventory, load_with_services, select_hosts
 from ..console.options import parse_comma_list
 from ..console.output import confirm, print_errors, print_json, print_message, print_table
-from ..consul_client.lock import lock_busy_error, release_lock
+from ..consul_client.application_lock import destroy_session, fetch_application_holders
+from ..consul_client.lock import revoke_cluster_lock
+from ..consul_client.lock_holders import describe_cluster_lock
 from ..facts.diagnostics import ClockOffset
 from ..facts.model import Facts
 from ..ssh.fleet import Fleet, for_each_host
@@ -21,7 +23,7 @@ from ..ssh.queries import measure_clock_offset
 from . import plan_file
 from .data_risks import accept_risks, describe_accepted, host_rollback_risks
 from .operations import DeployOptions, preview_deploy, run_deploy
-from .plan.observe import probe_hosts, refuse_if_locked
+from .plan.observe import probe_when_unlocked
 from .plan.planner import DeployPlan, plan_rollback
 from .progress_views import JsonProgress, create_progress
 from .rollout.execute import refuse_unlisted_primary, roll_out
@@ -198,8 +200,7 @@ def rollback(
     selected = select_hosts(cluster, hosts)
     progress = create_progress()
     with Fleet(cluster) as fleet:
-        facts, errors = probe_hosts(fleet, selected, previous=True)
-        refuse_if_locked(facts)
+        facts, errors = probe_when_unlocked(fleet, selected, print_message, previous=True)
         deploy_plan = plan_rollback(cluster, selected, facts, errors)
         for host in selected:
             if host.name not in deploy_plan.host_plans:
@@ -221,21 +222,30 @@ def rollback(
 
 @command()
 def unlock(c: Context, inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
-    """Remove the lock left by a dead deploy or drill. Shows the holder and asks for confirmation."""
+    """Take the lock from a command that hangs, which stops it. A dead command's lock expires within a minute."""
     cluster = load_inventory(inventory_)
     with Fleet(cluster) as fleet:
         facts, errors = fleet.probe()
         print_errors(*errors)
-        locks = {fact.lock.id: fact.lock for fact in facts.values() if fact.lock}
-        for lock in locks.values():
-            print_message(lock_busy_error(lock).message)
-        if locks:
-            confirm("Remove this lock? This does not stop a deploy that is still running.", yes)
-        release_errors = [
-            error for lock_id in locks for error in release_lock(fleet.select([cluster.host(n) for n in facts]), lock_id)
-        ]
+        reached = [fleet[name] for name in facts]
+        servers = [remote for remote in reached if remote.host.has_role("manager")]
+        locks = {fact.lock.id: fact.lock for fact in facts.values() if fact.lock and fact.lock.expires > fact.now}
+        try:
+            applications = fetch_application_holders(servers)
+        except HostError:  # without Consul, no application lock blocks a command
+            applications = []
+        for line in (*map(describe_cluster_lock, locks.values()), *(held.describe() for held in applications)):
+            print_message(line)
+        # A cluster lock's holder may only be waiting for an application, so those locks are ended first.
+        if applications:
+            confirm("Stop the commands that hold application locks?", yes)
+        elif locks:
+            confirm("Stop the command that holds the cluster lock?", yes)
+        for held in applications:
+            destroy_session(servers, held.session)
+        release_errors = [e for lock_id in (() if applications else locks) for e in revoke_cluster_lock(reached, lock_id)]
         print_errors(*release_errors)
-    result = "lock removed" if locks else "no lock found"
+    result = "application locks removed" if applications else "the lock ends within a minute" if locks else "no lock found"
     unknown = {error.host for error in (*errors, *release_errors)}
     if not unknown:
         print_message(result)

@@ -44,7 +44,7 @@ from .plan.observe import (
     fetch_stored_file,
     fetch_workload,
     probe_hosts,
-    refuse_if_locked,
+    probe_when_unlocked,
     refuse_orphans_and_duplicates,
     refuse_unlisted_members,
 )
@@ -223,7 +223,7 @@ def _pruning_afterwards(fleet: Fleet, prepared: _PreparedDeploy, progress: Conso
         if plan.has_changes or has_leftovers(plan.facts, plan.services.app, prepared.published):
             with (
                 suppress(HostError, LockBusyError),
-                cluster_lock(fleet.select(plan.reachable_managers()), "remove old versions"),
+                cluster_lock(fleet.select(plan.reachable_managers()), "remove old versions", print_message),
             ):
                 prune_unused(fleet, plan.facts, plan.services.app, progress, plan.source_uploads)
 
@@ -244,12 +244,11 @@ def _prepare(
 ) -> _PreparedDeploy:
     """Observe the hosts and the cluster, and build the plan. Raises if a precondition fails."""
     cluster = fleet.cluster
-    facts, errors = probe_hosts(fleet, selected if options.required_hosts is None else options.required_hosts)
+    required = selected if options.required_hosts is None else options.required_hosts
+    facts, errors = probe_hosts(fleet, required) if read_only else probe_when_unlocked(fleet, required, print_message)
     if errors and not read_only and not any(h.name in facts for h in cluster.hosts_with_role("manager")):
         raise MultipleErrors(errors)
     selected = tuple(h for h in selected if h.name in facts)
-    if not read_only:
-        refuse_if_locked(facts)
     running = fleet.select(running_managers(cluster, facts))
     if not options.adopt:
         check_vault_current(running, cluster)

@@ -26,7 +26,7 @@ from ..config.model.service import Services
 from ..consul_client.acl_sync import find_unknown_credentials
 from ..consul_client.api import Consul
 from ..consul_client.kv import KvStore
-from ..consul_client.lock import is_lock_stale
+from ..consul_client.lock_holders import is_other_process
 from ..consul_client.published_services import read_published_services
 from ..consul_client.unknown_credentials import UnknownCredential
 from ..deploy.desired.services import CERTIFICATES_DIRECTORY
@@ -98,7 +98,7 @@ def collect_diagnostics(fleet: Fleet, files: OperatorFiles) -> Diagnostics:
         specs,
         domains,
         tuple(_parse_certificates(facts, {name: v for name, (v, _) in results.items()})),
-        {fact.lock.id for fact in facts.values() if fact.lock and is_lock_stale(fact.lock)},
+        {fact.lock.id for fact in facts.values() if fact.lock and not is_other_process(fact.lock.origin)},
         dict(_program_versions(_read_or_default(state.versions, {}), members)),
         _read_or_default(_agents_checksum, ""),
         maintenance,

@@ -55,7 +55,7 @@ def outdated(c: Context, refresh: bool = False, json: bool = False, inventory_: 
 
 @command(
     help={
-        "fix": "apply safe fixes: start stopped managed units, revert leftover drill faults, remove a stale lock",
+        "fix": "apply safe fixes: start stopped managed units and revert leftover drill faults",
         "strict": "exit with code 1 for risks too",
         "bundle": "write a support bundle (tar.gz) with findings, logs and versions to this file; secrets are redacted",
     },
@@ -143,8 +143,6 @@ def _apply_fixes(fleet: Fleet, diagnostics: Diagnostics, diagnosis: Diagnosis, y
     errors: list[HostError] = []
     with hold_cluster_lock(fleet, diagnostics.facts):
         actions = {finding.auto_fix.action for finding in diagnosis.fixable if finding.auto_fix}
-        if "unlock" in actions:
-            report("removed the stale cluster lock")
         if "heal" in actions:
             # Unreachable hosts are already reported as findings.
             errors += [error for error in revert_leftover_faults(fleet, None, report)[1] if error.host in diagnostics.facts]

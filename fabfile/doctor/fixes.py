@@ -1,7 +1,7 @@
 """Apply the automatic fixes of `doctor --fix`.
 
-A fix is automatic only if it is idempotent and cannot harm a healthy cluster, such as starting a stopped managed unit
-or removing a stale lock. For everything else, `doctor` suggests a command.
+A fix is automatic only if it is idempotent and cannot harm a healthy cluster, such as starting a stopped managed unit.
+For everything else, `doctor` suggests a command.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from contextlib import contextmanager
 
 from ..common.errors import HostError, RefusedError
 from ..common.refusals import Refusal
+from ..console.output import print_message
 from ..consul_client.lock import cluster_lock
 from ..facts.paths import MESH_UNIT, NETWORK_UNIT, ROUTER_UNIT
 from ..ssh.fleet import Fleet
@@ -22,7 +23,7 @@ _START_ORDER = {NETWORK_UNIT: 0, MESH_UNIT: 1, "consul.service": 2, ROUTER_UNIT:
 
 @contextmanager
 def hold_cluster_lock(fleet: Fleet, hosts: Iterable[str]) -> Iterator[None]:
-    """Hold the cluster lock on `hosts`, the reachable ones. Acquiring it also removes a stale lock.
+    """Hold the cluster lock on `hosts`, the reachable ones.
 
     Raises:
         LockBusyError: Another command holds the lock, and may be causing the findings.
@@ -31,7 +32,7 @@ def hold_cluster_lock(fleet: Fleet, hosts: Iterable[str]) -> Iterator[None]:
     remotes = [fleet[name] for name in hosts]
     if not remotes:
         raise RefusedError(Refusal.HOST_UNREACHABLE, "all hosts are unreachable, so nothing can be fixed", "inv detect")
-    with cluster_lock(remotes, "doctor --fix"):
+    with cluster_lock(remotes, "doctor --fix", print_message):
         yield
 
 

@@ -118,7 +118,7 @@ class AutoFix:
     """A fix that `--fix` can apply.
 
     Attributes:
-        action: `start` (a managed unit), `heal` (leftover drill faults) or `unlock` (a stale cluster lock).
+        action: `start` (a managed unit) or `heal` (leftover drill faults).
         unit: The unit to start.
     """
 

@@ -191,7 +191,7 @@ class Route:
 
 @dataclass(frozen=True, slots=True)
 class LockFact:
-    """The cluster lock as stored on one manager. Times are Unix seconds on that host's clock."""
+    """The cluster lock as stored on one host. Times are Unix seconds on its clock. Once released, it expires at 0."""
 
     id: str
     owner: str

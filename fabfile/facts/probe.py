@@ -46,7 +46,7 @@ def parse_probe_output(host: str, output: bytes) -> Facts:
 def parse_lock(fields: Mapping[str, str]) -> LockFact:
     """Parse the `key value` pairs of a lock file. Raises ValueError if a time is not a number.
 
-    A time that is out of range is clamped, so that the lock counts as held and `inv unlock` can remove it.
+    A time that is out of range is clamped, so that the lock counts as held and `inv unlock` can end it.
     """
     return LockFact(
         fields.get("id", "?"),

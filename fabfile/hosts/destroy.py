@@ -70,7 +70,7 @@ def destroy_hosts(
     locked += [fleet[h.name] for h in remaining if h.has_role("manager") and h.name in reachable]
     cleaned: dict[str, CleanResult] = {}
     errors: list[HostError] = []
-    with lock.cluster_lock(locked, "destroy") as holder:
+    with lock.cluster_lock(locked, "destroy", lambda text: progress.notice("cluster", text)):
         if not remaining:
             for_each_host([fleet[h.name] for h in hosts if h.has_role("manager")], _stop_orchestrator)
 
@@ -90,7 +90,6 @@ def destroy_hosts(
 
         for wave in destroy_waves(hosts):
             progress.wave(wave.title, wave.hosts)
-            lock.renew_lock([remote for remote in locked if remote.host.name not in cleaned], holder)
             results, failed = for_each_host([fleet[name] for name in wave.hosts], clean, on_done)
             cleaned.update(results)
             errors += failed

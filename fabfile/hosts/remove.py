@@ -134,7 +134,7 @@ def remove_from_cluster(
     drain(allow_downtime or removal.dead)
     if removal.dead:
         addresses = StateDirectory(fleet.cluster.state).addresses().get(name)
-        with lock.cluster_lock(_hosts_that_run_commands(others), f"{command} --dead"):
+        with lock.cluster_lock(_hosts_that_run_commands(others), f"{command} --dead", print_message):
             remove_dead_member(name, (addresses.cluster,) if addresses else (), others, is_replaced)
         return
     state, primary = evacuate(fleet, removal.host)
@@ -150,7 +150,7 @@ def remove_from_cluster(
         hint = f"--allow-downtime stops services that cannot move; to keep the host: inv host.undrain {name}"
         raise RefusedError(Refusal.HOST_HAS_SERVICES, f"{name} is drained but not empty: {remaining}", hint)
     remote = fleet[name]
-    with lock.cluster_lock([*_hosts_that_run_commands(others), remote], command):
+    with lock.cluster_lock([*_hosts_that_run_commands(others), remote], command, print_message):
         # another manager may have died during the drain
         check_removal(replace(removal, quorum=gates.fetch_stable_quorum(others)))
         cluster_id = StateDirectory(fleet.cluster.state).cluster_id or ""

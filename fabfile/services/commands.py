@@ -27,7 +27,7 @@ from ..consul_client.secrets_version import check_vault_present
 from ..deploy.data_risks import accept_risks, describe_accepted, fetch_rollback_risks
 from ..deploy.file_edits import revert_on_failure
 from ..deploy.operations import DeployOptions, PendingWork, run_deploy
-from ..deploy.plan.observe import probe_hosts, refuse_if_locked
+from ..deploy.plan.observe import probe_when_unlocked
 from ..deploy.previous_versions import apply_service_rollback, check_rollback_files, plan_service_rollback
 from ..deploy.views import show_risks
 from ..deploy.wait import wait_for_services
@@ -252,8 +252,7 @@ def rollback(
     """Roll a service back to its previously deployed version. Run it again to return to the newer version."""
     cluster, services = load_with_services(inventory_)
     with Fleet(cluster) as fleet:
-        facts, _ = probe_hosts(fleet, ())
-        refuse_if_locked(facts)
+        facts, _ = probe_when_unlocked(fleet, (), print_message)
         consul, planned = query_first_server(
             manager_remotes(fleet), lambda consul: (consul, plan_service_rollback(consul, name))
         )

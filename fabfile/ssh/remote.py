@@ -13,7 +13,9 @@ from __future__ import annotations
 import shlex
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Any
 from urllib.parse import parse_qsl
 
@@ -40,6 +42,35 @@ from .sudo import as_root
 
 _IDENTITY_LIMITS = CommandLimits(idle_timeout=30, total_timeout=30)
 _RECONNECT_BACKOFF = 3.0  # seconds after a failed connection attempt during which every use fails immediately
+
+_guards: list[Callable[[], None]] = []
+_is_guarded = ContextVar("is_guarded", default=True)
+
+
+@contextmanager
+def guarded_by(check: Callable[[], None]) -> Iterator[None]:
+    """Call `check` before every command and Consul request, on any host and in any thread. It raises to prevent them."""
+    _guards.append(check)
+    try:
+        yield
+    finally:
+        _guards.remove(check)
+
+
+@contextmanager
+def unguarded() -> Iterator[None]:
+    """Exempt the current thread from `guarded_by`."""
+    token = _is_guarded.set(False)
+    try:
+        yield
+    finally:
+        _is_guarded.reset(token)
+
+
+def _check_guards() -> None:
+    if _is_guarded.get():
+        for check in tuple(_guards):
+            check()
 
 
 class HostTokens:
@@ -99,6 +130,7 @@ class Remote:
         self.token = self.tokens.select()
 
     def _check_request(self, target: str, headers: Mapping[str, str]) -> None:
+        _check_guards()
         self.tokens.check_request(target, headers)
 
     def open(self) -> None:
@@ -167,6 +199,7 @@ class Remote:
         argv, limit = list(argv), limit or CommandLimits.from_idle_timeout(timeout)
 
         def attempt() -> CommandResult:
+            _check_guards()
             if check_format:
                 self._check_format()
             return self._execute(*self._root_command(argv, stdin), limit, on_line, on_chunk)

@@ -66,6 +66,10 @@ class VolumeContext:
     def placements(self) -> PlacementStore:
         return PlacementStore(self.servers)
 
+    def locked(self) -> AbstractContextManager[lock.ClusterLock]:
+        """Hold the cluster lock. Never wait, because the deploy that holds a lock may start using the volume."""
+        return lock.cluster_lock(self.servers, self.command, self.report, wait=lock.Wait.NEVER)
+
     @contextmanager
     def quiesce(self, placement: Placement) -> Iterator[tuple[Placement, str]]:
         """Stop all use of the volume while the block runs. Yield the held placement and an ID for staged copies.
@@ -73,12 +77,12 @@ class VolumeContext:
         A host that is dead or no longer in hosts.yml is not contacted.
         """
         with (
-            lock.renewing_cluster_lock(self.servers, self.command) as holder,
+            self.locked() as holder,
             self.hold(placement, holder, wait=placement.host in self.survey.free) as held,
         ):
             yield held, holder.id
 
-    def hold(self, placement: Placement, holder: lock.LockHolder, *, wait: bool) -> AbstractContextManager[Placement]:
+    def hold(self, placement: Placement, holder: lock.ClusterLock, *, wait: bool) -> AbstractContextManager[Placement]:
         """Hold the volume under the cluster lock of `holder`. With `wait`, its host must confirm that it is unused."""
         remote, users = self.fleet[placement.host] if wait else None, self.users(placement.name)
         reason = f"{self.command} ({holder.owner})"
@@ -142,7 +146,7 @@ def move_volume(context: VolumeContext, placement: Placement, host: str) -> None
 def adopt_volume(context: VolumeContext, placement: Placement, host: str) -> Placement:
     """Place the volume on a host that already has its data. Raises RefusedError if another copy is in use."""
     others = [d.host for d in context.survey.directories if d.name == placement.name and d.host != host]
-    with lock.renewing_cluster_lock(context.servers, context.command):
+    with context.locked():
         for other in others:
             if usage := find_volume_users(context.fleet[other], placement.name, context.survey.services(placement.name)):
                 raise RefusedError(
@@ -156,7 +160,7 @@ def adopt_volume(context: VolumeContext, placement: Placement, host: str) -> Pla
 def clean_up_interrupted(context: VolumeContext, placement: Placement) -> bool:
     """Clean up after an interrupted command, leaving the volume on its recorded host. Return whether that was needed."""
     stale_hosts = [d.host for d in context.survey.directories if d.name == placement.name and d.host != placement.host]
-    with lock.renewing_cluster_lock(context.servers, context.command):
+    with context.locked():
         held = (
             context.placements.write(placement, placement.host, None)
             if not placement.index
@@ -174,7 +178,7 @@ def clean_up_interrupted(context: VolumeContext, placement: Placement) -> bool:
 def remove_volume(context: VolumeContext, directory: VolumeDirectory, placement: Placement | None) -> None:
     """Delete the directory, and the placement if one is given. Raises RefusedError if the volume is still in use."""
     if placement and directory.host not in context.survey.free:  # the host has been removed from the cluster
-        with lock.renewing_cluster_lock(context.servers, context.command):
+        with context.locked():
             context.placements.delete_data_markers(directory.name)
             context.placements.delete(placement)
         return
@@ -185,7 +189,7 @@ def remove_volume(context: VolumeContext, directory: VolumeDirectory, placement:
             Refusal.VOLUME_IN_USE, f"{directory.name} is in use on {directory.host}: {usage}", "inv volume.list"
         )
     if placement is None:
-        with lock.renewing_cluster_lock(context.servers, context.command):
+        with context.locked():
             run_volume_script(remote, "drop", directory.name)
             context.placements.delete_data_markers(directory.name, directory.host)
         return

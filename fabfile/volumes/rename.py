@@ -17,7 +17,6 @@ from nexus_agents.protocol.volumes import RENAMING
 
 from ..common.errors import HostError, NexusError, RefusedError
 from ..common.refusals import Refusal
-from ..consul_client import lock
 from ..consul_client.kv import Delete, KvEntry, Put, values_by_key
 from ..consul_client.ownership import read_ownership
 from .checks import VolumeChange
@@ -57,7 +56,7 @@ def renaming(context: VolumeContext, plan: Rename) -> Iterator[float | None]:
         HostError: A step failed. The same command resumes.
     """
     old, stopped_at = plan.source.name, None
-    with lock.renewing_cluster_lock(context.servers, context.command):
+    with context.locked():
         # The operator confirmed without the lock.
         survey = replace(context.survey, placements=context.placements.all())
         current = plan_rename(survey, _read_records(context, old, plan.new), old=old, new=plan.new, command=context.command)

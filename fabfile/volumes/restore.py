@@ -151,7 +151,7 @@ def restore_volume(context: VolumeContext, restore: Restore, content: Iterable[b
         HostError: A step failed. The volume has either all of its previous data or all of the backup.
     """
     name, target = restore.placement.name, context.fleet[restore.host]
-    with lock.renewing_cluster_lock(context.servers, context.command) as holder:
+    with context.locked() as holder:
         # The operator confirmed without the lock, and staging can take hours.
         if (context.placements.get(name) or Placement(name, "")).index != restore.placement.index:
             message = f"{name}: another process has changed its placement"
@@ -193,7 +193,7 @@ def _stage(context: VolumeContext, restore: Restore, copy_id: str, content: Iter
         context.report(f"warning: {sanitize_line(warning)}")
 
 
-def _commit(context: VolumeContext, restore: Restore, holder: lock.LockHolder) -> None:
+def _commit(context: VolumeContext, restore: Restore, holder: lock.ClusterLock) -> None:
     placement, name, target = restore.placement, restore.placement.name, context.fleet[restore.host]
     is_lost = needs_fence(context.survey, placement)
     with context.hold(placement, holder, wait=not is_lost) as held:

@@ -239,8 +239,8 @@ deploy_state() {
   for release in "$root"/var/lib/nexus-releases/*/* "$root"/var/lib/nexus-static/*/*; do
     if [ -d "$release" ]; then say "release ${release#"$root"/var/lib/nexus-*/}"; fi
   done
-  if [ -f "$state/lock" ]; then
-    while read -r line; do say "lock $line"; done <"$state/lock"
+  if [ -f "$root/run/nexus/lock" ]; then
+    while read -r line; do say "lock $line"; done <"$root/run/nexus/lock"
   fi
 }
 

@@ -18,71 +18,101 @@ pytestmark = [
 LOCK = SCRIPTS / "lock.sh"
 
 
+@pytest.fixture(autouse=True)
+def _deployed_host(tmp_path: Path) -> None:
+    state_dir(tmp_path).mkdir(parents=True)
+
+
 def take(shell: str, root: Path, lock_id: str, seconds: int = 60, operation: str = "deploy") -> ScriptResult:
     return call(shell, LOCK, root, "take", lock_id, seconds, "laptop:boot:7", "ann@laptop", operation)
 
 
-def release(shell: str, root: Path, lock_id: str) -> ScriptResult:
-    return call(shell, LOCK, root, "release", lock_id)
+def renews(shell: str, root: Path, lock_id: str) -> bool:
+    result = call(shell, LOCK, root, "renew", lock_id, 600, "laptop:boot:7", "ann@laptop", "deploy")
+    assert result.code == 0
+    return bool(result.lines)
 
 
-def test_free_lock_is_taken_in_private_state_directory(shell: str, tmp_path: Path) -> None:
-    assert take(shell, tmp_path, "a").lines == ("taken a",)
-    assert state_dir(tmp_path).stat().st_mode & 0o777 == 0o700
+def stored(root: Path) -> dict[str, str]:
+    return dict(line.split(" ", 1) for line in (root / "run/nexus/lock").read_text().splitlines())
+
+
+def test_lock_is_private_and_needs_no_disk_space(shell: str, tmp_path: Path) -> None:
+    assert take(shell, tmp_path, "a").lines == ("taken ",)
+    assert (tmp_path / "run/nexus").stat().st_mode & 0o777 == 0o700
+    assert list(state_dir(tmp_path).iterdir()) == []
 
 
 def test_lock_file_records_owner_operation_and_expiry(shell: str, tmp_path: Path) -> None:
     before = int(time.time())
     take(shell, tmp_path, "a", 60, "deploy --hosts all")
-    held = dict(line.split(" ", 1) for line in (state_dir(tmp_path) / "lock").read_text().splitlines())
+    held = stored(tmp_path)
     since = int(held.pop("since"))
     assert before <= since <= int(time.time())
     assert int(held.pop("expires")) == since + 60
     assert held == {"id": "a", "origin": "laptop:boot:7", "operator": "ann@laptop", "command": "deploy --hosts all"}
 
 
-def test_held_lock_is_refused_with_its_details(shell: str, tmp_path: Path) -> None:
+def test_held_lock_is_shown_and_not_affected_by_another_id(shell: str, tmp_path: Path) -> None:
     take(shell, tmp_path, "a")
-    before = (state_dir(tmp_path) / "lock").read_text()
-    refused = take(shell, tmp_path, "b")
-    assert refused.lines == tuple(f"held {line}" for line in before.splitlines())
-    assert (state_dir(tmp_path) / "lock").read_text() == before
+    before = stored(tmp_path)
+    details = tuple(f"held {key} {value}" for key, value in before.items())
+    assert take(shell, tmp_path, "b").lines == call(shell, LOCK, tmp_path, "show").lines == details
+    assert not renews(shell, tmp_path, "b")
+    for verb in ("release", "withdraw", "revoke"):
+        assert call(shell, LOCK, tmp_path, verb, "b", 1).code == 0
+    assert stored(tmp_path) == before
 
 
-def test_holder_can_renew_lock(shell: str, tmp_path: Path) -> None:
+def test_renewal_changes_only_the_expiry(shell: str, tmp_path: Path) -> None:
     take(shell, tmp_path, "a", 60)
-    assert take(shell, tmp_path, "a", 600).lines == ("taken a",)
-    assert "expires" in (state_dir(tmp_path) / "lock").read_text()
-    assert [x for x in take(shell, tmp_path, "b").lines if x.startswith("held id")] == ["held id a"]
+    before = stored(tmp_path)
+    assert renews(shell, tmp_path, "a")
+    assert int(stored(tmp_path)["expires"]) >= int(before["since"]) + 600
+    assert stored(tmp_path) | {"expires": before["expires"]} == before
 
 
-def test_released_lock_can_be_taken(shell: str, tmp_path: Path) -> None:
+def test_next_holder_learns_the_previous_one_even_after_a_withdrawn_attempt(shell: str, tmp_path: Path) -> None:
     take(shell, tmp_path, "a")
-    assert release(shell, tmp_path, "a").lines == ("released a",)
-    assert take(shell, tmp_path, "b").lines == ("taken b",)
+    call(shell, LOCK, tmp_path, "release", "a")
+    assert not renews(shell, tmp_path, "a")
+    take(shell, tmp_path, "b")
+    call(shell, LOCK, tmp_path, "withdraw", "b")
+    assert take(shell, tmp_path, "c").lines == take(shell, tmp_path, "c").lines == ("taken a",)
 
 
-def test_release_with_another_id_leaves_lock_held(shell: str, tmp_path: Path) -> None:
-    take(shell, tmp_path, "a")
-    assert "held id a" in release(shell, tmp_path, "b").lines
+def test_lock_is_renewed_after_a_reboot_or_an_expiry_that_no_command_saw(shell: str, tmp_path: Path) -> None:
+    take(shell, tmp_path, "a", 0)
+    assert renews(shell, tmp_path, "a")
+    shutil.rmtree(tmp_path / "run/nexus")
+    assert renews(shell, tmp_path, "a")
     assert "held id a" in take(shell, tmp_path, "b").lines
 
 
-def test_release_of_free_lock_succeeds(shell: str, tmp_path: Path) -> None:
-    assert release(shell, tmp_path, "a").code == 0
-    assert release(shell, tmp_path, "a").lines == ("released a",)
-
-
-def test_expired_lock_can_be_taken(shell: str, tmp_path: Path) -> None:
+def test_expired_lock_is_lost_once_a_command_has_relied_on_the_expiry(shell: str, tmp_path: Path) -> None:
     take(shell, tmp_path, "a", 0)
-    assert take(shell, tmp_path, "b").lines == ("taken b",)
+    assert call(shell, LOCK, tmp_path, "show").lines == ()
+    assert not renews(shell, tmp_path, "a")
+    take(shell, tmp_path, "b", 0)
+    assert take(shell, tmp_path, "c").lines == ("taken b",)
+    call(shell, LOCK, tmp_path, "release", "c")
+    assert not renews(shell, tmp_path, "b")
+
+
+def test_revoked_lock_blocks_until_it_expires_and_cannot_be_renewed(shell: str, tmp_path: Path) -> None:
+    take(shell, tmp_path, "a", 10**6)
+    call(shell, LOCK, tmp_path, "revoke", "a", 60)
+    assert int(stored(tmp_path)["expires"]) <= time.time() + 60
+    assert not renews(shell, tmp_path, "a")
+    assert "held id a" in take(shell, tmp_path, "b").lines
 
 
 @pytest.mark.parametrize("text", ["", "id a\n", "expires\n", "id a\nexpires soon\n", "id a\nexp"])
 def test_corrupt_lock_file_does_not_block(shell: str, text: str, tmp_path: Path) -> None:
-    state_dir(tmp_path).mkdir(parents=True)
-    (state_dir(tmp_path) / "lock").write_text(text)
-    assert take(shell, tmp_path, "b").lines == ("taken b",)
+    take(shell, tmp_path, "a")
+    (tmp_path / "run/nexus/lock").write_text(text)
+    take(shell, tmp_path, "b")
+    assert stored(tmp_path)["id"] == "b"
 
 
 @pytest.mark.parametrize("operation", ["$(touch x) `y`", '50% of \\n it\'s "all"', "-n", "tab\tin", "* ?"])
@@ -98,12 +128,12 @@ def test_exactly_one_concurrent_caller_gets_lock(shell: str, tmp_path: Path) -> 
         for n in range(20)
     ]
     outputs = [process.communicate(timeout=30)[0].splitlines() for process in processes]
-    winners = [lines[0].removeprefix("taken ") for lines in outputs if lines[0].startswith("taken ")]
-    assert len(winners) == 1
-    assert [lines for lines in outputs if f"held id {winners[0]}" not in lines] == [[f"taken {winners[0]}"]]
+    winner = stored(tmp_path)["id"]
+    assert [lines for lines in outputs if f"held id {winner}" not in lines] == [["taken "]]
 
 
-def test_release_does_not_recreate_state_directory(shell: str, tmp_path: Path) -> None:
-    """The lock is also released after a host has been cleaned."""
-    assert release(shell, tmp_path, "a").lines == ("released a",)
-    assert list(tmp_path.iterdir()) == []
+def test_release_leaves_nothing_on_a_cleaned_host(shell: str, tmp_path: Path) -> None:
+    take(shell, tmp_path, "a")
+    state_dir(tmp_path).rmdir()
+    assert [call(shell, LOCK, tmp_path, "release", "a").code for _ in range(2)] == [0, 0]
+    assert list((tmp_path / "run").iterdir()) == []

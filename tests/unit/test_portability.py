@@ -25,7 +25,7 @@ from fabfile.common.resources import RESOURCES_DIR
 from fabfile.common.tls import verifying_context
 from fabfile.config.services.keys import schedule
 from fabfile.config.yaml.file_reader import PathRefusedError
-from fabfile.consul_client import lock
+from fabfile.consul_client import lock_holders
 from fabfile.ssh import sudo
 from tests.support.cli_types import RunCli
 
@@ -43,7 +43,7 @@ REVIEWED = {
     "artifacts/docker.py": ["subprocess.Popen", "subprocess.run"],
     "artifacts/download.py": ["subprocess.run"],  # a host's binary, only on Linux
     "chaos/runner/operator_commands.py": ["subprocess.run"],  # this program
-    "consul_client/lock.py": ["/proc", "subprocess.check_output"],  # one for each system
+    "consul_client/lock_holders.py": ["/proc", "subprocess.check_output"],  # one for each system
     "dashboard/command_runner.py": ["subprocess.Popen"],  # this program
     "deploy/uploads/build_sources.py": ["subprocess.Popen", "subprocess.run"],  # the user's build command
     "ssh/host_keys/known_hosts.py": ["subprocess.run"],  # ssh-keygen
@@ -164,8 +164,8 @@ def test_certificates_are_verified_without_a_system_bundle(monkeypatch: pytest.M
 
 def test_machines_without_a_boot_id_do_not_share_a_lock_origin(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(sys, "platform", "freebsd14")
-    monkeypatch.setattr(lock, "Path", lambda _name: tmp_path / "missing")
-    assert lock._boot_id.__wrapped__() != lock._boot_id.__wrapped__()
+    monkeypatch.setattr(lock_holders, "Path", lambda _name: tmp_path / "missing")
+    assert lock_holders._boot_id.__wrapped__() != lock_holders._boot_id.__wrapped__()
 
 
 def test_sudo_password_can_be_read_twice_through_one_descriptor(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -79,7 +79,8 @@ def run_drill(
     purpose = f"drill {plan.fault.name} on {plan.target.text}"
     locked = [*servers, *(r for r in target_remotes if r not in servers)]
     with (
-        lock.cluster_lock(locked, purpose) as holder,
+        # No guard: a fault may take the managers down, and its undo must run in any case.
+        lock.cluster_lock(locked, purpose, lambda text: run.add_event(0.0, "note", text), guard=False) as held,
         DeferredSignals() as interrupts,
         ExitStack() as stack,
     ):
@@ -94,11 +95,10 @@ def run_drill(
             else None
         )
         check_load(run, load, on_requests)
-        commands = OperatorCommands(
-            run, fleet, program, fleet.cluster.state / f"drill-{fault_id}.snap", lambda: lock.release_lock(locked, holder.id)
-        )
+        commands = OperatorCommands(run, fleet, program, fleet.cluster.state / f"drill-{fault_id}.snap", held.release)
         stack.callback(commands.clean_up)
         commands.run_before_fault()
+        held.check()
         _arm(run, driver, target_remotes)
         try:
             _inject(run, driver, target_remotes, interrupts)

@@ -71,7 +71,7 @@ _DEPLOY = (
     Entry("deploy", "Apply hosts.yml and services.yml", ["", "--hosts w1,w2 --yes", "release.plan"]),
     Entry("verify", "Run end-to-end checks on the cluster", ["", "--history"], {1: "a check failed"}),
     Entry("rollback", "Restore the hosts' previous configuration", ["--hosts w1"]),
-    Entry("unlock", "Remove the lock of a dead deploy or drill", [""]),
+    Entry("unlock", "Take the lock from a command that hangs", [""]),
 )
 
 _SERVICES = (

@@ -202,7 +202,7 @@ def restore(
         show_risks(risks)
         accept_risks(risks, parse_comma_list("--accept-risk", accept_risk), yes=yes)
         confirm_by_name(f"Restore cluster {cluster.name}{describe_accepted(risks)}?", cluster.name, yes)
-        with lock.cluster_lock(managers, f"snapshot.restore {snapshot}"):
+        with lock.cluster_lock(managers, f"snapshot.restore {snapshot}", print_message, wait=lock.Wait.NEVER):
             safety_snapshot = restore_snapshot(fleet, managers, old, secrets, print_message)
         print_message(f"restored; to undo: inv snapshot.restore {safety_snapshot}")
         for problem in ownership_problems(cluster, read_ownership(managers)):
@@ -234,7 +234,7 @@ def takeover(c: Context, inventory_: str = "", yes: bool = False, debug: bool = 
         confirm_by_name(f"Take over as cluster {cluster.name}?", cluster.name, yes)
         generation = max(int(time.time()), current.generation + 1)
         owner = Ownership(cluster=cluster_fingerprint(secrets), state=OwnershipState.OWNER, generation=generation)
-        with lock.cluster_lock(managers, "takeover"):
+        with lock.cluster_lock(managers, "takeover", print_message):
             write_ownership(managers, owner)
     print_message(f"{cluster.name} has taken over; keep the old hosts off")
     print_message("next: inv status")

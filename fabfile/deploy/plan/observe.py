@@ -15,9 +15,9 @@ from ...common.errors import HostError
 from ...common.formatting import Reporter
 from ...config.model.cluster import Host
 from ...config.model.service import Published, desired_routes
-from ...consul_client import lock
 from ...consul_client.acl_drift import detect_acl_drift
 from ...consul_client.api import live_members, member_addresses, query_first_server
+from ...consul_client.lock_holders import find_blocking_lock, wait_for_cluster_lock
 from ...consul_client.published_services import read_published_services
 from ...facts.identity import hosts_losing_role, read_identities
 from ...facts.managers import running_managers
@@ -57,6 +57,18 @@ def probe_hosts(
     checks.require_reachable([f for f in errors if f.host in required_names])
     checks.check_host_requirements({name: fact for name, fact in facts.items() if name in required_names})
     return facts, tuple(errors)
+
+
+def probe_when_unlocked(
+    fleet: Fleet, required: Collection[Host], report: Reporter, previous: bool = False
+) -> tuple[dict[str, Facts], tuple[HostError, ...]]:
+    """Probe like `probe_hosts`. If another process holds the cluster lock, report it, wait, and probe again."""
+    while True:
+        facts, errors = probe_hosts(fleet, required, previous)
+        if not (blocking := find_blocking_lock(facts)):
+            return facts, errors
+        with suppress(HostError):  # the holder may be rebooting this host; the next probe asks the others
+            wait_for_cluster_lock([fleet[blocking[0]]], report)
 
 
 def fetch_published_services(fleet: Fleet, facts: Mapping[str, Facts]) -> Published | None:
@@ -104,13 +116,6 @@ def fetch_acl_drift(fleet: Fleet, facts: Mapping[str, Facts]) -> tuple[str, ...]
     return detect_acl_drift(
         fleet.select(running_managers(fleet.cluster, facts)), fleet.cluster, Vault(fleet.cluster.state).load()
     )
-
-
-def refuse_if_locked(facts: Mapping[str, Facts]) -> None:
-    """Raise if a host is locked, unless the holder is known to be dead. Expiry is evaluated on each host's own clock."""
-    for fact in facts.values():
-        if fact.lock and fact.lock.expires > fact.now and not lock.is_lock_stale(fact.lock):
-            raise lock.lock_busy_error(fact.lock)
 
 
 def refuse_unlisted_members(

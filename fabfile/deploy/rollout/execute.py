@@ -112,8 +112,7 @@ def roll_out(
     leader = None
     if running and any(not p.is_empty for n, p in plan.host_plans.items() if plan.cluster.host(n).has_role("manager")):
         leader = find_leader(plan.cluster, lambda host: (plan.addresses[host.name].cluster,), fleet.select(running))
-    locked = lock.renewing_cluster_lock if plan.images.from_workers else lock.cluster_lock  # a build can outlast the lock
-    with locked(hosts_to_lock(fleet, plan), command) as holder:
+    with lock.cluster_lock(hosts_to_lock(fleet, plan), command, partial(progress.notice, "cluster")) as holder:
         record_versions(
             StateDirectory(plan.cluster.state), {name: build for name, build in plan.binaries.items() if name == "consul"}
         )
@@ -138,7 +137,6 @@ def roll_out(
         ):
             progress.wave("timing profile" if plan.repeats_first_start else wave.title, wave.hosts)
             gates.before(wave)
-            lock.acquire_lock(hosts_to_lock(fleet, plan), holder)  # renew the lock for another 30 minutes
             apply_on_hosts(fleet, {n: plan.host_plans[n] for n in wave.hosts}, f"{holder.owner} {command}", progress)
             # There is no cluster to protect yet, so the first start includes the network.
             if not running and not plan.repeats_first_start:

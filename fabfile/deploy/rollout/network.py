@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from ...consul_client import lock
 from ...network.timing import Distance
 from ...ssh.fleet import Fleet
@@ -20,7 +22,7 @@ def connect_hosts(fleet: Fleet, plan: DeployPlan, command: str, progress: Progre
     """
     parts = {name: network_only_plan(host_plan, plan.facts[name]) for name, host_plan in plan.host_plans.items()}
     host_plans = {name: part for name, part in parts.items() if part}
-    with lock.cluster_lock(hosts_to_lock(fleet, plan), command) as holder:
+    with lock.cluster_lock(hosts_to_lock(fleet, plan), command, partial(progress.notice, "cluster")) as holder:
         install_network_packages(fleet, plan, progress)
         if host_plans:
             progress.wave("network", list(host_plans))

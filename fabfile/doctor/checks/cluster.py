@@ -9,7 +9,8 @@ from collections.abc import Iterator
 from ...artifacts.vulnerabilities import find_vulnerabilities
 from ...facts.paths import AGENT_ZIPAPP
 from ...health.problems import Severity
-from ..model import AutoFix, Check, Diagnostics, Issue, host_exec_steps
+from ..model import Check, Diagnostics, Issue, host_exec_steps
+from .hosts import is_locked
 
 _SNAPSHOT_GRACE_PERIOD = 600.0  # seconds that a snapshot may take
 
@@ -36,23 +37,9 @@ def _check_unknown_voters(diagnostics: Diagnostics) -> Iterator[Issue]:
     yield from (Issue((), {"name": name}) for name in diagnostics.health.consul.voters if name not in managers)
 
 
-def _active_locks(diagnostics: Diagnostics) -> Iterator[tuple[str, str, float, bool]]:
-    """Yield (host, owner and operation, start time, whether the holder is dead) for each unexpired lock."""
-    for name, facts in diagnostics.facts.items():
-        if (lock := facts.lock) and lock.expires > facts.now:
-            yield name, f"{lock.owner}: {lock.operation}", lock.since, lock.id in diagnostics.stale_locks
-
-
-def _check_stale_locks(diagnostics: Diagnostics) -> Iterator[Issue]:
-    yield from (
-        Issue((host,), {"what": holder}, since=since, auto_fix=AutoFix("unlock"))
-        for host, holder, since, is_stale in _active_locks(diagnostics)
-        if is_stale
-    )
-
-
 def _check_held_locks(diagnostics: Diagnostics) -> Iterator[Issue]:
-    held = {holder: since for _, holder, since, is_stale in _active_locks(diagnostics) if not is_stale}
+    locks = (facts.lock for facts in diagnostics.facts.values() if is_locked(diagnostics, facts))
+    held = {f"{lock.owner}: {lock.operation}": lock.since for lock in locks if lock}
     yield from (Issue((), {"what": holder}, since=since) for holder, since in held.items())
 
 
@@ -167,19 +154,11 @@ CLUSTER_CHECKS: tuple[Check[Diagnostics], ...] = (
         _check_unknown_voters,
     ),
     Check(
-        "stale lock",
-        "the cluster lock is not stale",
-        Severity.SOON,
-        "the cluster lock is stale: its command is no longer running ({what})",
-        "inv unlock",
-        _check_stale_locks,
-    ),
-    Check(
         "running command",
         "no command is changing the cluster",
         Severity.RISK,
         "a command is in progress, which may explain other findings ({what})",
-        "wait for it to finish\nif you are sure that it is no longer running: inv unlock",
+        "wait for it to finish\nif it hangs: inv unlock",
         _check_held_locks,
     ),
     Check(

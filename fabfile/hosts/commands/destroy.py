@@ -13,7 +13,7 @@ from ...console.command import command
 from ...console.inputs import load_inventory, select_hosts
 from ...console.output import confirm_by_name, print_errors, print_json, print_message
 from ...consul_client.secrets_version import check_vault_current
-from ...deploy.plan.observe import refuse_if_locked
+from ...deploy.plan.observe import probe_when_unlocked
 from ...deploy.progress_views import create_progress
 from ...facts.identity import read_identities, resolve_cluster_id
 from ...facts.managers import running_managers
@@ -49,8 +49,7 @@ def destroy(
     selected = select_hosts(inventory, hosts)
     _check_cluster_name(inventory, cluster, yes=yes and not dry_run)
     with Fleet(inventory) as fleet:
-        facts, unreachable = fleet.probe()
-        refuse_if_locked(facts)
+        facts, unreachable = probe_when_unlocked(fleet, (), print_message)
         identities = {
             name: identity for name, identity in read_identities(facts).items() if inventory.host(name) in selected
         }

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from ...common.errors import ApplyError, HostError
 from ...common.scripts import load_python_script
 from ...config.model.cluster import Host
+from ...console.output import print_message
 from ...consul_client import lock
 from ...consul_client.api import Consul
 from ...consul_client.quorum import Quorum
@@ -113,10 +114,8 @@ def run_restart(fleet: Fleet, plan: RestartPlan, command: str, on_healthy: Calla
     """
     remotes = [fleet[name] for name in plan.hosts]
     to_lock = [*plan.managers, *(remote for remote in remotes if remote not in plan.managers)]
-    with lock.cluster_lock(to_lock, command) if is_managed_unit(plan.unit) else nullcontext() as holder:
+    with lock.cluster_lock(to_lock, command, print_message) if is_managed_unit(plan.unit) else nullcontext():
         for remote in remotes:
-            if holder:
-                lock.acquire_lock(to_lock, holder)  # renews the lock's 30-minute lease
             started_at = time.monotonic()
             restart_on_host(fleet, remote, plan)
             on_healthy(remote.host.name, time.monotonic() - started_at)

@@ -169,11 +169,9 @@ def run_rolling(fleet: Fleet, plan: RollingPlan, operation: RollingOperation) ->
     """Process the hosts in order under the cluster lock. Stops with RefusedError or HostError at the first failure."""
     state = plan.state
     locked = _hosts_that_accept_ssh(manager_remotes(fleet))
-    with lock.renewing_cluster_lock(locked, operation.command) as holder:
+    with lock.cluster_lock(locked, operation.command, print_message):
         save_rolling_state(fleet, operation.command, state)
         for host in plan.order:
-            if other := lock.renew_lock(locked, holder):
-                raise lock.lock_busy_error(other)
             started_at = time.monotonic()
             stays_drained = _process_host(fleet, fleet[host.name], state.pending[host.name], operation)
             state = state.with_done(host.name)

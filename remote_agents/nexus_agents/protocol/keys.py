@@ -69,6 +69,7 @@ DRILL_HOLD = "nexus/drills/hold"  # monitoring.DrillHold
 
 # Used only by the operator.
 APPLICATIONS = "nexus/applications/"  # the deployed definition of each application
+APPLICATION_LOCKS = "nexus/application-locks/"  # the command that is changing each application
 AUDIT = "nexus/audit/"
 ROLLING_OPERATIONS = "nexus/rolling-operations/"
 OPERATOR_STATE = "nexus/state"

@@ -142,14 +142,14 @@ def test_drill_beyond_the_blast_radius_requires_force(steady_lab: Lab) -> None:
 
 
 def test_running_drill_holds_the_lock_and_ctrl_c_undoes_it(steady_lab: Lab, tmp_path: Path) -> None:
-    """A second drill and a deploy are refused with the lock's holder. The interrupted drill exits with 3 (ABORTED)."""
+    """A second drill is refused and a deploy waits; both name the holder. The interrupted drill exits with 3 (ABORTED)."""
     drill_process = BackgroundDrill(steady_lab, tmp_path / "log", "packet-loss", "--target", "w1", "--percent", "5")
     drill_process.wait_for_line(r" fault  +packet-loss on w1")
     steady_lab.eventually("w1", "nft list ruleset | grep -q nexus_fault")
-    for args in (("chaos.kill-service", "--yes"), ("deploy", "--yes")):
-        result = steady_lab.inv(*args)
-        assert result.returncode == 1
-        assert "drill packet-loss on w1" in result.stderr
+    result = steady_lab.inv("chaos.kill-service", "--yes")
+    assert result.returncode == 1
+    assert "drill packet-loss on w1" in result.stderr
+    steady_lab.kill_at("waiting: .*drill packet-loss on w1", "deploy", "--yes")
     assert "nexus_fault" in steady_lab.run("w1", "nft list ruleset")
     drill_process.send(signal.SIGINT)
     assert drill_process.process.wait(180) == 3, drill_process.output

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -44,17 +45,14 @@ def test_killed_deploy_leaves_host_consistent_and_can_be_rerun(changed: Lab) -> 
 
 
 def test_deploy_holds_the_lock_until_ctrl_c(changed: Lab) -> None:
-    """A concurrent deploy is refused, and its error names the holder's command."""
+    """A concurrent deploy waits, and names the holder's command."""
     with apply_blocked(changed, "w1"):
         first = changed.start_inv(*DEPLOY_W1)
         changed.eventually("w1", APPLY_RUNS)
-        second = changed.inv(*DEPLOY_W1)
+        changed.kill_at("waiting: .* has held the cluster lock since .*deploy --hosts w1", *DEPLOY_W1)
         os.killpg(first.pid, signal.SIGINT)
     assert first.wait(timeout=120) == 130
-    assert second.returncode == 1
-    assert "has held the cluster lock since" in second.stderr
-    assert "deploy --hosts w1" in second.stderr
-    assert changed.run("m1", "ls /var/lib/nexus/lock", check=False) == ""
+    assert "expires 0" in changed.run("m1", "cat /run/nexus/lock")
     wait_until_idle(changed)
     changed.inv_ok(*DEPLOY_W1)
     assert changed.inv("plan", "--hosts", "w1").returncode == 0
@@ -93,15 +91,33 @@ def test_full_disk_keeps_old_generation(lab: Lab, changed: Lab) -> None:
     changed.inv_ok(*DEPLOY_W1)
 
 
-def test_lock_from_another_machine_blocks_deploy_until_unlock(lab: Lab) -> None:
-    lab.run("w1", "echo '# drift' >> /etc/consul.d/consul.hcl")
-    lock = "id x1\\norigin elsewhere::1\\noperator ann@elsewhere\\ncommand deploy\\nsince %s\\nexpires %s\\n"
-    lab.run("m1", f"printf '{lock}' $(date +%s) $(($(date +%s) + 600)) > /var/lib/nexus/lock")
-    refused = lab.inv("deploy", "--yes")
-    assert refused.returncode == 1
-    assert "ann@elsewhere" in refused.stderr
-    lab.inv_ok("unlock", "--yes")
-    lab.deploy()
+def test_frozen_deploy_loses_the_lock_to_a_waiting_one_and_stops(lab: Lab, changed: Lab) -> None:
+    """To the hosts, a frozen client is the same as one that was killed on another machine."""
+    before = checksums(lab, "w1")
+    with apply_blocked(changed, "w1"):
+        frozen = changed.start_inv(*DEPLOY_W1)
+        changed.eventually("w1", APPLY_RUNS)
+        os.killpg(frozen.pid, signal.SIGSTOP)
+    try:
+        second = lab.inv(*DEPLOY_W1)
+    finally:
+        os.killpg(frozen.pid, signal.SIGCONT)
+    assert second.returncode == 0, second.stderr
+    assert "has held the cluster lock since" in second.stderr
+    assert frozen.wait(timeout=120) == 1
+    assert checksums(lab, "w1") == before
+
+
+def test_manager_with_a_full_disk_blocks_no_change_and_doctor_names_it(changed: Lab) -> None:
+    directories = "/var/lib/nexus /var/lib/nexus-snapshots /tmp"
+    fill = "cp -a $d /root/kept && mount -t tmpfs -o size=200m tmpfs $d && cp -a /root/kept/. $d; rm -r /root/kept"
+    changed.run("m1", f"for d in {directories}; do {fill}; dd if=/dev/zero of=$d/fill bs=4k 2>/dev/null; done; true")
+    try:
+        deployed, doctor = changed.inv(*DEPLOY_W1), changed.inv("doctor")
+    finally:
+        changed.run("m1", f"umount -l {directories}")
+    assert deployed.returncode == 0, deployed.stderr
+    assert re.search(r"m1: /var/lib/nexus has 0 B of", doctor.stdout), doctor.stdout
 
 
 def test_commit_interrupted_by_power_loss_completes_at_boot(lab: Lab) -> None:

@@ -41,7 +41,7 @@ def test_sigterm_during_add_worker_restores_hosts_yml(lab: Lab) -> None:
     process.send_signal(signal.SIGTERM)
     assert process.wait(120) == 128 + signal.SIGTERM
     assert lab.inventory.read_bytes() == before
-    assert lab.run("m1", "ls /var/lib/nexus/lock", check=False) == ""
+    assert lab.run("m1", "grep -s '^expires [1-9]' /run/nexus/lock", check=False) == ""
 
 
 def test_missing_or_corrupt_secrets_stop_commands_before_any_change(lab: Lab) -> None:

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 import tarfile
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -13,7 +11,6 @@ from typing import Any
 
 import pytest
 
-from fabfile.consul_client.lock import _machine_id
 from tests.e2e.support.lab import HOSTS, Lab, eventually
 
 # Host -> a command that causes problems there. The failed unit on lb1 is not managed by Nexus Ops.
@@ -28,7 +25,6 @@ EXPECTED_HOSTS = {
     "unit": "w1",
     "active configuration": "w2",
     "edited files": "m2",
-    "stale lock": "m1",
     "name server": "w2",
     "reboot": "w1",
     "pending restarts": "m3",
@@ -68,14 +64,6 @@ def finding(report: dict[str, Any], check: str, host: str) -> dict[str, Any]:
     return next((f for f in report["findings"] if f["check"] == check and host in f["hosts"]), {})
 
 
-def create_stale_lock(lab: Lab, host: str) -> None:
-    """Create the stale lock of a command that died on this machine."""
-    exited = subprocess.Popen([sys.executable, "-c", ""])
-    exited.wait()
-    lines = f"id dead\norigin {_machine_id()}:{exited.pid}\noperator ann@laptop\ncommand deploy\n"
-    lab.run(host, "{ cat; date '+since %s'; echo expires $(($(date +%s) + 900)); } >/var/lib/nexus/lock", stdin=lines)
-
-
 def clean_up(lab: Lab) -> None:
     for host, command in CLEANUP_COMMANDS.items():
         lab.run(host, command, check=False)
@@ -88,7 +76,6 @@ def report(cluster: Lab) -> Iterator[dict[str, Any]]:
         for host, command in BREAK_COMMANDS.items():
             cluster.run(host, command)
         cluster.eventually("lb1", "systemctl is-failed doctor-test")
-        create_stale_lock(cluster, "m1")
         with ExitStack() as stack:
             for host, command, undo in BRIEF_PROBLEMS:
                 cluster.run(host, command)
@@ -101,7 +88,7 @@ def report(cluster: Lab) -> Iterator[dict[str, Any]]:
 
 def test_simultaneous_problems_are_found(report: dict[str, Any]) -> None:
     severities = {check: finding(report, check, host).get("severity") for check, host in EXPECTED_HOSTS.items()}
-    assert list(severities.values()) == ["broken"] * 2 + ["soon"] * 2 + ["risk"] * 4, report["findings"]
+    assert list(severities.values()) == ["broken"] * 2 + ["soon"] + ["risk"] * 4, report["findings"]
     assert finding(report, "system units", "lb1")["since"]  # systemd records when a unit failed, but not when it stopped
     assert "/etc/consul.d/consul.hcl" in finding(report, "edited files", "m2")["text"]
 
@@ -121,8 +108,8 @@ def test_fixes_work(cluster: Lab) -> None:
     """`--fix` applies the safe fixes, and the suggested commands fix the rest."""
     lab = cluster
     fixed = run_doctor(lab, "--fix", "--yes")
-    assert {"w1: started nexus-worker.service", "removed the stale cluster lock"} <= set(fixed["fixed"])
-    assert (finding(fixed, "unit", "w1"), finding(fixed, "stale lock", "m1")) == ({}, {})
+    assert "w1: started nexus-worker.service" in fixed["fixed"]
+    assert finding(fixed, "unit", "w1") == {}
     for check in ("active configuration", "edited files"):
         steps = finding(fixed, check, EXPECTED_HOSTS[check])["fix_steps"]
         command = next(step for step in steps if step.startswith("inv deploy"))

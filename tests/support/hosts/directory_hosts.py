@@ -16,9 +16,10 @@ from tests.support.platforms import skip_unless_linux
 
 
 def make_host_dir(directory: Path) -> Path:
-    """Like `make_root`, plus the mount table that the clean script reads."""
+    """Like `make_root`, plus /run and the mount table that the clean script reads."""
     skip_unless_linux()
     root = make_root(directory)
+    (root / "run").mkdir()
     (root / "proc/self").mkdir(parents=True)
     (root / "proc/self/mountinfo").touch()
     return root

@@ -368,11 +368,12 @@ def test_unlock_reports_which_hosts_it_checked(
         "cluster: c\nhosts: {m1: {ssh: a, roles: [manager]}, w1: {ssh: b, roles: [worker]}}\n"
     )
     error = HostError("w1", "closed", "up?")
-    free, held = bare_facts(), bare_facts(lock=LockFact("id", "ann", "deploy", "x:1", 1, 2))
+    free, held = bare_facts(), bare_facts(lock=LockFact("id", "ann", "deploy", "x:1", 1, 2**40))
 
     def run_unlock(facts: dict[str, Facts], before: list[HostError], after: list[HostError]) -> list[str]:
         monkeypatch.setattr(Fleet, "probe", lambda _: (facts, before))
-        monkeypatch.setattr("fabfile.deploy.commands.release_lock", lambda *_: after)
+        monkeypatch.setattr("fabfile.deploy.commands.revoke_cluster_lock", lambda *_: after)
+        monkeypatch.setattr("fabfile.deploy.commands.fetch_application_holders", lambda _: [])
         if before or after:
             assert run_failing(deploy_commands.unlock, yes=True) == 1
         else:
@@ -383,9 +384,9 @@ def test_unlock_reports_which_hosts_it_checked(
     assert run_unlock({"m1": free, "w1": free}, [], []) == ["no lock found"]
     assert run_unlock({"m1": free}, [error], []) == [*closed, "no lock found on m1; the state of the other hosts is unknown"]
     assert run_unlock({}, [error], []) == [*closed, "no host is reachable"]
-    assert run_unlock({"m1": held, "w1": held}, [], [])[1:] == ["lock removed"]
+    assert run_unlock({"m1": held, "w1": held}, [], [])[1:] == ["the lock ends within a minute"]
     lines = run_unlock({"m1": held, "w1": held}, [], [error])[1:]
-    assert lines == [*closed, "lock removed on m1; the state of the other hosts is unknown"]
+    assert lines == [*closed, "the lock ends within a minute on m1; the state of the other hosts is unknown"]
 
 
 @pytest.mark.parametrize(

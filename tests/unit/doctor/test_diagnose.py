@@ -400,12 +400,6 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "w1: the agents do not match",
     ),
     (
-        {"facts": {"w1": replace(FACTS, lock=LOCK)}, "stale_locks": {"a1"}},
-        "stale lock",
-        "soon",
-        "w1: the cluster lock is stale: its command is no longer running (ann@laptop: deploy --hosts all)",
-    ),
-    (
         {"facts": {"w1": replace(FACTS, lock=LOCK)}},
         "running command",
         "risk",
@@ -625,7 +619,7 @@ def test_only_safe_findings_have_auto_fix() -> None:
     assert auto_fix_for("nexus-firewall.service") is None
     findings = (finding for case in CASES for finding in diagnose(make_diagnostics(**case[0])).fixable)
     fixable = {finding.check: finding.auto_fix for finding in findings if finding.check != "unit"}
-    assert fixable == {"leftover fault": AutoFix("heal"), "stale lock": AutoFix("unlock")}
+    assert fixable == {"leftover fault": AutoFix("heal")}
 
 
 def test_failed_unit_finding_has_failure_time() -> None:

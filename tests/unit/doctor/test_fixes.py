@@ -29,9 +29,7 @@ def test_start_units_starts_consul_first_and_continues_after_failure() -> None:
 
     fleet: Any = {h: SimpleNamespace(run=lambda argv, h=h, **_: run(h, argv)) for h in ("w1", "w2")}
     messages: list[str] = []
-    disk_full, lock = (
-        Finding("x", Severity.SOON, "x", (), ("w1",), None, auto_fix) for auto_fix in (None, AutoFix("unlock"))
-    )
+    disk_full, lock = (Finding("x", Severity.SOON, "x", (), ("w1",), None, auto_fix) for auto_fix in (None, AutoFix("heal")))
     findings = (disk_full, lock, stopped("caddy.service", "w1"), stopped("consul.service", "w1", "w2"))
     errors = start_units(fleet, findings, messages.append)
     starts = [(host, command) for host, command in commands if command.startswith("start")]

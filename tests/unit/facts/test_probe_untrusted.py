@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 from fabfile.common.errors import HostError, NexusError
 from fabfile.config.inventory import parser
-from fabfile.consul_client.lock import is_lock_stale, lock_busy_error
+from fabfile.consul_client.lock_holders import describe_cluster_lock, is_other_process
 from fabfile.deploy.commands import _fact_json, _fact_row
 from fabfile.deploy.plan import checks as plan_checks
 from fabfile.facts import identity
@@ -72,8 +72,8 @@ def use_facts(facts: Facts) -> None:
     _fact_row("m1", facts, None)
     _fact_json(cluster.hosts[0], facts, None)
     if facts.lock:
-        lock_busy_error(facts.lock)
-        is_lock_stale(facts.lock)
+        describe_cluster_lock(facts.lock)
+        is_other_process(facts.lock.origin)
     addresses = resolve_addresses(cluster, by_host, {})
     plan_checks.check_host_requirements(by_host)
     plan_checks.check_admin_access(cluster, by_host, addresses)
@@ -152,7 +152,7 @@ def test_lock_with_out_of_range_times_is_still_parsed(since: str) -> None:
     lock = parse_probe_output("m1", probe_output(text.replace("lock expires 1700000800", f"lock expires {'9' * 25}"))).lock
     assert lock
     assert lock.expires > 1.7e9
-    assert "ann@laptop" in lock_busy_error(lock).message
+    assert "ann@laptop" in describe_cluster_lock(lock)
 
 
 def tar_of(*members: tuple[tarfile.TarInfo, bytes], tar_format: int = tarfile.GNU_FORMAT) -> bytes:

@@ -64,7 +64,7 @@ class FakeRemote:
 
     def run_script(self, _text: str, *args: str, **_: object) -> CommandResult:
         self._calls.append(f"{self.host.name} {args[1]}")
-        return CommandResult(0, b"", "")
+        return CommandResult(0, b"taken \n", "")
 
     def run(self, argv: list[str], *_: object, **__: object) -> CommandResult:
         unit = argv[-1].removesuffix(".service")

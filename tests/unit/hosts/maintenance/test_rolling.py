@@ -17,7 +17,6 @@ from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster, Host
 from fabfile.consul_client.quorum import Quorum
 from fabfile.facts.diagnostics import HostDiagnostics
-from fabfile.facts.model import LockFact
 from fabfile.health.maintenance import DrainedHost, RemainingService
 from fabfile.health.model import ClusterHealth, ConsulStatus, HostHealth
 from fabfile.health.services import ServicesHealth
@@ -45,7 +44,7 @@ class FakeCluster:
         saved_state: The rolling state stored in Consul.
         fail_at: The step and host at which the command fails.
         stuck: The services that a drain cannot move.
-        locked: The managers on which the lock was taken or renewed, per call.
+        locked: The managers on which the lock was taken, per call.
         holder: Another operator's lock, if it has replaced this command's.
         disconnects: For each read of a boot ID, whether the connection fails.
         blocker: The problem that appears once a host is drained.
@@ -56,7 +55,6 @@ class FakeCluster:
         self.boots, self.drained, self.completed = dict.fromkeys(ALL, 0), dict[str, DrainPurpose](), list[str]()
         self.saved_state, self.fail_at, self.stuck = b"", ("", ""), tuple[RemainingService, ...]()
         self.locked = list[list[str]]()
-        self.holder: LockFact | None = None
         self.disconnects, self.blocker = list[bool](), ""
         self.needs_reboot, self.cluster = set(ALL), Cluster("c", (), Path(), Path(), "c")
 
@@ -149,9 +147,8 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeCluster
         if fake.blocker:
             raise RefusedError(Refusal.CLUSTER_UNHEALTHY, f"{name} cannot go down now: {fake.blocker}")
 
-    def locks(remotes: Iterable[FakeRemote]) -> LockFact | None:
+    def locks(remotes: Iterable[FakeRemote]) -> None:
         fake.locked.append([remote.host.name for remote in remotes])
-        return fake.holder
 
     def wait_step(name: str) -> Callable[..., None]:
         return lambda *args: fake.step(name, next(a.host.name for a in args if isinstance(a, FakeRemote)))
@@ -167,8 +164,7 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeCluster
     )
     monkeypatch.setattr(rolling, "save_rolling_state", save_state)
     monkeypatch.setattr(rolling.gates, "fetch_stable_quorum", lambda _: Quorum(frozenset({"m1", "m2", "m3"}), {}))
-    monkeypatch.setattr(rolling.lock, "renewing_cluster_lock", lambda remotes, _: nullcontext(locks(remotes)))
-    monkeypatch.setattr(rolling.lock, "renew_lock", lambda remotes, _: locks(remotes))
+    monkeypatch.setattr(rolling.lock, "cluster_lock", lambda remotes, *_: nullcontext(locks(remotes)))
     monkeypatch.setattr(rolling, "wait_for_spare_capacity", lambda *_: None)
     monkeypatch.setattr(rolling, "wait_for_host_ready", wait_step("return"))
     monkeypatch.setattr(
@@ -278,16 +274,10 @@ def test_host_that_cannot_be_drained_is_not_rebooted(fake_cluster: FakeCluster, 
     assert fake_cluster.drained == {"w1": DrainPurpose.MANUAL}, "a manual drain must stay, even if the operation is older"
 
 
-def test_lock_is_renewed_only_on_managers_that_were_locked(
-    fake_cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A lock on a manager that returns later would never be released. If the lock is lost, the command stops."""
+def test_lock_is_taken_only_on_reachable_managers(fake_cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(FakeRemote, "unreachable", "m1")
     assert run_reboot("w1,w2") == 0
-    assert fake_cluster.locked == [["m2", "m3"]] * 3
-    fake_cluster.holder = LockFact("x", "bo@pc", "deploy", "pc:b:1", 0, 1800)
-    assert run_reboot("w1") == 1
-    assert fake_cluster.boots["w1"] == 1
+    assert fake_cluster.locked == [["m2", "m3"]]
 
 
 def test_reboot_is_refused_if_another_host_fails_during_drain(
