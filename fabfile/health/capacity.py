@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 
@@ -135,6 +136,17 @@ def describe_shortages(shortages: Shortages) -> list[str]:
     return [sanitize_line(f"{name} would not fit: {shortage.describe()}") for name, shortage in shortages.items()]
 
 
+def describe_memory_owners(workload: Workload, shortage: Shortage) -> str:
+    """Return a suffix such as `; on w1, the application shop has 512 MiB`, or "" if there is only one application."""
+    if shortage.reason is not ShortageReason.MEMORY or len({spec.app for spec in workload.specs.values()}) < 2:
+        return ""
+    requested = Counter[str]()
+    for spec in workload.forecast().assignments.get(shortage.host, {}).values():
+        requested[spec.app] += request_mb(spec)
+    owners = ", ".join(f"{app} has {size} MiB" for app, size in requested.most_common())
+    return sanitize_line(f"; on {shortage.host}, the application {owners}") if owners else ""
+
+
 def shortage_hint(shortages: Shortages) -> str:
     """Return how to make the services fit."""
     hints = (
@@ -149,4 +161,6 @@ def shortage_hint(shortages: Shortages) -> str:
 def check_change_fits(before: Workload, after: Workload) -> None:
     """Raise RefusedError if a change leaves instances without a worker even while all hosts are available."""
     if added := added_shortages(before.recovered().forecast().shortages, after.recovered().forecast().shortages):
-        raise RefusedError(Refusal.NO_CAPACITY, "\n".join(describe_shortages(added)), shortage_hint(added))
+        owners = (describe_memory_owners(after.recovered(), shortage) for shortage in added.values())
+        lines = (line + suffix for line, suffix in zip(describe_shortages(added), owners, strict=True))
+        raise RefusedError(Refusal.NO_CAPACITY, "\n".join(lines), shortage_hint(added))

@@ -12,7 +12,7 @@ from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.errors import InputError, ValidationError
 from ...config.model.service import Published, Service
-from ...health.capacity import Workload, added_shortages, shortage_hint
+from ...health.capacity import Workload, added_shortages, describe_memory_owners, shortage_hint
 from .hosts import desired_hosts
 from .planner import DeployPlan
 
@@ -57,13 +57,13 @@ def _refuse_added_shortages(plan: DeployPlan, published: Published, planned: Wor
         after = after.with_spec(replace(spec, architectures=tuple(sorted(absent.union(spec.architectures)))))
     added = added_shortages(replace(after, specs=published.services).forecast().shortages, after.forecast().shortages)
     if added and plan.services.source:
-        errors = (_shortage_error(service, added[service.name]) for service in plan.services if service.name in added)
+        errors = (_shortage_error(service, added[service.name], after) for service in plan.services if service.name in added)
         file = plan.services.source.name
         raise InputError([error.render(file) for error in errors], f"{shortage_hint(added)}; nothing was changed")
 
 
-def _shortage_error(service: Service, shortage: Shortage) -> ValidationError:
-    text = f"does not fit: {shortage.describe()}"
+def _shortage_error(service: Service, shortage: Shortage, workload: Workload) -> ValidationError:
+    text = f"does not fit: {shortage.describe()}{describe_memory_owners(workload, shortage)}"
     if shortage.reason is not ShortageReason.MEMORY:
         return service.error_at((), text)
     if service.memory_mb:

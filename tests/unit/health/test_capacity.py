@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from fabfile.common.errors import RefusedError
 from fabfile.common.refusals import Refusal
 from fabfile.doctor.diagnose import diagnose
 from fabfile.health.capacity import check_change_fits, failover_shortages, shortages_without
@@ -114,3 +115,9 @@ def test_rollback_must_fit_but_an_outage_does_not_block_it() -> None:
     check_change_fits(workload, workload.with_spec(sized("web", 400, 3)))
     with refused(Refusal.NO_CAPACITY, naming="9000 MiB"):
         check_change_fits(workload, workload.with_spec(sized("web", 9000, 3)))
+
+
+def test_memory_refusal_names_the_applications_that_have_the_memory() -> None:
+    before = running(sized("shop_db", 300, 3, app="shop"))
+    with pytest.raises(RefusedError, match=r"blog_web would not fit: .*; on big, the application shop has \d+ MiB"):
+        check_change_fits(before, before.with_spec(sized("blog_web", HOSTS["big"].allocatable_mb or 0, app="blog")))

@@ -14,7 +14,7 @@ from typing import Any
 
 from voluptuous import Invalid, Schema
 
-from nexus_agents.protocol.spec import PortMapping, PortProtocol
+from nexus_agents.protocol.spec import PortMapping, PortProtocol, ServiceSpec
 
 from ....common.errors import KeyPath, ValidationError
 from ....common.formatting import quote_value
@@ -208,6 +208,19 @@ def _port_problem(port: PortMapping, path: KeyPath, service: Mapping[str, Any]) 
     return None
 
 
+def ports_overlap(one: PortMapping, other: PortMapping) -> bool:
+    """Return whether two mappings have the same number and protocol, on an address that both use."""
+    addresses = {one.address, other.address}
+    return (one.host, one.protocol) == (other.host, other.protocol) and (None in addresses or len(addresses) == 1)
+
+
+def host_ports(spec: ServiceSpec) -> Iterator[tuple[str, PortMapping]]:
+    """Yield each port that a service uses on the hosts themselves, with the key that declares it."""
+    if spec.port and spec.uses_host_ports:
+        yield "port", PortMapping(host=spec.port, container=spec.port)
+    yield from (("publish" if p.public else "ports", p) for p in spec.ports if p.public or spec.uses_host_ports)
+
+
 @dataclass(frozen=True, slots=True)
 class _Claim:
     """One service's use of a port number."""
@@ -218,8 +231,7 @@ class _Claim:
     host_network: bool
 
     def conflicts_with(self, other: _Claim) -> bool:
-        addresses = {self.port.address, other.port.address}
-        overlap = None in addresses or len(addresses) == 1
+        overlap = ports_overlap(self.port, other.port)
         if self.service == other.service:
             return overlap and self.port.public == other.port.public
         on_hosts = all(claim.port.public or claim.host_network for claim in (self, other))

@@ -18,7 +18,7 @@ from typing import Any
 
 from voluptuous import Invalid, MultipleInvalid, Optional, Required, Schema
 
-from nexus_agents.protocol.spec import VolumeMount
+from nexus_agents.protocol.spec import ServiceSpec, VolumeMount
 
 from ....common.errors import KeyPath, ValidationError
 from ....common.formatting import quote_value
@@ -382,7 +382,7 @@ def _describe_label_conflict(service: Mapping[str, Any], other: Mapping[str, Any
 
 
 @dataclass(frozen=True, slots=True)
-class _WritableDirectory:
+class WritableDirectory:
     """A directory and a service that can write to it."""
 
     directory: str
@@ -391,24 +391,35 @@ class _WritableDirectory:
 
 def find_nested_mount_errors(services: Sequence[Service]) -> Iterator[tuple[tuple[str | int, ...], str]]:
     """Yield (key path, message) for each unsafe mount."""
+    writable = writable_directories(services)
+    for service in services:
+        for key, path, ancestor in find_redirectable_mounts(service, writable):
+            hint = f"mount {ancestor.directory} itself, or use a path outside it"
+            problem = f"{path} is inside {ancestor.directory}, where {ancestor.service} could replace it with a symlink"
+            yield ("services", service.name, *key), f"{problem}; {hint}"
+
+
+def writable_directories(services: Sequence[ServiceSpec]) -> dict[str, str]:
+    """Return a service that can write to it for each host directory."""
     # A mount that the plan flags as equivalent to root gives its service nothing more to gain.
-    writable = {
+    return {
         host_path(volume): service.name
         for service in services
         for volume in service.volumes
         if not volume.read_only and not describe_mount_exposure(volume)
     }
-    for service in services:
-        for key, path, ancestor in _iter_mounts(service, writable):
-            if ancestor:
-                hint = f"mount {ancestor.directory} itself, or use a path outside it"
-                problem = f"{path} is inside {ancestor.directory}, where {ancestor.service} could replace it with a symlink"
-                yield ("services", service.name, *key), f"{problem}; {hint}"
+
+
+def find_redirectable_mounts(
+    service: ServiceSpec, writable: Mapping[str, str]
+) -> Iterator[tuple[KeyPath, str, WritableDirectory]]:
+    """Yield the key and path of each mount that is inside a writable directory, and that directory."""
+    return ((key, path, ancestor) for key, path, ancestor in _iter_mounts(service, writable) if ancestor)
 
 
 def _iter_mounts(
-    service: Service, writable: Mapping[str, str]
-) -> Iterator[tuple[tuple[str | int, ...], str, _WritableDirectory | None]]:
+    service: ServiceSpec, writable: Mapping[str, str]
+) -> Iterator[tuple[tuple[str | int, ...], str, WritableDirectory | None]]:
     """Yield the key and path of each mount, and the writable directory that contains it."""
     # The container runtime resolves targets inside the container's root, so only those of commands matter.
     is_command = service.image is None
@@ -426,21 +437,21 @@ def _iter_mounts(
             yield ("working_dir" if path == service.working_dir else "command",), path, _writable_ancestor(path, writable)
 
 
-def _writable_ancestor(path: str, writable: Mapping[str, str]) -> _WritableDirectory | None:
+def _writable_ancestor(path: str, writable: Mapping[str, str]) -> WritableDirectory | None:
     """Return the writable directory that contains a host path."""
     if match := _SERVICE_STATE_DIRECTORY.match(path):
-        return _WritableDirectory(match[0], match[1])
-    return next((_WritableDirectory(*entry) for entry in writable.items() if _is_inside(path, entry[0])), None)
+        return WritableDirectory(match[0], match[1])
+    return next((WritableDirectory(*entry) for entry in writable.items() if _is_inside(path, entry[0])), None)
 
 
-def _writable_target_ancestor(target: str, service: Service, writable: Mapping[str, str]) -> _WritableDirectory | None:
+def _writable_target_ancestor(target: str, service: ServiceSpec, writable: Mapping[str, str]) -> WritableDirectory | None:
     """Return the writable directory that contains a target. A command sees the host's files, overlaid with its volumes."""
     for volume in service.volumes:
         on_host = host_path(volume) + target.removeprefix(volume.target)
         if _is_inside(target, volume.target) and (ancestor := _writable_ancestor(on_host, writable)):
-            return _WritableDirectory(volume.target, ancestor.service)
+            return WritableDirectory(volume.target, ancestor.service)
     if tmp := _IN_PRIVATE_TMP.match(target):
-        return _WritableDirectory(tmp[0], service.name)
+        return WritableDirectory(tmp[0], service.name)
     return _writable_ancestor(target, writable)
 
 

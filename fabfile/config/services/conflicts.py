@@ -1,0 +1,134 @@
+"""Find conflicts between the application being deployed and the others on the cluster.
+
+Only the others' published specs and routes are needed. Whichever application came first keeps a domain, port, name or path.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence, Set
+
+from nexus_agents.protocol.routes import Route
+from nexus_agents.protocol.spec import ServiceSpec
+
+from ...common.errors import KeyPath, ValidationError
+from ..model.service import VOLUMES_DIRECTORY, Published, Service, Services, host_path, writes_data
+from .keys.network import SHARED_NETWORK_PREFIX
+from .keys.ports import host_ports, ports_overlap
+from .keys.volumes import find_redirectable_mounts, writable_directories
+
+CONFLICT_HINT = "change it here or in the other application; see docs/guides/applications.md"
+_MANAGED_DATA = re.compile(
+    rf"(?:{VOLUMES_DIRECTORY}/(?P<volume>[^/]+)|/var/lib(?:/private)?/nexus-svc-(?P<service>[^/.]+)).*"
+)
+
+_Problems = Iterator[tuple[KeyPath, str]]  # the paths are relative to a service
+
+
+def find_conflicts(services: Services, published: Published, volume_owners: Mapping[str, str]) -> list[ValidationError]:
+    """Return an error for each thing that the services need and another application has. Each names that application.
+
+    Args:
+        published: What the cluster runs. The entries of `services.app` are ignored.
+        volume_owners: The application of each volume, including the retained volumes of removed applications.
+    """
+    others = [spec for spec in published.services.values() if spec.app != services.app]
+    # A service whose spec is unreadable still serves its routes.
+    apps = {name: f"of {name}" for name in set(published.unreadable) - {service.name for service in services}}
+    apps |= {spec.name: spec.app for spec in others}
+    routes = [(route, apps[route.service]) for route in published.routes or () if route.service in apps]
+    all_routes = (*(route for route, _ in routes), *(route for service in services for route in service.all_routes))
+    complete = {domain for route in all_routes if route.path == "/" for domain in route.domains}
+    volumes = {volume: app for volume, app in volume_owners.items() if app != services.app}
+    volumes |= {volume.source: spec.app for spec in others for volume in spec.volumes if volume.is_named}
+    errors: dict[tuple[str, KeyPath], ValidationError] = {}  # only the first for each key
+    for service in services:
+        for path, message in (
+            *_name_conflicts(service, others, volumes),
+            *_domain_conflicts(service, routes, complete),
+            *_port_conflicts(service, others),
+            *_path_conflicts(service, others, volumes),
+        ):
+            errors.setdefault((service.name, path), service.error_at(path, message))
+    return list(errors.values())
+
+
+def find_identity_conflict(services: Services, deployed: Services) -> list[ValidationError]:
+    """Return an error if the deployed application has the same name, but comes from another `app` and environment."""
+    if deployed.environment == services.environment:
+        return []
+    app = deployed.app.removesuffix(f"-{deployed.environment}")
+    owner = f"the environment {deployed.environment} of {app}" if deployed.environment else "another application"
+    line = next((service.key_lines.get(("app",)) for service in services), None)
+    return [ValidationError(("app",), f"{services.app} is already the name of {owner}", line)]
+
+
+def _name_conflicts(service: Service, others: Sequence[ServiceSpec], volumes: Mapping[str, str]) -> _Problems:
+    """Find equal qualified names. They occur because the default application's names may contain `_`."""
+    for other in others:
+        if other.name == service.name:
+            yield (), f"its full name, {service.name}, is a service of the application {other.app}"
+        for network in sorted({*service.networks} & {*other.networks}):
+            if not network.startswith(SHARED_NETWORK_PREFIX):
+                yield ("networks",), f"{network} is a private network of the application {other.app}"
+    for n, volume in enumerate(service.volumes):
+        if volume.source in volumes:
+            yield ("volumes", n), f"{volume.source} is a volume of the application {volumes[volume.source]}"
+
+
+def _domain_conflicts(service: Service, routes: Sequence[tuple[Route, str]], complete: Set[str]) -> _Problems:
+    """Find shared domains. A domain has one owner for all its paths, because they share cookies and the certificate.
+
+    Args:
+        routes: The routes of other applications, each with its application.
+        complete: The domains that have a route for `/`. The domain `*` gets the remaining paths of the others.
+    """
+    keys: list[KeyPath] = [("domain",)] if service.route else []
+    keys += [("routes", n, "domain") for n in range(len(service.routes))]
+    for key, route in zip(keys, service.all_routes, strict=True):
+        for domain in route.domains:
+            for theirs, app in ((name, app) for other, app in routes for name in other.domains):
+                if domain == theirs:
+                    yield key, f"{domain} belongs to the application {app}, with all its paths"
+                elif _matches_wildcard(domain, theirs) or _matches_wildcard(theirs, domain):
+                    yield key, f"{domain} overlaps {theirs}, which belongs to the application {app}"
+                elif theirs == "*" and domain not in complete:
+                    yield key, f"the other paths of {domain} would go to the domain * of the application {app}; route / too"
+                elif domain == "*" and theirs not in complete:
+                    yield key, f"* would get the unrouted paths of {theirs}, which belongs to the application {app}"
+
+
+def _matches_wildcard(domain: str, wildcard: str) -> bool:
+    return wildcard == f"*.{domain.partition('.')[2]}"
+
+
+def _port_conflicts(service: Service, others: Sequence[ServiceSpec]) -> _Problems:
+    for key, port in host_ports(service):
+        for other in others:
+            if any(ports_overlap(port, theirs) for _, theirs in host_ports(other)):
+                yield (key,), f"port {port.host}/{port.protocol} of the hosts is used by the application {other.app}"
+
+
+def _path_conflicts(service: Service, others: Sequence[ServiceSpec], volumes: Mapping[str, str]) -> _Problems:
+    """Find host paths with another application's data. One may read a directory that both name, but only one may write."""
+    apps = {other.name: other.app for other in others}
+    for n, mount in enumerate(service.volumes):
+        path = host_path(mount)
+        if (data := _MANAGED_DATA.fullmatch(path)) and (app := volumes.get(data["volume"]) or apps.get(data["service"])):
+            yield ("volumes", n), f"{path} has data of the application {app}"
+        if path == VOLUMES_DIRECTORY and volumes:
+            yield ("volumes", n), f"{path} has data of the application {min(volumes.values())}"
+        for other in others:
+            for theirs in other.volumes:
+                if host_path(theirs) == path and (mount.is_named or (writes_data(mount) and writes_data(theirs))):
+                    yield ("volumes", n), f"the application {other.app} also uses {path}"
+    for key, path, parent in find_redirectable_mounts(service, writable_directories(others)):
+        app = apps.get(parent.service, service.app)
+        yield key, f"{path} is inside {parent.directory}, where the application {app} could replace it with a symlink"
+    writable = writable_directories([service])
+    for other in others:
+        for _, path, parent in find_redirectable_mounts(other, writable):
+            yield (
+                ("volumes",),
+                f"{parent.directory} is writable and contains {path}, which the application {other.app} mounts",
+            )
