@@ -11,6 +11,7 @@ from nexus_agents.protocol.spec import UNVERSIONED_KEYS, ContainerOptions, Servi
 
 from .inventory.keys import INVENTORY_KEYS
 from .model.service import KEY_TO_FIELD, KEY_TO_PARENT_FIELD
+from .services.environments import ENVIRONMENTS_KEY
 from .services.keys.application import APPLICATION_KEYS
 from .services.keys.network import DECLARED_NETWORKS_KEY
 from .services.keys.table import SERVICE_KEYS, SERVICE_NAME_KEY
@@ -97,6 +98,7 @@ def services_json_schema() -> dict[str, Any]:
             **{key.name: _property_schema(key) for key in APPLICATION_KEYS},
             "services": services,
             "networks": _property_schema(DECLARED_NETWORKS_KEY),
+            "environments": _property_schema(ENVIRONMENTS_KEY),
         },
         "patternProperties": {"^x-": {}},
         "additionalProperties": False,

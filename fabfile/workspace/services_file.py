@@ -32,31 +32,30 @@ SERVICES_FILE = "services.yml"
 SERVICES_FILE_HINT = "check that the file exists and is readable"
 
 
-def load_services_file(cluster: Cluster, path: Path | None = None) -> Services:
-    """Load `path`, or by default the services.yml next to hosts.yml. A missing default file yields no services.
+def load_services_file(cluster: Cluster, environment: str = "") -> Services:
+    """Load the project's services.yml, as the application itself or as one of its environments.
+
+    A missing file yields no services.
 
     Raises:
-        InputError: The file is invalid or unreadable, or `path` does not exist. All validation errors are listed.
+        InputError: The file is invalid or unreadable, or does not have the environment. All validation errors are listed.
     """
-    return (
-        _load_default_file(cluster.source, cluster.state)
-        if path is None
-        else parse_services_text(read_config_text(path, SERVICES_FILE_HINT), path, cluster.state)
-    )
+    return _load_default_file(cluster.source, cluster.state, environment)
 
 
-def load_application(directory: Path) -> Application:
+def load_application(directory: Path, environment: str = "") -> Application:
     """Read `app` and `cluster` from a project's services.yml, ignoring errors in its services.
 
     A missing file yields the default application.
 
     Raises:
-        InputError: The file is unreadable or not valid YAML, or one of the two keys is invalid.
+        InputError: The file is unreadable or not valid YAML, one of the two keys is invalid, or there is no such
+            environment.
     """
     path = directory / SERVICES_FILE
     return (
-        parser.parse_application(read_config_text(path, SERVICES_FILE_HINT), path)
-        if os.path.lexists(path)
+        parser.parse_application(read_config_text(path, SERVICES_FILE_HINT), path, environment)
+        if environment or os.path.lexists(path)
         else Application()
     )
 
@@ -75,16 +74,16 @@ def load_project(path: str | None, env: Mapping[str, str], cwd: Path) -> tuple[C
     return cluster, warnings, load_services_file(cluster)
 
 
-def parse_services_text(text: str, path: Path, state: Path | None = None) -> Services:
+def parse_services_text(text: str, path: Path, state: Path | None = None, environment: str = "") -> Services:
     """Parse the text of services.yml, using the files next to `path` and this process's environment."""
-    return parser.parse_services(text, path, ProjectPaths(path.parent, state).read, os.environ)
+    return parser.parse_services(text, path, ProjectPaths(path.parent, state).read, os.environ, environment=environment)
 
 
-def _load_default_file(hosts: Path, state: Path | None = None) -> Services:
+def _load_default_file(hosts: Path, state: Path | None = None, environment: str = "") -> Services:
     source = hosts.parent / SERVICES_FILE
     return (
-        parse_services_text(read_config_text(source, SERVICES_FILE_HINT), source, state)
-        if os.path.lexists(source)
+        parse_services_text(read_config_text(source, SERVICES_FILE_HINT), source, state, environment)
+        if environment or os.path.lexists(source)
         else Services()
     )
 
@@ -97,13 +96,14 @@ def _default_file_errors(hosts: Path) -> list[InputError]:
     return []
 
 
-def set_replicas(path: Path, name: str, count: int) -> FileEdit:
+def set_replicas(path: Path, name: str, count: int, environment: str = "") -> FileEdit:
     """Set the replica count of the service with this short name. `editing.undo_edit` restores the previous value.
 
     Raises:
         InputError: The file is invalid before or after the edit, the service is not found, or the edit would affect other
-            lines. Nothing is written.
+            lines or an environment. Nothing is written.
     """
+    _refuse_environment(path, environment, f"{name}: {{replicas: {count}}}")
 
     def change(old: str) -> tuple[str, UndoCheck]:
         before = parse_services_text(old, path)
@@ -122,6 +122,15 @@ def set_replicas(path: Path, name: str, count: int) -> FileEdit:
         )
 
     return edit_file(path, SERVICES_FILE_HINT, change)
+
+
+def _refuse_environment(path: Path, environment: str, override: str) -> None:
+    """Refuse to edit overrides, because those of a pattern apply to other environments too."""
+    if environment:
+        raise InputError(
+            [f"{path.name}: this command does not edit the overrides of an environment"],
+            f"set {{{override}}} under environments, then run inv deploy --env {environment}",
+        )
 
 
 def _service(services: Services, name: str) -> Service:
@@ -193,7 +202,7 @@ def _write_replicas(body: str, name: str, count: int, location: str) -> str:
     return set_scalar(body, service, "replicas", str(count))
 
 
-def set_maintenance(path: Path, name: str, on: bool, page: str = "") -> FileEdit:
+def set_maintenance(path: Path, name: str, on: bool, page: str = "", environment: str = "") -> FileEdit:
     """Set a service's `maintenance` key to `true`, `false` or a page. `editing.undo_edit` restores the previous value.
 
     Args:
@@ -201,8 +210,9 @@ def set_maintenance(path: Path, name: str, on: bool, page: str = "") -> FileEdit
 
     Raises:
         InputError: The file is invalid before or after the edit, the service is not found, or the edit would affect other
-            lines. Nothing is written.
+            lines or an environment. Nothing is written.
     """
+    _refuse_environment(path, environment, f"{name}: {{maintenance: {json.dumps(page or on)}}}")
 
     def change(old: str) -> tuple[str, UndoCheck]:
         before = parse_services_text(old, path)

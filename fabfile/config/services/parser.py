@@ -28,7 +28,7 @@ from ..yaml import schema, validators
 from ..yaml.document import YamlDocument, parse_yaml
 from ..yaml.file_reader import FileReader, null_reader
 from ..yaml.schema import find_missing_dependencies, restore_spelling, schema_for_keys
-from . import suggestions
+from . import environments, suggestions
 from .keys import container_options, health, image, network, ports, process, rollout, routes, schedule, source, volumes
 from .keys.application import APPLICATION_KEYS, find_application_errors
 from .keys.files import attach_file_contents, attach_route_files, find_route_file_errors, read_referenced_files
@@ -96,6 +96,7 @@ SERVICES_SCHEMA = Schema(
             **{Optional(key.name): key.validator for key in APPLICATION_KEYS},
             Required("services", "is required: a mapping of names to services"): _validate_service_map,
             Optional("networks"): network.DECLARED_NETWORKS_KEY.validator,
+            Optional("environments"): environments.ENVIRONMENTS_KEY.validator,
         },
         suggestions.top_level_suggester(_KEY_NAMES),
     )
@@ -105,11 +106,12 @@ SERVICES_SCHEMA = Schema(
 _APPLICATION_SCHEMA = Schema(schema_for_keys(APPLICATION_KEYS))
 
 
-def parse_application(text: str, source: Path) -> Application:
+def parse_application(text: str, source: Path, environment: str = "") -> Application:
     """Parse only `app` and `cluster`, for commands that must work while the services have errors.
 
     Raises:
-        InputError: The text outside `services` is not valid YAML, or one of these keys is invalid or may be misspelled.
+        InputError: The text outside `services` is not valid YAML, one of these keys is invalid or may be misspelled, or
+            the file does not have the environment.
     """
     tree = parse_yaml(text, merges=True)
     if tree.value is None:  # a syntax error in the services must not block `logs` or `service.restart`
@@ -122,11 +124,18 @@ def parse_application(text: str, source: Path) -> Application:
     tree = replace(tree, value={key: value for key, value in top.items() if key not in ignored}, errors=errors)
     value, problems = schema.validate_document(_APPLICATION_SCHEMA, tree)
     schema.raise_if_errors([*problems, *find_application_errors(tree)], source.name, "see docs/guides/applications.md")
-    return Application(value.get("app", DEFAULT_APP), value.get("cluster", ()))
+    if environment:
+        environments.select_environment(top, environment, source.name)
+    return Application(environments.application_name(value.get("app", DEFAULT_APP), environment), value.get("cluster", ()))
 
 
 def parse_services(
-    text: str, source: Path, read: FileReader = null_reader, variables: Mapping[str, str] = MappingProxyType({})
+    text: str,
+    source: Path,
+    read: FileReader = null_reader,
+    variables: Mapping[str, str] = MappingProxyType({}),
+    *,
+    environment: str = "",
 ) -> Services:
     """Parse and validate the text of a services.yml.
 
@@ -134,6 +143,7 @@ def parse_services(
         source: The path of the file, for messages.
         read: Reads a file relative to services.yml.
         variables: The operator's environment, for `${NAME}` and for variables that are listed without a value.
+        environment: The entry of `environments` to apply, or "" for the application itself.
 
     Raises:
         InputError: With every error, each formatted as `services.yml:LINE: path: …`.
@@ -145,11 +155,16 @@ def parse_services(
         raise InputError([error.render(source.name)], MINIMAL_FILE_HINT)
     if isinstance(tree.value, dict) and (other_format := suggestions.detect_other_format(tree.value)):
         raise InputError([f"{source.name}: {other_format[0]}"], other_format[1])
+    if environment:
+        tree, overrides = environments.apply_environment(tree, environment, source.name)
+        variables = {**variables, environments.NAME_VARIABLE: environment}
     tree = normalize_services(tree, variables, read)
     contents, read_errors = read_referenced_files(tree, read)
     value, tree = _validate(tree, source, [*read_errors, *find_route_file_errors(tree, contents)])
-    entries = (_build_service(name, service, value.get("networks", {}), tree) for name, service in value["services"].items())
-    services = Services(link_releases(tuple(entries)), source)
+    entries = [_build_service(name, service, value.get("networks", {}), tree) for name, service in value["services"].items()]
+    if environment:
+        entries = environments.isolate(entries, overrides, tree, contents, source.name)
+    services = Services(link_releases(entries), source, environment=environment)
     schema.raise_if_errors(rollout.find_rollout_errors(services.entries), source.name, rollout.ROLLOUT_HINT)
     schema.raise_if_errors(
         (tree.error_at(*problem) for problem in volumes.find_nested_mount_errors(services.entries)),
@@ -158,7 +173,7 @@ def parse_services(
     )
     schema.raise_if_errors(volumes.find_backup_errors(services, tree), source.name, volumes.BACKUP_HINT)
     services = attach_route_files(attach_file_contents(services, contents), contents)
-    services = qualify(services, value.get("app", DEFAULT_APP))
+    services = qualify(services, environments.application_name(value.get("app", DEFAULT_APP), environment))
     schema.raise_if_errors(find_long_names(services), source.name, LONG_NAME_HINT)
     if (size := len(encode([desired_services(services), desired_routes(services)]))) > MAX_DESIRED_SERVICES_BYTES:
         limit = f"the services total {size >> 10} KiB; the limit is {MAX_DESIRED_SERVICES_BYTES >> 10} KiB"
@@ -199,6 +214,7 @@ def _find_cross_key_errors(tree: YamlDocument) -> Iterator[ValidationError]:
     services = tree.value.get("services") if isinstance(tree.value, dict) else None
     if not isinstance(services, dict):
         return
+    yield from environments.find_override_errors(tree)
     mappings = {name: service for name, service in services.items() if isinstance(service, dict)}
     for name in services:
         yield from _find_name_errors(name, tree)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from fabfile.config.reference import ReferenceRow, inventory_rows, service_rows
+from fabfile.config.services.environments import ENVIRONMENTS_KEY
 from fabfile.config.services.keys.application import APPLICATION_KEYS
 from fabfile.config.services.keys.network import DECLARED_NETWORKS_KEY, NETWORK_OPTION_KEYS
 from fabfile.config.services.keys.table import SERVICE_KEYS
@@ -71,6 +72,7 @@ def _services() -> Iterator[str]:
     yield from ("### `networks.NAME`", sentence(DECLARED_NETWORKS_KEY.doc))
     options = (ReferenceRow(f"`networks.NAME.{k.name}`", k.doc, k.default, k.display_range) for k in NETWORK_OPTION_KEYS)
     yield from _sections(options, level=3)
+    yield from ("### `environments`", sentence(ENVIRONMENTS_KEY.doc), facts({"Names": ENVIRONMENTS_KEY.range}))
     listed = " ".join(_SERVICE_GROUPS.values()).split()
     for title, names in _SERVICE_GROUPS.items():
         yield f"## {title}"

@@ -17,7 +17,7 @@ from fabfile.common.resources import RESOURCES_DIR
 from fabfile.config.model.cluster import Cluster
 from fabfile.config.model.service import Services
 from fabfile.workspace import services_file
-from fabfile.workspace.editing import undo_edit
+from fabfile.workspace.editing import read_config_text, undo_edit
 from fabfile.workspace.services_file import load_project, load_services_file, set_replicas
 from nexus_agents.protocol.spec import Replicas
 
@@ -38,8 +38,8 @@ def scale_and_undo(directory: Path, text: str, count: int = 5, name: str = "web"
     return new
 
 
-def load_from(directory: Path, path: Path | None = None) -> Services:
-    return load_services_file(Cluster("c", (), directory / "hosts.yml", directory / ".nexus/c", "c"), path)
+def load_from(directory: Path) -> Services:
+    return load_services_file(Cluster("c", (), directory / "hosts.yml", directory / ".nexus/c", "c"))
 
 
 def scale_error(directory: Path, text: str, name: str = "web", count: int = 5) -> InputError:
@@ -54,13 +54,11 @@ def scale_error(directory: Path, text: str, name: str = "web", count: int = 5) -
 
 
 def test_services_file_defaults_to_the_inventorys_directory(tmp_path: Path) -> None:
-    """An explicit path takes precedence. A missing default file means no services."""
+    """A missing file means no services."""
     assert load_from(tmp_path) == Services((), None)
     (tmp_path / "services.yml").write_text(MINIMAL)
-    (tmp_path / "other.yml").write_text("services: {}")
     assert [s.name for s in load_from(tmp_path)] == ["web"]
     assert load_from(tmp_path).source == tmp_path / "services.yml"
-    assert load_from(tmp_path, tmp_path / "other.yml") == Services((), tmp_path / "other.yml")
 
 
 def test_variables_come_from_environment_dotenv_and_env_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -87,7 +85,7 @@ def test_unreadable_services_file_raises_input_error(tmp_path: Path) -> None:
         ("a\0b", "cannot be read"),
     ]:
         with pytest.raises(InputError, match=message):
-            load_from(tmp_path, tmp_path / name)
+            read_config_text(tmp_path / name, "")
     (tmp_path / "services.yml").symlink_to("gone.yml")
     with pytest.raises(InputError, match=r"is a broken symlink to gone\.yml"):
         load_from(tmp_path)

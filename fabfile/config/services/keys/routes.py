@@ -325,7 +325,7 @@ ROUTE_KEYS = (
 )
 _ROUTES_SCHEMA = Schema([schema_for_keys(ROUTE_KEYS)])
 _ROUTE_JSON_SCHEMA = json_schema_for_keys(ROUTE_KEYS)
-_MAIN_ROUTE_KEYS = {key.name for key in ROUTE_KEYS} - {"port", "scheme"}  # at the top level, these belong to the service
+MAIN_ROUTE_KEYS = {key.name for key in ROUTE_KEYS} - {"port", "scheme"}  # at the top level, these belong to the service
 
 
 _ROUTES_RANGE_DOC = f"each with `domain`, and optionally {', '.join(f'`{key.name}`' for key in ROUTE_KEYS[1:])}"
@@ -359,7 +359,7 @@ def build_routes(
 
 def with_main_route(values: Mapping[str, Any]) -> dict[str, Any]:
     """Return a service's validated values, with `domain` and its related keys combined into `route`."""
-    route_values = {name: value for name, value in values.items() if name in _MAIN_ROUTE_KEYS}
+    route_values = {name: value for name, value in values.items() if name in MAIN_ROUTE_KEYS}
     rest = {name: value for name, value in values.items() if name not in route_values}
     return {**rest, "route": _route(route_values)} if "domain" in route_values else rest
 
@@ -376,7 +376,7 @@ def _route(values: Mapping[str, Any]) -> ServiceRoute:
 def ports_with_scheme(service: Mapping[str, Any], scheme: Scheme) -> tuple[int, ...]:
     """Return the ports for which any route sets this scheme. It applies to all routes to that port."""
     ports = [
-        route.get("port", service.get("port")) for _, route in _declared_routes(service) if route.get("scheme") == scheme
+        route.get("port", service.get("port")) for _, route in declared_routes(service) if route.get("scheme") == scheme
     ]
     return tuple(sorted({port for port in ports if isinstance(port, int)}))
 
@@ -385,7 +385,7 @@ def find_route_errors(service: Mapping[str, Any], path: KeyPath, tree: YamlDocum
     """Yield errors in the routes of one unvalidated service, such as a route to a port that it does not have."""
     tcp_ports = declared_tcp_ports(service)
     yield from _find_maintenance_errors(service, path, tree)
-    for subpath, route in _declared_routes(service):
+    for subpath, route in declared_routes(service):
         yield from _find_route_option_errors(route, (*path, *subpath), tree)
         if subpath and "port" not in route and "port" not in service:
             yield tree.error_at((*path, *subpath), "requires port, because the service has no `port`")
@@ -402,7 +402,7 @@ def find_route_conflicts(services: Mapping[str, Mapping[str, Any]], tree: YamlDo
     """Yield errors across services: duplicate routes, conflicting certificates and unusable `forward_auth` services."""
     owners: dict[tuple[str, str], str] = {}
     for name, service in services.items():
-        entries = ((path, domain, route) for path, route in _declared_routes(service) for domain in route_domains(route))
+        entries = ((path, domain, route) for path, route in declared_routes(service) for domain in route_domains(route))
         for path, domain, route in entries:
             prefix = route.get("path", "/")
             if not isinstance(prefix, str):
@@ -418,14 +418,14 @@ def find_route_conflicts(services: Mapping[str, Mapping[str, Any]], tree: YamlDo
     catch_alls = {
         name: path
         for name, service in services.items()
-        for path, route in _declared_routes(service)
+        for path, route in declared_routes(service)
         if "*" in route_domains(route)
     }
     for name, path in list(catch_alls.items())[1:]:
         first = next(iter(catch_alls))
         yield tree.error_at(("services", name, *path, "domain"), f"the catch-all domain * is already used by {first}")
     routes = [
-        (("services", name, *path), route) for name, service in services.items() for path, route in _declared_routes(service)
+        (("services", name, *path), route) for name, service in services.items() for path, route in declared_routes(service)
     ]
     yield from _find_certificate_conflicts(routes, tree)
     for path, route in routes:
@@ -433,7 +433,7 @@ def find_route_conflicts(services: Mapping[str, Mapping[str, Any]], tree: YamlDo
             yield tree.error_at((*path, "forward_auth", "service"), error)
 
 
-def _declared_routes(service: Mapping[str, Any]) -> Iterator[tuple[KeyPath, Mapping[str, Any]]]:
+def declared_routes(service: Mapping[str, Any]) -> Iterator[tuple[KeyPath, Mapping[str, Any]]]:
     """Yield (relative key path, route): first the service itself with an empty path, then each entry of `routes`."""
     yield (), service
     entries = service.get("routes")
