@@ -20,10 +20,8 @@ from ...common.errors import InputError, RefusedError
 from ...common.formatting import quote_value
 from ...common.paths import display_path, explain_read_error, validate_output_path
 from ...common.refusals import Refusal
-from ...config.inventory.alerts import alert_secret_names
-from ...config.inventory.dns import dns_secret_names
-from ...config.inventory.registries import inventory_uses_of_secret
-from ...config.services.keys.secrets import MAX_SECRET_BYTES, decode_secret, services_by_secret
+from ...config.model.secrets import scoped_secret_name
+from ...config.services.keys.secrets import MAX_SECRET_BYTES, decode_secret
 from ...config.yaml.schema import did_you_mean
 from ...config.yaml.validators import validate_variable_name
 from ...console.audit_hooks import record_change_start
@@ -36,12 +34,14 @@ from ...deploy.operations import DeployOptions, run_deploy
 from ...health.queries import manager_remotes
 from ...ssh.fleet import Fleet
 from ...workspace.maintenance_history import record_export, record_rotation
+from ...workspace.services_file import SERVICES_FILE
 from ...workspace.vault.export import export_state, import_state
 from ...workspace.vault.merge import Side
-from ...workspace.vault.service_secrets import load_service_secrets, require_secrets, set_secret, unset_secret
+from ...workspace.vault.service_secrets import require_secrets, set_secret, unset_secret
 from ...workspace.vault.store import Vault
 from ...workspace.vault.sync import shared_file_path, sync_secrets
 from .. import rotation
+from ..project_secrets import load_project_secrets
 
 ROTATION_KINDS = ("gossip", "tokens", "certs", "mesh")
 _PASSPHRASE_HELP = "file whose first line is the passphrase (default: prompt)"
@@ -171,55 +171,53 @@ def _read_passphrase(file: str, twice: bool = False, min_length: int = 8) -> str
 
 
 @command(name="set", positional=["name"], help={"name": _NAME_HELP, "file": _FILE_HELP})
-def set_(c: Context, name: str, file: str = "", inventory_: str = "", debug: bool = False) -> None:
-    """Store a secret for services, read from stdin, a file or a prompt. The next deploy applies it."""
+def set_(c: Context, name: str, file: str = "", env: str = "", inventory_: str = "", debug: bool = False) -> None:
+    """Store a secret for this application or hosts.yml, from stdin, a file or a prompt. The next deploy applies it."""
     _validate_secret_name(name)
     cluster = load_inventory(inventory_)
+    project = load_project_secrets(cluster, env)
     value = _read_secret_value(name, file)
-    record_change_start(f"set the secret {name}")
-    if set_secret(cluster, name, value, int(time.time())):
-        print_message(f"{name}: set. The next deploy applies it, and restarts the services and agents that use it.")
+    record_change_start(f"set the secret {scoped_secret_name(project.app, name)}")
+    changed = [set_secret(cluster, name, value, int(time.time()), owner) for owner in project.owners(name)]
+    if any(changed):
+        print_message(
+            f"{project.label(name)}: set. The next deploy applies it, and restarts the services and agents that use it."
+        )
     else:
-        print_message(f"{name}: already has this value")
+        print_message(f"{project.label(name)}: already has this value")
 
 
 @command(name="list")
-def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
-    """List service secrets, when each was set and which services use it. Values are never shown."""
-    cluster, services = load_with_services(inventory_)
-    stored = load_service_secrets(cluster).values
-    times = {name: time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(secret.at)) for name, secret in stored.items()}
-    passwords = (registry.password for registry in cluster.registries.values())
-    extra_names = {*stored, *passwords, *alert_secret_names(cluster.alerts), *dns_secret_names(cluster)}
-    extra_names |= cluster.backup_secret_names
-    users = {
-        n: (*used, *inventory_uses_of_secret(cluster, n)) for n, used in services_by_secret(services, extra_names).items()
-    }
+def list_(c: Context, env: str = "", inventory_: str = "", json: bool = False, debug: bool = False) -> None:
+    """List this application's secrets, when each was set and which services use it. Values are never shown."""
+    project = load_project_secrets(load_inventory(inventory_), env)
+    if project.invalid_text:
+        print_message(f"warning: {SERVICES_FILE} has errors, so the list may be incomplete; inv plan shows them")
+    set_at = {name: project.set_at(name) for name in project.names}
     if json:
-        set_at = {name: secret.at for name, secret in stored.items()}
-        print_json([{"name": name, "set": set_at.get(name), "services": used} for name, used in users.items()])
-    elif users:
-        print_table(
-            ["secret", "set", "services"], [[n, times.get(n, "no"), ", ".join(used) or "-"] for n, used in users.items()]
-        )
+        print_json([{"name": name, "set": at, "services": project.users(name)} for name, at in set_at.items()])
+    elif set_at:
+        times = {
+            n: "no" if at is None else time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(at)) for n, at in set_at.items()
+        }
+        print_table(["secret", "set", "services"], [[n, at, ", ".join(project.users(n)) or "-"] for n, at in times.items()])
     else:
         print_message("no service secrets are set; add one with inv secrets.set NAME")
 
 
 @command(positional=["name"], help={"name": "name of the secret"})
-def unset(c: Context, name: str, inventory_: str = "", debug: bool = False) -> None:
+def unset(c: Context, name: str, env: str = "", inventory_: str = "", debug: bool = False) -> None:
     """Remove a secret that is no longer used."""
-    cluster, services = load_with_services(inventory_)
-    if users := (*services_by_secret(services).get(name, ()), *inventory_uses_of_secret(cluster, name)):
-        file = "services.yml" if name in services_by_secret(services) else cluster.source.name
+    _validate_secret_name(name)
+    cluster = load_inventory(inventory_)
+    project = load_project_secrets(cluster, env)
+    if users := project.users(name):
+        file = SERVICES_FILE if project.service_users(name) else cluster.source.name
         raise RefusedError(Refusal.SECRET_IN_USE, f"{name} is used by {', '.join(users)}", f"remove it from {file} first")
-    record_change_start(f"remove the secret {name}")
-    if not unset_secret(cluster, name):
+    record_change_start(f"remove the secret {scoped_secret_name(project.app, name)}")
+    if not unset_secret(cluster, name, project.app):
         problem = f"{quote_value(name)} is not set"
-        raise InputError(
-            ["; ".join(filter(None, (problem, did_you_mean(name, load_service_secrets(cluster).values))))],
-            "inv secrets.list",
-        )
+        raise InputError(["; ".join(filter(None, (problem, did_you_mean(name, project.own))))], "inv secrets.list")
     print_message(f"{name}: removed locally. Deploys remove it from the workers once no revert or rollback needs it.")
 
 

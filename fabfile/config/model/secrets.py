@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+
+from nexus_agents.protocol.applications import DEFAULT_APP
 
 from .network import MeshNode
 
@@ -55,12 +57,26 @@ class ServiceSecrets:
     Attributes:
         key: The hexadecimal key for digests of secret values. Without it, a value cannot be guessed from its digest.
         changes: A counter that increases with each change. Workers report theirs, which reveals an outdated vault.
-        values: The secrets by name.
+        values: The secrets of all applications, by `scoped_secret_name`. Use `for_app` to look up a service's secrets.
     """
 
     key: str = field(repr=False)
     changes: int = 0
     values: Mapping[str, ServiceSecret] = field(default_factory=dict)
+
+    def for_app(self, app: str) -> ServiceSecrets:
+        """Return only the secrets of one application, under the names that its services.yml uses."""
+        prefix = scoped_secret_name(app, "")
+        values = {key.removeprefix(prefix): secret for key, secret in self.values.items() if key.startswith(prefix)}
+        return replace(self, values={name: secret for name, secret in values.items() if "/" not in name})
+
+
+def scoped_secret_name(app: str, name: str) -> str:
+    """Return the key of an application's secret: `shop/DB_PASSWORD`.
+
+    The default application is defined next to hosts.yml, so the two share the plain names.
+    """
+    return name if app == DEFAULT_APP else f"{app}/{name}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +113,10 @@ class Secrets:
     services: ServiceSecrets | None = None
     snapshots: str | None = field(default=None, repr=False)
     mesh: Mapping[str, MeshNode] = field(default_factory=dict)
+
+    def app_values(self, app: str) -> dict[str, str]:
+        """Return the values of an application's secrets, by name."""
+        return {name: secret.value for name, secret in self.services.for_app(app).values.items()} if self.services else {}
 
     @property
     def trust_bundle(self) -> str:

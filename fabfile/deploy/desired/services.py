@@ -104,7 +104,7 @@ def _keyed_digest(stored: ServiceSecrets, value: object) -> str:
 
 def _secret_values(stored: ServiceSecrets, service: Service) -> dict[str, dict[str, str]]:
     """Return the service's secrets, by environment variable and by file name in /run/secrets."""
-    values = {name: stored.values[name].value for name in instance_secret_names(service)}
+    values = {name: stored.for_app(service.app).values[name].value for name in instance_secret_names(service)}
     variables = {variable: values[name] for variable, name in service.secrets.items() if fits_env_variable(values[name])}
     return {"variables": variables, "files": values}
 
@@ -140,7 +140,7 @@ def _secret_values_files(services: Iterable[Service], stored: ServiceSecrets | N
     with_secrets = [service for service in services if instance_secret_names(service)]
     if not with_secrets or stored is None:
         return ()
-    newest = max(stored.values[name].change for service in with_secrets for name in instance_secret_names(service))
+    newest = max(stored.for_app(s.app).values[name].change for s in with_secrets for name in instance_secret_names(s))
     content = {
         "salt": _keyed_digest(stored, "salt"),
         "services": {s.name: {"digest": _secrets_digest(stored, s), **_secret_values(stored, s)} for s in with_secrets},
@@ -246,9 +246,9 @@ def certificates_manifest(services: Services, stored: ServiceSecrets | None, exi
     files = {file.path: file for file in existing if file.path.startswith(f"{CERTIFICATES_DIRECTORY}/")}
     if services.source is not None:
         files = {}
-        for route in (route for service in services for route in service.all_routes):
+        for app, route in ((service.app, route) for service in services for route in service.all_routes):
             if route.tls and stored is not None:
-                text = f"{route.tls.chain.strip()}\n{stored.values[route.tls.key].value.strip()}\n"
+                text = f"{route.tls.chain.strip()}\n{stored.for_app(app).values[route.tls.key].value.strip()}\n"
                 path = f"{CERTIFICATES_DIRECTORY}/secret-{route.domain.replace('*', '_')}.pem"
                 files[path] = text_file(path, text, *_CERTIFICATE_PERMISSIONS)
     directories = (Directory(CERTIFICATES_DIRECTORY, "0750", "root", "caddy"),) if files else ()

@@ -58,9 +58,10 @@ def snapshot_public_key(secrets: Secrets) -> str:
 
 def with_password_hashes(service: Service, stored: ServiceSecrets) -> Service:
     """Return the service with its `basic_auth` passwords hashed. The secrets must have passed `check_service_secrets`."""
+    values = stored.for_app(service.app).values
 
     def hashed(route: ServiceRoute) -> ServiceRoute:
-        accounts = {user: _hash_password(stored, user, stored.values[name].value) for user, name in route.basic_auth.items()}
+        accounts = {user: _hash_password(stored, user, values[name].value) for user, name in route.basic_auth.items()}
         return replace(route, accounts=accounts) if accounts else route
 
     return service.map_routes(hashed)

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from dataclasses import replace
 from secrets import token_hex
+
+from nexus_agents.protocol.applications import DEFAULT_APP
 
 from ...common.errors import InputError, RefusedError
 from ...common.paths import display_path
 from ...common.refusals import Refusal
 from ...config.inventory.alerts import alert_secret_names, check_alert_secrets
 from ...config.inventory.dns import read_dns_secret
-from ...config.inventory.registries import check_registry_passwords, used_registries
+from ...config.inventory.registries import check_registry_passwords, inventory_uses_of_secret, used_registries
 from ...config.model.cluster import Cluster
-from ...config.model.secrets import Secrets, ServiceSecret, ServiceSecrets
+from ...config.model.secrets import Secrets, ServiceSecret, ServiceSecrets, scoped_secret_name
 from ...config.model.service import Services
 from ...config.services.keys.certificates import find_certificate_errors, find_wildcard_errors
 from ...config.services.keys.secrets import all_secret_names, check_service_secrets
@@ -24,10 +26,10 @@ from .backups import check_backup_secrets
 from .store import Vault
 
 
-def load_service_secrets(cluster: Cluster) -> ServiceSecrets:
-    """Return the services' secrets, which may be empty. Raises NexusError if the vault cannot be read."""
+def load_service_secrets(cluster: Cluster, app: str = DEFAULT_APP) -> ServiceSecrets:
+    """Return an application's secrets, which may be empty. Raises NexusError if the vault cannot be read."""
     secrets = Vault(cluster.state).load()
-    return secrets.services if secrets and secrets.services else ServiceSecrets("")
+    return secrets.services.for_app(app) if secrets and secrets.services else ServiceSecrets("")
 
 
 def require_secrets(cluster: Cluster, services: Services) -> None:
@@ -58,30 +60,43 @@ def require_secrets(cluster: Cluster, services: Services) -> None:
             raise InputError(errors, "see docs/guides/domains.md")
 
 
-def set_secret(cluster: Cluster, name: str, value: str, at: int) -> bool:
+def set_secret(cluster: Cluster, name: str, value: str, at: int, app: str = DEFAULT_APP) -> bool:
     """Set a secret and return whether it changed. Create the vault if the cluster has not been deployed yet.
 
     Args:
         at: The time of the change, in Unix seconds.
+        app: The application that owns it. The secrets of hosts.yml are stored with those of the default application.
     """
+    key = scoped_secret_name(app, name)
 
     def change(current: ServiceSecrets) -> ServiceSecrets:
-        if name in current.values and current.values[name].value == value:
+        if key in current.values and current.values[key].value == value:
             return current
         changes = current.changes + 1
-        return replace(current, changes=changes, values={**current.values, name: ServiceSecret(value, at, changes)})
+        return replace(current, changes=changes, values={**current.values, key: ServiceSecret(value, at, changes)})
 
     _ensure_vault(cluster)
     return _update_service_secrets(cluster, change)
 
 
-def unset_secret(cluster: Cluster, name: str) -> bool:
-    """Remove a secret and return whether it was set."""
+def unset_secret(cluster: Cluster, name: str, app: str = DEFAULT_APP) -> bool:
+    """Remove one of an application's secrets and return whether it was set."""
+    return _remove_secrets(cluster, {scoped_secret_name(app, name)})
 
+
+def remove_app_secrets(cluster: Cluster, app: str) -> tuple[str, ...]:
+    """Remove all secrets of an application, except those that hosts.yml uses. Return their sorted names."""
+    stored = load_service_secrets(cluster, app).values
+    names = sorted(name for name in stored if app != DEFAULT_APP or not inventory_uses_of_secret(cluster, name))
+    if names:
+        _remove_secrets(cluster, {scoped_secret_name(app, name) for name in names})
+    return tuple(names)
+
+
+def _remove_secrets(cluster: Cluster, keys: Set[str]) -> bool:
     def change(current: ServiceSecrets) -> ServiceSecrets:
-        if name not in current.values:
-            return current
-        return replace(current, changes=current.changes + 1, values={n: v for n, v in current.values.items() if n != name})
+        values = {key: secret for key, secret in current.values.items() if key not in keys}
+        return current if values == current.values else replace(current, changes=current.changes + 1, values=values)
 
     return load_service_secrets(cluster).key != "" and _update_service_secrets(cluster, change)
 

@@ -93,9 +93,9 @@ def find_certificate_errors(services: Services, secrets: Secrets | None, now: fl
     Args:
         now: Unix time in seconds.
     """
-    stored = secrets.services.values if secrets and secrets.services else {}
     errors = []
     for service in services:
+        stored = secrets.app_values(service.app) if secrets else {}
         for path, tls in _custom_certificates(service):
             leaf = parse_leaf_certificate(tls.chain)
             if leaf.expires_at <= now:
@@ -104,7 +104,7 @@ def find_certificate_errors(services: Services, secrets: Secrets | None, now: fl
                         services, service, (*path, "certificate"), f"{quote_value(tls.file)} expired on {leaf.expiry_date}"
                     )
                 )
-            elif tls.key in stored and (error := _private_key_error(leaf, stored[tls.key].value)):
+            elif tls.key in stored and (error := _private_key_error(leaf, stored[tls.key])):
                 errors.append(_format_error(services, service, (*path, "key"), f"{quote_value(tls.key)} {error}"))
     return errors
 

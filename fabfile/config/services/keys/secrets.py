@@ -224,18 +224,19 @@ def all_secret_names(service: Service) -> tuple[str, ...]:
 
 def check_service_secrets(services: Services, secrets: Secrets | None) -> None:
     """Raise InputError if a service refers to a secret that is not set, or whose value is invalid for that use."""
-    stored = secrets.services.values if secrets and secrets.services else {}
     errors, unset = [], dict[str, None]()
-    values = {name: secret.value for name, secret in stored.items()}
     for service in services:
+        values = secrets.app_values(service.app) if secrets else {}
         source = services.source.name if services.source else "services.yml"
         problems: list[tuple[KeyPath, str]] = [((key,), message) for key, message in _find_secret_errors(service, values)]
         problems += [(("env", name), message) for name, message in find_secret_env_errors(service.secret_env, values)]
         for path, message in problems:
             errors.append(service.error_at(path, message).render(source))
-        unset |= dict.fromkeys(name for name in all_secret_names(service) if name not in stored)
+        unset |= dict.fromkeys(name for name in all_secret_names(service) if name not in values)
     if errors:
-        raise InputError(errors, "; ".join(f"inv secrets.set {name}" for name in unset) or "see docs/guides/secrets.md")
+        option = f" --env {services.environment}" if services.environment else ""
+        commands = "; ".join(f"inv secrets.set {name}{option}" for name in unset)
+        raise InputError(errors, commands or "see docs/guides/secrets.md")
 
 
 def _find_secret_errors(service: Service, values: Mapping[str, str]) -> Iterator[tuple[str, str]]:
@@ -267,7 +268,7 @@ def services_by_secret(services: Services, names: Collection[str] = ()) -> dict[
     The result has every secret that a service refers to, whether or not it is set, and the additional `names`.
     """
     used = {name for service in services for name in all_secret_names(service)}
-    return {n: tuple(s.name for s in services if n in all_secret_names(s)) for n in sorted({*names, *used})}
+    return {n: tuple(s.short_name for s in services if n in all_secret_names(s)) for n in sorted({*names, *used})}
 
 
 SECRET_KEYS = (

@@ -12,6 +12,11 @@ import pytest
 
 from fabfile.cli.namespace import namespace
 from fabfile.cli.program import NexusProgram
+from fabfile.common.errors import InputError
+from fabfile.console.inputs import load_inventory
+from fabfile.workspace.services_file import load_services_file
+from fabfile.workspace.vault.service_secrets import remove_app_secrets, require_secrets
+from fabfile.workspace.vault.store import Vault
 
 RunLines = Callable[..., tuple[int, list[str]]]
 SERVICES = "services: {web: {command: run, secrets: [DB]}}\n"
@@ -88,3 +93,48 @@ def test_errors_do_not_reveal_the_value(run_command: RunLines, set_stdin: Callab
         code, lines = run_command("secrets.set", *args)
         assert code == 1
         assert "hunter2" not in "".join(lines)
+
+
+def stored_values(project: Path) -> dict[str, str]:
+    secrets = Vault(project / ".nexus/c").load()
+    assert secrets
+    assert secrets.services
+    return {name: secret.value for name, secret in secrets.services.values.items()}
+
+
+def test_each_application_and_environment_has_its_own_secrets(
+    project: Path, run_command: RunLines, set_stdin: Callable[[bytes], None]
+) -> None:
+    """Those of hosts.yml belong to the cluster, and an application gets a copy only if it uses the same name."""
+    with (project / "hosts.yml").open("a") as hosts:
+        hosts.write("registries: {a.example: {username: u, password: PULL}, b.example: {username: u, password: DB}}\n")
+    (project / "services.yml").write_text(f"app: shop\n{SERVICES}environments: {{pr-*: }}\n")
+    for value, *args in (("a", "DB"), ("b", "PULL"), ("c", "DB", "--env", "pr-1"), ("d", "OLD", "--env", "pr-1")):
+        set_stdin(value.encode())
+        assert run_command("secrets.set", *args)[0] == 0
+    assert stored_values(project) == {"DB": "a", "shop/DB": "a", "PULL": "b", "shop-pr-1/DB": "c", "shop-pr-1/OLD": "d"}
+    for args, expected in (((), {"DB": True, "PULL": True}), (("--env", "pr-2"), {"DB": False})):
+        listed = json.loads("\n".join(run_command("secrets.list", "--json", *args)[1]))
+        assert {entry["name"]: entry["set"] is not None for entry in listed} == expected
+    assert run_command("secrets.set", "DB", "--env", "staging")[0] == 1
+    assert run_command("secrets.unset", "OLD")[0] == 1
+    assert run_command("secrets.unset", "OLD", "--env", "pr-1")[0] == 0
+
+    cluster = load_inventory(None)
+    assert (remove_app_secrets(cluster, "shop"), remove_app_secrets(cluster, "default")) == (("DB",), ())
+    assert stored_values(project) == {"DB": "a", "PULL": "b", "shop-pr-1/DB": "c"}
+    with pytest.raises(InputError, match="the secret DB is not set") as caught:
+        require_secrets(cluster, load_services_file(cluster, "pr-2"))
+    assert caught.value.hint == "inv secrets.set DB --env pr-2"
+
+
+def test_commands_work_while_the_services_have_errors(
+    project: Path, run_command: RunLines, set_stdin: Callable[[bytes], None]
+) -> None:
+    """A secret that the invalid file mentions is still protected."""
+    (project / "services.yml").write_text("app: shop\nservices: {web: {secrets: [DB], port: '${UNSET}'}}\n")
+    for name in ("DB", "OLD"):
+        set_stdin(b"x")
+        assert run_command("secrets.set", name)[0] == 0
+    assert [run_command(*line.split())[0] for line in ("secrets.list", "secrets.unset DB", "secrets.unset OLD")] == [0, 1, 0]
+    assert stored_values(project) == {"shop/DB": "x"}

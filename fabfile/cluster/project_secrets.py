@@ -1,0 +1,97 @@
+"""Determine which secrets the `secrets.*` commands of a project act on, and what uses them.
+
+A project sees those of its own application. If it has the hosts.yml, it also sees those that hosts.yml refers to, which
+belong to the cluster. An environment sees only its own.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from nexus_agents.protocol.applications import DEFAULT_APP
+
+from ..common.errors import InputError
+from ..config.inventory.alerts import alert_secret_names
+from ..config.inventory.dns import dns_secret_names
+from ..config.inventory.registries import inventory_uses_of_secret
+from ..config.model.cluster import Cluster
+from ..config.model.secrets import ServiceSecret
+from ..config.services.keys.secrets import services_by_secret
+from ..workspace.editing import read_config_text
+from ..workspace.services_file import SERVICES_FILE, SERVICES_FILE_HINT, load_application, load_services_file
+from ..workspace.vault.service_secrets import load_service_secrets
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProjectSecrets:
+    """The secrets of one project. All mappings are by secret name.
+
+    Attributes:
+        own: The stored secrets of the application.
+        of_cluster: The stored secrets of the cluster.
+        services: The services that use each secret.
+        settings: The settings in the project's hosts.yml that use each secret.
+        invalid_text: The text of services.yml if it has errors, which makes `services` empty.
+    """
+
+    app: str
+    own: Mapping[str, ServiceSecret]
+    of_cluster: Mapping[str, ServiceSecret]
+    services: Mapping[str, tuple[str, ...]]
+    settings: Mapping[str, tuple[str, ...]]
+    invalid_text: str
+
+    @property
+    def names(self) -> list[str]:
+        """The sorted names of the secrets that are set or needed."""
+        return sorted({*self.own, *self.services, *self.settings})
+
+    def service_users(self, name: str) -> tuple[str, ...]:
+        """Return the services that use a secret. An invalid file counts as a user if it contains the name."""
+        return (SERVICES_FILE,) if name in re.findall(r"\w+", self.invalid_text) else self.services.get(name, ())
+
+    def users(self, name: str) -> tuple[str, ...]:
+        """Return the services and the settings that use a secret."""
+        return (*self.service_users(name), *self.settings.get(name, ()))
+
+    def owners(self, name: str) -> list[str]:
+        """Return the applications for which `secrets.set` stores a value. A name that both files use has two."""
+        if name not in self.settings or self.app == DEFAULT_APP:
+            return [self.app]
+        return [DEFAULT_APP, self.app] if self.service_users(name) else [DEFAULT_APP]
+
+    def label(self, name: str) -> str:
+        """Return the name for a message, with its owners unless the application is the default one."""
+        owners = ("the cluster" if owner == DEFAULT_APP else owner for owner in self.owners(name))
+        return name if self.app == DEFAULT_APP else f"{name} of {' and '.join(owners)}"
+
+    def set_at(self, name: str) -> int | None:
+        """Return when a secret was set, in Unix seconds, or None if one of its owners lacks it."""
+        stored = [(self.own if owner == self.app else self.of_cluster).get(name) for owner in self.owners(name)]
+        return max(secret.at for secret in stored if secret) if all(stored) else None
+
+
+def load_project_secrets(cluster: Cluster, environment: str) -> ProjectSecrets:
+    """Read the project and the vault. Raises InputError only if the application or the environment cannot be determined."""
+    directory = cluster.source.parent
+    application = load_application(directory, environment)
+    try:
+        services, invalid_text = services_by_secret(load_services_file(cluster, environment)), ""
+    except InputError:
+        services, invalid_text = {}, read_config_text(directory / SERVICES_FILE, SERVICES_FILE_HINT)
+    settings = () if environment or application.cluster else _inventory_secret_names(cluster)
+    return ProjectSecrets(
+        app=application.name,
+        own=load_service_secrets(cluster, application.name).values,
+        of_cluster=load_service_secrets(cluster).values,
+        services=services,
+        settings={name: inventory_uses_of_secret(cluster, name) for name in settings},
+        invalid_text=invalid_text,
+    )
+
+
+def _inventory_secret_names(cluster: Cluster) -> set[str]:
+    passwords = (registry.password for registry in cluster.registries.values())
+    return {*passwords, *alert_secret_names(cluster.alerts), *dns_secret_names(cluster), *cluster.backup_secret_names}
