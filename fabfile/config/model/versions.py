@@ -29,6 +29,7 @@ _ALWAYS_CURRENT_FIELDS = (
 )
 # JSON key of a spec -> its key in services.yml, where that differs
 YAML_KEYS = {
+    "image_ids": "image",
     "memory_mb": "memory",
     "source_sha256": "source",
     "source_target": "source",
@@ -84,7 +85,10 @@ def with_current_settings(previous: ServiceSpec, current: ServiceSpec) -> Servic
 def build_rollback_spec(current: ServiceSpec, before: ServiceSpec) -> ServiceSpec:
     """Return the spec that replaces the current version with the previous one. Repeating this changes nothing."""
     marker = current.rolled_back_from or RolledBackVersion(
-        version=version_digest(current), source_sha256=current.source_sha256
+        version=version_digest(current),
+        source_sha256=current.source_sha256,
+        image=current.image,
+        image_ids=current.image_ids,
     )
     spec = with_current_settings(before, current)
     return spec if version_digest(spec) == marker.version else replace(spec, rolled_back_from=marker)

@@ -60,8 +60,8 @@ from ..plan.waves import plan_waves
 from ..previous_versions import save_previous_versions
 from ..progress import ProgressListener, run_with_progress
 from ..uploads.images import extract_assets, upload_images
-from ..uploads.registry_images import with_registry_architectures
 from ..uploads.replicate import replicate
+from ..uploads.resolve_images import resolve_after_docker_install
 from ..uploads.sources import upload_sources
 from . import apply
 from .apply import apply_plan, upload_size
@@ -178,9 +178,8 @@ def roll_out(
             extract_assets(fleet, plan.services, _workers_with_docker(plan), plan.facts, progress)
             for change in plan.service_changes:
                 progress.step("services", change)
-            # During the planning of a first deploy, no worker had Docker to query a registry.
             notice = partial(progress.notice, "services")
-            services = with_registry_architectures(fleet, plan.services, plan.facts, None, notice, plan.docker_installs)
+            services = resolve_after_docker_install(fleet, plan.services, plan.facts, plan.docker_installs, notice)
             save_previous_versions(servers, services)
             publish_services(servers, services, plan.hosts_to_publish(read_published_hosts(servers)))
         if plan.backup_changes:

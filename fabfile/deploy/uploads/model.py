@@ -284,11 +284,6 @@ def _release_image_key(service: Service) -> str:
     return f"{service.name}.release"  # service names cannot contain a dot
 
 
-def has_mutable_tag(service: Service) -> bool:
-    """Return whether the service's tag is resolved to a digest at every deploy."""
-    return service.image is not None and service.pull == "always" and "@" not in service.image
-
-
 def eligible_hosts(
     spec: ServiceSpec, hosts: Iterable[Host], facts: Mapping[str, Facts], published: Published | None
 ) -> tuple[str, ...]:
@@ -322,18 +317,6 @@ def count_shared_layers(layers: Sequence[str], images: Iterable[Sequence[str]]) 
             shared += 1
         longest = max(longest, shared)
     return longest
-
-
-def pin_image(image: str, digest: str) -> str:
-    """Return the image reference pinned to a digest: `IMAGE@DIGEST`."""
-    return f"{image}@{digest}"
-
-
-def published_pinned_image(published: Published | None, service: Service) -> str | None:
-    """Return the digest-pinned image that the service's tag resolved to at the last deploy, if any."""
-    spec = (published or Published()).services.get(service.name)
-    image = spec.image if spec else None
-    return image if image and image.startswith(f"{service.image}@") else None
 
 
 def with_images(services: Services, images: Mapping[str, str]) -> Services:

@@ -7,13 +7,13 @@ import json
 from collections.abc import Collection, Mapping
 from typing import NamedTuple, get_args
 
-from ...common.errors import HostError, NexusError, parsing_host_data
+from ...common.errors import HostError, parsing_host_data
 from ...common.formatting import Reporter
 from ...common.scripts import load_python_script
 from ...config.inventory.registries import docker_auth_key, image_registry
 from ...config.model.cluster import Arch, Cluster
 from ...config.model.image import LOCAL_IMAGE_REGISTRY, host_arch
-from ...config.model.service import Published, Service, Services
+from ...config.model.service import Published, Services
 from ...facts.model import Facts
 from ...ssh.fleet import Fleet
 from ...workspace.vault.store import Vault
@@ -59,7 +59,7 @@ def with_registry_architectures(
         if not ready or len({arches[name] for name in workers if name in arches}) < 2:
             continue
         for image in sorted(pulled.intersection(images_of(service)) - known.keys()):
-            lookup = _query_registry(fleet, ready[0], image)
+            lookup = query_registry(fleet, ready[0], image)
             known[image] = dict.fromkeys(lookup.architectures, "")
             if not lookup.architectures:
                 report(
@@ -69,40 +69,7 @@ def with_registry_architectures(
     return with_variants(services, known) if known else services
 
 
-def resolve_tags(
-    fleet: Fleet, mutable: Collection[Service], facts: Mapping[str, Facts], published: Published | None, report: Reporter
-) -> dict[str, str]:
-    """Return each service's image pinned to the tag's current digest, as resolved by an eligible worker."""
-    resolved: dict[str, str] = {}
-    lookups: dict[str, Lookup] = {}
-    for service in mutable:
-        image = service.image or ""
-        workers = [
-            n
-            for n in model.eligible_hosts(service.spec(), fleet.cluster.hosts, facts, published)
-            if facts[n].docker == "ready"
-        ]
-        if image not in lookups:
-            lookups[image] = (
-                _query_registry(fleet, workers[0], image) if workers else Lookup(error="no eligible worker has Docker yet")
-            )
-        digest, reason, _ = lookups[image]
-        if digest:
-            resolved[service.name] = model.pin_image(image, digest)
-            continue
-        pinned = model.published_pinned_image(published, service)
-        if workers and not pinned:
-            raise NexusError(
-                f"{service.name}: cannot resolve {image} to a digest: {reason}",
-                "if the registry requires a login, add it under registries in hosts.yml",
-            )
-        fallback = "keeping the deployed digest" if pinned else "each worker pulls the tag until the next deploy resolves it"
-        report(f"warning: {service.name}: cannot resolve {image} to a digest ({reason}): {fallback}")
-        resolved[service.name] = pinned or image
-    return resolved
-
-
-def _query_registry(fleet: Fleet, host: str, image: str) -> Lookup:
+def query_registry(fleet: Fleet, host: str, image: str) -> Lookup:
     """Look up an image from a worker. The login is sent over stdin."""
     script = f"{load_python_script('resolve_tags')}\nmain({[(image, _registry_auth(fleet.cluster, image))]!r})\n"
     try:

@@ -18,7 +18,8 @@ from ...ssh.fleet import Fleet
 from . import model
 from .build_images import ImageBuilder
 from .images import find_missing_images
-from .registry_images import resolve_tags, with_registry_architectures
+from .registry_images import with_registry_architectures
+from .tags import pin_tags
 from .variants import published_variants, with_variants
 
 
@@ -30,7 +31,7 @@ def resolve_service_images(
     published: Published | None,
     report: Reporter,
 ) -> tuple[Services, ImagePlan]:
-    """Build local images and resolve mutable tags. Changes no host.
+    """Build local images and pin the tags of the others. Changes no host.
 
     Returns:
         The services with their final image references, and the plan for uploading local images.
@@ -38,13 +39,26 @@ def resolve_service_images(
     Raises:
         NexusError: An image cannot be built or is not found.
     """
-    mutable = [service for service in services if model.has_mutable_tag(service)]
     services, plan = _resolve_local_images(fleet, services, selected, facts, published, report)
-    if mutable:
-        tags = resolve_tags(fleet, mutable, facts, published, report)
-        summary = [f"{s.name}: {s.image} is {tags[s.name].partition('@')[2]}" for s in mutable if "@" in tags[s.name]]
-        services, plan = model.with_images(services, tags), replace(plan, summary_lines=(*plan.summary_lines, *summary))
+    services, summary = pin_tags(fleet, services, facts, published, report)
+    plan = replace(plan, summary_lines=(*plan.summary_lines, *summary))
     return with_registry_architectures(fleet, services, facts, published, report), plan
+
+
+def resolve_after_docker_install(
+    fleet: Fleet, services: Services, facts: Mapping[str, Facts], docker_installs: Collection[str], report: Reporter
+) -> Services:
+    """Make the registry queries for which no worker had Docker during planning. Call it before publishing.
+
+    Otherwise the next deploy would make them, and restart the services.
+
+    Args:
+        facts: The facts from before the installation.
+    """
+    if not docker_installs:
+        return services
+    services, _ = pin_tags(fleet, services, facts, None, report, docker_installs)
+    return with_registry_architectures(fleet, services, facts, None, report, docker_installs)
 
 
 def _resolve_local_images(

@@ -163,6 +163,8 @@ class RolledBackVersion(Extensible):
 
     version: str
     source_sha256: str = ""
+    image: str | None = field(default=None, metadata=OPTIONAL)
+    image_ids: Mapping[str, str] = field(default_factory=dict, metadata=OPTIONAL)
 
 
 # JSON keys that describe a version's code. A version can gain an architecture without a restart, so they are not part of
@@ -211,6 +213,8 @@ class ServiceSpec(Extensible):
     app: str = field(default=DEFAULT_APP, metadata=OPTIONAL)
     command: tuple[str, ...] | None = None  # with an image, its arguments
     image: str | None = None
+    # Worker -> the ID that the tag `image` had there. Only for an image without a registry's digest.
+    image_ids: Mapping[str, str] = field(default_factory=dict, metadata=OPTIONAL)
     port: int | None = None  # as clients specify it
     target_port: int | None = None  # in the container
     check: HealthCheck = field(default_factory=lambda: HealthCheck(kind=CheckKind.TTL))

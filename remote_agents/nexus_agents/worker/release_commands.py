@@ -137,4 +137,4 @@ def _with_release_image(spec: ServiceSpec) -> ServiceSpec:
     if spec.release_image is None:
         return spec
     options = replace(spec.options, entrypoint=(), group_add=(), read_only=False, stop_signal=None, cap_drop=())
-    return replace(spec, image=spec.release_image, user=None, assets=None, working_dir=None, options=options)
+    return replace(spec, image=spec.release_image, image_ids={}, user=None, assets=None, working_dir=None, options=options)

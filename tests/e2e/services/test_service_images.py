@@ -7,7 +7,7 @@ import json
 
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget
 from fabfile.console.inputs import load_inventory
-from fabfile.deploy.uploads.registry_images import _query_registry
+from fabfile.deploy.uploads.registry_images import query_registry
 from fabfile.lab import demo_services
 from fabfile.ssh.fleet import Fleet
 from tests.e2e.support.built_images import DOCKERFILE, create_context, image_id, index_pages
@@ -137,6 +137,26 @@ def test_image_volume_without_service_volume_is_reported(services_lab: Lab) -> N
     assert "keeps stores data in /keeps" in lab.inv("doctor").stdout
 
 
+def test_moved_tag_changes_no_instance_until_pull_always(services_lab: Lab) -> None:
+    """The image is only in the worker's Docker."""
+    lab, image = services_lab, "lab/moves:latest"
+    service = {"image": image, "port": 8081, "labels": {"host": "w1"}, "init": True}
+    commit = f"docker commit $(docker create {demo_services.DEMO_IMAGE}) {image}"
+    running = "docker inspect -f '{{.Image}}' $(docker ps -qf name=nexus-svc-moves)"
+    old = lab.run("w1", commit).strip()
+    set_services(lab, {"moves": service})
+    lab.deploy()
+    new = lab.run("w1", commit).strip()
+    output = " ".join(lab.deploy().split())
+    assert (f"{image} is {old}" in output, "pull: always" in output, "nothing changed" in output) == (True,) * 3, output
+    set_services(lab, {"moves": service | {"replicas": 2}})
+    lab.deploy()
+    assert lab.run("w1", running).split() == [old, old]
+    set_services(lab, {"moves": service | {"pull": "always"}})
+    lab.deploy()
+    eventually(lambda: lab.run("w1", running, check=False).split() == [new])
+
+
 # An OCI registry that serves one image from an unpacked `docker save`. The file `login` has its credentials.
 _REGISTRY = """
 import hashlib, http.server, json, pathlib, time
@@ -212,7 +232,7 @@ def test_private_registry_pull_pins_digest_and_hides_password(services_lab: Lab)
     set_secret(lab, "LAB_TOKEN", TOKEN)
     assert f"boxed: {image} is sha256:" in lab.inv("plan").stdout
     with Fleet(load_inventory(str(lab.inventory))) as fleet:
-        architectures = _query_registry(fleet, WORKERS[0], image).architectures
+        architectures = query_registry(fleet, WORKERS[0], image).architectures
     assert architectures == (lab.run(WORKERS[0], "dpkg --print-architecture").strip(),)
 
     eventually(lambda: is_serving(BOXED))

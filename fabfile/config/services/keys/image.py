@@ -123,8 +123,8 @@ IMAGE_KEYS = (
     Key(
         "pull",
         validate_pull_policy,
-        "`always`: each deploy resolves the tag at the registry, and all instances run that image",
-        "`missing`: a worker pulls the image only if it has none with this name",
+        "when the tag is resolved to the digest that all instances run. `always`: on each deploy",
+        "`missing`: when the application first uses the tag",
         requires=_REQUIRES_IMAGE,
     ),
     Key(

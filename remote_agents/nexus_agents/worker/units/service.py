@@ -9,7 +9,7 @@ from types import MappingProxyType
 from ...protocol.applications import DEFAULT_APP, short_name
 from ...protocol.keys import SERVICES_SLICE, instance_id, service_of
 from ...protocol.spec import DEFAULT_JOB_TIMEOUT, NetworkMode, ServiceSpec
-from .. import network
+from .. import docker_api, network
 from ..files.staging import SECRETS_MOUNT, mounts
 from ..health.process_check import check_argv
 from ..volumes.mounts import bind_settings, docker_mount_flags, service_user, unit_dependencies
@@ -103,8 +103,17 @@ def render_unit(spec: ServiceSpec, host: str = "") -> str:
         else ""
     )
     if spec.image is not None:
-        return header + "\n".join(_container_settings(spec, spec.image, host)) + oneshot
+        return header + "\n".join(_container_settings(spec, _pinned_id(spec, host) or spec.image, host)) + oneshot
     return header + "\n".join(_process_settings(spec)) + "\n" + _HARDENING + bind_settings(spec) + oneshot
+
+
+def _pinned_id(spec: ServiceSpec, host: str) -> str | None:
+    """Return the image that the tag stood for on this host at the deploy, unless it was deleted since."""
+    image_id = spec.image_ids.get(host)
+    try:
+        return image_id if image_id and docker_api.inspect("images", image_id) else None
+    except OSError:
+        return image_id
 
 
 def _runs_once(spec: ServiceSpec) -> bool:

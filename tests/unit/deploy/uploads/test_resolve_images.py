@@ -6,7 +6,7 @@ import json
 import re
 import tarfile
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from io import BytesIO
 from pathlib import Path
 from typing import Any
@@ -17,11 +17,13 @@ from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import Cluster, Host
 from fabfile.config.model.image import ImagePlan
 from fabfile.config.model.service import Published, Services
+from fabfile.config.model.versions import build_rollback_spec
 from fabfile.config.services import parser
 from fabfile.deploy.uploads import images, registry_images
 from fabfile.deploy.uploads.images import upload_images
-from fabfile.deploy.uploads.resolve_images import resolve_service_images
+from fabfile.deploy.uploads.resolve_images import resolve_after_docker_install, resolve_service_images
 from fabfile.ssh.fleet import Fleet
+from nexus_agents.protocol.spec import ServiceSpec
 from tests.support.hosts.fake_programs import script_with_fakes
 from tests.support.hosts.loopback_sshd import make_remote, sshd
 from tests.support.messages import make_spec
@@ -29,6 +31,7 @@ from tests.support.samples.cluster import bare_facts
 
 LAYERS = ["sha256:aa", "sha256:bb"]
 IMAGE = [{"Id": "sha256:1", "Architecture": "amd64", "RootFS": {"Layers": LAYERS}, "Config": {"Cmd": ["run"]}, "Size": 9}]
+OLD, NEW = (f"sha256:{digit * 64}" for digit in "12")
 NATIVE = "--platform linux/amd64 --build-arg TARGETARCH=amd64"
 # The same script fakes the local and the remote Docker. Each keeps its state in the directory of $0.
 _DOCKER = """#!/bin/sh
@@ -97,9 +100,14 @@ def log(directory: Path) -> list[str]:
     return re.sub(r" --iidfile \S+", "", text).splitlines()
 
 
-def test_registry_image_needs_no_docker_calls(dockers: DockerPair) -> None:
-    services, images = dockers.resolve("image: nginx")
-    assert (services.service("web").image, images, log(dockers.local), log(dockers.remote)) == ("nginx", ImagePlan(), [], [])
+def test_image_with_digest_needs_no_docker_calls(dockers: DockerPair) -> None:
+    services, images = dockers.resolve(f"image: 'nginx@{OLD}'")
+    assert (services.service("web").image, images, log(dockers.local), log(dockers.remote)) == (
+        f"nginx@{OLD}",
+        ImagePlan(),
+        [],
+        [],
+    )
 
 
 def test_built_image_is_named_by_content(dockers: DockerPair) -> None:
@@ -185,7 +193,7 @@ def test_pull_always_pins_tag_to_one_digest(dockers: DockerPair, monkeypatch: py
     If no host has Docker yet, the tag stays unpinned.
     """
     response = ("sha256:" + "1" * 64, "")
-    monkeypatch.setattr(registry_images, "_query_registry", lambda *_: registry_images.Lookup(*response))
+    monkeypatch.setattr(registry_images, "query_registry", lambda *_: registry_images.Lookup(*response))
     fields = "image: 'r.test/app:latest', pull: always"
     services, images = dockers.resolve(fields)
     pinned = f"r.test/app:latest@{response[0]}"
@@ -193,10 +201,72 @@ def test_pull_always_pins_tag_to_one_digest(dockers: DockerPair, monkeypatch: py
     response = ("", "no route to host")
     published = Published(services={"web": make_spec(image=pinned)})
     assert dockers.resolve(fields, published)[0].service("web").image == pinned
-    assert "no route to host" in dockers.messages[-1]
+    assert "no route to host" in dockers.messages[0]
     with pytest.raises(NexusError, match="to a digest: no route to host"):
         dockers.resolve(fields)
     assert dockers.resolve(fields, docker="none")[0].service("web").image == "r.test/app:latest"
+
+
+def answer_lookups(monkeypatch: pytest.MonkeyPatch, *digests: str) -> None:
+    """Make the registry return these digests, or an error for "". Any further query fails the test."""
+    answers = [registry_images.Lookup(digest, "" if digest else "no route to host") for digest in digests]
+    monkeypatch.setattr(registry_images, "query_registry", lambda *_: answers.pop(0))
+
+
+def store_on_worker(dockers: DockerPair, image_id: str, *repo_digests: str) -> None:
+    (dockers.remote / "image.json").write_text(json.dumps([{"Id": image_id, "RepoDigests": repo_digests}]))
+
+
+def deploy(dockers: DockerPair, fields: str, *published: ServiceSpec) -> ServiceSpec:
+    dockers.messages.clear()
+    return dockers.resolve(fields, Published(services={spec.name: spec for spec in published}))[0].service("web").spec()
+
+
+def test_tag_is_resolved_once_and_each_deploy_names_its_digest(dockers: DockerPair, monkeypatch: pytest.MonkeyPatch) -> None:
+    answer_lookups(monkeypatch, OLD, NEW)
+    store_on_worker(dockers, NEW, f"app@{NEW}")
+    first = deploy(dockers, "image: app")
+    calls = log(dockers.remote)
+    assert (first.image, deploy(dockers, "image: app", first), log(dockers.remote)) == (f"app@{OLD}", first, calls)
+    assert (dockers.messages[0], "pull: always" in dockers.messages[1]) == (f"web: app is {OLD}", True)
+    assert deploy(dockers, "image: app", replace(first, name="worker")).image == f"app@{OLD}"
+    assert deploy(dockers, "image: app", replace(first, name="blog_web", app="blog")).image == f"app@{NEW}"
+
+
+def test_rolled_back_tag_keeps_its_digest(dockers: DockerPair, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise services.yml would seem to describe a new version, which ends the rollback."""
+    answer_lookups(monkeypatch, OLD, NEW)
+    good, bad = deploy(dockers, "image: 'app:1'"), deploy(dockers, "image: 'app:2'")
+    assert deploy(dockers, "image: 'app:2'", build_rollback_spec(bad, good)) == bad
+
+
+def test_image_without_a_registry_is_pinned_on_each_worker(dockers: DockerPair, monkeypatch: pytest.MonkeyPatch) -> None:
+    answer_lookups(monkeypatch, "", "")
+    store_on_worker(dockers, OLD)
+    first = deploy(dockers, "image: app")
+    assert (first.image, first.image_ids) == ("app", {"m1": OLD})
+    assert deploy(dockers, "image: app, pull: always", first) == first
+    store_on_worker(dockers, NEW)
+    assert (deploy(dockers, "image: app", first), dockers.messages[0]) == (first, f"web: app is {OLD}")
+    updated = deploy(dockers, "image: app, pull: always", first)
+    assert (updated.image_ids, updated.revision != first.revision) == ({"m1": NEW}, True)
+
+
+def test_unresolved_tag_is_pinned_later_only_if_it_never_ran(dockers: DockerPair, monkeypatch: pytest.MonkeyPatch) -> None:
+    answer_lookups(monkeypatch, "", OLD)
+    first = deploy(dockers, "image: app")
+    assert (first.image, deploy(dockers, "image: app", first).image) == ("app", f"app@{OLD}")
+    store_on_worker(dockers, NEW, f"app@{NEW}")
+    assert (deploy(dockers, "image: app", first), NEW in dockers.messages[0]) == (first, True)
+
+
+@pytest.mark.parametrize("pull", ["missing", "always"])
+def test_deploy_that_installs_docker_pins_the_tag(dockers: DockerPair, monkeypatch: pytest.MonkeyPatch, pull: str) -> None:
+    answer_lookups(monkeypatch, OLD, OLD)
+    planned, _ = dockers.resolve(f"image: app, pull: {pull}", docker="none")
+    services = resolve_after_docker_install(dockers.fleet, planned, {"m1": bare_facts(docker="none")}, ["m1"], print)
+    first = services.service("web").spec()
+    assert (first.image, deploy(dockers, f"image: app, pull: {pull}", first)) == (f"app@{OLD}", first)
 
 
 def test_build_context_with_state_directory_is_refused(dockers: DockerPair) -> None:

@@ -76,6 +76,7 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Project:
     monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
     project = Project(tmp_path)
     monkeypatch.setattr("fabfile.deploy.uploads.resolve_images.find_missing_images", project.missing)
+    monkeypatch.setattr("fabfile.deploy.uploads.resolve_images.pin_tags", lambda _fleet, services, *_: (services, ()))
     return project
 
 
@@ -158,7 +159,7 @@ def test_registry_is_queried_once_and_only_for_mixed_workers(
     project: Project, monkeypatch: pytest.MonkeyPatch, answer: Lookup
 ) -> None:
     answers, web = [answer], "web: {image: nginx}"
-    monkeypatch.setattr(registry_images, "_query_registry", lambda *_: answers.pop())
+    monkeypatch.setattr(registry_images, "query_registry", lambda *_: answers.pop())
     first, _ = project.deploy("x1", services=web)
     assert answers
     for hosts in (FACTS, FACTS, ["x1"]):
@@ -167,7 +168,7 @@ def test_registry_is_queried_once_and_only_for_mixed_workers(
 
 
 def test_release_image_needs_a_common_architecture(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(registry_images, "_query_registry", lambda _f, _h, image: Lookup(architectures=(image,)))
+    monkeypatch.setattr(registry_images, "query_registry", lambda _f, _h, image: Lookup(architectures=(image,)))
     with refused(Refusal.ARCHITECTURE_MISMATCH, naming=("web", *BOTH)):
         project.deploy(*FACTS, services="web: {image: amd64, release: [up], release_image: arm64}")
 
@@ -181,7 +182,7 @@ def test_worker_cannot_supply_a_new_version_by_claiming_to_have_it(project: Proj
 
 
 def test_registry_is_queried_for_an_unreachable_worker(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(registry_images, "_query_registry", lambda *_: Lookup(architectures=("amd64",)))
+    monkeypatch.setattr(registry_images, "query_registry", lambda *_: Lookup(architectures=("amd64",)))
     hosts = {"a1": ClusterHost(address="198.19.1.1", roles=("worker",), architecture="arm64")}
     project.published = Published(hosts=DesiredHosts(range="198.19.0.0/16", hosts=hosts))
     assert project.deploy("x1", services="web: {image: nginx}")[0].architectures == ("amd64",)

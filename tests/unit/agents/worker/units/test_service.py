@@ -22,6 +22,7 @@ from fabfile.config.yaml.validators import validate_user_name as user_name
 from fabfile.facts.paths import STOP_INSTANCE_SCRIPT
 from nexus_agents.protocol.codec import decode, encode
 from nexus_agents.protocol.spec import CheckKind, ContainerOptions, HealthCheck, NetworkMode, ServiceSpec, VolumeMount
+from nexus_agents.worker import docker_api
 from nexus_agents.worker.network import container_hostname, render_lease_request
 from nexus_agents.worker.units.one_off import parse_exec_start
 from nexus_agents.worker.units.service import env_path, parse_revision, quote_argv, render_env, render_unit
@@ -579,3 +580,15 @@ def test_slots_share_their_user_home_and_log_fields(slot: int) -> None:
     assert values(text, "User") == values(text, "StateDirectory") == ["nexus-svc-web"]
     assert values(text, "Environment") == ["HOME=/var/lib/nexus-svc-web"]
     assert values(text, "LogExtraFields") == [f"NEXUS_SERVICE=web NEXUS_REVISION={service.revision}"]
+
+
+@pytest.mark.parametrize(
+    ("host", "stored", "expected"), [("w1", "sha256:1", "sha256:1"), ("w1", "", "app"), ("w2", "sha256:1", "app")]
+)
+def test_container_runs_the_image_pinned_for_its_own_host(
+    monkeypatch: pytest.MonkeyPatch, host: str, stored: str, expected: str
+) -> None:
+    """The IDs come from the workers, so one worker must not choose the image of another."""
+    monkeypatch.setattr(docker_api, "inspect", lambda _, name: {"Id": name} if name == stored else None)
+    spec = make_spec(image="app", command=None, image_ids={"w1": "sha256:1"})
+    assert parse_exec_start(render_unit(spec, host))[-1] == expected
