@@ -175,14 +175,14 @@ def next_release_step(
     if not observed.workers:  # an empty list must not trigger any change
         return ReleaseStep()
     desired = {name: replace(s, count=1) if name in needed and s.count == 0 else s for name, s in desired.items()}
-    planner, waiting = _ReleasePlanner(desired, releases, observed, epoch, at), dict[str, str]()
+    planner, waiting = _ReleasePlanner(desired, releases, reports, observed, epoch, at), dict[str, str]()
     steps = list[ReleaseStep]()
     for name in sorted((releases.keys() - observed.unreadable) | {n for n, spec in specs.items() if spec.release}):
         spec, release = specs.get(name), releases.get(name)
         pending = spec if spec and desired[name].count != 0 and not is_ready(spec, release, observed) else None
         may_start = name not in held and not _is_shared_release_running(name, specs, releases)
         if release and release.is_running:
-            step, wait_reason = planner.check_running(name, release, reports, pending, may_start)
+            step, wait_reason = planner.check_running(name, release, pending, may_start)
         elif release and spec is None:
             step, wait_reason = planner.forget(name, release), ""
         elif pending and release and release.has_ended(ReleaseState.FAILED, pending.revision):
@@ -213,25 +213,21 @@ class _ReleasePlanner:
 
     desired: Mapping[str, DesiredService]
     releases: IndexedReleases
+    reports: ReleaseReports
     observed: ObservedState
     epoch: int
     at: float
 
     def check_running(
-        self, name: str, release: IndexedRelease, reports: ReleaseReports, pending: ServiceSpec | None, may_start: bool
+        self, name: str, release: IndexedRelease, pending: ServiceSpec | None, may_start: bool
     ) -> tuple[ReleaseStep | None, str]:
         """Record the result that the worker reports, or reassign the command.
 
-        The command is restarted elsewhere if its worker is dead. A newer version supersedes it only before it has
-        started, so a running command is never interrupted. `pending` is the spec that still needs its release command.
+        The command is restarted elsewhere if its worker is dead. A newer version or a drain supersedes it only before it
+        has started, so a running command is never interrupted. `pending` is the spec that still needs its release command.
         """
         host = release.record.host
-        report = reports.get(host, {}).get(name)
-        state, reason = (
-            (report.state, report.reason)
-            if report and report.run_id == release.record.run_id
-            else (ReleaseState.UNKNOWN, "")
-        )
+        state, reason = self._reported(name)
         if state in (ReleaseState.DONE, ReleaseState.FAILED):
             record = replace(release.record, state=state, reason=reason, spec=None)
             outcome = "succeeded" if state is ReleaseState.DONE else f"failed: {reason}"
@@ -244,6 +240,10 @@ class _ReleasePlanner:
         )
         if is_worker_gone or obsolete:
             return self.start(pending, release) if pending and may_start else (self.forget(name, release), "")
+        if state in _BLOCKED and worker and worker.drained:  # or the drain would wait for it forever
+            step = plan_one_off(self.desired[name], self.observed, self.desired).step
+            if step is None or step.host != host:
+                return self.forget(name, release), ""
         return None, f"is waiting: its release command on {host} {reason}" if state in _BLOCKED else ""
 
     def start(self, spec: ServiceSpec, previous: IndexedRelease | None) -> tuple[ReleaseStep | None, str]:
@@ -278,10 +278,17 @@ class _ReleasePlanner:
         """Return whether the command must wait for another one, because the worker lacks the memory for it.
 
         Where two copies do not fit, the command shares the request of the instance that will be replaced. Otherwise such a
-        service could never be updated. A worker runs one such command at a time.
+        service could never be updated. A worker runs one such command at a time, but one that cannot start does not count.
         """
-        others = any(n != name and r.is_running and r.record.host == host for n, r in self.releases.items())
+        on_host = (n for n, r in self.releases.items() if n != name and r.is_running and r.record.host == host)
+        others = any(self._reported(other)[0] not in _BLOCKED for other in on_host)
         return others and MemoryBudget(self.observed, self.desired).free_now(host) < self.desired[name].request_mb
+
+    def _reported(self, name: str) -> tuple[ReleaseState, str]:
+        """Return the state and the reason that the worker reports for the service's recorded run."""
+        record = self.releases[name].record
+        report = self.reports.get(record.host, {}).get(name)
+        return (report.state, report.reason) if report and report.run_id == record.run_id else (ReleaseState.UNKNOWN, "")
 
     def forget(self, name: str, release: IndexedRelease) -> ReleaseStep:
         hosts = {release.record.host} if release.is_running else set[str]()

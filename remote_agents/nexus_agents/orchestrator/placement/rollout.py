@@ -22,6 +22,7 @@ from itertools import repeat
 
 from ...protocol.hosts import RemainingReason, RemainingService
 from ...protocol.reports import InstanceState
+from .backoff import MAX_PER_SERVICE
 from .model import Action, DesiredService, ObservedState
 from .replicas import Replica, ServicePlacement, free_slot, includes_surge
 
@@ -51,19 +52,24 @@ def removable_without_replacement(
         downtime_ok = placement.drained[replica.host] and (up > 0 or starting == 0 or not replica.up)
         may_stop = downtime_ok and len(removable) < unplaced + failing
         stays_available = up > 0 and (on_all_workers or up == len(staying) or not replica.up) and len(removable) < unplaced
-        if may_stop or stays_available:
+        # Waiting for a service that is down everywhere would block the drain, and protect nothing.
+        is_idle = not (replica.up or replica.busy or replica.last_seen_up) and bool(staying) and len(removable) < unplaced
+        if may_stop or stays_available or is_idle:
             removable.append(replica)
     return removable
 
 
 def drain_blockers(placement: ServicePlacement, steps: Collection[Action]) -> dict[str, RemainingService]:
     """Return why the service remains on each drained worker after these steps."""
-    starting = [f"{r.host} ({r.state})" for r in _remaining(placement.well_placed, steps) if not r.up]
-    starting += [f"{a.host} (starting)" for a in steps if a.kind == "place"]
+    down = [(r.host, r.state) for r in _remaining(placement.well_placed, steps) if not r.up]
+    down += [(a.host, InstanceState.STARTING) for a in steps if a.kind == "place"]
     hosts = [r.host for r in _remaining(placement.misplaced, steps) if r.host in placement.drained]
-    if starting:
+    if down:
+        is_last_attempt = placement.desired.count is None or len(placement.backoffs) >= MAX_PER_SERVICE
         blocker = RemainingService(
-            code=RemainingReason.REPLACEMENT_STARTING, reason=f"until it is ready on {', '.join(dict.fromkeys(starting))}"
+            code=RemainingReason.REPLACEMENT_STARTING,
+            reason=f"until it is ready on {', '.join(dict.fromkeys(f'{host} ({state})' for host, state in down))}",
+            stuck=is_last_attempt and all(state in FAILING_STATES for _, state in down),
         )
     else:
         blocker = RemainingService(code=RemainingReason.NO_OTHER_WORKER, reason="no other worker can run it", stuck=True)

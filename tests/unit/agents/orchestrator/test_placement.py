@@ -453,6 +453,16 @@ CASES: dict[str, tuple[str, str, str, list[str], list[str]]] = {
         [],
         ["web stays on w1, which is drained, until it is ready on another worker"],
     ),
+    **{
+        f"drained: a service that is down everywhere does not block, with {count} replicas": (
+            "w1:drained w2",
+            "web@w1!looping web@w2!looping",
+            f"web={count}",
+            ["remove web w1"],
+            [],
+        )
+        for count in ("2", "all")
+    },
     "drained: the last instance stays": (
         "w1:drained",
         "web@w1",
@@ -585,6 +595,13 @@ DRAIN_BLOCKERS = {  # description: (workers, assignments, desired services, expe
     "last instance": ("w1:drained", "web@w1", "web=1", "no other worker can run it", True),
     "other workers lack the labels": ("w1:drained:z=a w2", "web@w1", "web=1/z=a", "no other worker can run it", True),
 }
+
+
+@pytest.mark.parametrize(("count", "backoffs"), [("all", ()), ("1", ("w3", "w4"))])
+def test_drain_is_stuck_once_the_last_replacement_has_failed(count: str, backoffs: tuple[str, ...]) -> None:
+    state = observed(" ".join(("w1:drained", "w2", *backoffs)), "web@w1 web@w2!looping")
+    state = replace(state, backoffs={("web", host): "it crashes" for host in backoffs})
+    assert plan_placement(state, desired_services(f"web={count}")).drain_blockers["w1"]["web"].stuck
 
 
 @pytest.mark.parametrize("name", DRAIN_BLOCKERS)

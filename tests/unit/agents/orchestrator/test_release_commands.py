@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from nexus_agents.orchestrator.placement.model import ObservedState, VolumePlacement, desired_services
+from nexus_agents.orchestrator.placement.model import MemoryClaim, ObservedState, VolumePlacement, desired_services
 from nexus_agents.orchestrator.placement.planner import plan_placement
 from nexus_agents.orchestrator.release_commands import ReleaseStep, next_release_step, read_releases, ready_specs
 from nexus_agents.protocol import keys
@@ -39,11 +39,14 @@ class Cluster:
     reports: dict[str, dict[str, ReleaseReport]] = field(default_factory=dict)
     volume_placements: dict[str, VolumePlacement] = field(default_factory=dict)
     at: float = 1000.0
+    allocatable_mb: int | None = None
+    claims: dict[tuple[str, str], MemoryClaim] = field(default_factory=dict)
 
     @property
     def state(self) -> ObservedState:
         state = observed(self.workers, self.assignments)
-        return ObservedState(state.workers, state.assignments, state.instances, volume_placements=self.volume_placements)
+        workers = {name: replace(worker, allocatable_mb=self.allocatable_mb) for name, worker in state.workers.items()}
+        return replace(state, workers=workers, claims=self.claims, volume_placements=self.volume_placements)
 
     def releases(self) -> Any:
         return read_releases(
@@ -269,6 +272,28 @@ def test_a_spec_from_a_workers_disk_is_never_the_previous_version() -> None:
     """The previous version is healed and scaled onto other workers while a release is pending."""
     new, forged = {"web": spec()}, spec(revision="r1", user="root", unverified=True)
     assert ready_specs(new, {}, observed("w1 w2", ""), {"w1": {"web": forged}}) == (new, {"web"})
+
+
+@pytest.mark.parametrize(("state", "host"), [(ReleaseState.PULL_FAILED, "w2"), (ReleaseState.RUNNING, "w1")])
+def test_release_that_cannot_start_leaves_a_drained_worker(state: ReleaseState, host: str) -> None:
+    cluster = Cluster([spec()])
+    cluster.step()
+    cluster.report(state)
+    cluster.workers = "w1:drained w2"
+    cluster.step()
+    cluster.step()
+    assert (cluster.record().host, bool(cluster.assigned_releases("w1"))) == (host, host == "w1")
+
+
+@pytest.mark.parametrize(("state", "started"), [(ReleaseState.PULL_FAILED, {"api", "web"}), (ReleaseState.RUNNING, {"api"})])
+def test_release_that_cannot_start_does_not_hold_up_others_on_a_full_worker(state: ReleaseState, started: set[str]) -> None:
+    claims = {(name, "w1"): MemoryClaim(100, 100) for name in ("api", "web")}
+    specs = [spec("api", memory_mb=100), spec(memory_mb=100)]
+    cluster = Cluster(specs, "w1", "api@w1 web@w1", allocatable_mb=200, claims=claims)
+    cluster.step()
+    cluster.report(state, name="api")
+    cluster.step()
+    assert cluster.assigned_releases("w1").keys() == started
 
 
 def test_running_release_with_unreadable_spec_stays_assigned() -> None:
