@@ -44,6 +44,7 @@ class Removal:
         shortages: The services that do not fit on the other workers.
         backed_up: The volumes of a dead host that have scheduled backups.
         restores: The host on which to restore each of them, if that was requested or is offered.
+        broken: The services that were already unhealthy for another reason than this host.
     """
 
     cluster: Cluster
@@ -63,6 +64,7 @@ class Removal:
     workload: Workload = field(default_factory=Workload, compare=False, repr=False)
     backed_up: tuple[str, ...] = ()
     restores: Mapping[str, str] = field(default_factory=dict)
+    broken: tuple[str, ...] = ()
 
     @property
     def arguments(self) -> str:

@@ -43,6 +43,7 @@ from . import drain as hosts_drain
 from .checks import REMOVAL_DRAIN_REASON, Removal, check_removal, describe_removal, replacement_drain_reason
 from .clean import clean_host, undo_faults
 from .drain import evacuate
+from .maintenance.checks import broken_elsewhere
 
 _AGENT_NAMES = (
     "nexus-orchestrator",
@@ -105,6 +106,7 @@ def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, comm
         else (),
         shortages=shortages_without(health.workload, host.name),
         workload=health.workload,
+        broken=broken_elsewhere(health.services, host.name),
     )
 
 

@@ -113,7 +113,7 @@ def hold_empty_volumes(fleet: Fleet, host: str, volumes: Collection[str]) -> Non
 
 
 def finish_replacement(cluster: Cluster, services: Services, old: Removal) -> None:
-    """End the drain, which completes the replacement. Wait for all services except those with unavailable volumes."""
+    """End the drain, which completes the replacement. Wait for the services that have their data and were not broken."""
     name, left_behind = old.host.name, {user for users in old.volumes.values() for user in users}
     with Fleet(cluster) as fleet:
         drain.undrain_host(fleet, name)
@@ -125,5 +125,7 @@ def finish_replacement(cluster: Cluster, services: Services, old: Removal) -> No
             print_message(
                 f"not waiting for services without their data: {', '.join(sorted(without_data))} (inv volume.list)"
             )
-        if names := {service.name for service in deployed} - without_data:
+        if broken := set(old.broken) - without_data:
+            print_message(f"already unhealthy, so not waiting for: {', '.join(sorted(broken))}")
+        if names := {service.name for service in deployed} - without_data - broken:
             wait_for_services(fleet, services, names)

@@ -1,11 +1,12 @@
 """Decide whether a host or a unit may go down, and in which order.
 
-A host may go down for a reboot or an update only while the rest of the cluster is healthy. This module does no I/O.
+A host may go down for a reboot or an update only while the other hosts are healthy, and the services that were healthy
+have recovered. This module does no I/O.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from nexus_agents.protocol import keys
 
@@ -25,7 +26,24 @@ _INSTANCE_UNIT_PREFIX = "nexus-svc-"
 _CONTAINER_ENGINE_UNITS = ("docker.service", "docker.socket", "containerd.service")
 
 
-def maintenance_blockers(health: ClusterHealth, quorum: Quorum | None, name: str) -> tuple[str, ...]:
+def healthy_revisions(services: Iterable[ServiceHealth]) -> dict[str, str]:
+    """Return the revision of each service that has all its instances, none of them unhealthy or in a crash loop."""
+    stable = (service for service in services if not any(i.restarts and i.restarts.crash_loop for i in service.instances))
+    return {service.name: service.revision for service in stable if not any(_service_blockers(service, "", False))}
+
+
+def broken_elsewhere(services: Iterable[ServiceHealth], name: str) -> tuple[str, ...]:
+    """Return the services with a problem that the loss of this host does not explain."""
+    return tuple(
+        service.name
+        for service in services
+        if any(_service_blockers(service, name, True)) or any(instance.stuck for instance in service.instances)
+    )
+
+
+def maintenance_blockers(
+    health: ClusterHealth, quorum: Quorum | None, name: str, awaited: Mapping[str, str]
+) -> tuple[str, ...]:
     """Return the reasons why the host cannot go down now, one line each.
 
     Problems on the host itself do not count, because they may be the reason for the reboot.
@@ -33,8 +51,11 @@ def maintenance_blockers(health: ClusterHealth, quorum: Quorum | None, name: str
     Args:
         quorum: None if there is no Raft leader.
         name: The host. Pass "" to check the whole cluster.
+        awaited: The `healthy_revisions` from before the operation. It cannot have broken the other services, so they do
+            not block it. The drain still protects their serving instances.
     """
     services = health.consul.services_health
+    were_healthy = [service for service in services.services if awaited.get(service.name) == service.revision]
     is_drained = name in {drained.host for drained in services.drained}
     return (
         *([] if health.consul.leader and quorum else ["the cluster has no Raft leader"]),
@@ -43,7 +64,7 @@ def maintenance_blockers(health: ClusterHealth, quorum: Quorum | None, name: str
         *(line for host in health.hosts if host.host.name != name for line in _host_blockers(host)),
         *(drained.text for drained in services.drained if drained.host != name),
         *(text if host == "all" else f"{host}: {text}" for host, text in sorted(services.paused.items()) if host != name),
-        *(line for service in services.services for line in _service_blockers(service, name, is_drained)),
+        *(line for service in were_healthy for line in _service_blockers(service, name, is_drained)),
     )
 
 

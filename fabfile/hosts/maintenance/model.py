@@ -36,12 +36,14 @@ class HostBaseline:
         failed_units: The units that had already failed.
         had_routes: Whether Caddy had routes to the services.
         drained: Whether an operator had drained the host, in which case it stays drained afterwards.
+        healthy_services: The revision of each service of the cluster that was healthy.
     """
 
     boot_id: str
     failed_units: tuple[str, ...] = ()
     had_routes: bool = False
     drained: bool = False
+    healthy_services: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +73,7 @@ class RollingState:
     def json(self) -> dict[str, Any]:
         hosts = {
             name: {"boot": b.boot_id, "failed": list(b.failed_units), "routes": b.had_routes, "drained": b.drained}
+            | {"healthy": dict(b.healthy_services)}
             for name, b in self.pending.items()
         }
         return {"since": round(self.since), "started_by": self.started_by, "hosts": hosts, "done": list(self.done)}
@@ -83,7 +86,9 @@ def parse_rolling_state(value: Mapping[str, Any]) -> RollingState:
         LookupError, TypeError, ValueError, AttributeError: The value is malformed.
     """
     hosts = {
-        str(name): HostBaseline(str(b["boot"]), tuple(map(str, b["failed"])), b["routes"] is True, b["drained"] is True)
+        str(name): HostBaseline(
+            str(b["boot"]), tuple(map(str, b["failed"])), b["routes"] is True, b["drained"] is True, dict(b["healthy"])
+        )
         for name, b in value["hosts"].items()
     }
     return RollingState(float(value["since"]), str(value["started_by"]), hosts, tuple(map(str, value["done"])))

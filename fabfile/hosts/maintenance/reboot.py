@@ -42,7 +42,8 @@ def reboot_drained_host(fleet: Fleet, remote: Remote, baseline: HostBaseline, po
     if boot_id != baseline.boot_id:
         print_message(f"{name}: already rebooted")
         return
-    wait_for_spare_capacity(fleet, name, print_message)  # another host may have failed during the drain or upgrade
+    # Another host may have failed during the drain or upgrade.
+    wait_for_spare_capacity(fleet, name, baseline.healthy_services, print_message)
     if remote.host.has_role("manager"):
         transfer_leadership(
             remote, [r for r in manager_remotes(fleet) if r is not remote], lambda text: print_message(f"{name}: {text}")

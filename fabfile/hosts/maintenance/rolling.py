@@ -15,7 +15,7 @@ from nexus_agents.protocol.hosts import DrainPurpose
 from nexus_agents.protocol.keys import ROLLING_OPERATIONS
 
 from ...common.errors import HostError, MultipleErrors, RefusedError, parsing_host_data
-from ...common.formatting import Reporter, format_local_time
+from ...common.formatting import Reporter, format_local_time, join_truncated
 from ...common.operator_name import operator_name
 from ...common.polling import Attempts
 from ...common.refusals import Refusal
@@ -33,7 +33,7 @@ from ...ssh.fleet import Fleet, for_each_host
 from ...ssh.remote import Remote
 from .. import drain
 from ..drain import evacuate
-from .checks import maintenance_blockers, maintenance_order
+from .checks import healthy_revisions, maintenance_blockers, maintenance_order
 from .model import HostBaseline, RollingState, parse_rolling_state
 from .restart import caddy_has_routes
 
@@ -42,6 +42,7 @@ NeedsWork = Callable[[str, HostDiagnostics, bool], bool]
 CLUSTER_READY_TIMEOUT = 120.0  # seconds without progress while instances start and Consul's members and voters return
 HOST_READY_TIMEOUT = 180.0  # seconds without progress while the units of a booted host start
 _POLL_INTERVAL = 1.0
+_MAX_LISTED_SERVICES = 8
 _PURPOSES = {"host.reboot": DrainPurpose.REBOOT, "host.update": DrainPurpose.UPDATE}
 # Seconds. The silence must expire, because the host may never come back and the run may be unattended.
 _ALERT_SILENCE_DURATION = 1800.0
@@ -56,12 +57,14 @@ class RollingPlan:
         state: The state to store, with each host's baseline.
         diagnostics: The diagnostics of the reachable hosts.
         resumed: Whether the plan continues an interrupted run.
+        unhealthy: The services that were unhealthy before the operation, which does not wait for them.
     """
 
     order: tuple[Host, ...]
     state: RollingState
     diagnostics: Mapping[str, HostDiagnostics]
     resumed: bool
+    unhealthy: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,14 +112,24 @@ def plan_rolling(fleet: Fleet, selected: Collection[Host], command: str, needs_w
     )
     if order and not pending:
         _check_can_go_down(health, fleet, order[0].name)
-    baselines = {host.name: previous.pending.get(host.name) or captured[host.name][0] for host in order}
+    services = health.consul.services_health.services
+    # A service that an interrupted run has broken still blocks, unless it has been deployed again since.
+    awaited = {n: r for b in previous.pending.values() for n, r in b.healthy_services.items()} | healthy_revisions(services)
+    baselines = {
+        host.name: replace(previous.pending.get(host.name) or captured[host.name][0], healthy_services=awaited)
+        for host in order
+    }
     others = {name: baseline for name, baseline in previous.pending.items() if name not in names}
     done = (*previous.done, *(name for name in pending if name not in baselines))
     state = replace(previous, pending={**others, **baselines}, done=done)
     if pending and not order:
         save_rolling_state(fleet, command, state)  # the previous run was interrupted just before it finished
     return RollingPlan(
-        tuple(order), state, {name: diagnostics for name, (_, diagnostics) in captured.items()}, bool(pending)
+        order=tuple(order),
+        state=state,
+        diagnostics={name: diagnostics for name, (_, diagnostics) in captured.items()},
+        resumed=bool(pending),
+        unhealthy=tuple(service.name for service in services if awaited.get(service.name) != service.revision),
     )
 
 
@@ -142,7 +155,7 @@ def _load_or_start(fleet: Fleet, command: str, drained_by_operator: Collection[s
 
 
 def _check_can_go_down(health: ClusterHealth, fleet: Fleet, first: str) -> None:
-    if blockers := maintenance_blockers(health, gates.fetch_stable_quorum(manager_remotes(fleet)), first):
+    if blockers := maintenance_blockers(health, gates.fetch_stable_quorum(manager_remotes(fleet)), first, {}):
         hint = "inv doctor suggests fixes; inv host.undrain returns a drained host to service"
         raise RefusedError(Refusal.CLUSTER_UNHEALTHY, f"{first} cannot go down now: {'; '.join(blockers)}", hint)
 
@@ -156,6 +169,8 @@ def rolling_notes(fleet: Fleet, plan: RollingPlan) -> Iterator[str]:
         yield f"resuming the run that {plan.state.started_by} started at {started_at}" + f"; already done: {done}" * bool(
             done
         )
+    if plan.unhealthy and plan.order:
+        yield f"already unhealthy, so not waiting for: {join_truncated(plan.unhealthy, _MAX_LISTED_SERVICES)}"
     for host in plan.order:
         others = [other.name for other in cluster.hosts_with_role("loadbalancer") if other != host]
         if host.has_role("loadbalancer") and not (others and cluster.dns):
@@ -178,13 +193,16 @@ def run_rolling(fleet: Fleet, plan: RollingPlan, operation: RollingOperation) ->
             save_rolling_state(fleet, operation.command, state)
             outcome = "done, and still drained as before" if stays_drained else "back in service"
             print_message(f"{host.name} is {outcome} ({time.monotonic() - started_at:.0f} s)")
-        wait_for_spare_capacity(fleet, plan.order[-1].name if stays_drained else "", print_message)
+        last = plan.order[-1].name
+        wait_for_spare_capacity(
+            fleet, last if stays_drained else "", plan.state.pending[last].healthy_services, print_message
+        )
 
 
 def _process_host(fleet: Fleet, remote: Remote, baseline: HostBaseline, operation: RollingOperation) -> bool:
     """Drain the host, do the work, and wait until it is healthy. Return whether it stays drained."""
     name = remote.host.name
-    wait_for_spare_capacity(fleet, name, print_message)
+    wait_for_spare_capacity(fleet, name, baseline.healthy_services, print_message)
     baseline = replace(baseline, drained=baseline.drained or _is_drained_by_operator(fleet, name, operation.command))
     if not baseline.drained:
         drain.drain_host(
@@ -270,25 +288,26 @@ def capture_baseline(remote: Remote, drained: bool) -> tuple[HostBaseline, HostD
     return HostBaseline(fetch_boot_id(remote), failed, has_routes, drained), diagnostics
 
 
-def fetch_blockers(fleet: Fleet, name: str = "") -> tuple[tuple[str, ...], Hashable]:
+def fetch_blockers(fleet: Fleet, name: str, awaited: Mapping[str, str]) -> tuple[tuple[str, ...], Hashable]:
     """Return the reasons why the host cannot go down (without a name: all problems), and the instances' states.
 
     The states show progress that the reasons do not, such as an image pull that ends.
     """
     health = fetch_cluster_health(fleet)
-    states = frozenset((s.name, i.place, i.state) for s in health.consul.services_health.services for i in s.instances)
-    return maintenance_blockers(health, gates.fetch_stable_quorum(manager_remotes(fleet)), name), states
+    services = [service for service in health.consul.services_health.services if service.name in awaited]
+    states = frozenset((s.name, i.place, i.state) for s in services for i in s.instances)
+    return maintenance_blockers(health, gates.fetch_stable_quorum(manager_remotes(fleet)), name, awaited), states
 
 
-def wait_for_spare_capacity(fleet: Fleet, name: str, report: Reporter) -> None:
-    """Wait until the cluster can spare the host or, if `name` is empty, until it is fully healthy.
+def wait_for_spare_capacity(fleet: Fleet, name: str, awaited: Mapping[str, str], report: Reporter) -> None:
+    """Wait until the cluster can spare the host or, without a `name`, has recovered. See `maintenance_blockers`.
 
     Raises:
         RefusedError: There was no progress for `CLUSTER_READY_TIMEOUT`.
     """
     attempts, reported = Attempts(CLUSTER_READY_TIMEOUT, _POLL_INTERVAL), ""
     for _ in attempts:
-        blockers, states = fetch_blockers(fleet, name)
+        blockers, states = fetch_blockers(fleet, name, awaited)
         if not blockers:
             return
         attempts.observe((blockers, states))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
@@ -19,7 +19,7 @@ from fabfile.consul_client.quorum import Quorum
 from fabfile.facts.diagnostics import HostDiagnostics
 from fabfile.health.maintenance import DrainedHost, RemainingService
 from fabfile.health.model import ClusterHealth, ConsulStatus, HostHealth
-from fabfile.health.services import ServicesHealth
+from fabfile.health.services import ServiceHealth, ServicesHealth
 from fabfile.hosts.commands import maintenance
 from fabfile.hosts.maintenance import reboot, rolling, update
 from fabfile.hosts.maintenance.model import HostBaseline, PackageStatus, PackageUpdate, RollingState, parse_rolling_state
@@ -49,12 +49,14 @@ class FakeCluster:
         disconnects: For each read of a boot ID, whether the connection fails.
         blocker: The problem that appears once a host is drained.
         needs_reboot: The hosts with a pending kernel.
+        awaited: The services for which the last reboot waited.
     """
 
     def __init__(self) -> None:
         self.boots, self.drained, self.completed = dict.fromkeys(ALL, 0), dict[str, DrainPurpose](), list[str]()
         self.saved_state, self.fail_at, self.stuck = b"", ("", ""), tuple[RemainingService, ...]()
         self.locked = list[list[str]]()
+        self.services, self.awaited = tuple[ServiceHealth, ...](), set[str]()
         self.disconnects, self.blocker = list[bool](), ""
         self.needs_reboot, self.cluster = set(ALL), Cluster("c", (), Path(), Path(), "c")
 
@@ -68,7 +70,7 @@ class FakeCluster:
         drained = tuple(DrainedHost(name, acknowledged=True, purpose=purpose) for name, purpose in self.drained.items())
         return ClusterHealth(
             self.cluster,
-            ConsulStatus("m1", "m1", services_health=ServicesHealth(primary="m2", drained=drained)),
+            ConsulStatus("m1", "m1", services_health=ServicesHealth(services=self.services, primary="m2", drained=drained)),
             tuple(hosts),
         )
 
@@ -143,7 +145,8 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeCluster
             raise HostError(remote.host.name, "192.0.2.4:22 is closed")
         return str(fake.boots[remote.host.name])
 
-    def check_capacity(_: object, name: str, __: object) -> None:
+    def check_capacity(_: object, name: str, awaited: Mapping[str, str], __: object) -> None:
+        fake.awaited = set(awaited)
         if fake.blocker:
             raise RefusedError(Refusal.CLUSTER_UNHEALTHY, f"{name} cannot go down now: {fake.blocker}")
 
@@ -212,6 +215,17 @@ def test_reboot_resumes_after_interruption_at_any_step(step: str, host: str, fak
     assert (fake_cluster.drained, fake_cluster.saved_state) == ({}, b"")
     assert run_reboot() == 0
     assert fake_cluster.boots == dict.fromkeys(ALL, 2)
+
+
+def test_only_services_that_were_healthy_are_awaited_also_after_an_interruption(
+    fake_cluster: FakeCluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    fake_cluster.services = (ServiceHealth("blog_web", 0, ()), ServiceHealth("shop_web", 1, ()))
+    fake_cluster.fail_at = ("drain", "w2")
+    assert (run_reboot(), fake_cluster.awaited) == (1, {"blog_web"})
+    assert "not waiting for: shop_web" in capsys.readouterr().err
+    fake_cluster.services, fake_cluster.fail_at = (ServiceHealth("blog_web", 1, ()),), ("", "")
+    assert (run_reboot(), fake_cluster.awaited) == (0, {"blog_web"})
 
 
 def test_rebooting_one_pending_host_keeps_others_pending(fake_cluster: FakeCluster) -> None:

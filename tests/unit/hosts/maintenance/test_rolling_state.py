@@ -63,7 +63,7 @@ def manager(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
 
 def test_rolling_state_is_saved_and_loaded_per_command(manager: Any) -> None:
     """A state without pending hosts is deleted."""
-    hosts = {"w1": HostBaseline("a:1", ("cron.service",), True), "w2": HostBaseline("b:1", drained=True)}
+    hosts = {"w1": HostBaseline("a:1", ("cron.service",), True), "w2": HostBaseline("b:1", (), False, True, {"web": "r1"})}
     state = RollingState(1_700_000_000, "ann@laptop", hosts, ("m1",))
     assert rolling.load_rolling_state(manager, "host.reboot") is None
     rolling.save_rolling_state(manager, "host.reboot", state)

@@ -26,7 +26,7 @@ def run_wait(wait: str, states: Iterable[str], monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(rolling, "_not_ready_reason", lambda *_: next(remaining))
     stub: Any = SimpleNamespace(host=SimpleNamespace(name="w1"))
     if wait == "spare capacity":
-        rolling.wait_for_spare_capacity(stub, "", print)
+        rolling.wait_for_spare_capacity(stub, "", {}, print)
     else:
         rolling.wait_for_host_ready(stub, stub, stub, print)
 
