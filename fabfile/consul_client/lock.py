@@ -170,8 +170,11 @@ class ClusterLock:
         while not (self._released.wait(_RETRY_INTERVAL) or self._is_lost):
             if (last := self._renewed_at[name]) and last.age < _RENEW_INTERVAL:
                 continue
+            if remote.seconds_since_failure < _RENEW_INTERVAL:  # `ufw limit ssh` locks out a client that retries faster
+                continue
             started_at = _Moment.now()
-            with suppress(HostError), self._renewing[name]:
+            # Another thread can reset the connection at any point, and no error may end the renewals.
+            with suppress(Exception), self._renewing[name]:
                 if self._released.is_set():
                     return
                 is_renewed = run_lock_script(remote, "renew", *self._arguments).previous_id is not None

@@ -10,6 +10,7 @@ receive any. Every other host receives only the tokens that were issued to it.
 
 from __future__ import annotations
 
+import math
 import shlex
 import threading
 import time
@@ -151,6 +152,12 @@ class Remote:
     def is_disconnected(self) -> bool:
         """Whether the connection is not open yet, or was lost."""
         return self._connection is None or not self._connection.transport.is_active()
+
+    @property
+    def seconds_since_failure(self) -> float:
+        """The seconds since the last connection attempt if it failed, and otherwise infinity."""
+        failure = self._last_failure
+        return time.monotonic() - failure[0] if failure else math.inf
 
     @property
     def connection(self) -> Any:

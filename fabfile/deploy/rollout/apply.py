@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from threading import Event, Thread
 
-from ...common.errors import ApplyError, HostError
+from ...common.errors import ApplyError, HostError, NexusError
 from ...common.polling import Attempts
 from ...common.scripts import load_shell_script
 from ...config.model.cluster import Cluster
@@ -174,7 +174,7 @@ def extend_firewall_undo(cluster: Cluster, remote: Remote) -> Iterator[Callable[
             next_login = time.monotonic() + EXTEND_INTERVAL
             login = Remote(cluster, remote.host)
             try:
-                with suppress(HostError):  # the timer keeps running, and `disarm_firewall_undo` reports a lockout
+                with suppress(NexusError):  # the timer keeps running, and `disarm_firewall_undo` reports a lockout
                     login.run(["sh", "-c", _EXTEND_SCRIPT])
             finally:
                 login.close()

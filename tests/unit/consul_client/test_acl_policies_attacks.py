@@ -125,6 +125,7 @@ def test_other_writes_are_denied(stolen: dict[str, Consul], path: str, body: obj
         (keys.health_key("w2"), ["worker/w2"]),
         (keys.confirmation_key("w2", "router"), ["router/w2"]),
         (keys.confirmation_key("w2", "balancer"), ["balancer/w2"]),
+        (keys.APPLICATION_LOCKS + "shop", []),
         (keys.health_key("w22"), []),
         (keys.health_key("w2") + "/more", []),
         (keys.confirmation_key("w1", "router"), []),
