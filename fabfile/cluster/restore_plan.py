@@ -53,7 +53,7 @@ from ..consul_client.stored_state import (
 from .restore_network import recover_ledger, with_own_addresses
 
 # Taken from the snapshot if there is no current value.
-RESTORED_IF_MISSING = (keys.VOLUMES, keys.JOBS, keys.APPROVED_VERSIONS)
+RESTORED_IF_MISSING = (keys.VOLUMES, keys.JOBS, keys.APPROVED_VERSIONS, keys.SERVICE_FILES)
 # The same, but only on new managers. Otherwise a missing key means a finished drain, pause or reboot, or a pruned record.
 RESTORED_ON_NEW_MANAGERS = (
     keys.EVENTS,
@@ -404,7 +404,8 @@ def describe_restore_changes(current: Snapshot, old: Snapshot) -> list[tuple[str
     ]
     locks = _user_locks(current)
     user_keys = [
-        {k: v for k, v in snapshot_values(s).items() if not k.startswith(ROOT) and k not in locks} for s in (current, old)
+        {k: v for k, v in snapshot_values(s).items() if not k.startswith((ROOT, keys.SERVICE_FILES)) and k not in locks}
+        for s in (current, old)
     ]
     for action, changed in (
         ("restore", user_keys[1].keys() - user_keys[0].keys()),

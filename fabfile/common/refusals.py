@@ -71,7 +71,6 @@ class Refusal(Enum):
     SECRETS_MISSING = auto()
     SECRETS_OUTDATED = auto()  # the cluster was deployed with a newer version
     SECRETS_ROTATED = auto()  # from another machine
-    SERVICE_SECRETS_OUTDATED = auto()
     SECRETS_CONFLICT = auto()
     SECRET_IN_USE = auto()
     SNAPSHOT_KEY_MISSING = auto()

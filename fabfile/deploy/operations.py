@@ -41,7 +41,6 @@ from .plan.observe import (
     fetch_acl_drift,
     fetch_adoptions,
     fetch_published_services,
-    fetch_stored_file,
     fetch_workload,
     probe_hosts,
     probe_when_unlocked,
@@ -61,6 +60,7 @@ from .uploads.prune import has_leftovers, prune_unused
 from .uploads.replicate import plan_earlier_versions
 from .uploads.replication_plan import unavailable_warnings
 from .uploads.resolve_images import resolve_service_images
+from .uploads.service_files import prune_service_files
 from .uploads.source_variants import build_source_variants
 from .wait import wait_for_services
 
@@ -220,12 +220,16 @@ def _pruning_afterwards(fleet: Fleet, prepared: _PreparedDeploy, progress: Conso
     plan = prepared.plan
 
     def prune() -> None:
-        if plan.has_changes or has_leftovers(plan.facts, plan.services.app, prepared.published):
+        files, managers = plan.service_files, fleet.select(plan.reachable_managers())
+        if plan.has_changes or files.has_unneeded or has_leftovers(plan.facts, plan.services.app, prepared.published):
             with (
                 suppress(HostError, LockBusyError),
-                cluster_lock(fleet.select(plan.reachable_managers()), "remove old versions", print_message),
+                cluster_lock(managers, "remove old versions", print_message),
             ):
                 prune_unused(fleet, plan.facts, plan.services.app, progress, plan.source_uploads)
+                if files.has_files:
+                    published = fetch_published_services(fleet, plan.facts)
+                    prune_service_files(fleet, managers, files, published, plan.secrets, progress)
 
     try:
         yield
@@ -268,7 +272,6 @@ def _prepare(
         options.adopt,
         published=published,
         drift=drift,
-        read_stored=partial(fetch_stored_file, fleet),
     )
     plan = replace(plan, images=images, rollouts={name: r for name, r in plan.rollouts.items() if name in options.retry})
     plan = replace(plan, replication=plan_earlier_versions(fleet, plan.services, selected, facts, published))
@@ -355,7 +358,6 @@ def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions,
             published=published,
             drift=drift,
             distances=distances,
-            read_stored=partial(fetch_stored_file, fleet),
         )
         return replace(plan, data_risks=initial.data_risks, replication=initial.replication)
 

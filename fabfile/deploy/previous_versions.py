@@ -26,11 +26,11 @@ from ..config.model.versions import (
 from ..consul_client.api import Consul, query_first_server
 from ..consul_client.kv import KvConflictError, KvStore, Put
 from ..facts.model import Facts
+from ..facts.service_files import files_of_spec, is_installed
 from ..health.queries import query_services_health
 from ..health.services import ServiceHealth
 from ..ssh.remote import Remote
 from .desired.services import can_run_on
-from .plan.retained_files import has_files_of
 
 Message = TypeVar("Message")
 _MANUAL_ROLLBACK_HINT = "restore the old version in services.yml and its files, then run inv service.deploy"
@@ -159,7 +159,7 @@ def plan_service_rollback(consul: Consul, name: str) -> ServiceRollback:
 def check_rollback_files(spec: ServiceSpec, cluster: Cluster, facts: Mapping[str, Facts]) -> None:
     """Raise RefusedError if a reachable worker that may run the version lacks its secrets or files."""
     workers = [name for name in facts if can_run_on(spec, cluster.host(name), {})]
-    if lacking := [name for name in workers if not has_files_of(facts[name], spec)]:
+    if lacking := [name for name in workers if not all(is_installed(f, facts[name]) for f in files_of_spec(spec))]:
         raise RefusedError(
             Refusal.ROLLBACK_UNSUPPORTED,
             f"{spec.name} cannot be rolled back automatically: its secrets or files are missing on {', '.join(lacking)}",

@@ -37,6 +37,7 @@ def summary_lines(plan: DeployPlan) -> Iterator[str]:
     sections = {
         f"cluster {plan.cluster.name}": [*hosts, *disruptions(plan)],
         "sources and images": [*source_archive_lines(plan), *image_lines(plan)],
+        "secrets and files": plan.service_files.lines,
         "services": list(service_lines(plan)),
         "placement": list(plan.placement_notes),
         "backups": list(plan.backup_changes),
@@ -89,6 +90,10 @@ def plan_lines(plan: DeployPlan, diffs: bool, verbose: bool = True) -> Iterator[
     if plan.replication.has_work:
         yield "published versions"
         yield from (f"  {line}" for line in plan.replication.lines)
+        yield ""
+    if plan.service_files.has_work:
+        yield "secrets and files"
+        yield from (f"  {line}" for line in plan.service_files.lines)
         yield ""
     if plan.host_changes:
         yield "published hosts"
@@ -241,6 +246,7 @@ def plan_json(plan: DeployPlan, diffs: bool = True) -> dict[str, object]:
         "engines": list(plan.docker_installs),
         "sources": list(source_archive_lines(plan)),
         "images": [*image_lines(plan), *plan.replication.lines],
+        "files": plan.service_files.lines,
         "timing": plan.timing.name if plan.timing else None,
         **({"dns": list(plan.record_changes)} if plan.record_changes else {}),
         "hosts": [

@@ -13,6 +13,7 @@ from typing import TypeVar
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.rollouts import running_spec
 from nexus_agents.protocol.routes import Route, RouteTable
+from nexus_agents.protocol.service_files import CERTIFICATES_DIR
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ..artifacts import agents
@@ -29,7 +30,8 @@ from ..consul_client.kv import KvStore
 from ..consul_client.lock_holders import is_other_process
 from ..consul_client.published_services import read_published_services
 from ..consul_client.unknown_credentials import UnknownCredential
-from ..deploy.desired.services import CERTIFICATES_DIRECTORY
+from ..deploy.plan.observe import fetch_published_services
+from ..deploy.plan.service_files import plan_service_files
 from ..facts.diagnostics import ClockOffset, HostDiagnostics, parse_host_diagnostics
 from ..facts.identity import read_identities
 from ..facts.managers import running_managers
@@ -106,6 +108,7 @@ def collect_diagnostics(fleet: Fleet, files: OperatorFiles) -> Diagnostics:
         files.warnings,
         _read_notifications(fleet, health),
         _read_unknown_credentials(fleet, health),
+        altered_service_files=_find_altered_service_files(fleet, health, facts, secrets),
         mesh_keys=_current_mesh_keys(secrets, facts),
         links=tuple(links),
         link_errors={error.host: error.short_reason for error in link_errors},
@@ -211,6 +214,17 @@ def _read_unknown_credentials(fleet: Fleet, health: ClusterHealth) -> tuple[Unkn
     return ()
 
 
+def _find_altered_service_files(
+    fleet: Fleet, health: ClusterHealth, facts: Mapping[str, Facts], secrets: Secrets | None
+) -> dict[str, list[str]]:
+    """Return the paths by host name. Logins are left out, because a password may have been set but not deployed yet."""
+    if not (secrets and health.consul.leader):
+        return {}
+    deployed = {name: facts[name] for name in read_identities(facts)}
+    plan = plan_service_files(fleet.cluster, deployed, fetch_published_services(fleet, facts), secrets)
+    return {name: [file.path for file in files if file.content is None] for name, files in plan.missing.items()}
+
+
 def _read_specs_and_domains(
     fleet: Fleet, health: ClusterHealth, facts: Mapping[str, Facts], services: Services
 ) -> tuple[Mapping[str, ServiceSpec], Collection[str]]:
@@ -239,7 +253,7 @@ def _parse_certificates(facts: Mapping[str, Facts], vitals: Mapping[str, HostDia
     pem_files: list[tuple[str, CertificateKind, bytes]] = []
     for host, fact in facts.items():
         for path, file in fact.files.items():
-            kind = "own" if path.startswith(f"{CERTIFICATES_DIRECTORY}/") else kinds.get(path)
+            kind = "own" if path.startswith(f"{CERTIFICATES_DIR}/") else kinds.get(path)
             if kind and file.content:
                 pem_files.append((host, kind, file.content))
     pem_files += [(host, "users", content) for host, vital in vitals.items() for content in vital.certificates.values()]

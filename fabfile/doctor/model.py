@@ -84,6 +84,7 @@ class Diagnostics:
         links: The tested links of the mesh.
         link_errors: Why a reachable host could not test its links, by host name.
         failovers: What would not fit if a worker failed, by worker. Empty if that was not evaluated.
+        altered_service_files: The secrets, files and certificates of services that are missing or altered, by host name.
         disposable_volumes: The volumes with `backup: false` in services.yml.
     """
 
@@ -111,6 +112,7 @@ class Diagnostics:
     link_errors: Mapping[str, str] = field(default_factory=dict)
     failovers: Mapping[str, Shortages] = field(default_factory=dict)
     disposable_volumes: Collection[str] = ()
+    altered_service_files: Mapping[str, Collection[str]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

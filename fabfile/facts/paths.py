@@ -10,7 +10,6 @@ from ..config.model.cluster import Cluster, Host, Role
 
 # General
 SYSTEMD_DIRECTORY = "/etc/systemd/system/"
-RETAINED_DIRECTORY = "/etc/nexus/services/retained"  # secrets and files of earlier service versions
 STORE_DIRECTORY = "/var/lib/nexus/store/"  # the content of each deployed file, named by its checksum
 IDENTITY_FILE = "/etc/nexus/host.json"
 

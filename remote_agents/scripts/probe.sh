@@ -100,6 +100,7 @@ files() {
     [ "$checksum" != - ] || unhashed="$unhashed
 $root$path"
     say "file $path $mode $owner $group $size $checksum"
+    case "$path" in /etc/nexus/services/*) continue ;; esac   # their checksums are enough
     if [ "$size" -le 65536 ]; then small="$small
 ${path#/}"; fi
   done <<EOF
@@ -323,6 +324,9 @@ main() {
   other_firewalls
   for path in $(managed_paths); do
     case " $* " in *" $path "*) ;; *) set -- "$@" "$path" ;; esac
+  done
+  for path in "$root"/etc/nexus/services/*/* "$root"/etc/nexus/certificates/*/*; do
+    case "${path#"$root"}" in *[!A-Za-z0-9/._:+-]*) ;; *) set -- "$@" "${path#"$root"}" ;; esac
   done
   if [ "${1:-}" = --previous ]; then
     shift

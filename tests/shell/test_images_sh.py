@@ -31,7 +31,7 @@ esac
 
 @pytest.fixture
 def host(tmp_path: Path) -> Path:
-    for directory in ("bin", "has", "run", "etc/nexus/services", "var/lib/nexus-worker/images"):
+    for directory in ("bin", "has", "run", "etc/nexus/services/shop", "var/lib/nexus-worker/images"):
         (tmp_path / directory).mkdir(parents=True)
     (tmp_path / "bin/docker").write_text(_DOCKER)
     (tmp_path / "bin/docker").chmod(0o755)
@@ -56,7 +56,7 @@ def test_missing_images_store_type_and_layers_are_reported(shell: str, host: Pat
 def test_registry_credentials_exist_only_during_their_pull(shell: str, host: Path) -> None:
     """They are readable only by root. Pulls from other registries use the host's own Docker configuration."""
     logins = '{"auths": {"r.test": {"auth": "aHVzaA=="}}}'
-    (host / "etc/nexus/services/secret-registries.json").write_text(logins)
+    (host / "etc/nexus/services/shop/r.test.login").write_text(logins)
     run(shell, host, "pull", "r.test/app:1", "r.test")
     log = (host / "log").read_text()
     assert "aHVzaA==" in log

@@ -443,3 +443,12 @@ def test_missing_network_programs_are_reported(shell: str, root: Path, tmp_path:
     for version, expected in (("2.79", {"dnsmasq"}), ("2.86", {"dnsmasq"}), ("2.88", set()), ("2.100", set())):
         put(programs, "dnsmasq", f"#!/bin/sh\necho 'Dnsmasq version {version}  Copyright'\n".encode(), 0o755)
         assert lacks() == expected
+
+
+def test_service_files_are_listed_without_the_secrets_of_workers(shell: str, root: Path) -> None:
+    """Certificates are returned, because `doctor` checks their expiry. A stray name must not break the output."""
+    secret, certificate = "/etc/nexus/services/shop/shop_web.secrets-1", "/etc/nexus/certificates/shop/a.test.secret-2"
+    for path in (secret, certificate, f"{secret} (copy)"):
+        put(root, path, b"value")
+    found = {path: (file.sha256, file.content) for path, file in probe(shell, root).files.items()}
+    assert found == {secret: (sha256_hex(b"value"), None), certificate: (sha256_hex(b"value"), b"value")}

@@ -38,7 +38,7 @@ OTHER_PURE_MODULES = {
     "common": "errors formatting resources secret_detection strict_json",
     "console": "prompts",
     "consul_client": "acl_policies quorum snapshot_format unknown_credentials",
-    "deploy/plan": "compatibility diff hosts network placement retained_files saved waves",
+    "deploy/plan": "compatibility diff hosts network placement saved service_files waves",
     "deploy/uploads": "replication_plan variants",
     "doctor": "diagnose outdated",
     "health": "capacity drift guarantees history jobs log_errors maintenance problems reachability services services_parser",

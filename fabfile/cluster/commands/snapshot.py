@@ -13,7 +13,7 @@ from invoke.exceptions import Exit
 from nexus_agents.protocol.ownership import Ownership, OwnershipState
 
 from ...common.atomic_write import write_atomically
-from ...common.errors import InputError, RefusedError
+from ...common.errors import HostError, InputError, MultipleErrors, RefusedError
 from ...common.formatting import format_bytes, format_local_time, pluralize, quote_value
 from ...common.paths import validate_output_path
 from ...common.polling import Attempts
@@ -33,7 +33,12 @@ from ...consul_client.secrets_version import check_vault_current
 from ...consul_client.snapshot_format import Snapshot, parse_snapshot
 from ...consul_client.snapshots import SavedSnapshot
 from ...deploy.data_risks import accept_risks, describe_accepted, fetch_restore_risks
+from ...deploy.plan.observe import fetch_published_services
+from ...deploy.plan.service_files import plan_service_files
+from ...deploy.progress_views import create_progress
+from ...deploy.uploads.service_files import install_service_files
 from ...deploy.views import show_risks
+from ...facts.paths import IDENTITY_FILE
 from ...health.ownership import owner_duties, ownership_problems
 from ...health.queries import fetch_services_health
 from ...health.wait import SERVICE_READY_TIMEOUT, wait_until_converged
@@ -204,7 +209,8 @@ def restore(
         confirm_by_name(f"Restore cluster {cluster.name}{describe_accepted(risks)}?", cluster.name, yes)
         with lock.cluster_lock(managers, f"snapshot.restore {snapshot}", print_message, wait=lock.Wait.NEVER):
             safety_snapshot = restore_snapshot(fleet, managers, old, secrets, print_message)
-        print_message(f"restored; to undo: inv snapshot.restore {safety_snapshot}")
+            print_message(f"restored; to undo: inv snapshot.restore {safety_snapshot}")
+            _install_restored_files(fleet, managers, secrets)
         for problem in ownership_problems(cluster, read_ownership(managers)):
             print_message(f"warning: {problem.line}")
             print_message("hint: unless this is a rehearsal, finish the recovery with inv takeover")
@@ -238,6 +244,19 @@ def takeover(c: Context, inventory_: str = "", yes: bool = False, debug: bool = 
             write_ownership(managers, owner)
     print_message(f"{cluster.name} has taken over; keep the old hosts off")
     print_message("next: inv status")
+
+
+def _install_restored_files(fleet: Fleet, managers: list[Remote], secrets: Secrets) -> None:
+    """Install the secrets and files of the restored versions, which new hosts lack and the others may have pruned."""
+    facts = {name: fact for name, fact in fleet.probe()[0].items() if IDENTITY_FILE in fact.files}
+    plan = plan_service_files(fleet.cluster, facts, fetch_published_services(fleet, facts), secrets)
+    if plan.has_work:
+        progress = create_progress()
+        try:
+            with progress.running():
+                install_service_files(fleet, managers, plan, secrets, progress)
+        except (HostError, MultipleErrors) as error:
+            print_message(f"warning: some secrets and files were not installed: {error}")
 
 
 def _show_restore_plan(cluster: Cluster, managers: list[Remote], old: Snapshot | None, name: str) -> None:

@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 
 from nexus_agents.protocol.routes import Route
 
+_UNKNOWN_DIGEST = "unknown"  # of a certificate, until a deploy has read its key
+
 
 @dataclass(frozen=True, slots=True)
 class CustomCertificate:
@@ -48,7 +50,7 @@ class ServiceRoute(Route):
         # Only a deploy knows the hashes. An account without one makes the load balancer reject the route, whereas a
         # missing account could open the route to everyone.
         object.__setattr__(self, "accounts", {user: self.accounts.get(user, "") for user in self.basic_auth})
-        object.__setattr__(self, "custom_certificate", self.tls is not None)
+        object.__setattr__(self, "custom_certificate", (self.custom_certificate or _UNKNOWN_DIGEST) if self.tls else "")
 
 
 def restrictions(route: Route) -> list[str]:

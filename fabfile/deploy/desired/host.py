@@ -12,7 +12,6 @@ from ...artifacts.model import AgentProgram, Artifact, Program
 from ...common.templates import render_template
 from ...config.model.cluster import Cluster, Host
 from ...config.model.secrets import Secrets
-from ...config.model.service import Services
 from ...facts.addresses import HostAddress
 from ...facts.cluster_format import CLUSTER_FORMAT
 from ...facts.identity import derive_node_id
@@ -34,7 +33,6 @@ from .backups import BackupContext, backup_manifests
 from .consul import consul_manifest, consul_view
 from .firewall import cluster_addresses, firewall_manifest, firewall_view
 from .network import NetworkView, network_manifest, router_manifest
-from .services import certificates_manifest, service_files_manifest
 from .timers import firewall_check_manifest, snapshots_manifest
 
 
@@ -50,9 +48,6 @@ class ClusterContext:
         legacy_ufw: Those on which it uses iptables-legacy.
         node_ids: Consul node IDs of the hosts that already have one.
         unmanaged_chains: Chains of other firewalls that block traffic by default.
-        placements: Volume name -> the host that stores it.
-        existing_service_files: The service files on each host. They are retained if there is no services.yml.
-        retained_files: The secrets and files of earlier service versions that each worker keeps.
         allocatable_mb: The memory that the services of each worker may use together. None or missing means no limit.
         allowed_addresses: The hosts' own addresses, from which every firewall allows SSH. Derived.
         managers: The addresses that every Consul agent joins. Derived.
@@ -70,10 +65,6 @@ class ClusterContext:
     legacy_ufw: frozenset[str] = frozenset()
     node_ids: Mapping[str, str] = field(default_factory=dict)
     unmanaged_chains: Mapping[str, tuple[UnmanagedChain, ...]] = field(default_factory=dict)
-    services: Services = field(default_factory=Services)
-    placements: Mapping[str, str] = field(default_factory=dict)
-    existing_service_files: Mapping[str, tuple[File, ...]] = field(default_factory=dict)
-    retained_files: Mapping[str, tuple[File, ...]] = field(default_factory=dict)
     allocatable_mb: Mapping[str, int | None] = field(default_factory=dict)
     timing: TimingProfile = LAN
     allowed_addresses: tuple[str, ...] = field(init=False, compare=False, repr=False)
@@ -105,8 +96,6 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
     parts.append(_host_consul_manifest(context, host, binaries["consul"]))
     if host.has_role("loadbalancer"):
         parts.append(_caddy_manifest(context, binaries["caddy"]))
-        existing = context.existing_service_files.get(host.name, ())
-        parts.append(certificates_manifest(context.services, context.secrets.services, existing))
     caddy = binaries["caddy"].version if host.has_role("loadbalancer") else None
     address = context.addresses[host.name]
     peers = tuple(context.addresses[h.name].mesh for h in context.cluster.hosts_with_role("loadbalancer") if h != host)
@@ -130,13 +119,6 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
         parts.append(snapshots_manifest(context.cluster, host, context.secrets))
     if host.has_role("worker"):
         parts.append(_slice_manifest(context.allocatable_mb.get(host.name)))
-        existing = context.existing_service_files.get(host.name, ())
-        registries, retained = context.cluster.registries, context.retained_files.get(host.name, ())
-        parts.append(
-            service_files_manifest(
-                context.services, context.secrets, host, existing, context.placements, registries, retained
-            )
-        )
     return Manifest(
         tuple(a for p in parts for a in p.accounts),
         tuple(dict.fromkeys(d for p in parts for d in p.directories)),

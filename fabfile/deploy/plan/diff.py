@@ -14,7 +14,7 @@ from enum import Enum
 from ...common.formatting import sanitize
 from ...facts.manifest import Account, File, Manifest, Unit
 from ...facts.model import Facts, FileFact, UnitFact
-from ...facts.paths import CADDY_BINARY, CONSUL_BINARY, FIREWALL_UNIT, RETAINED_DIRECTORY
+from ...facts.paths import CADDY_BINARY, CONSUL_BINARY, FIREWALL_UNIT
 from ...health.drift import (
     coexist_rules_drift,
     edit_possibly_loaded_at_start,
@@ -237,7 +237,7 @@ def describe_host_plan(plan: HostPlan, diffs: bool = True) -> Iterator[str]:
         yield f"+ user {account.name}"
     for change in plan.files:
         yield _headline(change)
-        if diffs and not change.path.startswith(RETAINED_DIRECTORY):  # a copy of what was deployed earlier
+        if diffs:
             yield from (f"    {line}" for line in _unified_diff(change))
     if plan.needs_daemon_reload:
         yield f"> daemon-reload (systemd has not loaded the current unit file of {', '.join(plan.needs_daemon_reload)})"

@@ -22,7 +22,7 @@ from ...consul_client.published_services import read_published_services
 from ...facts.identity import hosts_losing_role, read_identities
 from ...facts.managers import running_managers
 from ...facts.model import Facts
-from ...facts.paths import CONSUL_BINARY, STORE_DIRECTORY
+from ...facts.paths import CONSUL_BINARY
 from ...health.capacity import Workload
 from ...health.dns import describe_adoptions
 from ...health.queries import fetch_consul_versions, fetch_services_health
@@ -104,11 +104,6 @@ def fetch_adoptions(fleet: Fleet, plan: DeployPlan, published: Published | None)
         return ()
     routes = desired_routes(plan.services).routes if plan.services.source else published.routes or ()
     return tuple(describe_adoptions(health, dns, route_domains(routes, dns.zones)))
-
-
-def fetch_stored_file(fleet: Fleet, host: str, sha256: str) -> bytes:
-    """Return the unverified content of a file in a host's blob store, or nothing if it is missing. Raises HostError."""
-    return fleet[host].run(["cat", STORE_DIRECTORY + sha256], repeat=True).stdout
 
 
 def fetch_acl_drift(fleet: Fleet, facts: Mapping[str, Facts]) -> tuple[str, ...] | None:

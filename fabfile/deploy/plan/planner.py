@@ -47,7 +47,7 @@ from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
 from ..desired.firewall import known_chains
 from ..desired.host import ClusterContext, desired_manifest
-from ..desired.services import check_secrets_current, service_files_in, with_current_service_files, with_secret_digests
+from ..desired.services import with_secret_digests
 from ..uploads.model import SourceUpload, rollback_warnings, with_rolled_back_versions
 from ..uploads.replication_plan import ReplicationPlan
 from ..uploads.sources import plan_source_uploads
@@ -57,7 +57,7 @@ from .diff import HostPlan, diff_host
 from .dns import check_public_addresses, diff_records
 from .hosts import desired_hosts, diff_hosts
 from .network import links_to_test
-from .retained_files import HostCopies, StoreReader, plan_retained_files
+from .service_files import ServiceFilesPlan, plan_service_files
 from .waves import managers_joining_first
 
 
@@ -77,6 +77,7 @@ class DeployPlan:
         new_links: The peers whose links each host tests before anything depends on them.
         source_uploads: The source archives to upload to each host.
         images: The resolved images of the services, and the hosts to upload them to.
+        service_files: The secrets, project files, logins and certificates to install.
         host_changes: Lines that describe how the hosts differ from the published list, if Consul could be queried.
         record_changes: Lines that describe the effect on the public DNS records.
         backup_changes: Lines that describe how the backup policies differ from the published ones.
@@ -120,6 +121,7 @@ class DeployPlan:
     backup_changes: tuple[str, ...] = ()
     data_risks: tuple[DataRisk, ...] = ()
     replication: ReplicationPlan = field(default_factory=ReplicationPlan)
+    service_files: ServiceFilesPlan = field(default_factory=ServiceFilesPlan)
 
     @property
     def retries(self) -> dict[str, str]:
@@ -143,7 +145,8 @@ class DeployPlan:
     def has_changes(self) -> bool:
         """Whether a deploy would change anything."""
         published = self.host_changes or self.service_changes or self.backup_changes
-        return bool(self.changed_hosts or self.acl_stale or published or self.images.has_work or self.replication.has_work)
+        uploads = self.images.has_work or self.replication.has_work or self.service_files.has_work
+        return bool(self.changed_hosts or self.acl_stale or published or uploads)
 
     def joining_first(self) -> tuple[str, ...]:
         """Return the new managers that must become voters before the running ones restart."""
@@ -173,7 +176,6 @@ def plan_deploy(
     warn: bool = True,
     published: Published | None = None,
     drift: tuple[str, ...] | None = None,
-    read_stored: StoreReader = lambda *_: b"",
     distances: tuple[Distance, ...] = (),
 ) -> DeployPlan:
     """Check the preconditions, and compute the desired state and the changes of each selected host.
@@ -188,7 +190,6 @@ def plan_deploy(
         warn: Report warnings. A deploy that plans again has already shown them.
         published: The services that are published in Consul.
         drift: The result of `fetch_acl_drift`.
-        read_stored: Reads the large secrets and files that must be retained.
         distances: The round trips that were measured for this deploy.
     """
     state = StateDirectory(cluster.state)
@@ -239,7 +240,6 @@ def plan_deploy(
                 f"warning: no {services_file.SERVICES_FILE} next to {cluster.source.name}: "
                 "the cluster's services are left unchanged"
             )
-    copies = HostCopies(facts, secrets.services, read_stored)
     listed = published.hosts if published else None
     hosts = desired_hosts(cluster, secrets, host_addresses, facts, listed, {h.name for h in selected})
     deployed_timing = deployed_profile(identities.values())
@@ -257,10 +257,6 @@ def plan_deploy(
         unmanaged_chains=known_chains(facts),
         allocatable_mb={name: host.allocatable_mb for name, host in hosts.hosts.items()},
         timing=choose_profile(cluster, deployed_timing, distances),
-        services=services,
-        placements=(published or Published()).volume_hosts,
-        existing_service_files={name: service_files_in(fact.manifest) for name, fact in facts.items()},
-        retained_files={h.name: plan_retained_files(h, services, published, copies, prune=bool(changes)) for h in selected},
     )
     plans = _plan_hosts(context, selected, builds, facts)
     if warn:
@@ -306,6 +302,9 @@ def plan_deploy(
         distances=distances,
         backup_changes=_backup_changes(cluster, services, published or Published()),
         rollouts=_desired_rollouts(services, published),
+        service_files=plan_service_files(
+            cluster, {h.name: facts[h.name] for h in selected}, published, secrets, services if services.source else None
+        ),
     )
 
 
@@ -333,7 +332,6 @@ def _check_identity(
     identity.check_host_names(cluster, identities)
     stored = Vault(cluster.state).load()
     identity.check_secrets_current(cluster, identities, stored.serial if stored else None)
-    check_secrets_current(cluster, facts, stored)
     return identities, cluster_id
 
 
@@ -383,9 +381,7 @@ def plan_rollback(
                 checks.check_rollback_consul_version(
                     host.name, previous, [facts[h.name] for h in running_managers(cluster, facts)]
                 )
-            plans[host.name] = diff_host(
-                host.name, with_current_service_files(previous, facts[host.name].manifest), facts[host.name]
-            )
+            plans[host.name] = diff_host(host.name, previous, facts[host.name])
     host_addresses = resolve_addresses(cluster, facts, StateDirectory(cluster.state).addresses())
     secrets = Vault(cluster.state).ensure(cluster)
     return DeployPlan(cluster, facts, errors, host_addresses, plans, {}, secrets, frozenset(), False, publishes=False)

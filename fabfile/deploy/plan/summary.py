@@ -8,7 +8,7 @@ from pathlib import PurePosixPath
 
 from ...common.formatting import join_truncated, pluralize
 from ...facts.model import Facts
-from ...facts.paths import FIREWALL_RULES_FILE, FIREWALL_UFW_FILE, RETAINED_DIRECTORY
+from ...facts.paths import FIREWALL_RULES_FILE, FIREWALL_UFW_FILE
 from ...health.drift import firewall_drift
 from .diff import ChangeKind, FileChange, HostPlan, UnitAction
 from .planner import DeployPlan
@@ -46,14 +46,11 @@ def count_additions(plan: HostPlan) -> str:
 def _file_parts(plan: HostPlan) -> Iterator[str]:
     if plan.accounts:
         yield f"add {pluralize(len(plan.accounts), 'user')}"
-    files = [change for change in plan.files if not change.path.startswith(RETAINED_DIRECTORY)]
     for kind, verb in ((ChangeKind.CREATE, "add"), (ChangeKind.UPDATE, "update"), (ChangeKind.REMOVE, "remove")):
         # Programs come first, so that a new version is never among the files that are only counted.
-        if changes := sorted((c for c in files if c.kind is kind), key=lambda c: not _version_note(c)):
+        if changes := sorted((c for c in plan.files if c.kind is kind), key=lambda c: not _version_note(c)):
             names = (PurePosixPath(change.path).name + _version_note(change) for change in changes)
             yield f"{verb} {join_truncated(names, _MAX_NAMED_FILES)}"
-    if plan.files and not files:
-        yield "update the files retained for rollbacks"
 
 
 def _version_note(change: FileChange) -> str:

@@ -62,6 +62,7 @@ from ..progress import ProgressListener, run_with_progress
 from ..uploads.images import extract_assets, upload_images
 from ..uploads.replicate import replicate
 from ..uploads.resolve_images import resolve_after_docker_install
+from ..uploads.service_files import install_service_files, store_service_files
 from ..uploads.sources import upload_sources
 from . import apply
 from .apply import apply_plan, upload_size
@@ -152,6 +153,9 @@ def roll_out(
         if acl_sync.has_synced:
             wait_for_tokens(fleet, {name: verified.get(name, plan.facts[name]) for name in plan.host_plans}, progress)
         _complete_catalog(fleet, plan, verified)
+        # Try running managers first: a host may be reachable over SSH while its Consul is down.
+        servers = fleet.select(sorted(plan.reachable_managers(), key=lambda h: h not in running))
+        install_service_files(fleet, servers, plan.service_files, plan.secrets, progress)  # pulls need the logins
         replicate(fleet, plan.replication, progress)
         if plan.images.has_work:
             upload_images(fleet, plan.images, progress)
@@ -159,8 +163,6 @@ def roll_out(
             upload_sources(fleet, plan.source_uploads, progress)
         if not plan.publishes:
             return
-        # Try running managers first: a host may be reachable over SSH while its Consul is down.
-        servers = fleet.select(sorted(plan.reachable_managers(), key=lambda h: h not in running))
         workers = fleet.select(h for h in plan.cluster.hosts_with_role("worker") if h.name in plan.facts)
         if plan.service_changes or plan.backup_changes:
             refuse_unplanned_risks(servers, plan.cluster, plan.services, plan.data_risks)
@@ -180,6 +182,7 @@ def roll_out(
                 progress.step("services", change)
             notice = partial(progress.notice, "services")
             services = resolve_after_docker_install(fleet, plan.services, plan.facts, plan.docker_installs, notice)
+            store_service_files(servers, plan.service_files, plan.secrets)
             save_previous_versions(servers, services)
             publish_services(servers, services, plan.hosts_to_publish(read_published_hosts(servers)))
         if plan.backup_changes:

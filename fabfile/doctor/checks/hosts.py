@@ -71,18 +71,14 @@ def is_locked(diagnostics: Diagnostics, facts: Facts) -> bool:
 def _check_managed_files(diagnostics: Diagnostics) -> Iterator[Issue]:
     """Report managed files that changed since the last deploy, except while a deploy is running or unfinished."""
     for name, facts in diagnostics.facts.items():
-        changed = (
-            []
-            if facts.pending or is_locked(diagnostics, facts)
-            else [
-                file.path
-                for file in facts.manifest.files
-                if (actual := facts.files.get(file.path)) is None
-                or (actual.sha256, actual.mode, actual.owner, actual.group)
-                != (file.sha256, file.mode, file.owner, file.group)
-            ]
-        )
-        if changed:
+        changed = [
+            file.path
+            for file in facts.manifest.files
+            if (actual := facts.files.get(file.path)) is None
+            or (actual.sha256, actual.mode, actual.owner, actual.group) != (file.sha256, file.mode, file.owner, file.group)
+        ]
+        changed += diagnostics.altered_service_files.get(name, ())
+        if changed and not (facts.pending or is_locked(diagnostics, facts)):
             yield Issue((name,), {"files": join_truncated(changed, _MAX_LISTED)})
 
 

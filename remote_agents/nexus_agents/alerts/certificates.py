@@ -103,5 +103,5 @@ def tls_domains(routes: RouteTable | None) -> dict[str, bool]:
     domains: dict[str, bool] = {}
     for route in routes.routes if routes else ():
         for name in route.domains:
-            domains[name] = domains.get(name) or route.custom_certificate
+            domains[name] = domains.get(name) or bool(route.custom_certificate)
     return {name: custom for name, custom in domains.items() if name not in ("", "*")}

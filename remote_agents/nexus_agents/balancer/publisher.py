@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -18,6 +17,7 @@ from ..common.notify import log, notify
 from ..protocol.codec import Rejected, from_data, to_data
 from ..protocol.network import TableVersion
 from ..protocol.routes import Route, RouteTable
+from ..protocol.service_files import CERTIFICATES_DIR, certificate_name
 from .caddy.admin import CaddyAdmin, CaddyUnreachableError, ConfigRejectedError
 from .caddy.config import build_config, build_validation_config, encode, validate_routes, with_id
 from .caddy.file_server import STATIC_LINKS_DIR
@@ -28,10 +28,8 @@ from .static_files import VERSIONS_DIR, StaticFiles
 from .upstream_files import UPSTREAMS_DIR, UpstreamFiles
 from .upstreams import GAP, MAX_GAP, Instance, choose_upstreams, upstream_group
 
-CERTIFICATE_DIR = Path("/etc/caddy/certificates")  # the deploy puts custom certificates here
 COMPARE_INTERVAL = 60.0  # seconds between full comparisons of Caddy's configuration; in between, only its ID is checked
 REJECTION_BACKOFF = 10.0  # seconds until a rejected configuration is retried, if no service caused the rejection
-_CERTIFICATE_PREFIX = "secret-"
 
 Validate = Callable[[Sequence[str]], str | None]
 
@@ -66,20 +64,21 @@ def _bisect(services: Sequence[str], accepted: list[str], validate: Validate, re
         _bisect(services[half:], accepted, validate, rejected)
 
 
-def read_custom_certificates(directory: Path) -> dict[str, dict[str, Any]]:
+def read_custom_certificates(directory: Path, routes: Iterable[Route]) -> dict[str, dict[str, Any]]:
     """Return Caddy's `load_files` entry for each custom certificate, by the first domain of its route.
 
-    Each file contains both the certificate and its key. The tag changes with the file, so that Caddy reloads it.
+    Each file contains both the certificate and its key. A host that has missed a renewal uses the domain's newest file.
+    The tag changes when a deploy repairs the file, so that Caddy reloads it.
     """
     certificates = {}
-    for path in sorted(directory.glob(f"{_CERTIFICATE_PREFIX}*.pem")):
-        try:
-            stat = path.stat()
-        except OSError:  # deleted since the directory was listed
-            continue
-        tag = f"{stat.st_ino}-{stat.st_mtime_ns}-{stat.st_size}"
-        domain = re.sub(r"^_", "*", path.stem.removeprefix(_CERTIFICATE_PREFIX))  # file names use _ for the wildcard
-        certificates[domain] = {"certificate": str(path), "key": str(path), "tags": [tag]}
+    for route in (route for route in routes if route.custom_certificate):
+        name = certificate_name(route.domain, route.custom_certificate)
+        with contextlib.suppress(OSError):  # deleted since the directory was listed
+            files = {path: path.stat() for path in directory.glob(f"*/{certificate_name(route.domain, '*')}")}
+            if files:
+                path, stat = max(files.items(), key=lambda file: (file[0].name == name, file[1].st_mtime_ns))
+                tag = f"{stat.st_ino}-{stat.st_mtime_ns}-{stat.st_size}"
+                certificates[route.domain] = {"certificate": str(path), "key": str(path), "tags": [tag]}
     return certificates
 
 
@@ -142,7 +141,7 @@ class Publisher:
     def __init__(self, caddy: CaddyAdmin, settings: Mapping[str, Any]) -> None:
         self._caddy, self._settings = caddy, settings
         self._drain = ConnectionDrain(Path(settings["runtime"]) if settings.get("runtime") else None)
-        self._certificates = Path(settings.get("certificate_directory") or CERTIFICATE_DIR)
+        self._certificates = Path(settings.get("certificate_directory") or CERTIFICATES_DIR)
         self._static = StaticFiles(
             Path(settings.get("static") or STATIC_LINKS_DIR), Path(settings.get("static_brought") or VERSIONS_DIR)
         )
@@ -253,10 +252,9 @@ class Publisher:
 
     def _custom_certificates(self, routes: Sequence[Route]) -> dict[str, Any]:
         """Return the custom certificates by domain, and log missing ones once."""
-        certificates = read_custom_certificates(self._certificates)
-        missing = sorted(
-            r.domain for r in validate_routes(routes)[0] if r.custom_certificate and r.domain not in certificates
-        )
+        valid = validate_routes(routes)[0]
+        certificates = read_custom_certificates(self._certificates, valid)
+        missing = sorted(r.domain for r in valid if r.custom_certificate and r.domain not in certificates)
         message = f"The custom certificate for {', '.join(missing)} is not on this host; Caddy will obtain one automatically"
         self._log_once("certificates", message if missing else "")
         return certificates
@@ -313,7 +311,7 @@ class Publisher:
         def validate(services: Sequence[str]) -> str | None:
             notify("WATCHDOG=1")
             chosen = [r for r in routes if r.service in services]
-            certificates = read_custom_certificates(self._certificates)
+            certificates = read_custom_certificates(self._certificates, chosen)
             return self._caddy.validation_error(lambda directory: build_validation_config(chosen, directory, certificates))
 
         try:

@@ -73,6 +73,7 @@ APPLICATION_LOCKS = "nexus/application-locks/"  # the command that is changing e
 AUDIT = "nexus/audit/"
 ROLLING_OPERATIONS = "nexus/rolling-operations/"
 OPERATOR_STATE = "nexus/state"
+SERVICE_FILES = "nexus-files/"  # encrypted secrets and files; outside ROOT, which the agents on managers can read
 
 # The last segment of a key.
 DRAINED = "drained"

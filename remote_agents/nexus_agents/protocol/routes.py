@@ -55,7 +55,7 @@ class Route(Extensible):
     accounts: Mapping[str, str] = field(default_factory=dict, repr=False, metadata=OPTIONAL)  # user -> bcrypt hash
     forward_auth: ForwardAuth | None = field(default=None, metadata=OPTIONAL)
     allow_from: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # networks
-    custom_certificate: bool = field(default=False, metadata=OPTIONAL)
+    custom_certificate: str = field(default="", metadata=OPTIONAL)  # the digest of its file
     maintenance: bool | str | None = field(default=None, metadata=OPTIONAL)  # True for the default page, or HTML
     static_sha256: str | None = field(default=None, metadata=OPTIONAL)
     static_only: bool = field(default=False, metadata=OPTIONAL)  # the route has no instances

@@ -63,6 +63,7 @@ remove_directories() {
   set -- /var/lib/nexus-worker /var/lib/nexus-orchestrator /var/lib/nexus-balancer /var/lib/nexus-releases \
     /var/lib/nexus-static /var/lib/nexus-snapshots /var/lib/nexus-alerts \
     /var/cache/nexus-restic /var/cache/nexus-backup-manager
+  if in_final_dir /etc/nexus; then set -- "$@" /etc/nexus/services /etc/nexus/certificates; fi
   for path in "$root"/var/lib/nexus-svc-* "$root"/var/lib/private/nexus-svc-* "$root"/run/nexus-*; do
     set -- "$@" "${path#"$root"}"
   done

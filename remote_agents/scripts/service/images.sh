@@ -38,8 +38,9 @@ layers() {
 pull() {
   start
   if docker image inspect "$1" >/dev/null 2>&1; then return 0; fi   # do not mark an existing image as managed
-  logins=$root/etc/nexus/services/secret-registries.json
-  if grep -qsF "\"$2\"" "$logins"; then
+  # shellcheck disable=SC2012  # each application has its own copy of a login; the newest has the current password
+  logins=$(ls -t "$root"/etc/nexus/services/*/"$(printf %s "$2" | tr / +).login" 2>/dev/null | head -n 1)
+  if [ -n "$logins" ]; then
     DOCKER_CONFIG=$(mktemp -d "$root/run/nexus-pull.XXXXXX")
     export DOCKER_CONFIG
     trap 'rm -rf "$DOCKER_CONFIG"' EXIT

@@ -201,7 +201,7 @@ def test_sticky_sessions_stay_on_their_h2c_instance(site_lab: Lab) -> None:
 
 def test_tls_key_and_password_are_not_exposed_on_hosts(site_lab: Lab) -> None:
     """Only Caddy can read the key, the password is stored only as a hash, and a second plan has no changes."""
-    path = "/etc/caddy/certificates/secret-site.lab.test.pem"
+    path = "/etc/nexus/certificates/default/site.lab.test.secret-*"
     assert site_lab.run("lb1", f"stat -c '%a %U %G' {path}") == "440 root caddy\n"
     assert site_lab.run("lb1", f"setpriv --reuid=nobody --clear-groups cat {path} && echo read", check=False) == ""
     for host in ("lb1", *service_hosts(site_lab, "site")):

@@ -20,6 +20,7 @@ from tests.e2e.support.security_checks import assert_no_secrets
 
 WORKERS = ("m1", "w1", "w2")
 SERVICES = ("keeper", "boxkeeper")
+SECRETS_FILE = "/etc/nexus/services/default/boxkeeper.secrets-"  # followed by a digest
 # Each service serves the hashes of the values that it received.
 _SERVE_HASHES = (
     'printf %s "$LAB_PW" | {0}sha256sum >{1}pw; {0}sha256sum </run/secrets/LAB_KEY >{1}key; '
@@ -158,7 +159,7 @@ def test_no_secret_value_appears_in_output_or_logs(consumers: SecretServices) ->
         for args in (("plan",), ("plan", "--json"), ("secrets.list",), ("service.list", "--json"), ("events", "--json")):
             result = lab.inv(*args)
             assert_no_secrets(result.stdout + result.stderr, [*consumers.values, "lab-for-a-plan-only"], f"inv {args[0]}")
-        assert "(secret, not shown)" in lab.inv("plan").stdout
+        assert "secrets of boxkeeper" in lab.inv("plan").stdout
     finally:
         set_secret(consumers.lab, "LAB_PW", old)
     # Restoring the old value restores the old revision, so no service changes.
@@ -169,7 +170,7 @@ def test_unprivileged_user_finds_no_secret_on_disk(consumers: SecretServices) ->
     """As a positive control, the same search finds the values as root."""
     lab = consumers.lab
     for host in WORKERS:
-        assert "/etc/nexus/services/secret-values.json" in consumers.files_with_secrets(host)
+        assert SECRETS_FILE in consumers.files_with_secrets(host)
         assert consumers.files_with_secrets(host, "nobody") == ""
         assert lab.run(host, "runuser -u nobody -- ls /etc/nexus/services /run/nexus-worker 2>/dev/null", check=False) == ""
     for host in set(HOSTS) - set(WORKERS):
@@ -180,17 +181,15 @@ def test_unprivileged_user_finds_no_secret_on_disk(consumers: SecretServices) ->
 
 
 def test_changed_secrets_and_files_replace_the_instances(consumers: SecretServices) -> None:
-    """The plan shows a file's diff. Afterwards, not even root can find the old value in a process."""
+    """No host changes. Afterwards, not even root can find the old value in a process or on disk."""
     old = consumers.values
     consumers.password, consumers.key = SecretServices(consumers.lab).password, SecretServices(consumers.lab).key
     set_secret(consumers.lab, "LAB_PW", consumers.password)
     set_secret(consumers.lab, "LAB_KEY", consumers.key)
     consumers.greeting = "greeting = two\n"
     (consumers.directory / "greeting.conf").write_text(consumers.greeting)
-    plan = consumers.lab.inv("plan").stdout
-    assert "/etc/nexus/services/files/keeper.greeting.conf" in plan
-    assert "-greeting = one" in plan
-    assert "+greeting = two" in plan
+    plan = json.loads(consumers.lab.inv("plan", "--json").stdout)
+    assert (plan["changes"], "greeting.conf of keeper" in " ".join(plan["files"])) == (0, True)
     consumers.lab.deploy()
     consumers.wait_until_current()
 
@@ -201,25 +200,45 @@ def test_changed_secrets_and_files_replace_the_instances(consumers: SecretServic
     # The last old instance may still be stopping.
     eventually(lambda: hosts_with_old_values() == [], describe=hosts_with_old_values)
 
+    def is_pruned() -> bool:
+        consumers.lab.deploy()
+        search = "grep -rlsF -f - /etc/nexus /var/lib/nexus"
+        return not any(consumers.lab.run(host, search, check=False, stdin="\n".join(old) + "\n") for host in WORKERS)
+
+    eventually(is_pruned)
+
 
 def test_secrets_reach_a_new_worker_and_are_deleted_on_removal(consumers: SecretServices) -> None:
-    lab = consumers.lab
-    lab.inv_ok("add-worker", "127.0.7.7", "--yes", "--fingerprint", fingerprint(lab, "spare"))
+    """It gets the deployed values from Consul: there is no services.yml, no other worker has them, and one has changed."""
+    lab, services = consumers.lab, consumers.directory / "services.yml"
+    moved = services.rename(services.with_suffix(".moved"))
+    set_secret(lab, "LAB_PW", "lab-never-deployed")
+    for host in WORKERS:
+        lab.run(host, "rm -r /etc/nexus/services")
     try:
-        assert "/etc/nexus/services/secret-values.json" in consumers.files_with_secrets("spare")
+        lab.inv_ok("add-worker", "127.0.7.7", "--yes", "--fingerprint", fingerprint(lab, "spare"))
+        try:
+            assert consumers.password in lab.run("spare", f"cat {SECRETS_FILE}*")
+            assert lab.run("spare", "grep -rl lab-never-deployed /etc/nexus /var/lib/nexus", check=False) == ""
+        finally:
+            lab.inv_ok("host.remove", "w3", "--yes")
     finally:
-        lab.inv_ok("host.remove", "w3", "--yes")
+        moved.rename(services)
+        set_secret(lab, "LAB_PW", consumers.password)
+        lab.deploy()
     assert consumers.files_with_secrets("spare") == ""
 
 
 def test_corrupt_secrets_file_stops_no_instance_and_is_restored(consumers: SecretServices) -> None:
-    """Instances keep running even if the worker agent restarts. The plan names the file."""
+    """Instances keep running even if the worker agent restarts. The plan and `doctor` name the file."""
     [host] = service_hosts(consumers.lab, "boxkeeper")
-    consumers.lab.run(host, "echo '{' >/etc/nexus/services/secret-values.json; systemctl restart nexus-worker")
+    consumers.lab.run(host, f"echo x | tee {SECRETS_FILE}*; systemctl restart nexus-worker")
     try:
         consumers.lab.wait_active(host, "nexus-worker")
         assert service_hosts(consumers.lab, "boxkeeper") == [host]
-        assert "secret-values.json" in consumers.lab.inv("plan", "--brief").stdout
+        assert f"secrets of boxkeeper to {host}" in consumers.lab.inv("plan", "--brief").stdout
+        assert SECRETS_FILE in consumers.lab.inv("doctor", "--json").stdout
     finally:
         consumers.lab.deploy()
+    assert SECRETS_FILE in consumers.files_with_secrets(host)
     consumers.wait_until_current()

@@ -246,4 +246,4 @@ def test_private_registry_pull_pins_digest_and_hides_password(services_lab: Lab)
     assert lab.inv("plan").returncode == 0
     for worker in WORKERS:
         paths = lab.run(worker, f"grep -rlsF {LOGIN} /run /root /etc --exclude-dir=lab-registry", check=False).split()
-        assert paths == ["/etc/nexus/services/secret-registries.json"]
+        assert paths == [f"/etc/nexus/services/default/{image.partition('/')[0]}.login"]

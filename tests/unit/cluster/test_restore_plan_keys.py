@@ -243,3 +243,8 @@ def test_workers_are_orphaned_if_consul_has_no_state() -> None:
     assert find_orphaned_workers({}, hosts) == ["w1"]
     assert find_orphaned_workers(encoded({keys.DESIRED_SERVICES: {}}), hosts) == []
     assert find_orphaned_workers(encoded({keys.assignment_key("w1"): {"epoch": 107, "services": {}}}), hosts) == []
+
+
+def test_service_files_of_the_snapshot_and_of_the_running_versions_are_kept() -> None:
+    current, old = {"nexus-files/shop/new/0": b"1"}, {"nexus-files/shop/old/0": b"2"}
+    assert merge_keys(current, old, {}).items() >= (current | old).items()

@@ -63,9 +63,9 @@ def test_certificates_are_classified_and_invalid_files_skipped() -> None:
         files={
             "/etc/consul.d/tls/cert.pem": fact(PAIR.cert),
             "/etc/consul.d/tls/ca.pem": fact(AUTHORITY.cert),
-            "/etc/caddy/certificates/secret-a.test.pem": fact(PAIR.cert + PAIR.key),
+            "/etc/nexus/certificates/default/a.test.secret-1": fact(PAIR.cert + PAIR.key),
             "/etc/consul.d/consul.hcl": fact("x = 1"),
-            "/etc/caddy/certificates/secret-b.test.pem": fact("nonsense"),
+            "/etc/nexus/certificates/default/b.test.secret-2": fact("nonsense"),
         }
     )
     vitals = HostDiagnostics(certificates={"/x.crt": PAIR.cert.encode(), "/y.crt": b"\xff"})

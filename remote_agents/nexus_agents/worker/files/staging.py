@@ -2,9 +2,7 @@
 
 A deploy uploads them to `UPLOAD_DIR` before it publishes the services, and the spec contains their digests. Each instance
 gets its own copies under /run when it starts. A restart, by systemd or after a crash loop, therefore never picks up the
-next version's values, and no version starts with the values of another. The values of the versions that a revert or a
-rollback needs are in `UPLOAD_DIR/retained`. If a deploy that removes a service is interrupted, the service finds its values
-in the host's previous generation.
+next version's values, and no version starts with the values of another.
 """
 
 from __future__ import annotations
@@ -15,17 +13,16 @@ import hashlib
 import json
 import os
 import shutil
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any
 from urllib.parse import quote
 
 from ...protocol.keys import service_of
+from ...protocol.service_files import SERVICES_DIR, file_digest, project_file_name, secrets_name
 from ...protocol.spec import FileMount, ServiceSpec
 from . import asset_versions, source
 
-UPLOAD_DIR = "/etc/nexus/services"
-GENERATIONS_DIR = "/var/lib/nexus"  # the host's generations and their files: see docs/development/deploys.md
+UPLOAD_DIR = SERVICES_DIR
 EXECUTABLES_DIR = "/var/lib/nexus-worker/executables"  # Debian mounts /run with noexec, which bind mounts inherit
 SECRETS_MOUNT = "/run/secrets"  # the path inside the instance
 _VALUES_FILE = "values.json"  # the secret values that the instance was started with
@@ -42,7 +39,7 @@ class InstanceFiles:
     """The secrets and files of one instance.
 
     Attributes:
-        digest: The spec's `secrets_digest`, or an empty string if there are no secrets.
+        values_file: The content of the version's secrets file. Empty if there are no secrets.
         variables: Environment variables whose value is a secret.
         secrets: The values of the files in /run/secrets, by file name.
         contents: The contents of the spec's `files`, by SHA-256 digest.
@@ -51,7 +48,7 @@ class InstanceFiles:
         aliases: The secret of each additional file name in /run/secrets.
     """
 
-    digest: str = ""
+    values_file: bytes = field(default=b"", repr=False)
     variables: Mapping[str, str] = field(default_factory=dict, repr=False)
     secrets: Mapping[str, str] = field(default_factory=dict, repr=False)
     contents: Mapping[str, bytes] = field(default_factory=dict, repr=False)
@@ -92,42 +89,38 @@ def start_blocker(spec: ServiceSpec, runtime_dir: str) -> str:
 
 
 def collect(spec: ServiceSpec, runtime_dir: str) -> InstanceFiles:
-    """Load the spec's secrets and files from the uploaded, the retained or the instance's own copies.
+    """Load the spec's secrets and files from the uploaded files or the instance's own copies.
 
     Raises:
-        MissingFilesError: The required version is in none of them, or the source is missing.
+        MissingFilesError: The required version is in neither, or the source is missing.
     """
     digest, copies_dir = spec.secrets_digest, instance_dir(spec.instance, runtime_dir)
     if reason := source.start_blocker(spec):
         raise MissingFilesError(reason)
-    contents = {file.sha256: _read_content(spec.name, file, copies_dir) for file in spec.files}
+    contents = {file.sha256: _read_content(spec, file, copies_dir) for file in spec.files}
     public = InstanceFiles(contents=contents, executables=frozenset(file.sha256 for file in spec.files if file.executable))
     if not digest:
         return public
-    for path in _value_files(spec.name, copies_dir):
-        entry = _read_values(path, spec.name)
-        if entry.get("digest") == digest:
-            with contextlib.suppress(KeyError, TypeError, ValueError):
-                variables, files = dict(entry["variables"]), dict(entry["files"])
-                composed = _interpolate_secrets(spec.secret_env, files)
-                aliases = {alias: name for alias, name in spec.secret_paths.items() if "/" not in alias}
-                return replace(public, digest=digest, variables=variables, secrets=files, composed=composed, aliases=aliases)
+    for path in (f"{UPLOAD_DIR}/{spec.app}/{secrets_name(spec.name, digest)}", f"{copies_dir}/{_VALUES_FILE}"):
+        if file_digest(content := _read(path)) == digest:
+            values = _parse_values(content)
+            with contextlib.suppress(KeyError):
+                return replace(
+                    public,
+                    values_file=content,
+                    variables={variable: values[name] for variable, name in spec.secrets.items()},
+                    secrets=values,
+                    composed=_interpolate_secrets(spec.secret_env, values),
+                    aliases={alias: name for alias, name in spec.secret_paths.items() if "/" not in alias},
+                )
     raise MissingFilesError("secrets for this version not found on this host; run inv deploy")
 
 
 def secret_values(instance: str, runtime_dir: str) -> set[str]:
     """Return the service's secret values of every version on this host, because its log spans several versions."""
-    values: set[str] = set()
-    for path in _value_files(service_of(instance), instance_dir(instance, runtime_dir)):
-        entry = _read_values(path, service_of(instance))
-        with contextlib.suppress(KeyError, AttributeError):
-            values.update(map(str, (*entry["variables"].values(), *entry["files"].values())))
-    return values
-
-
-def _value_files(service: str, copies_dir: str) -> tuple[str, ...]:
-    retained = glob.glob(f"{UPLOAD_DIR}/retained/{service}.secrets-*")
-    return (*_uploaded_paths("secret-values.json"), *retained, f"{copies_dir}/{_VALUES_FILE}")
+    uploaded = glob.glob(f"{UPLOAD_DIR}/*/{secrets_name(service_of(instance), '*')}")
+    paths = (*uploaded, f"{instance_dir(instance, runtime_dir)}/{_VALUES_FILE}")
+    return {value for path in paths for value in _parse_values(_read(path)).values()}
 
 
 def _interpolate_secrets(variables: Mapping[str, Sequence[str]], values: Mapping[str, str]) -> dict[str, str]:
@@ -155,8 +148,8 @@ def install(files: InstanceFiles, instance: str, runtime_dir: str) -> None:
     directories = copies_dir, executables_dir = instance_dir(instance, runtime_dir), instance_dir(instance, EXECUTABLES_DIR)
     for directory in directories:
         shutil.rmtree(f"{directory}.new", ignore_errors=True)
-    if files.digest or files.contents:
-        _write_files(f"{copies_dir}.new", files, instance)
+    if files.values_file or files.contents:
+        _write_files(f"{copies_dir}.new", files)
     for digest in files.executables:
         os.makedirs(f"{executables_dir}.new", 0o700, exist_ok=True)
         _write(f"{executables_dir}.new/{digest}", files.contents[digest], 0o555)
@@ -168,11 +161,10 @@ def install(files: InstanceFiles, instance: str, runtime_dir: str) -> None:
             os.rename(f"{directory}.new", directory)
 
 
-def _write_files(directory: str, files: InstanceFiles, instance: str) -> None:
+def _write_files(directory: str, files: InstanceFiles) -> None:
     os.mkdir(directory, 0o700)
-    if files.digest:
-        entry = {"digest": files.digest, "variables": files.variables, "files": files.secrets}
-        _write(f"{directory}/{_VALUES_FILE}", json.dumps({"services": {service_of(instance): entry}}).encode(), 0o400)
+    if files.values_file:
+        _write(f"{directory}/{_VALUES_FILE}", files.values_file, 0o400)
         os.mkdir(f"{directory}/secrets")
         os.chmod(f"{directory}/secrets", 0o755)  # noqa: S103  the parent directory is private
         aliased = {alias: files.secrets[name] for alias, name in files.aliases.items()}
@@ -205,36 +197,27 @@ def remove_old_copy(instance: str, runtime_dir: str) -> None:
         shutil.rmtree(instance_dir(instance, parent) + OLD_SUFFIX, ignore_errors=True)
 
 
-def _uploaded_paths(name: str) -> Iterator[str]:
-    """Yield the paths of an uploaded file in the current and the previous generation."""
-    yield f"{UPLOAD_DIR}/{name}"
-    with contextlib.suppress(OSError), open(f"{GENERATIONS_DIR}/previous/manifest", encoding="utf-8") as manifest:
-        for line in manifest:
-            kind, _, rest = line.rstrip("\n").partition("\t")
-            if kind == "file" and rest.startswith(f"{UPLOAD_DIR}/{name}\t"):
-                yield f"{GENERATIONS_DIR}/store/{rest.rpartition(chr(9))[2]}"
+def _read(path: str) -> bytes:
+    """Return the file's content, or nothing if it cannot be read."""
+    with contextlib.suppress(OSError), open(path, "rb") as file:
+        return file.read()
+    return b""
 
 
-def _read_values(path: str, service: str) -> Mapping[str, Any]:
-    """Return the service's entry in a values file. It is empty if the entry is missing or the file is corrupt."""
+def _parse_values(content: bytes) -> dict[str, str]:
+    """Return the values in a secrets file by name, or nothing if it is corrupt."""
     try:
-        with open(path, encoding="utf-8") as file:
-            entry = json.load(file)["services"][service]
-    except (OSError, ValueError, KeyError, TypeError):
+        return {name: str(value) for name, value in json.loads(content)["values"].items()}
+    except (ValueError, KeyError, TypeError, AttributeError):
         return {}
-    return entry if isinstance(entry, dict) else {}
 
 
-def _read_content(service: str, file: FileMount, copies_dir: str) -> bytes:
+def _read_content(spec: ServiceSpec, file: FileMount, copies_dir: str) -> bytes:
     """Return the first copy of the file that has the expected checksum. Raises MissingFilesError."""
-    source, digest = file.source, file.sha256
-    uploaded = _uploaded_paths(f"files/{service}.{source.replace('/', '+')}")
-    renamed = glob.glob(f"{UPLOAD_DIR}/files/{service}.*")  # a newer version may have the same content under another name
-    for path in (*uploaded, f"{UPLOAD_DIR}/retained/{service}.{digest[:32]}", f"{copies_dir}/{digest}", *renamed):
-        with contextlib.suppress(OSError), open(path, "rb") as candidate:
-            if hashlib.sha256(content := candidate.read()).hexdigest() == digest:
-                return content
-    raise MissingFilesError(f"file {source} for this version not found on this host; run inv deploy")
+    for path in (f"{UPLOAD_DIR}/{spec.app}/{project_file_name(spec.name, file.sha256)}", f"{copies_dir}/{file.sha256}"):
+        if hashlib.sha256(content := _read(path)).hexdigest() == file.sha256:
+            return content
+    raise MissingFilesError(f"file {file.source} for this version not found on this host; run inv deploy")
 
 
 def _write(path: str, content: bytes, mode: int) -> None:

@@ -16,6 +16,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Literal
 
+from ...protocol.service_files import SERVICES_DIR, login_name
 from ...protocol.spec import ServiceSpec
 from ..files.asset_versions import base_service_name
 from ..units.service import AGENTS_COMMAND, RUNTIME_DIR, quote_argv
@@ -27,7 +28,6 @@ MAX_REASON = 300  # characters
 UNIT_PREFIX = "nexus-pull-"
 IMAGE_KEY = "X-Nexus-Image="
 LOCAL_IMAGE_PREFIX = "nexus.invalid/"  # marks images uploaded from the operator's local Docker
-REGISTRY_LOGINS_FILE = "/etc/nexus/services/secret-registries.json"
 MANAGED_IMAGES_DIR = "/var/lib/nexus-worker/images"  # one marker file per image that Nexus Ops pulled or uploaded
 
 _UNIT_TEMPLATE = """\
@@ -124,7 +124,7 @@ def render_pull_unit(spec: ServiceSpec) -> str:
     arguments = (
         pull_output_path(name),
         registry_key(image),
-        REGISTRY_LOGINS_FILE,
+        f"{SERVICES_DIR}/{spec.app}/{login_name(registry_key(image))}",
         image_marker_path(image),
         pull_layers_path(name),
         anonymous_volumes.inspect_path(name, RUNTIME_DIR),

@@ -62,7 +62,7 @@ def test_unreachable_balancer_has_unknown_certificates() -> None:
 
 def test_tls_domains_include_wildcards_and_custom_certificates() -> None:
     routes = (
-        make_route(domain="*.a.org", custom_certificate=True),
+        make_route(domain="*.a.org", custom_certificate="digest"),
         *(make_route(domain=name) for name in ("*.a.org", "b.org", "*")),
     )
     assert tls_domains(RouteTable(routes=routes)) == {"*.a.org": True, "b.org": False}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import http.client
-import os
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -14,7 +13,7 @@ import pytest
 
 from fabfile.config.model.secrets import Secrets, ServiceSecret, ServiceSecrets
 from fabfile.config.services.parser import parse_services
-from fabfile.deploy.desired.services import certificates_manifest, with_secret_digests
+from fabfile.deploy.desired.services import service_files_of, with_secret_digests
 from fabfile.workspace.vault import pki
 from nexus_agents.protocol.routes import Route
 from tests.support.caddy.binaries import caddy_binary, free_ports
@@ -48,14 +47,14 @@ def deploy_output(keys: str, key: str = FIRST.key, chain: str = FIRST.cert) -> t
     services = parse_services(text, Path("services.yml"), lambda name: (chain if name == "own.pem" else PAGE).encode())
     all_secrets = Secrets(cluster.SECRETS.gossip, cluster.SECRETS.authority, (), services=secrets)
     services = with_secret_digests(services, all_secrets)
-    return deployed_routes(services), certificates_manifest(services, secrets, ()).files
+    return deployed_routes(services), service_files_of(services, all_secrets)
 
 
 def install_files(balancer: Balancer, files: Any) -> None:
-    """Install the files by renaming, as a deploy does."""
-    for file in files:
-        (balancer.directory / "new").write_bytes(file.content)
-        os.rename(balancer.directory / "new", balancer.directory / file.path.rpartition("/")[2])
+    """Install the files in their application's directory, as a deploy does."""
+    (balancer.directory / "default").mkdir(exist_ok=True)
+    for path, content in files.items():
+        (balancer.directory / "default" / Path(path).name).write_bytes(content)
 
 
 def test_redirect_sends_aliases_to_the_first_domain(balancer: Balancer, instance: tuple[str, int]) -> None:
@@ -136,6 +135,8 @@ def test_custom_certificate_is_served_and_can_be_replaced(balancer: Balancer, in
         balancer.publish(routes, instance)
         for name in ("own.test", "www.own.test"):
             wait(lambda n=name, p=pair: balancer.request(n).certificate == PEM_cert_to_DER_cert(p.cert))  # type: ignore[misc]
+    balancer.publish(deploy_output(keys, SECOND.key, FIRST.cert)[0], instance)  # a renewal that this host has missed
+    assert balancer.request("own.test").certificate == PEM_cert_to_DER_cert(SECOND.cert)
     plain = balancer.request("own.test", "/x?y", tls=False)
     assert (plain.status, plain.headers["Location"]) == (308, "https://own.test/x?y")
 
@@ -143,8 +144,7 @@ def test_custom_certificate_is_served_and_can_be_replaced(balancer: Balancer, in
 def test_corrupt_certificate_excludes_only_its_service(balancer: Balancer, instance: tuple[str, int]) -> None:
     """Caddy rejects the whole configuration, so the other services are published without this one."""
     routes, files = deploy_output("domain: own.test, tls: {certificate: own.pem, key: KEY}", chain=FIRST.cert)
-    install_files(balancer, files)
-    (balancer.directory / "secret-own.test.pem").write_text("half a fi")
+    install_files(balancer, dict.fromkeys(files, b"half a fi"))
     other = replace(deploy_output("domain: b.test")[0][0], service="other")
     published = balancer.publish([*routes, other], instance)
     assert published is not None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import ssl
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -13,12 +14,13 @@ import pytest
 from fabfile.config.model.secrets import ServiceSecret, ServiceSecrets
 from fabfile.config.model.service import Services
 from fabfile.config.services.parser import parse_services
-from fabfile.deploy.desired.services import certificates_manifest
+from fabfile.deploy.desired.services import service_files_of, with_secret_digests
 from fabfile.workspace.vault import pki
 from tests.support.caddy.binaries import caddy_binary, free_ports
 from tests.support.caddy.config_reader import SETTINGS, deployed_routes
 from tests.support.caddy.server import Balancer, echo_instance, running_balancer
 from tests.support.local_servers import wait
+from tests.support.samples.cluster import SECRETS
 
 pytestmark = pytest.mark.slow
 CUSTOM = pki.issue_certificate(pki.create_authority("own"), ("*.own.org", "own.org"))
@@ -82,11 +84,12 @@ def test_wildcard_alias_redirects_to_the_first_domain(balancer: Balancer, instan
 def test_custom_certificate_covers_a_wildcard_domain(balancer: Balancer, instance: tuple[str, int]) -> None:
     """A public wildcard domain requires one. Its file name must not contain `*`, which a shell would expand."""
     services = make_services(site={"domain": ["*.own.org", "own.org"], "tls": {"certificate": "own.pem", "key": "KEY"}})
-    (file,) = certificates_manifest(
-        services, ServiceSecrets("ab" * 32, 1, {"KEY": ServiceSecret(CUSTOM.key, 0, 1)}), ()
-    ).files
-    assert file.path == "/etc/caddy/certificates/secret-_.own.org.pem"
-    (balancer.directory / "secret-_.own.org.pem").write_bytes(file.content or b"")
+    secrets = replace(SECRETS, services=ServiceSecrets("ab" * 32, 1, {"KEY": ServiceSecret(CUSTOM.key, 0, 1)}))
+    services = with_secret_digests(services, secrets)
+    [(path, content)] = service_files_of(services, secrets).items()
+    assert path.startswith("/etc/nexus/certificates/default/_.own.org.secret-")
+    (balancer.directory / "default").mkdir()
+    (balancer.directory / path.removeprefix("/etc/nexus/certificates/")).write_bytes(content)
     balancer.publish(deployed_routes(services), instance)
     for name in ("x.own.org", "own.org"):
         assert (served_by(balancer, name), balancer.request(name).certificate) == (

@@ -2,22 +2,16 @@
 
 from __future__ import annotations
 
-import base64
-import json
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from fabfile.common.refusals import Refusal
-from fabfile.config.model.cluster import RegistryLogin
-from fabfile.config.model.secrets import ServiceSecret, ServiceSecrets
 from fabfile.config.services import parser
-from fabfile.deploy.desired.services import REGISTRY_LOGINS_FILE, check_secrets_current, service_files_in
 from fabfile.deploy.uploads import model as uploads_model
 from tests.support.refusals import refused
-from tests.support.samples.cluster import CLUSTER, CONTEXT, SECRETS, bare_facts, desired_manifest, facts_for
+from tests.support.samples.cluster import CLUSTER, bare_facts
 
 
 def inspected(**changes: Any) -> dict[str, Any]:
@@ -63,26 +57,3 @@ def test_image_for_other_architecture_is_refused() -> None:
     uploads_model.check_image_arch(image, service, ("amd64", "arm64"))
     with refused(Refusal.ARCHITECTURE_MISMATCH, naming=("app", "web", "arm64", "amd64")):
         uploads_model.check_image_arch(image, service, ("amd64",))
-
-
-def test_registry_login_goes_only_to_workers_that_need_it() -> None:
-    """The file is in Docker's format and readable only by root. An outdated vault is refused."""
-    services = parser.parse_services(
-        "services: {a: {image: ghcr.io/me/a, labels: {zone: b}}, b: {image: nginx}, c: {image: r.test/c, local: true}}",
-        Path("/ops/services.yml"),
-    )
-    stored = ServiceSecrets("ab" * 32, 4, {"TOKEN": ServiceSecret("hunter2", 1, 4)})
-    registries = {name: RegistryLogin("me", "TOKEN") for name in ("ghcr.io", "docker.io", "r.test", "unused.test")}
-    cluster, secrets = replace(CLUSTER, registries=registries), replace(SECRETS, services=stored)
-    context = replace(CONTEXT, cluster=cluster, secrets=secrets, services=services)
-    logins = {}
-    for host in ("w1", "mw1", "m1"):
-        for file in service_files_in(desired_manifest(host, context=context)):
-            assert (file.path, file.mode, file.owner, file.is_secret) == (REGISTRY_LOGINS_FILE, "0600", "root", True)
-            logins[host] = json.loads(file.content or b"")["auths"]
-    hub = {"https://index.docker.io/v1/": {"auth": base64.b64encode(b"me:hunter2").decode()}}
-    assert logins == {"w1": {**hub, "ghcr.io": hub["https://index.docker.io/v1/"]}, "mw1": hub}
-    facts = {"w1": facts_for(desired_manifest("w1", context=context))}
-    check_secrets_current(cluster, facts, secrets)
-    with refused(Refusal.SERVICE_SECRETS_OUTDATED):
-        check_secrets_current(cluster, facts, replace(SECRETS, services=replace(stored, changes=3)))

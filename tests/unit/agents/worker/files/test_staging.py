@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 import os
+import shutil
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -13,12 +13,12 @@ from typing import Any
 import pytest
 
 from fabfile.common.errors import InputError
-from fabfile.config.model.cluster import Host
 from fabfile.config.model.secrets import ServiceSecret, ServiceSecrets
 from fabfile.config.services import parser
-from fabfile.deploy.desired.services import SERVICES_DIRECTORY, service_files_manifest, with_secret_digests
+from fabfile.deploy.desired.services import service_files_of, with_secret_digests
 from nexus_agents.protocol.codec import encode, from_data, to_data
 from nexus_agents.protocol.reports import InstanceState, WaitReason
+from nexus_agents.protocol.service_files import SERVICES_DIR
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.worker import systemd
 from nexus_agents.worker.files import staging
@@ -40,8 +40,6 @@ class Worker:
         self.units = fake_systemctl(directory, monkeypatch, "exit 0")
         monkeypatch.setattr(staging, "UPLOAD_DIR", str(self.uploads))
         monkeypatch.setattr(staging, "EXECUTABLES_DIR", str(directory / "executables"))
-        self.generations = directory / "generations"
-        monkeypatch.setattr(staging, "GENERATIONS_DIR", str(self.generations))
         monkeypatch.setattr(systemd, "RUNTIME_DIR", str(self.run))
         monkeypatch.setattr(systemd, "env_path", lambda name: str(self.run / f"{name}.env"))
 
@@ -51,22 +49,11 @@ class Worker:
         stored = {"DB": ServiceSecret(value, 1, 1), "PEM": ServiceSecret(PEM, 1, 1)}
         secrets = type(SECRETS)(SECRETS.gossip, SECRETS.authority, (), services=ServiceSecrets("ab" * 32, 1, stored))
         services = with_secret_digests(parser.parse_services(text, Path("services.yml"), lambda _: conf), secrets)
-        for file in service_files_manifest(services, secrets, Host("w1", "w1", ("worker",)), ()).files if upload else ():
-            path = self.uploads / file.path.removeprefix(f"{SERVICES_DIRECTORY}/")
+        for name, content in service_files_of(services, secrets).items() if upload else ():
+            path = self.uploads / name.removeprefix(f"{SERVICES_DIR}/")
             path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_bytes(file.content or b"")
+            path.write_bytes(content)
         return from_data(ServiceSpec, to_data(services.service("web").spec()))
-
-    def next_generation(self) -> None:
-        """Store the current files as the previous generation, as a host does when a deploy commits a new one."""
-        (self.generations / "store").mkdir(parents=True)
-        (self.generations / "previous").mkdir()
-        rows = []
-        for path in [p for p in self.uploads.rglob("*") if p.is_file()]:
-            digest = hashlib.sha256(path.read_bytes()).hexdigest()
-            (self.generations / "store" / digest).write_bytes(path.read_bytes())
-            rows.append(f"file\t{self.uploads}/{path.relative_to(self.uploads)}\t0600\troot\troot\t{digest}\n")
-        (self.generations / "previous" / "manifest").write_text("".join(rows))
 
     def start_blocker(self, spec: ServiceSpec) -> str:
         return start_blocker(spec, str(self.run))
@@ -160,19 +147,21 @@ def test_new_version_waits_for_its_secrets_and_files(worker: Worker) -> None:
     assert worker.start_blocker(worker.deploy("new", conf=b"new")) == ""
 
 
-@pytest.mark.parametrize("content", ["", "{", "[]", "null", '{"services": []}', '{"services": {"web": 1}}'])
+@pytest.mark.parametrize("content", ["", "{", "[]", "null", '{"values": {"DB": "edited", "PEM": "x"}}'])
 def test_corrupt_secrets_file_blocks_start(worker: Worker, content: str) -> None:
     """It must neither produce an empty variable nor crash the agent."""
     spec = worker.deploy()
-    (worker.uploads / "secret-values.json").write_text(content)
+    (worker.uploads / f"default/web.secrets-{spec.secrets_digest}").write_text(content)
+    assert staging.secret_values("web", str(worker.run)) <= {"edited", "x"}
     assert worker.start_blocker(spec).startswith("secrets for this version ")
     assert worker.start_blocker(replace(spec, secrets_digest="", files=())) == ""
 
 
 def test_staged_files_are_retained_until_instance_is_replaced(worker: Worker) -> None:
-    """The old version can restart after a crash-loop back-off, although a deploy has uploaded the next version's files."""
+    """The old version can restart after a crash-loop back-off, although a deploy has pruned its files."""
     old = worker.deploy()
     systemd.start([old], "w1")
+    shutil.rmtree(worker.uploads)
     new = worker.deploy("new", conf=b"new")
     assert collect(old, str(worker.run)).variables == {"PGPASSWORD": "hunter2"}
     systemd.start([old], "w1")
@@ -211,12 +200,8 @@ def test_old_version_keeps_mounted_files_during_replacement(worker: Worker) -> N
 
 
 def test_desired_version_starts_after_interrupted_deploy(worker: Worker) -> None:
-    """The deploy uploaded new secrets and files but did not publish the services.
-
-    After a reboot, the old version's files come from the host's previous generation.
-    """
+    """The deploy uploaded new secrets and files but did not publish the services."""
     old = worker.deploy()
-    worker.next_generation()
     new = worker.deploy("new", conf=b"new")
     assert worker.start_blocker(old) == worker.start_blocker(new) == ""
     assert collect(old, str(worker.run)).variables == {"PGPASSWORD": "hunter2"}

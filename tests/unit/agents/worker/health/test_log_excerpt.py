@@ -58,7 +58,8 @@ def test_subcommand_prints_the_masked_error_of_the_revision(
     entries = "\n".join(json.dumps({"MESSAGE": text, "_SYSTEMD_INVOCATION_ID": n}) for n, text in enumerate(messages))
     (tmp_path / "journalctl").write_text(f"#!/bin/sh\ncase $* in *web.2.service*REVISION=r2) echo '{entries}' ;; esac")
     (tmp_path / "journalctl").chmod(0o755)
-    (tmp_path / "secret-values.json").write_text('{"services": {"web": {"variables": {}, "files": {"DB": "hunter2"}}}}')
+    (tmp_path / "default").mkdir()
+    (tmp_path / "default/web.secrets-1").write_text('{"values": {"DB": "hunter2"}}')
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr(staging, "UPLOAD_DIR", str(tmp_path))
     assert main(["failure-log", "web.2", "r2"]) == 0
@@ -75,7 +76,8 @@ def test_subcommand_handles_special_characters(
 ) -> None:
     (tmp_path / "journalctl").write_text(f"#!/bin/sh\necho '{json.dumps({'MESSAGE': message}, ensure_ascii=False)}'")
     (tmp_path / "journalctl").chmod(0o755)
-    (tmp_path / "secret-values.json").write_text('{"services": {"web": {"variables": {}, "files": {"DB": "hunter2"}}}}')
+    (tmp_path / "default").mkdir()
+    (tmp_path / "default/web.secrets-1").write_text('{"values": {"DB": "hunter2"}}')
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr(staging, "UPLOAD_DIR", str(tmp_path))
     assert main(["failure-log", "web", "r2"]) == 0
@@ -94,7 +96,8 @@ def test_release_command_shows_the_masked_end_of_its_last_run(
     entries = "\n".join(json.dumps({"MESSAGE": m, "_SYSTEMD_INVOCATION_ID": n}) for n, run in enumerate(runs) for m in run)
     (tmp_path / "journalctl").write_text(f"#!/bin/sh\ncase $* in *=nexus-release-web.service*=r2) echo '{entries}' ;; esac")
     (tmp_path / "journalctl").chmod(0o755)
-    (tmp_path / "secret-values.json").write_text('{"services": {"web": {"variables": {}, "files": {"DB": "hunter2"}}}}')
+    (tmp_path / "default").mkdir()
+    (tmp_path / "default/web.secrets-1").write_text('{"values": {"DB": "hunter2"}}')
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr(staging, "UPLOAD_DIR", str(tmp_path))
     assert main(["failure-log", "web.release", "r2"]) == 0

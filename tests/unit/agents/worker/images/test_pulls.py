@@ -184,7 +184,8 @@ def run_unit(tmp_path: Path, docker: str, image: str = "r.test/web:2") -> tuple[
     marker = f"{pulls.MANAGED_IMAGES_DIR}/{image.replace('/', '+')}"
     registry = image.partition("/")[0]
     files = [pulls.pull_layers_path("web"), anonymous_volumes.inspect_path("web", pulls.RUNTIME_DIR)]
-    assert rest == ["pull", image, pulls.pull_output_path("web"), registry, pulls.REGISTRY_LOGINS_FILE, marker, *files]
+    login = f"/etc/nexus/services/default/{registry}.login"
+    assert rest == ["pull", image, pulls.pull_output_path("web"), registry, login, marker, *files]
     argv = [shell, flag, script.replace("/usr/bin/docker", shlex.quote(str(program))), "pull", image, str(output), registry]
     argv += [str(tmp_path / name) for name in ("logins", "images/marker", "layers", "inspect")]
     (tmp_path / "runtime").mkdir(exist_ok=True)

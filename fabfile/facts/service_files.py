@@ -1,0 +1,78 @@
+"""Identify the service files that a spec or a route needs, and find them in a host's facts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+
+from nexus_agents.protocol import service_files as names
+from nexus_agents.protocol.routes import Route
+from nexus_agents.protocol.service_files import CERTIFICATES_DIR, SERVICES_DIR
+from nexus_agents.protocol.spec import ServiceSpec
+
+from .model import Facts
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceFile:
+    """A secrets file, project file, registry login or certificate. root owns it.
+
+    Attributes:
+        path: Its path on a host, `DIRECTORY/APPLICATION/NAME`.
+        digest: The `file_digest` of its content.
+        label: What it is, for display: `secrets of web`.
+        content: Set only for a login, which comes from hosts.yml and is not stored in Consul.
+    """
+
+    path: str
+    digest: str
+    label: str
+    mode: str = "0600"
+    group: str = "root"
+    content: bytes | None = field(default=None, repr=False)
+
+
+def app_of_path(path: str) -> str:
+    """Return the application that a service file belongs to."""
+    return path.split("/")[-2]
+
+
+def secrets_file(spec: ServiceSpec) -> ServiceFile:
+    """Return the file with the values of the version's secrets."""
+    path = f"{SERVICES_DIR}/{spec.app}/{names.secrets_name(spec.name, spec.secrets_digest)}"
+    return ServiceFile(path, spec.secrets_digest, f"secrets of {spec.name}")
+
+
+def project_files(spec: ServiceSpec) -> dict[str, ServiceFile]:
+    """Return the version's `files` by their SHA-256."""
+    return {
+        file.sha256: ServiceFile(
+            f"{SERVICES_DIR}/{spec.app}/{names.project_file_name(spec.name, file.sha256)}",
+            file.sha256[: names.DIGEST_LENGTH],
+            f"{file.source} of {spec.name}",
+        )
+        for file in spec.files
+    }
+
+
+def files_of_spec(spec: ServiceSpec) -> list[ServiceFile]:
+    """Return the files without which an instance of the version cannot start."""
+    return [*([secrets_file(spec)] if spec.secrets_digest else []), *project_files(spec).values()]
+
+
+def certificate_file(app: str, route: Route) -> ServiceFile:
+    """Return the file with the route's custom certificate and its key, which Caddy can read but not change."""
+    path = f"{CERTIFICATES_DIR}/{app}/{names.certificate_name(route.domain, route.custom_certificate)}"
+    return ServiceFile(path, route.custom_certificate, f"certificate of {route.domain}", "0440", "caddy")
+
+
+def service_file_paths(facts: Facts) -> Iterator[str]:
+    """Yield the paths of all service files on the host."""
+    return (path for path in facts.files if path.startswith((f"{SERVICES_DIR}/", f"{CERTIFICATES_DIR}/")))
+
+
+def is_installed(file: ServiceFile, facts: Facts) -> bool:
+    """Return whether the host has the file with the right content and permissions."""
+    actual = facts.files.get(file.path)
+    found = actual and (actual.sha256[: names.DIGEST_LENGTH], actual.mode, actual.owner, actual.group)
+    return found == (file.digest, file.mode, "root", file.group)

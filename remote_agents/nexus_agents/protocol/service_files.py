@@ -1,0 +1,40 @@
+"""Name the secrets, project files, registry logins and certificates that services need on a host.
+
+Each application has its own directory. Except for a login, a file's name ends with the digest of its content. The
+versions of a service therefore never overwrite each other's files, and a spec or a route identifies the files it needs.
+"""
+
+from __future__ import annotations
+
+import hashlib
+
+SERVICES_DIR = "/etc/nexus/services"  # on workers; only root can read it
+CERTIFICATES_DIR = "/etc/nexus/certificates"  # on load balancers; Caddy can read it
+DIGEST_LENGTH = 32  # hexadecimal digits
+LOGIN_SUFFIX = ".login"
+_MAX_DOMAIN_LENGTH = 200  # a file name has at most 255 characters
+
+
+def file_digest(content: bytes) -> str:
+    """Return the digest with which the name of a file with this content ends."""
+    return hashlib.sha256(content).hexdigest()[:DIGEST_LENGTH]
+
+
+def secrets_name(service: str, digest: str) -> str:
+    """Return the name of the JSON file `{"salt": TEXT, "values": {SECRET: VALUE}}`. `digest` is the spec's."""
+    return f"{service}.secrets-{digest}"
+
+
+def project_file_name(service: str, sha256: str) -> str:
+    """Return the name of an entry of the spec's `files`."""
+    return f"{service}.file-{sha256[:DIGEST_LENGTH]}"
+
+
+def certificate_name(domain: str, digest: str) -> str:
+    """Return the name of the PEM file with a route's certificate and key. `_` replaces the `*` of a wildcard."""
+    return f"{domain.replace('*', '_')[:_MAX_DOMAIN_LENGTH]}.secret-{digest}"
+
+
+def login_name(auth_key: str) -> str:
+    """Return the name of the Docker config.json that has only the login under `auth_key`."""
+    return auth_key.replace("/", "+") + LOGIN_SUFFIX
