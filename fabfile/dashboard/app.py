@@ -13,6 +13,7 @@ from typing import Any
 from urllib.parse import parse_qs
 
 from ..common.errors import InputError, NexusError
+from ..console.names import project_app, spell_name
 from .auth import Authenticator
 from .collector import SharedState
 from .command_runner import CommandRunner
@@ -155,7 +156,12 @@ class DashboardApp:
     def _allowed_names(self) -> AllowedNames:
         state = self._state.current
         services = state.status.services_health.services if state.status else ()
-        return AllowedNames([s.name for s in services], [h.name for h in state.cluster.hosts], self._drills)
+        project = project_app(state.cluster)  # the command resolves the name in this project
+        return AllowedNames(
+            {s.name: spell_name(project, s.app, s.name) for s in services},
+            [h.name for h in state.cluster.hosts],
+            self._drills,
+        )
 
     def _stream_updates(self) -> Iterator[bytes]:
         """Yield server-sent events: changed parts, the current command and, at least once a second, the data's age."""

@@ -18,7 +18,7 @@ from .dns import describe_records
 from .model import ClusterHealth
 from .problems import Problem, ProblemKind
 from .services import ServiceHealth
-from .views import describe_placement, placement_backoff_lines
+from .views import describe_placement, placement_backoff_lines, print_service_rows
 
 _MAX_PROBLEMS = 8  # without --verbose; one dead host can degrade a hundred services
 _DOCTOR = "inv doctor"
@@ -131,7 +131,7 @@ def _print_services(services: Sequence[ServiceHealth], urls: Mapping[str, Sequen
         ][: len(columns)]
         for service in services
     ]
-    print_table(columns, rows)
+    print_service_rows(services, columns, rows)
 
 
 def _print_details(health: ClusterHealth) -> None:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.applications import DEFAULT_APP
 
 from ..common.formatting import format_local_time
 from ..console.output import print_table
@@ -59,9 +61,17 @@ def waiting_lines(services_health: ServicesHealth) -> list[str]:
     ]
 
 
+def print_service_rows(services: Sequence[ServiceHealth], columns: list[str], rows: list[list[str]]) -> None:
+    """Print one row per service. If any application has a name, they are grouped by an additional column."""
+    if any(service.app != DEFAULT_APP for service in services):
+        columns, rows = ["app", *columns], sorted([service.app, *row] for service, row in zip(services, rows, strict=True))
+    print_table(columns, rows)
+
+
 def print_service_table(services_health: ServicesHealth) -> None:
     """Print each service's desired and passing counts and its hosts. An instance that is not passing shows its state."""
-    print_table(
+    print_service_rows(
+        services_health.services,
         ["service", "desired", "passing", "hosts"],
         [
             [

@@ -47,7 +47,7 @@ _HELP = {
     "priority": "minimum priority: err, warning, notice, info, debug",
     "lines": "number of lines (default: 100, or all with --since)",
     "follow": "stream new lines until Ctrl-C",
-    "json": "print one JSON object per line: at, host, unit, message, priority",
+    "json": "print one JSON object per line: at, host, app, unit, message, priority",
 }
 
 
@@ -243,7 +243,7 @@ class LogView:
     def show(self, line: JournalLine) -> None:
         if self._as_json:
             at = datetime.fromtimestamp(line.at, timezone.utc).isoformat(timespec="microseconds")
-            fields = {"at": at, "host": line.host, "unit": line.unit, "message": line.message}
+            fields = {"at": at, "host": line.host, "app": line.app, "unit": line.unit, "message": line.message}
             print(json.dumps({**fields, "priority": PRIORITIES[line.priority]}), flush=self._flush)
             return
         for prefix, text in self._format.rows(line):

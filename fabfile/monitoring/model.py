@@ -24,6 +24,7 @@ class Incident:
     Attributes:
         since: When the problem started, in Unix seconds.
         notified_at: When the notification was sent, in Unix seconds, or None if it has not been sent yet.
+        app: The application, if the alert is about a service or a volume.
     """
 
     rule: str
@@ -31,6 +32,7 @@ class Incident:
     text: str
     since: float
     notified_at: float | None
+    app: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,6 +141,7 @@ def _parse_incident(incident: alerts.Incident) -> Incident:
         sanitize_line(condition.text),
         float(incident.since),
         notified_at,
+        sanitize_line(condition.app),
     )
 
 

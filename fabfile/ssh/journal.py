@@ -21,6 +21,7 @@ from threading import Thread
 from typing import Any, Generic, TypeVar
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.applications import DEFAULT_APP
 
 from ..common.errors import HostError, InputError, parsing_host_data
 from .execute import CommandLimits, CommandResult
@@ -31,7 +32,7 @@ T = TypeVar("T")
 
 _SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 _MAX_QUEUED_LINES = 1000  # a full queue applies backpressure to the hosts
-_OUTPUT_FIELDS = "MESSAGE,PRIORITY,UNIT,_SYSTEMD_UNIT"  # in addition to the fields that journalctl always prints
+_OUTPUT_FIELDS = "MESSAGE,PRIORITY,UNIT,_SYSTEMD_UNIT,NEXUS_SERVICE,NEXUS_APP"  # journalctl always prints some more
 INFO_PRIORITY = 6  # the syslog priority assumed for a line that has none
 REORDER_DELAY = 0.5  # seconds that a line may arrive late and still be shown in order
 _RESTART_INTERVAL = 60  # seconds between restarts of journalctl, which follows only units that had logged when it started
@@ -79,6 +80,7 @@ class JournalLine:
         message: The text, which can have several lines.
         priority: 0 (emergency) to 7 (debug).
         cursor: The entry's position in the host's journal.
+        app: The application, if the unit runs a service.
     """
 
     host: str
@@ -87,6 +89,7 @@ class JournalLine:
     message: str
     priority: int = INFO_PRIORITY
     cursor: str = field(default="", compare=False, repr=False)
+    app: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,6 +193,7 @@ def _parse_line(host: str, text: str) -> JournalLine:
             message=str(message or ""),
             priority=_parse_priority(entry),
             cursor=str(entry.get("__CURSOR") or ""),
+            app=str(entry.get("NEXUS_APP") or DEFAULT_APP) if entry.get("NEXUS_SERVICE") else None,
         )
 
 

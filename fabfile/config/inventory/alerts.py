@@ -156,7 +156,7 @@ def validate_telegram_chat(value: object) -> str:
 _HEADERS = {entry_name_validator(validate_header_name): validate_text_with_secrets}
 _WEBHOOK_KEYS = (
     Key("url", validate_url, "the URL that alerts are posted to", "required", "is required: the URL to post alerts to"),
-    Key("body", validate_webhook_body, "the request body", "JSON with title, text, state, cluster, id, urgent, at"),
+    Key("body", validate_webhook_body, "the request body", "JSON with title, text, state, cluster, apps, id, urgent, at"),
     Key(
         "headers",
         _HEADERS,

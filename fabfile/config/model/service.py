@@ -213,6 +213,7 @@ class Service(ServiceSpec):
             replace(
                 _as_message(Route, route),
                 service=self.name,
+                app=self.app,
                 scheme=self._scheme_of(route.port or self.port),
                 maintenance=None if self.maintenance is None else self.maintenance.page or True,
             )

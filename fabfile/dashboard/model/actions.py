@@ -11,9 +11,9 @@ from ...common.errors import InputError
 
 @dataclass(frozen=True, slots=True)
 class AllowedNames:
-    """The names that are valid as arguments of an action."""
+    """The names that are valid as arguments of an action. `services` maps each to its spelling on a command line."""
 
-    services: Collection[str]
+    services: Mapping[str, str]
     hosts: Collection[str]
     drills: Collection[str]
 
@@ -45,4 +45,6 @@ def build_action_argv(allowed: AllowedNames, action: object, values: object) -> 
         validate(allowed, value) for validate, value in zip(validators, given, strict=True)
     ):
         raise InputError([f"{action}: invalid arguments: {', '.join(given) or 'none'}"], "reload the page")
+    if validators[0] is _is_service:
+        given[0] = allowed.services[given[0]]
     return tuple(argument.format(*given) for argument in template)

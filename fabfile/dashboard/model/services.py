@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 
+from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.service_health import Availability
 from nexus_agents.protocol.spec import ServiceSpec
 
@@ -46,6 +47,7 @@ class ServiceRow:
         scales: Whether to offer the Scale button.
         desired: The desired number of instances, if the service has one.
         job_host: The host on which a job is running.
+        app: The application. Empty if the cluster has only the default one.
     """
 
     name: str
@@ -60,6 +62,7 @@ class ServiceRow:
     scales: bool = False
     desired: int | None = None
     job_host: str = ""
+    app: str = ""
 
     @property
     def label(self) -> str:
@@ -72,11 +75,14 @@ class ServiceRow:
 
 
 def build_service_rows(evaluated: EvaluatedState) -> tuple[ServiceRow, ...]:
-    """Build one row per service. Services with problems come first, then the rest by name."""
+    """Build one row per service. Services with problems come first, then the rest by application and name."""
     specs = evaluated.diagnostics.specs if evaluated.diagnostics else {}
     traffic = evaluated.state.traffic or {}
     dead = {name for name, alive in evaluated.status.members.items() if not alive}
     managed = [_service_row(s, specs.get(s.name), traffic.get(s.name), dead) for s in evaluated.services.services]
+    if any(s.app != DEFAULT_APP for s in evaluated.services.services):
+        labeled = (replace(row, app=s.app) for row, s in zip(managed, evaluated.services.services, strict=True))
+        managed = sorted(labeled, key=lambda row: row.app)
     unmanaged = [
         ServiceRow(name, "ok" if passing >= count else "bad", ServiceState.UNMANAGED, f"{passing} of {count}")
         for name, (passing, count) in sorted(evaluated.status.unmanaged_services.items())

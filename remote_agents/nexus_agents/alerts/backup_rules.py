@@ -52,6 +52,7 @@ def backup_conditions(cluster: ClusterState, rules: Rules, now: float) -> Iterat
             yield Condition(
                 id=f"backup:{repository.volume}:{repository.destination}:{finding.kind}",
                 rule="backup",
+                app=cluster.app_of_volume(repository.volume),
                 text=single_line(repository.describe_finding(finding), _MAX_TEXT),
                 resolved_text=f"{repository.subject}: the finding `{finding.kind}` was repaired or accepted",
                 action=_CONSEQUENCES[finding.kind],
@@ -62,6 +63,7 @@ def backup_conditions(cluster: ClusterState, rules: Rules, now: float) -> Iterat
             yield Condition(
                 id=f"backup:{repository.volume}:{repository.destination}",
                 rule="backup",
+                app=cluster.app_of_volume(repository.volume),
                 text=single_line(repository.describe_problem(now), _MAX_TEXT),
                 resolved_text=f"{repository.subject} is no longer failing or overdue",
                 action=f"changes since the last good backup cannot be restored from {repository.destination}",
@@ -75,6 +77,7 @@ def backup_conditions(cluster: ClusterState, rules: Rules, now: float) -> Iterat
             yield Condition(
                 id=f"restore_drill:{name}",
                 rule="restore_drill",
+                app=cluster.app_of_volume(name),
                 text=single_line(volume.drill.describe_problem(now), _MAX_TEXT),
                 resolved_text=f"{volume.drill.subject} is no longer failing or overdue",
                 action="the running service is not affected, but its backups may not be restorable",

@@ -66,7 +66,9 @@ def _post(url: str, value: object, headers: Mapping[str, str] | None = None) -> 
 
 def _send_webhook(config: ChannelConfig, message: Notification) -> None:
     data = to_data(message)
-    payload = {key: data[key] for key in ("id", "title", "text", "state", "cluster", "urgent", "at")}
+    payload = {key: data[key] for key in ("id", "title", "text", "state", "cluster", "urgent", "at")} | {
+        "apps": message.apps
+    }
     template = config.get("body")
     if not template:
         _post(config["url"], payload, config.get("headers"))

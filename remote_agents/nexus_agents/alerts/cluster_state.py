@@ -57,6 +57,15 @@ class ClusterState:
     def desired(self) -> DesiredServices:
         return self.values.get(DesiredServices, keys.DESIRED_SERVICES) or DesiredServices(services={})
 
+    def app_of(self, service: str) -> str:
+        """Return the application of a service, or "" if it is not desired."""
+        spec = self.desired.services.get(service)
+        return spec.app if spec else ""
+
+    def app_of_volume(self, volume: str) -> str:
+        """Return the application that uses a volume, or "" if there is none."""
+        return next((spec.app for spec in self.desired.services.values() if volume in spec.pinned_volumes), "")
+
 
 def read_cluster_state(consul: Consul, certificates: ServedCertificates, previous: KvSnapshot | None = None) -> ClusterState:
     """Read the KV values in one transaction, then the health checks.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ..common.runtime import format_utc
 from ..protocol.alerts import Incident, Notification, NotificationState
+from ..protocol.applications import DEFAULT_APP
 from ..protocol.timing import format_duration
 from . import incidents
 
@@ -34,6 +35,7 @@ def format_message(cluster: str, due: incidents.DueIncidents, host: str, now: fl
         cluster=cluster,
         created_by=host,
         condition_ids=tuple(i.condition.id for i in reported),
+        apps=tuple(sorted({i.condition.app for i in reported} - {""})),
         at=now,
         pending_channels=(),
         first_sender=host,
@@ -48,6 +50,7 @@ def _replace_surrogates(text: str) -> str:
 def _format_firing(incident: Incident) -> str:
     condition = incident.condition
     lines = [f"{condition.text}. Since {format_utc(incident.since)}."]
+    lines += [f"Application: {condition.app}"] if condition.app not in ("", DEFAULT_APP) else []
     lines += [f"Impact: {condition.action}"] if condition.action else []
     lines += [f"Next: {condition.next_command}"] if condition.next_command else []
     return "\n".join(lines)

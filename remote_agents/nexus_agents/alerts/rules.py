@@ -7,6 +7,7 @@ about themselves.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
 
 from ..common.runtime import format_utc
 from ..protocol import keys
@@ -177,6 +178,7 @@ def service_conditions(cluster: ClusterState, rules: Rules, once_ready: Collecti
             yield Condition(
                 id=f"release:{name}:{single_line(release.run_id)}",
                 rule="release",
+                app=cluster.app_of(name),
                 text=f"the release command of {name} failed: {single_line(release.reason) or 'unknown reason'}",
                 resolved_text=f"the release command of {name} is no longer failing",
                 action="the previous version keeps running; the new version does not start",
@@ -195,6 +197,7 @@ def _shortage_conditions(cluster: ClusterState, min_duration: float, once_ready:
             yield Condition(
                 id=f"service_short:{name}",
                 rule="service_short",
+                app=cluster.app_of(name),
                 text=f"{subject}: {verdict.passing} of {verdict.expected} instances are healthy",
                 resolved_text=f"service {name} has all its instances again",
                 action=_shortage_action(cluster, name, instances.get(name, ())),
@@ -230,6 +233,7 @@ def _rollout_conditions(cluster: ClusterState, min_duration: float) -> Iterator[
             yield Condition(
                 id=f"rollout:{name}:{rollout.revision}",
                 rule="rollout",
+                app=cluster.app_of(name),
                 text=f"the new version of {name} {'was reverted' if is_reverted else 'failed'}: {cause}",
                 resolved_text=f"{name} no longer has a failed rollout",
                 action="the previous version runs until the next deploy; data and release commands are not reverted"
@@ -255,6 +259,7 @@ def _job_conditions(cluster: ClusterState, min_duration: float) -> Iterator[Cond
         yield Condition(
             id=f"job:{name}",
             rule="job",
+            app=cluster.app_of(name),
             text=text,
             resolved_text=f"job {name} is no longer failing",
             action="the run is not retried",
@@ -280,7 +285,7 @@ def _crash_conditions(cluster: ClusterState, min_duration: float) -> Iterator[Co
     for host, report in current_reports(cluster.values, cluster.alive).items():
         for name, instance in sorted(report.services.items()):
             if condition := _crash_condition(name, host, instance, min_duration):
-                yield condition
+                yield replace(condition, app=cluster.app_of(keys.service_of(name)))
 
 
 def _crash_condition(name: str, host: str, report: InstanceReport, min_duration: float) -> Condition | None:

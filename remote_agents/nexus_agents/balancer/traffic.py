@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, BinaryIO
 
 from ..protocol import routes as protocol_routes
+from ..protocol.applications import DEFAULT_APP
 from .caddy.config import validate_routes
 from .routes import CATCH_ALL, Route, domain_matches, order_routes
 
@@ -32,6 +33,7 @@ class TrafficCounter:
         self._file: BinaryIO | None = None
         self._valid: tuple[Sequence[protocol_routes.Route], list[Route]] = ([], [])
         self._counts: dict[str, _ServiceCounter] = {}
+        self._apps: dict[str, dict[str, str]] = {}  # the `app` field of each service in a named application
         self._open()
         if self._file:
             self._file.seek(0, os.SEEK_END)  # earlier requests belong to the previous agent process
@@ -41,15 +43,16 @@ class TrafficCounter:
 
         Returns:
             {service: {"codes": {"2xx": requests}, "buckets": [[upper bound in seconds or None, requests]],
-            "seconds": total duration}}
+            "seconds": total duration}}, and "app" in a named application
         """
         routes = self._routes()
         if routes is not self._valid[0]:
             self._valid = routes, order_routes(validate_routes(routes)[0])
+            self._apps |= {route.service: {"app": route.app} for route in routes if route.app != DEFAULT_APP}
         for lines, weight in self._read_new_lines():
             for line in lines:
                 self._count(line, weight)
-        return {name: count.stats() for name, count in self._counts.items()}
+        return {name: count.stats() | self._apps.get(name, {}) for name, count in self._counts.items()}
 
     def _count(self, line: bytes, weight: float) -> None:
         try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from ..protocol.applications import DEFAULT_APP
 from ..protocol.keys import service_of, slot_of
 from ..protocol.monitoring import AgentStats, BalancerStats, InstanceStats, OrchestratorStats, TrafficStats, WorkerStats
 from .openmetrics import Sample
@@ -21,10 +22,16 @@ def agent_samples(stats: Mapping[str, AgentStats | None]) -> Iterator[Sample]:
         yield from _balancer_samples(balancer.traffic)
 
 
+def _service_labels(service: str, app: str) -> dict[str, str]:
+    return {"service": service} | ({} if app == DEFAULT_APP else {"app": app})
+
+
 def _service_samples(services: Mapping[str, InstanceStats]) -> Iterator[Sample]:
     for name, instance in sorted(services.items()):
         # Prometheus reserves the label `instance`. Slot 1 has no label, so that its series continue after an upgrade.
-        labels = {"service": service_of(name)} | ({"slot": str(slot_of(name))} if slot_of(name) > 1 else {})
+        labels = _service_labels(service_of(name), instance.app) | (
+            {"slot": str(slot_of(name))} if slot_of(name) > 1 else {}
+        )
         yield Sample("nexus_service_up", instance.up, labels)
         yield Sample("nexus_service_restarts", instance.restarts, labels)
         if instance.cpu_seconds is not None:
@@ -49,11 +56,12 @@ def _balancer_samples(traffic: Mapping[str, TrafficStats]) -> Iterator[Sample]:
     """Yield the request counters and the latency histogram, whose buckets are cumulative."""
     family = "nexus_balancer_request_duration_seconds"
     for name, stats in sorted(traffic.items()):
+        labels = _service_labels(name, stats.app)
         for code, count in sorted(stats.codes.items()):
-            yield Sample("nexus_balancer_requests", count, {"service": name, "code": code})
+            yield Sample("nexus_balancer_requests", count, {**labels, "code": code})
         total = 0
         for limit, count in stats.buckets:
             total += count
-            yield Sample(family, total, {"service": name, "le": "+Inf" if limit is None else str(float(limit))}, "_bucket")
-        yield Sample(family, total, {"service": name}, "_count")
-        yield Sample(family, stats.seconds, {"service": name}, "_sum")
+            yield Sample(family, total, {**labels, "le": "+Inf" if limit is None else str(float(limit))}, "_bucket")
+        yield Sample(family, total, labels, "_count")
+        yield Sample(family, stats.seconds, labels, "_sum")

@@ -35,8 +35,8 @@ class Family(NamedTuple):
     labels: tuple[str, ...] = ()
 
 
-_DEVICE, _MOUNT, _SERVICE = ("device",), ("mountpoint",), ("service",)
-_INSTANCE = ("service", "slot")
+_DEVICE, _MOUNT, _SERVICE = ("device",), ("mountpoint",), ("service", "app")
+_INSTANCE = ("service", "app", "slot")
 _VOLUME, _REPOSITORY = ("volume",), ("volume", "destination")
 
 FAMILIES: Mapping[str, Family] = {
@@ -73,7 +73,7 @@ FAMILIES: Mapping[str, Family] = {
     "nexus_orchestrator_epoch": Family("gauge", "Epoch of the primary, which increases with each failover."),
     "nexus_orchestrator_cycle_duration_seconds": Family("summary", "Duration of cycles run as the primary.", "seconds"),
     "nexus_orchestrator_placements": Family("gauge", "Services that the primary has placed on the worker.", "", ("worker",)),
-    "nexus_balancer_requests": Family("counter", "Requests by service and status class.", "", ("service", "code")),
+    "nexus_balancer_requests": Family("counter", "Requests by service and status class.", "", (*_SERVICE, "code")),
     "nexus_balancer_request_duration_seconds": Family("histogram", "Request duration by service.", "seconds", _SERVICE),
     "nexus_backup_healthy": Family("gauge", "0 if the backup has failed or is overdue.", "", _REPOSITORY),
     "nexus_backup_last_success_timestamp_seconds": Family(

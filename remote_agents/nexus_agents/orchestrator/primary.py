@@ -148,6 +148,7 @@ class PrimaryLoop:
             return "no hosts have been published yet: nothing was changed"
         self._mark_stale_reports()
         published = self._view.desired_specs()
+        self._lock.service_apps |= {name: spec.app for name, spec in (published.services if published else {}).items()}
         fenced = fenced_services(self._view.volume_placements(), published, self._assignments)
         reports = self._relevant_reports(hosts, self._assignments, fenced)
         drains, pauses = self._view.drains(), self._view.pauses(wall_time())

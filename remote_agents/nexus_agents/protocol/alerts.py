@@ -28,6 +28,7 @@ class Condition:
     action: str = ""  # what the cluster does about it
     next_command: str = ""
     host: str = ""  # empty for the whole cluster
+    app: str = field(default="", metadata=wire(omit=True))  # empty unless it is about a service or a volume
     min_duration: float = 0.0  # seconds before it is sent
     started_at: float | None = None
     level: int = 0  # an increase is sent again
@@ -84,6 +85,7 @@ class Notification(Extensible):
     cluster: str = field(default="", metadata=LENIENT)
     created_by: str = field(default="", metadata=LENIENT)
     condition_ids: tuple[str, ...] = ()
+    apps: tuple[str, ...] = field(default=(), metadata=wire(omit=True, lenient=True))  # those of its conditions
     at: float = field(metadata=TIMESTAMP)
     pending_channels: tuple[str, ...]
     first_sender: str

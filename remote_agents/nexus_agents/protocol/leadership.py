@@ -67,13 +67,14 @@ class EventKind(StrEnum):
 class Event:
     """An action of the primary, which writes it to `keys.event_key` in the same transaction.
 
-    The last four fields have defaults because the lock fills them in when it commits the event.
+    The last five fields have defaults because the lock fills them in when it commits the event.
     """
 
     kind: EventKind = field(default=EventKind.UNKNOWN, metadata=LENIENT)
     text: str
     service: str | None = field(default=None, metadata=wire(omit=True, lenient=True))
     target: str | None = field(default=None, metadata=wire(omit=True, lenient=True))  # the affected host
+    app: str | None = field(default=None, metadata=wire(omit=True, lenient=True))  # of `service`
     at: float = field(default=0.0, metadata=TIMESTAMP)
     epoch: int = 0
     host: str = ""  # the primary

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum
 
+from .applications import DEFAULT_APP
 from .codec import (
     OPTIONAL,
     TIMESTAMP,
@@ -58,6 +59,7 @@ class InstanceStats:
     cpu_seconds: float | None = None
     memory_bytes: float | None = None
     check_seconds: float | None = None  # the duration of its last HTTP or TCP check, if that passed
+    app: str = field(default=DEFAULT_APP, metadata=OPTIONAL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,6 +87,7 @@ class TrafficStats:
     codes: Mapping[str, int]  # status -> requests
     buckets: tuple[tuple[float | None, int], ...]  # upper bound in seconds or None, and a non-cumulative count
     seconds: float  # total duration
+    app: str = field(default=DEFAULT_APP, metadata=OPTIONAL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -22,6 +22,7 @@ from typing import NamedTuple
 
 from ..common.runtime import Thread, now, sleep
 from ..common.unix_http import UnixConnection
+from ..protocol.applications import DEFAULT_APP
 from ..protocol.assignments import Assignment
 from ..protocol.keys import SERVICES_SLICE, instance_id, unit_name
 from ..protocol.monitoring import InstanceStats, WorkerStats
@@ -218,6 +219,7 @@ class ServiceStats:
     ) -> None:
         self._report, self._assignments, self._check_duration = report, assignments, check_duration
         self._totals = CpuTotals()
+        self._apps: dict[str, str] = {}  # by instance, because one that is stopping has no spec
 
     def stats(self) -> WorkerStats:
         """Return the state and resource usage of every instance except job runs."""
@@ -233,6 +235,7 @@ class ServiceStats:
         }
         if unmeasured := [name for name, usage in usages.items() if usage is None]:
             usages |= self._usage_from_processes(unmeasured)
+        self._apps = {n: specs[n].app if n in specs else self._apps.get(n, DEFAULT_APP) for n in services}
         instances = {}
         for name, instance in services.items():
             cpu, memory = usages[name] or (None, None)
@@ -242,6 +245,7 @@ class ServiceStats:
                 cpu_seconds=cpu,
                 memory_bytes=memory,
                 check_seconds=self._check_duration(name),
+                app=self._apps[name],
             )
         return WorkerStats(services=instances)
 

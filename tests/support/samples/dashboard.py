@@ -129,6 +129,12 @@ def six_hosts(now: float) -> DashboardState:
     return healthy_state(SIX_HOSTS, SHOP, now)
 
 
+def applications(now: float) -> DashboardState:
+    named = (("shop", "web"), ("shop", "db"), ("shop-staging", "web"), ("blog", "web"))
+    services = [service("api", "w1"), *(replace(service(f"{app}_{name}", "w1", "w2"), app=app) for app, name in named)]
+    return healthy_state(SIX_HOSTS, tuple(sorted(services, key=lambda s: s.name)), now)
+
+
 def thirty_hosts(now: float) -> DashboardState:
     """Return a large cluster with traffic statistics and 24 hours of host history."""
     names = [host.name for host in THIRTY_HOSTS.hosts_with_role("worker")]
@@ -225,6 +231,7 @@ def nothing_deployed(now: float) -> DashboardState:
 
 CASES: Mapping[str, Callable[[float], DashboardState]] = {
     "six": six_hosts,
+    "applications": applications,
     "thirty": thirty_hosts,
     "one-dead": one_dead,
     "no-primary": no_primary,

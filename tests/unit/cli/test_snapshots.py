@@ -23,6 +23,7 @@ from fabfile.deploy.plan.diff import diff_host
 from fabfile.deploy.plan.planner import DeployPlan
 from fabfile.deploy.views import show_plan
 from fabfile.doctor.model import Diagnostics
+from fabfile.health.model import ClusterHealth
 from fabfile.volumes.model import Placement, VolumeDirectory, VolumeSurvey
 from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import VolumeMount
@@ -31,7 +32,7 @@ from tests.support.messages import make_spec
 from tests.support.samples import drill_records
 from tests.support.samples.backup_health import backup_health, failing_values
 from tests.support.samples.cluster import ADDRESSES, CLUSTER, CONTEXT, SECRETS, desired_manifest, facts_for
-from tests.support.samples.dashboard import one_dead, six_hosts
+from tests.support.samples.dashboard import applications, one_dead, six_hosts
 from tests.support.samples.diagnostics import GB, NOW, make_diagnostics
 
 SNAPSHOTS = GOLDEN_DIR / "commands"
@@ -111,6 +112,12 @@ def sample_diagnostics() -> dict[str, Diagnostics]:
     return {"healthy": diagnostics(six_hosts(NOW)), "w2 is down": diagnostics(one_dead(NOW))}
 
 
+def applications_health() -> ClusterHealth:
+    diagnostics = applications(NOW).diagnostics
+    assert diagnostics
+    return diagnostics.health
+
+
 def record_status(session: Session) -> None:
     routes = [Route(service="api", domain="shop.example.org", path="/api"), Route(service="web", domain="shop.example.org")]
     session.stub("health.commands.fetch_routes", routes)
@@ -118,12 +125,19 @@ def record_status(session: Session) -> None:
         session.stub("health.commands.fetch_cluster_health", diagnostics.health)
         session.run("status", case)
     session.run("status --verbose", case)
+    urls = {"shop_web": "shop.example.org", "shop-staging_web": "staging.example.org"}
+    session.stub("health.commands.fetch_routes", [Route(service=name, domain=domain) for name, domain in urls.items()])
+    session.stub("health.commands.fetch_cluster_health", applications_health())
+    session.run("status", "several applications")
 
 
 def record_service_list(session: Session) -> None:
     for case, diagnostics in sample_diagnostics().items():
         session.stub("services.commands.fetch_services_health", diagnostics.health.consul.services_health)
         session.run("service.list", case)
+    session.stub("services.commands.fetch_services_health", applications_health().consul.services_health)
+    session.run("service.list", "several applications")
+    session.run("service.list --name web", "several applications")
 
 
 def record_doctor(session: Session) -> None:

@@ -97,6 +97,12 @@ def test_instances_on_one_host_share_a_chip(browser: Any, run_dashboard: Start) 
     assert "web(50)" in text(browser, "#hosts")
 
 
+def test_application_column_appears_only_with_a_named_application(browser: Any, run_dashboard: Start) -> None:
+    for case, first in (("six", ""), ("applications", "blog")):
+        show(browser, run_dashboard(CASES[case](time.time())))
+        assert text(browser, "#services [data-name=app]") == first
+
+
 def test_last_backup_and_proven_restore_are_visible(browser: Any, run_dashboard: Start) -> None:
     show(browser, run_dashboard(CASES["failing-backups"](time.time())))
     assert re.search(r"(?s)nearby: \d min ago · now failing.*offsite.*5 h ago", text(browser, "#backups"))

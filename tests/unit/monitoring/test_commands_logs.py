@@ -87,6 +87,7 @@ def test_filters_are_passed_to_journalctl(workdir: Path) -> None:
     assert json.loads(result.stdout) == {
         "at": "2023-11-14T22:13:20.000002+00:00",
         "host": "w1",
+        "app": None,
         "unit": "nexus-svc-web",
         "message": "Traceback\n  line 2",
         "priority": "info",

@@ -66,6 +66,7 @@ class FencedLock:
         self._lock_session: str | None = None  # the session that acquired the lock for the current term
         self._epoch_index = 0  # the epoch key's ModifyIndex in this term; any later election changes it
         self._events, self._heartbeats, self._unpruned = 0, 0, 0
+        self.service_apps: dict[str, str] = {}  # for events; it includes services that were removed
         self._lease = Lease(timing.lease)
         self.epoch = 0
 
@@ -214,7 +215,14 @@ class FencedLock:
     def _event(self, epoch: int, session: str, event: Event) -> dict[str, Any]:
         """Return the write of an event. Its key, the epoch and a counter, is unique because an epoch has one writer."""
         self._events += 1
-        event = replace(event, at=round(wall_time(), 3), epoch=epoch, host=self._host, session=session)
+        event = replace(
+            event,
+            app=self.service_apps.get(event.service or ""),
+            at=round(wall_time(), 3),
+            epoch=epoch,
+            host=self._host,
+            session=session,
+        )
         return set_operation(keys.event_key(epoch, self._events), to_data(event))
 
     def _read_epoch(self) -> int:

@@ -45,7 +45,7 @@ RestartSec=200ms
 TimeoutStopSec={stop}
 KillMode={kill_mode}
 SyslogIdentifier={name}
-LogExtraFields=NEXUS_SERVICE={service} NEXUS_REVISION={value}
+LogExtraFields=NEXUS_SERVICE={service} NEXUS_REVISION={value}{app}
 CPUAccounting=yes
 Slice={slice}
 CPUWeight=100
@@ -95,6 +95,7 @@ def render_unit(spec: ServiceSpec, host: str = "") -> str:
         stop=f"{spec.stop_timeout + has_stop_script * _STOP_MARGIN:g}",
         kill_mode="mixed" if has_stop_script else "control-group",
         service=spec.name,
+        app="" if spec.app == DEFAULT_APP else f" NEXUS_APP={spec.app}",
         slice=SERVICES_SLICE,
     )
     oneshot = (

@@ -8,8 +8,11 @@ import pytest
 
 from nexus_agents.alerts.certificates import Certificate
 from nexus_agents.alerts.cluster_state import ClusterState
+from nexus_agents.alerts.incidents import DueIncidents
+from nexus_agents.alerts.messages import format_message
 from nexus_agents.alerts.rules import dns_conditions, host_conditions, service_conditions
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.alerts import Incident
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.dns import DnsStatus, DomainStatus, RecordState
 from nexus_agents.protocol.hosts import Drain
@@ -101,3 +104,12 @@ def test_stop_for_a_backup_is_not_an_outage(host: str, failures: int, is_down: b
     values = {keys.DESIRED_SERVICES: DesiredServices(services={"web": make_spec()}), keys.report_key(host): report}
     cluster = ClusterState(kv_snapshot({**ASSIGNED, **values}), alive={"w1": True, host: True})
     assert any(service_conditions(cluster, {"service_short": 60}, ["web"])) == is_down
+
+
+@pytest.mark.parametrize("app", ["default", "shop"])
+def test_notification_names_the_application_of_a_service(app: str) -> None:
+    desired = DesiredServices(services={"shop_web": make_spec("shop_web", app=app)})
+    cluster = ClusterState(kv_snapshot({keys.DESIRED_SERVICES: desired}))
+    [condition] = service_conditions(cluster, {"service_short": 60}, [])
+    message = format_message("prod", DueIncidents([Incident(condition=condition, since=0)], [], []), "m1", 0)
+    assert (message.apps, "Application: " in message.text) == ((app,), app == "shop")

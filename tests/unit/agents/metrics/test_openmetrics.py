@@ -93,7 +93,7 @@ def test_samples_match_declared_units_and_labels() -> None:
         assert name.endswith(f"_{family.unit}") if family.unit else not name.endswith(("_seconds", "_bytes"))
     for sample in (*host_samples(), *agent_samples(AGENT_STATS)):
         family = FAMILIES[sample.family]
-        assert set(sample.labels) - {"le", "slot"} == set(family.labels) - {"slot"}, sample
+        assert set(sample.labels) - {"le", "slot", "app"} == set(family.labels) - {"slot", "app"}, sample
         assert (sample.suffix or SUFFIXES[family.kind][0]) in SUFFIXES[family.kind]
 
 

@@ -9,7 +9,7 @@ from fabfile.common.errors import InputError
 from fabfile.console.prompts import expected_answer
 from fabfile.dashboard.model.actions import ACTIONS, AllowedNames, build_action_argv
 
-ALLOWED = AllowedNames(("web",), ("w1",), ("kill-primary",))
+ALLOWED = AllowedNames({"web": "web", "api": "default_api"}, ("w1",), ("kill-primary",))
 
 
 @pytest.mark.parametrize(
@@ -17,6 +17,7 @@ ALLOWED = AllowedNames(("web",), ("w1",), ("kill-primary",))
     [
         ("restart", ["web"], "service.restart web"),
         ("scale", ["web", "3"], "service.scale web 3"),
+        ("scale", ["api", "3"], "service.scale default_api 3"),
         ("drain", ["w1"], "host.drain w1"),
         ("undrain", ["w1"], "host.undrain w1"),
         ("drill-plan", ["kill-primary"], "chaos.kill-primary --dry-run"),
