@@ -6,7 +6,6 @@ In the project of the application `shop`, `web` means `shop_web`, and with `--en
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 
@@ -80,10 +79,7 @@ def spell_name(project: str, owner: str, name: str) -> str:
 
 def project_app(cluster: Cluster, env: str = "") -> str:
     """Return the application of the project and `--env`. Raises InputError if either is invalid."""
-    app = load_application(cluster.source.parent).name
-    if env and not re.fullmatch(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?", env):
-        raise InputError([f"--env {quote_value(env)}: must be the name of an environment"], "--env staging")
-    return f"{app}-{env}" if env else app
+    return load_application(cluster.source.parent, env).name
 
 
 def resolve_service(cluster: Cluster, name: str, env: str = "") -> str:

@@ -75,7 +75,7 @@ def test_miss_suggests_names_that_work_in_this_project() -> None:
         ("services:\n  app: [x\n", "", "default"),
         ("app: shop\nservices: {web: {prot: 1}}\n", "", "shop"),
         ("services: {web: [\napp: 'shop'  # a comment\n", "", "shop"),
-        ("app: shop\n", "pr-12", "shop-pr-12"),
+        ("app: shop\nenvironments: {pr-12: {}}\n", "pr-12", "shop-pr-12"),
     ],
 )
 def test_application_is_read_from_an_invalid_file(tmp_path: Path, text: str | None, env: str, expected: str) -> None:
