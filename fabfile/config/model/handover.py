@@ -1,0 +1,171 @@
+"""Plan how routes move between the services of an application without an outage.
+
+If a route gets another service, as in a rename, a deploy publishes twice. First it adds the new services, but keeps the old
+routes and services. It publishes the rest once the new services are healthy. The agents know nothing of this, so a deploy
+that fails or is interrupted leaves the old service serving, and the next one plans the same handover.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+
+from nexus_agents.protocol.applications import short_name
+from nexus_agents.protocol.routes import Route
+from nexus_agents.protocol.spec import PortProtocol, ServiceSpec
+
+from .service import writes_data
+
+Specs = Mapping[str, ServiceSpec]
+
+
+@dataclass(frozen=True, slots=True)
+class Publication:
+    """The specs and routes of one application."""
+
+    specs: Specs
+    routes: Sequence[Route]
+
+
+@dataclass(frozen=True, slots=True)
+class RouteMove:
+    """A route that another service takes over.
+
+    Attributes:
+        receivers: The services that must be healthy first: the route's own, its `forward_auth` service, or both.
+        obstacle: Why the old and the new service cannot run at once, such as `both use the volume data`. Otherwise empty.
+    """
+
+    route: Route
+    previous: Route
+    receivers: tuple[str, ...]
+    obstacle: str = ""
+
+    @property
+    def description(self) -> str:
+        """The line for the plan."""
+        url, receivers = self.route.domain + self.route.path, ", ".join(self.receivers)
+        if self.obstacle:
+            return f"{url} is down until {receivers} is healthy: {self.obstacle}"
+        return f"{url} switches to {receivers} once that is healthy"
+
+
+@dataclass(frozen=True, slots=True)
+class Handover:
+    """The moves of a deploy. `interim` is what to publish first, or None if one publication is enough."""
+
+    moves: tuple[RouteMove, ...] = ()
+    interim: Publication | None = None
+
+    @property
+    def receivers(self) -> set[str]:
+        """The services to wait for between the two publications."""
+        return {name for move in self.moves if not move.obstacle for name in move.receivers}
+
+    def without_overlap(self, obstacle: str) -> Handover:
+        """Return the handover that moves all routes at once."""
+        return Handover(tuple(replace(move, obstacle=move.obstacle or obstacle) for move in self.moves))
+
+
+def plan_handover(published: Publication, desired: Publication) -> Handover:
+    """Find the routes that change their service, and what to publish until the new services are healthy."""
+    obstacles = {name: _find_obstacle(spec, published.specs, desired.specs) for name, spec in published.specs.items()}
+    moves = tuple(move for route in desired.routes if (move := _find_move(route, published, obstacles)))
+    handover, gradual = Handover(moves), [move for move in moves if not move.obstacle]
+    if not gradual:
+        return handover
+    postponed = [move.route for move in gradual]
+    immediate = [route for route in desired.routes if route not in postponed]
+    retained = [
+        rest
+        for old in published.routes
+        if any(_overlap(old, route) for route in postponed) and (rest := _without_claimed_domains(old, immediate))
+    ]
+    # The new version of an owner may no longer handle the route. It cannot wait if others need its release command.
+    owners = {name for route in (*retained, *(move.previous for move in gradual)) for name in _targets(route)}
+    owners -= handover.receivers | {name for spec in desired.specs.values() for name in spec.awaited_releases}
+    # A removed service without a route stays too, because the old owner may call it.
+    removed = {name for name, spec in published.specs.items() if name not in desired.specs and not spec.is_job}
+    old = {name: spec for name, spec in published.specs.items() if name in owners | removed and not obstacles[name]}
+    routes = sorted((*immediate, *retained), key=lambda route: (route.domain, route.path))
+    specs = {name: _interim_spec(spec, published.specs, old.values(), retained) for name, spec in desired.specs.items()}
+    specs |= old
+    return Handover(moves, Publication(specs, [route for route in routes if route.service in specs]))
+
+
+def _find_move(route: Route, published: Publication, obstacles: Mapping[str, str]) -> RouteMove | None:
+    """Return the move if other services handle the route's requests now. A static site needs no time to start."""
+    needed = _targets(route) - ({route.service} if route.static_only else set())
+    for domain in route.domains:
+        candidates = [old for old in published.routes if domain in old.domains and old.service in published.specs]
+        enclosing = [old for old in candidates if _contains(old.path, route.path)]
+        previous = max(enclosing, key=lambda old: len(old.path), default=None)
+        # An added restriction must not wait, so a route whose only change is a new `forward_auth` does not.
+        if previous and (receivers := needed - _targets(previous)) and (replaced := _targets(previous) - _targets(route)):
+            obstacle = next(filter(None, map(obstacles.get, sorted(replaced))), "")
+            return RouteMove(route, previous, tuple(sorted(receivers)), obstacle)
+    return None
+
+
+def _targets(route: Route) -> set[str]:
+    """Return the services without which the route's requests fail."""
+    return {route.service, route.forward_auth.service} if route.forward_auth else {route.service}
+
+
+def _prefix(path: str) -> str:
+    return f"{path.lower().rstrip('/')}/"  # Caddy matches paths case-insensitively
+
+
+def _contains(outer: str, inner: str) -> bool:
+    return _prefix(inner).startswith(_prefix(outer))
+
+
+def _overlap(one: Route, other: Route) -> bool:
+    return not set(one.domains).isdisjoint(other.domains) and (
+        _contains(one.path, other.path) or _contains(other.path, one.path)
+    )
+
+
+def _without_claimed_domains(old: Route, routes: Sequence[Route]) -> Route | None:
+    """Return the route without the domains for which `routes` have its path, or None if no domain remains."""
+    claimed = {domain for route in routes if _prefix(route.path) == _prefix(old.path) for domain in route.domains}
+    domains = [domain for domain in old.domains if domain not in claimed]
+    if not domains:
+        return None
+    rest = replace(old, domain=domains[0], aliases=tuple(domains[1:]))
+    return rest if rest.domain == old.domain else replace(rest, redirect=False, custom_certificate=False)
+
+
+def _find_obstacle(spec: ServiceSpec, published: Specs, desired: Specs) -> str:
+    """Return why a published version must not run beside the other desired services, or an empty string."""
+    if spec.exclusive and spec.name not in desired:
+        return f"{spec.name} has update: stop-first"
+    for name, other in desired.items():
+        added = _claims(other) - (_claims(published[name]) if name in published else set())
+        if name != spec.name and (common := added & _claims(spec)):
+            return f"{spec.name} and {name} both use {min(common)}"
+    return ""
+
+
+def _claims(spec: ServiceSpec) -> set[str]:
+    """Return what two services must not start to use at once, as text for the plan."""
+    ports = {(port.host, port.protocol) for port in spec.ports if port.public or spec.uses_host_ports}
+    if spec.uses_host_ports and spec.port:
+        ports.add((spec.port, PortProtocol.TCP))
+    return {
+        *(f"the port {number}/{protocol}" for number, protocol in ports),
+        *(f"the volume {mount.source}" for mount in spec.volumes if writes_data(mount) and not mount.shared),
+        *(f"the device {device.partition(':')[0]}" for device in spec.options.devices),
+    }
+
+
+def _interim_spec(
+    spec: ServiceSpec, published: Specs, old: Collection[ServiceSpec], retained: Sequence[Route]
+) -> ServiceSpec:
+    """Adapt a desired spec to the old services and routes. These fields are not part of the revision."""
+    others = (other for other in old if other.name != spec.name)
+    taken = {name for other in others for name in (short_name(other.app, other.name), other.hostname, *other.aliases)}
+    spec = replace(spec, aliases=tuple(alias for alias in spec.aliases if alias not in taken))
+    if not spec.routed and spec.name in published and any(route.service == spec.name for route in retained):
+        return replace(spec, routed=True, check_host=published[spec.name].check_host)
+    return spec
