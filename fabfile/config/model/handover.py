@@ -133,7 +133,7 @@ def _without_claimed_domains(old: Route, routes: Sequence[Route]) -> Route | Non
     if not domains:
         return None
     rest = replace(old, domain=domains[0], aliases=tuple(domains[1:]))
-    return rest if rest.domain == old.domain else replace(rest, redirect=False, custom_certificate=False)
+    return rest if rest.domain == old.domain else replace(rest, redirect=False, custom_certificate="")
 
 
 def _find_obstacle(spec: ServiceSpec, published: Specs, desired: Specs) -> str:
