@@ -23,7 +23,7 @@ from ..protocol.codec import MAX_TEXT, try_from_data
 from ..protocol.hosts import Drain
 from ..protocol.leadership import Heartbeat
 from ..protocol.network import ClusterHost, DesiredHosts, TableVersion
-from ..protocol.reports import InstanceState, WorkerReport
+from ..protocol.reports import InstanceState, WaitReason, WorkerReport
 from ..protocol.spec import DesiredServices
 from .admission import MAX_INSTANCES
 from .election.promotion import PromotionRequest, parse_request
@@ -327,6 +327,12 @@ def observed_instances(reports: InstanceReports, workers: Mapping[str, Worker]) 
             # A job run has no check result.
             passing = report.state is InstanceState.RUNNING and report.passing is not False and worker.reachable
             instances[name, host] = Instance(
-                report.revision or "", passing, report.state, report.failures, report.note, busy=report.check_timed_out
+                report.revision or "",
+                passing,
+                report.state,
+                report.failures,
+                report.note,
+                busy=report.check_timed_out,
+                lacks_version=report.wait_reason is WaitReason.MISSING_VERSION,
             )
     return instances

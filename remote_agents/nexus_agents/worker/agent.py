@@ -26,7 +26,7 @@ from ..protocol.spec import ServiceSpec
 from ..protocol.timing import configured_profile
 from . import network, systemd
 from .drain import Drains
-from .files import assets, staging
+from .files import assets, source, staging
 from .health.checks import HealthChecks
 from .health.failure_reason import MAX_REASON_LENGTH, FailureReasons
 from .health.publisher import HealthPublisher
@@ -380,6 +380,8 @@ class WorkerAgent:
 
     def _start_blocker(self, spec: ServiceSpec) -> Wait | None:
         index = self._assignments.index if self._assignments else 0
+        if note := source.start_blocker(spec):
+            return Wait(WaitReason.MISSING_VERSION, note)
         if note := staging.start_blocker(spec, RUNTIME_DIR) or self._volumes.start_blocker(spec, index):
             return Wait(WaitReason.MISSING_INPUT, note)
         if note := self._backup_stops.note(spec):

@@ -20,6 +20,7 @@ from .replicas import is_up
 
 MAX_FAILURES = 5  # exits without a passing check in between, as reported by the worker
 START_TIMEOUT = 60.0  # seconds for which an instance may be down on the primary's clock, in addition to its start_period
+MISSING_VERSION_TIMEOUT = 3.0  # seconds; until then, the worker's report may describe its previous assignment
 BACKOFF_DURATION = 600.0  # seconds
 MAX_PER_SERVICE = 2  # workers to avoid per revision; if it also fails on a third, the service itself is the cause
 MAX_TOTAL = 200  # so that the value fits in one transaction
@@ -102,6 +103,9 @@ class BackoffTracker:
         # If most workers time out at once, the cause is shared (lost tokens, for example), and moving would not help.
         widespread = len(timed_out_hosts) > 1 and 2 * len(timed_out_hosts) > sum(w.alive for w in observed.workers.values())
         for service, host, instance, seconds in down:
+            if instance and instance.lacks_version and seconds >= MISSING_VERSION_TIMEOUT:
+                # The host is certainly the cause, so MAX_PER_SERVICE does not apply.
+                self.add(service.name, service.revision, host, instance.note, unix_now)
             self._evaluate(service, host, instance, 0.0 if widespread else seconds, unix_now)
         return self._backoffs != before
 

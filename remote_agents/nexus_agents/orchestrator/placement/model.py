@@ -85,6 +85,7 @@ class Instance:
         failures: The number of exits since it last passed.
         note: The worker's explanation, for display only.
         busy: Its check has timed out, so it may still be working on requests.
+        lacks_version: Its source or local image is not on the host.
     """
 
     revision: str
@@ -93,6 +94,7 @@ class Instance:
     failures: int = 0
     note: str = ""
     busy: bool = False
+    lacks_version: bool = False
 
 
 @dataclass(frozen=True, slots=True)

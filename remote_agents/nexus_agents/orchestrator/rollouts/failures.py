@@ -113,7 +113,10 @@ def _phase(instance: AssignedInstance, has_passed: bool) -> _Phase:
     report = instance.report
     if report is None or report.drilled or instance.is_up:
         return _Phase.UNTIMED
-    if report.state is InstanceState.PULL_FAILED or report.wait_reason is WaitReason.MISSING_INPUT:
+    if report.state is InstanceState.PULL_FAILED or report.wait_reason in (
+        WaitReason.MISSING_INPUT,
+        WaitReason.MISSING_VERSION,
+    ):
         return _Phase.BLOCKED
     if not instance.own_report or report.state in (InstanceState.PULLING, InstanceState.WAITING, InstanceState.STOPPING):
         return _Phase.UNTIMED

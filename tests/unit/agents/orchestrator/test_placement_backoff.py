@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -13,6 +14,7 @@ from nexus_agents.orchestrator.placement.backoff import (
     BACKOFF_DURATION,
     MAX_FAILURES,
     MAX_PER_SERVICE,
+    MISSING_VERSION_TIMEOUT,
     START_TIMEOUT,
     BackoffTracker,
 )
@@ -51,6 +53,19 @@ def test_max_failures_moves_the_instance_to_another_worker() -> None:
     assert plan_actions(tracker, cluster) == ["place web w2", "remove web w1"]
     plan = plan_placement(replace(cluster, backoffs=tracker.reasons()), desired_services("web=1"))
     assert [a.reason for a in plan.actions] == [f"w1 cannot run it ({REASON})", f"the worker cannot run it ({REASON})"]
+
+
+def test_instance_soon_leaves_every_worker_that_lacks_its_version() -> None:
+    tracker, lacking = BackoffTracker(), Instance("", False, InstanceState.WAITING, lacks_version=True)
+    for step, (host, successor) in enumerate(pairwise(HOSTS)):
+        cluster, now = make_state(" ".join(HOSTS), f"web@{host}?", **{host: lacking}), 10.0 * step
+        assert plan_actions(tracker, cluster, now=now) == []
+        assert plan_actions(tracker, cluster, now=now + MISSING_VERSION_TIMEOUT) == [
+            f"place web {successor}",
+            f"remove web {host}",
+        ]
+    cluster = make_state(" ".join(HOSTS), "web@w5?", w5=lacking)
+    assert [plan_actions(tracker, cluster, now=now) for now in (50.0, 60.0, 70.0)] == [[]] * 3  # no worker has it
 
 
 def test_fewer_failures_do_not_move_the_instance() -> None:

@@ -234,7 +234,11 @@ def test_uploaded_image_is_never_pulled(tmp_path: Path) -> None:
     image = "nexus.invalid/web:12ab"
     assert run_unit(tmp_path, "exit 0", image) == (0, [f"image inspect {image}"], "")
     code, calls, output = run_unit(tmp_path, "exit 1", image)
-    assert (code, set(calls), output) == (1, {f"image inspect {image}"}, "it is not on this host; inv deploy brings it\n")
+    assert (code, set(calls), output) == (
+        1,
+        {f"image inspect {image}"},
+        "it is not on this host; run inv deploy to upload it\n",
+    )
 
 
 @pytest.mark.parametrize("image", ["nginx", "me/app:1", "docker.io/me/app"])
