@@ -3,17 +3,29 @@
 from __future__ import annotations
 
 import http.client
+import subprocess
 import threading
 
 import pytest
 
 from fabfile.chaos.runner.load import LoadTarget, fetch, make_tls_context
-from tests.e2e.support.built_images import create_context, index_pages
+from tests.e2e.support.built_images import create_context, image_id, index_pages
 from tests.e2e.support.cluster_state import WORKERS
+from tests.e2e.support.instances import instances
 from tests.e2e.support.lab import Lab, eventually, service_hosts
 from tests.e2e.support.workloads import is_serving, set_services
 
 PAGES = LoadTarget("127.0.7.6", "pages.lab.test")
+SERVICE = {
+    "build": "pages",
+    "port": 8093,
+    "check": "/index.html",
+    "replicas": 2,
+    "domain": PAGES.domain,
+    "assets": "/www/assets",
+    "release": ["/tools/busybox", "true"],
+    "release_target": "tools",
+}
 
 
 class Browsers:
@@ -63,7 +75,7 @@ def write_version(lab: Lab, version: str) -> None:
         file.write_text(f"{version}\n")
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def pages_lab(services_lab: Lab) -> Lab:
     """The lab with version `one` of the service `pages`.
 
@@ -72,17 +84,7 @@ def pages_lab(services_lab: Lab) -> Lab:
     lab = services_lab
     create_context(lab, "pages")
     write_version(lab, "one")
-    pages = {
-        "build": "pages",
-        "port": 8093,
-        "check": "/index.html",
-        "replicas": 2,
-        "domain": PAGES.domain,
-        "assets": "/www/assets",
-        "release": ["/tools/busybox", "true"],
-        "release_target": "tools",
-    }
-    set_services(lab, {"pages": pages})
+    set_services(lab, {"pages": SERVICE})
     for idle in set(WORKERS) - set(service_hosts(lab, "boxed")):
         lab.run(idle, "systemctl stop docker.socket docker")
     lab.deploy()
@@ -105,3 +107,26 @@ def test_no_asset_is_missing_during_rollout(pages_lab: Lab) -> None:
         eventually(lambda: get("/assets/manifest")[1] == b"two\n")
     assert browsers.missing == []
     assert {*browsers.pages} == {"one", "two"}
+
+
+def test_worker_gets_only_a_verified_image_from_its_peers(pages_lab: Lab) -> None:
+    """This machine no longer has the earlier version, and the first origin offers other content under its name."""
+    lab, (forger, honest, target) = pages_lab, WORKERS
+    write_version(lab, "genuine")
+    lab.deploy()
+    running = instances(lab, "pages")[0]
+    name, genuine = lab.run(
+        running.host, f"docker inspect -f '{{{{.Config.Image}}}} {{{{.Image}}}}' {running.container}"
+    ).split()
+    subprocess.run(["docker", "image", "rm", "--force", "pages"], check=True)
+    write_version(lab, "forged")
+    lab.deploy()
+    lab.eventually(target, f"docker image rm {name}")
+    lab.run(forger, f"docker tag {genuine} saved && docker tag {image_id(lab, 'pages')} {name}")
+    set_services(lab, {"pages": SERVICE | {"replicas": 3}})
+    assert "does not match the deployed digest" in lab.deploy()
+    assert {lab.run(host, f"docker inspect -f '{{{{.Id}}}}' {name}").strip() for host in (honest, target)} == {genuine}
+
+    lab.run(forger, f"docker image rm {name} saved")  # its replica must move to another worker
+    lab.inv_ok("service.rollback", "pages", "--yes")
+    eventually(lambda: index_pages(lab, "pages") == {"genuine"})

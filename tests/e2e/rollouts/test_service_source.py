@@ -14,6 +14,7 @@ from threading import Thread
 
 import pytest
 
+from fabfile.artifacts.binaries import cache_dir
 from tests.e2e.support.cluster_state import WORKERS
 from tests.e2e.support.instances import http_get, instances
 from tests.e2e.support.lab import Lab, eventually, service_hosts
@@ -196,6 +197,9 @@ def test_scale_uploads_missing_source_of_the_active_version(programs: Programs) 
     """Scaling must use the running version, not what the source directory contains by now."""
     [host, *_] = (h for h in WORKERS if h not in service_hosts(programs.lab, "static"))
     programs.lab.run(host, f"rm -rf {RELEASES}/static")
+    for version in programs.releases(service_hosts(programs.lab, "static")[0]):  # as if another operator had deployed it
+        (cache_dir(os.environ) / "sources/manifests" / version).unlink(missing_ok=True)
+    (cache_dir(os.environ) / "sources/objects" / hashlib.sha256(programs.page().encode()).hexdigest()).unlink()
     active = programs.page()
     programs.set_page("unfinished")
     programs.lab.inv_ok("service.scale", "static", "3", "--yes")
