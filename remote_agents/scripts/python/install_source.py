@@ -253,9 +253,16 @@ def _add_files(missing: list[Entry], stdin: _Input, manifests: dict[Path, bytes]
         os.utime(entry.path, (entry.mtime, entry.mtime) if entry.mtime else None)
 
 
+def _owner(version: Path) -> str:
+    with suppress(OSError):
+        return version.with_name(".app").read_text()
+    return ""
+
+
 def _install(version: Path, checksum: str, active: str) -> None:
     own = sorted(version.parent.glob("[!.]*"), key=lambda path: (path.name != active, -path.stat().st_mtime))
-    shared = list(version.parent.parent.glob(f"*/{version.name}"))[:1]  # another service with the same source
+    # Another service with the same source. Those of other applications could be pruned meanwhile.
+    shared = [path for path in version.parent.parent.glob(f"*/{version.name}") if _owner(path) == _owner(version)][:1]
     stdin, manifests = _Input(), {path: _read_manifest(path) for path in (*own, *shared)}
     manifest = _receive_manifest(stdin, checksum, [manifests[path] for path in shared or own[:1]])
     base, clone, incoming = None, None, version.with_name(".incoming")

@@ -122,6 +122,11 @@ def test_moved_file_and_shared_source_are_not_sent_again(site: Site) -> None:
         assert site.sent < OVERHEAD
 
 
+def test_source_of_another_application_is_not_used(site: Site) -> None:
+    """That application could prune it during the upload."""
+    assert site.host.upload(site.store, SourceUpload("shop_web", site.deploy().name, app="shop")) > OVERHEAD
+
+
 def test_new_file_changes_a_small_part_of_a_large_manifest() -> None:
     entries = [Entry(f"flat/{n}", FILE, n, hashlib.sha256(b"%d" % n).hexdigest()) for n in range(20_000)]
     before, after = (split_pages(encode_manifest(entries[start:])) for start in (1, 0))
