@@ -58,7 +58,6 @@ _COMMANDS = {
     "secrets.rotate": "cluster.commands.secrets:rotate",
     "secrets.export": "cluster.commands.secrets:export",
     "secrets.import": "cluster.commands.secrets:import_",
-    "secrets.sync": "cluster.commands.secrets:sync",
     "secrets.set": "cluster.commands.secrets:set_",
     "secrets.list": "cluster.commands.secrets:list_",
     "secrets.unset": "cluster.commands.secrets:unset",

@@ -69,7 +69,9 @@ class Refusal(Enum):
 
     # Secrets and snapshots
     SECRETS_MISSING = auto()
-    SECRETS_OUTDATED = auto()  # the cluster was deployed with a newer version
+    SECRETS_OUTDATED = auto()  # they changed after the plan
+    STATE_CONFLICT = auto()
+    STATE_WITHOUT_MAJORITY = auto()
     SECRETS_ROTATED = auto()  # from another machine
     SECRETS_CONFLICT = auto()
     SECRET_IN_USE = auto()

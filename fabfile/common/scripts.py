@@ -18,6 +18,8 @@ LIBRARY = SCRIPTS_DIR / "lib"  # functions that several scripts include
 PROGRAMS = SCRIPTS_DIR / "python"
 # Directories of single-file scripts. A script's name is unique across them.
 DIRECTORIES = (SCRIPTS_DIR, SCRIPTS_DIR / "host", SCRIPTS_DIR / "manager", SCRIPTS_DIR / "service")
+# For `sh -c`, if data follows the script on stdin. The first argument is the script's length, which `head -c` reads exactly.
+RUN_SCRIPT_FROM_STDIN = 'script=$(head -c "$1"); shift; eval "$script"'
 _PLACEHOLDER = re.compile(r"^@(\w+)\.(py|sh)@\n", re.M)
 _AGENT_IMPORT = re.compile(r"^from nexus_agents\.([\w.]+) import ", re.M)
 # Python code that loads a list of (module name, source) pairs without touching the disk.

@@ -11,6 +11,7 @@ from ..common.errors import InputError
 from ..config.inventory import selectors
 from ..config.model.cluster import Cluster, Host
 from ..config.model.service import Services
+from ..state.operations import pull_state
 from ..workspace.hosts_file import load_hosts_file
 from ..workspace.services_file import load_project
 from ..workspace.state import restrict_permissions
@@ -19,7 +20,7 @@ from .output import print_message
 
 
 def load_inventory(path: str | None, warn: bool = True) -> Cluster:
-    """Load and validate hosts.yml, and print its warnings if `warn` is set."""
+    """Load and validate hosts.yml, print its warnings if `warn` is set, and pull the cluster's state."""
     cluster, warnings = load_hosts_file(path, os.environ, Path.cwd())
     return _prepare_cluster(cluster, warnings if warn else ())
 
@@ -36,6 +37,8 @@ def load_with_services(path: str | None, warn: bool = True) -> tuple[Cluster, Se
 def _prepare_cluster(cluster: Cluster, warnings: Sequence[str]) -> Cluster:
     set_audited_cluster(cluster)
     for warning in (*restrict_permissions(cluster.state), *warnings):
+        print_message(f"warning: {warning}")
+    for warning in pull_state(cluster):
         print_message(f"warning: {warning}")
     return cluster
 

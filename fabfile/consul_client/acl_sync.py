@@ -16,7 +16,7 @@ from ..common.polling import Attempts
 from ..config.model.cluster import Cluster
 from ..config.model.secrets import Secrets
 from ..ssh.remote import Remote
-from ..workspace.vault.store import Vault
+from ..state.operations import ClusterVault
 from . import acl_policies
 from .api import Consul, ConsulApiError
 from .ownership import create_ownership
@@ -117,7 +117,7 @@ def _ensure_management_token(servers: Sequence[Remote], cluster: Cluster, secret
     # An earlier token shows that these secrets have run another Consul. Record that before the token is replaced.
     state = OwnershipState.RECOVERED if secrets.management else OwnershipState.OWNER
     _retry_until_ready(servers, lambda server: create_ownership(Consul(server, management), secrets, state))
-    Vault(cluster.state).update(lambda current: replace(current, management=management))
+    ClusterVault(cluster).update(lambda current: replace(current, management=management))
     return replace(secrets, management=management)
 
 

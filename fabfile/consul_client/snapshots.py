@@ -25,7 +25,7 @@ from ..common.atomic_write import write_atomically
 from ..common.errors import HostError, NexusError, RefusedError, parsing_host_data
 from ..common.formatting import format_file_timestamp
 from ..common.refusals import Refusal
-from ..common.scripts import load_shell_script
+from ..common.scripts import RUN_SCRIPT_FROM_STDIN, load_shell_script
 from ..config.model.secrets import Secrets
 from ..ssh.errors import command_error
 from ..ssh.execute import CommandLimits
@@ -43,8 +43,6 @@ LATEST_SNAPSHOT = "latest"  # in place of a name: the newest snapshot in the bac
 REPOSITORY_SUFFIX = f"-backup{SNAPSHOT_SUFFIX}"  # ends the names of the snapshots there
 _AGE_HEADER = b"age-encryption.org/"
 _SNAPSHOT_ENDPOINT = "/v1/snapshot"
-# The snapshot follows the script on stdin. `head -c` reads exactly the script and leaves the rest.
-_RUN_SCRIPT_FROM_STDIN = 'script=$(head -c "$1"); shift; eval "$script"'
 _TRANSFER_LIMITS = CommandLimits(idle_timeout=60, total_timeout=1800, max_output_bytes=1 << 30)
 
 
@@ -230,7 +228,7 @@ def take_safety_snapshot(fleet: Fleet, reason: str) -> str:
 
 
 def _script_argv(verb: str, *args: str) -> list[str]:
-    return ["sh", "-c", _RUN_SCRIPT_FROM_STDIN, "nexus", str(len(load_shell_script("snapshot").encode())), "", verb, *args]
+    return ["sh", "-c", RUN_SCRIPT_FROM_STDIN, "nexus", str(len(load_shell_script("snapshot").encode())), "", verb, *args]
 
 
 def list_remote_snapshots(managers: Sequence[Remote]) -> tuple[list[SavedSnapshot], list[HostError]]:

@@ -29,8 +29,6 @@ from .progress_views import JsonProgress, create_progress
 from .rollout.execute import refuse_unlisted_primary, roll_out
 from .views import plan_json, show_plan
 
-_ADOPT_HELP = "take over a running cluster of this name whose state directory was lost"
-
 
 @command()
 def detect(c: Context, hosts: str = "all", inventory_: str = "", json: bool = False, debug: bool = False) -> None:
@@ -96,7 +94,6 @@ def _fact_row(name: str, fact: Facts, clock: ClockOffset | None) -> list[str]:
     help={
         "brief": "list the changes without diffs",
         "verbose": "also list the files and units of new hosts, and show the output of builds",
-        "adopt": _ADOPT_HELP,
         "out": "save the plan to this file for `inv deploy FILE`; it contains no secrets",
     }
 )
@@ -106,7 +103,6 @@ def plan(
     inventory_: str = "",
     json: bool = False,
     brief: bool = False,
-    adopt: bool = False,
     out: str = "",
     verbose: bool = False,
     debug: bool = False,
@@ -114,7 +110,7 @@ def plan(
     """Show what deploy would change, as diffs."""
     file = plan_file.plan_output_path(out) if out else None
     cluster, services = load_with_services(inventory_)
-    deploy_plan = preview_deploy(cluster, services, select_hosts(cluster, hosts), adopt)
+    deploy_plan = preview_deploy(cluster, services, select_hosts(cluster, hosts))
     if json:
         print_json(plan_json(deploy_plan, not brief))
     else:
@@ -129,7 +125,6 @@ def plan(
 @command(
     json_lines=True,
     help={
-        "adopt": _ADOPT_HELP,
         "json": "stream progress to stdout, one JSON object per line",
         "plan_": "apply a plan saved by `inv plan --out`, or fail if it is stale",
     },
@@ -141,7 +136,6 @@ def deploy(
     inventory_: str = "",
     yes: bool = False,
     accept_risk: str = "",
-    adopt: bool = False,
     json: bool = False,
     verbose: bool = False,
     debug: bool = False,
@@ -165,7 +159,6 @@ def deploy(
         options = DeployOptions(
             f"deploy --hosts {selector}",
             yes,
-            adopt,
             rebuild_sources=True,
             show_endpoints=True,
             retry=[s.name for s in services],

@@ -21,19 +21,18 @@ from ..config.model.service import Published, Service, Services, desired_routes
 from ..config.services.warnings import find_backup_warnings
 from ..console.output import confirm, print_message
 from ..consul_client.lock import cluster_lock
-from ..consul_client.secrets_version import check_vault_current, record_secrets_version
 from ..consul_client.snapshots import take_safety_snapshot
-from ..facts.managers import running_managers
+from ..facts.managers import demoted_managers, running_managers
 from ..health.dns_wait import report_records
 from ..health.endpoints import endpoint_lines
 from ..health.wait import poll_services
 from ..network.packages import require_available
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
+from ..state.operations import push_inventory, push_state
 from ..volumes.store import PlacementStore, record_discovered_volumes
 from ..workspace.state import StateDirectory
 from ..workspace.vault.service_secrets import require_secrets
-from ..workspace.vault.sync import needs_sync, shared_file_path
 from .data_risks import accept_risks, describe_accepted, fetch_deploy_risks
 from .plan.dns import route_domains
 from .plan.observe import (
@@ -72,7 +71,6 @@ class DeployOptions:
     Attributes:
         command: The command line, as recorded in the cluster lock and the hosts' history.
         yes: Skip the confirmation prompt.
-        adopt: Take over a running cluster whose state directory was lost.
         required_hosts: The hosts that must be reachable; other unreachable hosts are skipped. None means all selected hosts.
         wait: Wait until the changed services are ready.
         rebuild_sources: Build and pack the sources of services instead of reusing the published ones.
@@ -88,7 +86,6 @@ class DeployOptions:
 
     command: str
     yes: bool = False
-    adopt: bool = False
     required_hosts: tuple[Host, ...] | None = None
     wait: bool = True
     rebuild_sources: bool = False
@@ -185,20 +182,16 @@ def run_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...],
             needs = "a certificate" if cluster.dns else "its DNS record and a certificate"
             print_message(f"HTTPS was not checked: a new domain needs {needs}.")
         _show_endpoints(prepared.plan)
-    if needs_sync(cluster):
-        print_message(
-            f"the secrets changed since {shared_file_path(cluster).name} was written: run inv secrets.sync and commit it"
-        )
     if not options.wait:
         return PendingWork(prepared.new_services, prepared.updated_services, summary)
     print_message(summary())
     return PendingWork()
 
 
-def preview_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...], adopt: bool) -> DeployPlan:
+def preview_deploy(cluster: Cluster, services: Services, selected: tuple[Host, ...]) -> DeployPlan:
     """Return the plan that `deploy` would apply. Changes no host, and works while the cluster is locked."""
     require_secrets(cluster, services)
-    options = DeployOptions("plan", adopt=adopt, rebuild_sources=True, retry=[service.name for service in services])
+    options = DeployOptions("plan", rebuild_sources=True, retry=[service.name for service in services])
     services = build_and_pack_sources(cluster, services, print_message)
     with Fleet(cluster) as fleet:
         return _prepare(fleet, services, selected, options, read_only=True).plan
@@ -254,8 +247,6 @@ def _prepare(
         raise MultipleErrors(errors)
     selected = tuple(h for h in selected if h.name in facts)
     running = fleet.select(running_managers(cluster, facts))
-    if not options.adopt:
-        check_vault_current(running, cluster)
     published, drift = fetch_published_services(fleet, facts), fetch_acl_drift(fleet, facts)
     if not options.rebuild_sources:
         services = _with_packed_sources(cluster, services, published)
@@ -269,7 +260,6 @@ def _prepare(
         facts,
         errors,
         print_message,
-        options.adopt,
         published=published,
         drift=drift,
     )
@@ -300,6 +290,7 @@ def _finish_without_changes(
 ) -> None:
     """Finish a deploy whose plan is empty, retrying any release commands and versions that failed earlier."""
     accept_risks((), options.accepted_risks, yes=options.yes)
+    _store_inventory(prepared)
     cluster, failed = fleet.cluster, prepared.failed_release_commands
     if failed.names:
         confirm(f"Retry the failed release command of {', '.join(failed.names)}?", options.yes)
@@ -308,8 +299,6 @@ def _finish_without_changes(
     if failed.names or prepared.updated_services:
         _await_services(fleet, prepared, options.wait)
         return
-    if options.adopt:
-        record_secrets_version(prepared.running_managers, cluster)  # otherwise the next command would be refused again
     hosts = "1 host matches" if len(prepared.selected) == 1 else f"{len(prepared.selected)} hosts match"
     print_message(f"nothing changed: {hosts} {cluster.source.name} ({progress.seconds:.1f} s)")
 
@@ -326,8 +315,8 @@ def _confirm_plan(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOption
     accept_risks(prepared.plan.data_risks, options.accepted_risks, yes=options.yes)
     targets = ", ".join(prepared.plan.changed_hosts) or f"the {_published_subject(prepared.plan)}"
     confirm(f"Change {targets} of cluster {fleet.cluster.name}{describe_accepted(prepared.plan.data_risks)}?", options.yes)
-    # Recorded before the first change, so that operators with older secrets are refused from now on.
-    record_secrets_version(prepared.running_managers, fleet.cluster, force=options.adopt)
+    demoted = [host for host in demoted_managers(fleet.cluster, prepared.plan.facts) if host in prepared.selected]
+    push_state(fleet.cluster, prepared.plan.secrets, demoted)
     if prepared.upgrade:
         print_message(f"saved the cluster state as snapshot {take_safety_snapshot(fleet, 'upgrade')} (inv snapshot.list)")
     options.on_confirmed(fleet)
@@ -353,7 +342,6 @@ def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions,
             facts,
             errors,
             print_message,
-            options.adopt,
             warn=False,
             published=published,
             drift=drift,
@@ -370,7 +358,12 @@ def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions,
         distances = change.distances
         plan = replace(plan_pass(), images=initial.images, repeats_first_start=True)
         roll_out(fleet, plan, options.command, progress, _volume_discovery_hook(fleet, plan, progress))
-    record_secrets_version(fleet.select(initial.reachable_managers()), cluster)
+    _store_inventory(prepared)
+
+
+def _store_inventory(prepared: _PreparedDeploy) -> None:
+    for warning in push_inventory(prepared.plan.cluster, prepared.selected):
+        print_message(f"warning: {warning}")
 
 
 def _volume_discovery_hook(fleet: Fleet, plan: DeployPlan, progress: ConsoleProgress) -> Callable[[Sequence[Remote]], None]:

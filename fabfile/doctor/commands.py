@@ -19,9 +19,9 @@ from ..config.model.service import Services
 from ..console.command import command
 from ..console.inputs import load_inventory
 from ..console.output import confirm, print_errors, print_json, print_message, print_table, substitute_program_name
-from ..consul_client.secrets_version import check_vault_present
 from ..hosts.maintenance.update import fetch_package_status
 from ..ssh.fleet import Fleet, for_each_host
+from ..state.operations import pull_state, require_state_present
 from ..workspace import hosts_file
 from ..workspace.services_file import load_services_file
 from ..workspace.state import restrict_permissions
@@ -74,7 +74,7 @@ def doctor(
     cluster, files = load_doctor_inputs(inventory_)
     target = _bundle_path(bundle)
     with Fleet(cluster) as fleet:
-        check_vault_present(fleet)
+        require_state_present(fleet)
         diagnostics = collect_diagnostics(fleet, files)
         diagnosis, fixed = diagnose(diagnostics), list[str]()
         if fix and diagnosis.fixable:
@@ -115,7 +115,7 @@ def load_doctor_inputs(path: str) -> tuple[Cluster, OperatorFiles]:
     except InputError as error:
         errors += error.problems
     try:
-        warnings = (*warnings, *restrict_permissions(cluster.state))
+        warnings = (*warnings, *restrict_permissions(cluster.state), *pull_state(cluster))
     except RefusedError as error:
         errors.append(f"{error.message}: {error.hint}")
     return cluster, OperatorFiles(services, tuple(errors), warnings)

@@ -24,6 +24,7 @@ from .manifest import Manifest
 from .model import Facts
 from .paths import CONSUL_CONFIG_FILE, IDENTITY_FILE, NODE_ID_FILE
 
+_NO_STATE_HINT = "make a manager reachable; if all are lost: inv secrets.import FILE"
 _ADDRESS_SETTING = re.compile(rb'^bind_addr\s*=\s*"([0-9.]+)"', re.MULTILINE)
 _NODE_ID_SETTING = re.compile(rb'^node_id\s*=\s*"([^"]*)"', re.MULTILINE)
 
@@ -95,14 +96,11 @@ def hosts_gaining_role(role: Role, cluster: Cluster, identities: Mapping[str, Ho
     return [h for h in cluster.hosts_with_role(role) if h.name not in identities or not identities[h.name].had_role(role)]
 
 
-def resolve_cluster_id(
-    cluster: Cluster, local_id: str | None, identities: Mapping[str, HostIdentity], adopt: bool = False
-) -> str | None:
+def resolve_cluster_id(cluster: Cluster, local_id: str | None, identities: Mapping[str, HostIdentity]) -> str | None:
     """Return the cluster ID to deploy with, or None if the cluster is new.
 
     Args:
         local_id: The ID in the state directory.
-        adopt: Take over the ID of a running cluster of the same name that the state directory has no record of.
 
     Raises:
         RefusedError: A host has a different cluster ID.
@@ -112,20 +110,18 @@ def resolve_cluster_id(
         return local_id
     name, identity = next((n, i) for n, i in identities.items() if i.id in others)
     if local_id is None and len(others) == 1 and identity.cluster == cluster.name:
-        if adopt:
-            return identity.id
         raise RefusedError(
             Refusal.UNKNOWN_CLUSTER,
             f"{name} belongs to a running cluster {identity.cluster} (id {identity.id}), "
-            "which this state directory has no record of",
-            f"restore {cluster.state} from a backup, or run inv secrets.import FILE; "
-            "if you have its secrets.json: inv deploy --adopt",
+            "but no reachable manager has its state",
+            _NO_STATE_HINT,
         )
     raise RefusedError(
         Refusal.OTHER_CLUSTER,
         f"{name} belongs to another cluster: {identity.cluster} (id {identity.id}), "
         f"not to {cluster.name} (id {local_id or 'new'})",
-        f"remove {name} from {cluster.source.name}; to move it to this cluster, run on the host: rm {IDENTITY_FILE}",
+        f"remove {name} from {cluster.source.name}; to move it to this cluster, run on the host: rm {IDENTITY_FILE}"
+        + f"; if the cluster was destroyed and created again, delete {cluster.state}" * (identity.cluster == cluster.name),
     )
 
 
@@ -193,14 +189,14 @@ def check_secrets_current(cluster: Cluster, identities: Mapping[str, HostIdentit
     if newer:
         raise RefusedError(
             Refusal.SECRETS_ROTATED,
-            f"{', '.join(newer)} have newer secrets than {cluster.state}: they were rotated from another machine",
-            "with a shared repository, run inv secrets.sync on both machines; otherwise: inv secrets.import FILE --replace",
+            f"{', '.join(newer)} have newer secrets than the reachable managers, which missed a rotation",
+            "make the other managers reachable; if they are lost: inv secrets.import FILE --replace, with a newer export",
         )
     if identities and serial is None:
         raise RefusedError(
             Refusal.SECRETS_MISSING,
-            f"{', '.join(identities)} run with secrets that {cluster.state} does not have",
-            "restore secrets.json from a backup, or run inv secrets.import FILE",
+            f"{', '.join(identities)} run with secrets that neither a reachable manager nor {cluster.state} has",
+            _NO_STATE_HINT,
         )
 
 

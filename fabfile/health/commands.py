@@ -13,8 +13,8 @@ from ..console.command import command
 from ..console.inputs import load_inventory
 from ..console.output import confirm, print_json, print_message, substitute_program_name
 from ..console.verbosity import is_verbose
-from ..consul_client.secrets_version import check_vault_present
 from ..ssh.fleet import Fleet
+from ..state.operations import require_state_present
 from .endpoints import route_urls
 from .history import LoggedEvent
 from .primary import fetch_events, promote_manager
@@ -27,7 +27,7 @@ from .verify import fetch_trace, history_checks, run_checks
 def status(c: Context, verbose: bool = False, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """Show whether the cluster is healthy, each problem with the command to run next, and the services with their URLs."""
     with Fleet(load_inventory(inventory_)) as fleet:
-        check_vault_present(fleet)
+        require_state_present(fleet)
         health = fetch_cluster_health(fleet)
         if json:
             print_json(health.json())
@@ -42,7 +42,7 @@ def verify(c: Context, history: bool = False, inventory_: str = "", json: bool =
     """Run end-to-end checks on the cluster."""
     results = []
     with Fleet(load_inventory(inventory_)) as fleet:
-        check_vault_present(fleet)
+        require_state_present(fleet)
         for check in history_checks(fetch_trace(fleet)) if history else run_checks(fleet, fetch_cluster_health(fleet)):
             results.append(check)
             if not json:
@@ -77,7 +77,7 @@ def events(
 ) -> None:
     """Show the event log, oldest first: elections, placements, moves and scaling."""
     with Fleet(load_inventory(inventory_)) as fleet:
-        check_vault_present(fleet)
+        require_state_present(fleet)
         recorded = list(fetch_events(fleet, forever=False))
         for event in recorded[-lines:] if lines else recorded:
             _print_event(event, json)

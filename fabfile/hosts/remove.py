@@ -24,7 +24,6 @@ from ..consul_client import lock
 from ..consul_client.api import Consul, member_liveness, query_first_server
 from ..consul_client.kv import KvStore
 from ..consul_client.published_services import publish_hosts, read_published_hosts, read_published_services
-from ..consul_client.secrets_version import check_vault_current
 from ..deploy.rollout import gates
 from ..facts.identity import read_identities
 from ..facts.managers import running_managers
@@ -67,12 +66,10 @@ def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, comm
 
     Raises:
         HostError: No manager is reachable.
-        RefusedError: Another operator has newer secrets.
     """
     facts, errors = fleet.probe()
     ssh_error = next((error.short_reason for error in errors if error.host == host.name), "")
     servers = fleet.select(running_managers(fleet.cluster, facts))
-    check_vault_current(servers, fleet.cluster)
     specs = (read_published_services(servers) or Published()).services.values()
     volumes = {
         placement.name: tuple(sorted(spec.name for spec in specs if placement.name in named_volumes(spec)))

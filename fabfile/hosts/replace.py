@@ -20,12 +20,12 @@ from ..facts.identity import read_identities
 from ..network.checks import check_range_unused, missing_packages
 from ..network.packages import require_available
 from ..ssh.fleet import Fleet
+from ..state.operations import ClusterVault
 from ..volumes.store import PlacementStore
 from ..workspace.editing import read_config_text
 from ..workspace.hosts_file import AddressEdits, find_host_entry, set_host_addresses
 from ..workspace.state import StateDirectory
 from ..workspace.vault.credentials import token_names
-from ..workspace.vault.store import Vault
 from . import drain
 from .add import as_option_errors
 from .checks import Removal, check_new_machine, describe_replacement
@@ -97,7 +97,7 @@ def validate_new_machine(cluster: Cluster, services: Services, new: Host, finger
 def retire_old_machine(fleet: Fleet, removal: Removal, new: Host, edits: AddressEdits, allow_downtime: bool) -> None:
     """Remove the old machine, reset its credentials (the next deploy revokes the old tokens), and update hosts.yml."""
     remove_from_cluster(fleet, removal, allow_downtime, new.ssh)
-    Vault(fleet.cluster.state).reset_host_credentials(new.name)
+    ClusterVault(fleet.cluster).reset_host_credentials(new.name)
     if edits:
         set_host_addresses(fleet.cluster.source, new.name, edits)
         print_message(f"{fleet.cluster.source.name}: {new.name} is at {new.ssh}")

@@ -24,6 +24,7 @@ from ..ssh.errors import login_settings
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.openssh import resolve_ssh_settings
 from ..ssh.remote import Remote
+from ..state.operations import ClusterVault, pull_state
 from ..workspace.hosts_file import HOSTS_FILE, load_hosts_file, load_hosts_text
 from ..workspace.state import StateDirectory
 from ..workspace.vault.service_secrets import load_service_secrets, set_secret
@@ -63,6 +64,7 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
         inventory.check_unused(hosts, facts)
         files[HOSTS_FILE], cluster = _render(request, inventory.propose_hosts(hosts, facts, _ssh_addresses(cluster)), env)
     else:
+        pull_state(cluster)
         resolve_cluster_id(cluster, StateDirectory(cluster.state).cluster_id, read_identities(facts))
     _drop_stored_secrets(cluster, application)
 
@@ -93,7 +95,7 @@ def apply(proposal: Proposal) -> None:
         if not os.path.lexists(cluster.state):
             undo.callback(shutil.rmtree, cluster.state, ignore_errors=True)
         for name, value in values.items():
-            set_secret(cluster, name, value, int(time.time()))
+            set_secret(cluster, name, value, int(time.time()), vault=ClusterVault(cluster))
         undo.pop_all()
 
 

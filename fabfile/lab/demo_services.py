@@ -14,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from ..common.errors import NexusError
+from ..state.operations import ClusterVault
 from ..workspace.hosts_file import load_hosts_file
 from ..workspace.vault.service_secrets import load_service_secrets, set_secret
 from . import compose, engine, keys, paths
@@ -67,4 +68,4 @@ def ensure_demo_secret() -> None:
         all(host.ssh in lab_addresses for host in cluster.hosts)
         and DEMO_SECRET_NAME not in load_service_secrets(cluster).values
     ):
-        set_secret(cluster, DEMO_SECRET_NAME, secrets.token_hex(16), int(time.time()))
+        set_secret(cluster, DEMO_SECRET_NAME, secrets.token_hex(16), int(time.time()), vault=ClusterVault(cluster))

@@ -23,12 +23,12 @@ from ..console.audit_hooks import record_change_start
 from ..console.command import command
 from ..console.inputs import load_inventory, select_hosts
 from ..console.output import confirm, print_errors, print_json, print_message, print_table
-from ..consul_client.secrets_version import check_vault_present
 from ..health.queries import manager_remotes
 from ..hosts.commands.maintenance import parse_duration_option
 from ..hosts.drain import require_host
 from ..ssh.fleet import Fleet
 from ..ssh.journal import parse_time_option
+from ..state.operations import require_state_present
 from ..workspace.state import StateDirectory
 from ..workspace.vault.store import Vault
 from . import alerts
@@ -44,7 +44,7 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
     """Show open alerts, recent notifications with their delivery status, and silences."""
     cluster = _require_alerts(load_inventory(inventory_))
     with Fleet(cluster) as fleet:
-        check_vault_present(fleet)
+        require_state_present(fleet)
         state, suppressions = alerts.read_alert_state(fleet), alerts.read_suppressions(fleet)
     if json:
         print_json({**state.json(), "suppressed": suppressions})

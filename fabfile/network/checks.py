@@ -78,7 +78,7 @@ def check_managers_keep_subnets(cluster: Cluster, facts: Mapping[str, Facts], ad
             raise RefusedError(
                 Refusal.MESH_SUBNET_CHANGED,
                 f"{name} has the mesh address {deployed}, but the secrets on this machine assign it {desired}",
-                f"get the current secrets: inv secrets.sync; if {name} was removed earlier: inv destroy --hosts {name}",
+                f"make all managers reachable; if {name} was removed earlier: inv destroy --hosts {name}",
             )
 
 

@@ -23,7 +23,6 @@ from ..console.names import resolve_service
 from ..console.options import parse_comma_list
 from ..console.output import confirm, print_json, print_message
 from ..consul_client.api import query_first_server
-from ..consul_client.secrets_version import check_vault_present
 from ..deploy.data_risks import accept_risks, describe_accepted, fetch_rollback_risks
 from ..deploy.file_edits import revert_on_failure
 from ..deploy.operations import DeployOptions, PendingWork, run_deploy
@@ -37,6 +36,7 @@ from ..health.queries import fetch_service_health, fetch_services_health, find_s
 from ..health.services import maintenance_lines, restart_notes, summarize_places
 from ..health.views import job_run_lines, placement_backoff_lines, print_instance_table, print_service_table, waiting_lines
 from ..ssh.fleet import Fleet
+from ..state.operations import require_state_present
 from ..workspace.services_file import SERVICES_FILE, load_services_file, set_maintenance, set_replicas
 from . import jobs
 from .restart import fetch_restart_state, restart_service
@@ -53,7 +53,7 @@ def list_(c: Context, name: str = "", env: str = "", inventory_: str = "", json:
     cluster = load_inventory(inventory_)
     name = resolve_service(cluster, name, env)
     with Fleet(cluster) as fleet:
-        check_vault_present(fleet)
+        require_state_present(fleet)
         health = fetch_services_health(manager_remotes(fleet))
     if name:
         health = replace(health, services=(find_service(health, name),))

@@ -6,6 +6,7 @@
 
 from __future__ import annotations
 
+import atexit
 import resource
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
@@ -18,7 +19,7 @@ from typing import TypeVar
 
 from ..common.errors import HostError
 from ..common.scripts import load_shell_script
-from ..config.model.cluster import Cluster, Host
+from ..config.model.cluster import Cluster, Host, SshDefaults
 from ..facts.model import Facts
 from ..facts.paths import IDENTITY_FILE, MANAGED_PATHS, PROBED_UNITS
 from ..facts.probe import parse_probe_output
@@ -34,6 +35,35 @@ MAX_PARALLEL_UPLOADS = 24
 active_fleets: list[Fleet] = []  # fleets inside their `with` block, newest last
 # A hook that can take ownership of each connection when a fleet exits. If it returns False, the connection is closed.
 adopt_connection: Callable[[Remote], bool] | None = None
+_spare_remotes: dict[tuple[Host, SshDefaults], Remote] = {}  # connections that no fleet owns yet
+
+
+def shared_remote(cluster: Cluster, host: Host) -> Remote:
+    """Return an active fleet's connection to the host, or else one that the next fleet takes over. Do not close it."""
+    for fleet in reversed(active_fleets):
+        if (remote := fleet.remotes.get(host.name)) and remote.host == host:
+            return remote
+    return share_remote(_take_remote(cluster, host))
+
+
+def share_remote(remote: Remote) -> Remote:
+    """Leave a connection to the next fleet that needs its host, and return it."""
+    _spare_remotes[remote.host, remote.cluster.ssh] = remote
+    return remote
+
+
+def _take_remote(cluster: Cluster, host: Host) -> Remote:
+    remote = _spare_remotes.pop((host, cluster.ssh), None)
+    if remote is None or remote.has_untrusted_key:  # the command may have pinned the key since
+        return Remote(cluster, host)
+    remote.cluster = cluster
+    return remote
+
+
+@atexit.register
+def close_spare_remotes() -> None:
+    while _spare_remotes:
+        _spare_remotes.popitem()[1].close()
 
 
 def for_each_host(
@@ -108,7 +138,7 @@ class Fleet:
 
     def __init__(self, cluster: Cluster, hosts: Iterable[Host] | None = None) -> None:
         self.cluster = cluster
-        self.remotes = {h.name: Remote(cluster, h) for h in (cluster.hosts if hosts is None else hosts)}
+        self.remotes = {h.name: _take_remote(cluster, h) for h in (cluster.hosts if hosts is None else hosts)}
         _raise_open_file_limit(max(1024, 256 + 4 * len(self.remotes)))  # a drill's load exceeds macOS's 256
         self.reload_tokens()
 

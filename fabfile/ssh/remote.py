@@ -22,7 +22,7 @@ from urllib.parse import parse_qsl
 
 from paramiko import Channel, ChannelException, Transport
 
-from ..common.errors import HostError
+from ..common.errors import HostError, HostKeyError
 from ..config.model.cluster import Cluster, Host
 from ..config.model.secrets import Secrets
 from ..facts.cluster_format import check_cluster_format
@@ -158,6 +158,11 @@ class Remote:
         """The seconds since the last connection attempt if it failed, and otherwise infinity."""
         failure = self._last_failure
         return time.monotonic() - failure[0] if failure else math.inf
+
+    @property
+    def has_untrusted_key(self) -> bool:
+        """Whether the last attempt to connect failed because of a host key."""
+        return self._last_failure is not None and isinstance(self._last_failure[1], HostKeyError)
 
     @property
     def connection(self) -> Any:

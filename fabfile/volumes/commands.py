@@ -26,6 +26,7 @@ from ..health.capacity import check_change_fits
 from ..health.queries import fetch_backup_health, fetch_services_health
 from ..health.wait import SERVICE_READY_TIMEOUT, wait_until_converged
 from ..ssh.fleet import Fleet
+from ..state.operations import push_history
 from ..workspace.maintenance_history import record_backup
 from . import integrity, operations
 from .backup import back_up_to_file, back_up_to_repositories, prepare_backup
@@ -279,6 +280,7 @@ def _back_up_to_file(context: VolumeContext, name: str, file: str, *, live: bool
         with open_backup_for_writing(file) as write:
             size, result = back_up_to_file(context, placement, request, write)
         record_backup(context.fleet.cluster.state, name)
+        push_history(context.fleet.cluster)
         note = f" by the backup command of {service.name}" if service else _stop_note(result.stopped_for)
         print_message(f"{name}: {format_bytes(size)} saved{note}")
     return {"file": file, "size": size, "downtime": result.stopped_for}

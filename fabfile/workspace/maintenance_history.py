@@ -1,6 +1,6 @@
 """Record when the operator last exported secrets, rotated them or backed up a volume.
 
-`inv doctor` reads this history. It is local to one state directory, so it omits other operators' exports and backups.
+`inv doctor` reads this history. `state.operations.push_history` shares it with other operators.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Manage a cluster's local state directory: its files, permissions and archiving.
 
-The directory is `.nexus/<cluster>/` next to hosts.yml, or `$NEXUS_STATE/<cluster>/`, and is ignored by Git. It stores the
-cluster's ID, secrets, binary versions and host addresses.
+The directory is `.nexus/<cluster>/` next to hosts.yml, or `$NEXUS_STATE/<cluster>/`, and is ignored by Git. It caches the
+cluster's ID, secrets, binary versions and host addresses, which the managers store (see the package `state`).
 
 Only the owner may access it (mode 0700). Backups, copies and Git restore files with looser permissions, so these are
 checked and tightened. After a cluster is destroyed, its files are archived so that the next deploy creates a new cluster.
@@ -14,7 +14,7 @@ import os
 import re
 import secrets
 import stat
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, suppress
 from ipaddress import ip_address
 from itertools import count
@@ -30,22 +30,20 @@ from ..common.refusals import Refusal
 from ..common.strict_json import JsonError, parse_json_object
 from ..facts.addresses import HostAddress
 
-SECRETS_FILE = "secrets.json"
+SECRETS_FILE, REPLICATED_FILE = "secrets.json", "replicated.json"
 SNAPSHOT_DIRECTORY, SNAPSHOT_SUFFIX, ENCRYPTED_SUFFIX = "snapshots", ".snap", ".age"
-MAX_LINEAGE_LENGTH = 500  # version IDs
-_RESTORE_HINT = "restore it from a backup, or run inv secrets.import FILE"
+_PULL_HINT = "delete it; the managers have a copy. If they are lost: inv secrets.import FILE"
 _REGENERATE_HINT = "delete it; it is recreated automatically"
 _ROTATE_HINT = "if this machine has other users, run inv secrets.rotate for tokens, gossip, certs and mesh"
 RECOVERY_HINTS: Mapping[str, str] = {
-    "cluster.json": f"{_RESTORE_HINT}; failing that, if secrets.json exists: delete this file, then inv deploy --adopt",
-    "versions.json": f'{_RESTORE_HINT}; or enter the running versions: {{"consul": "1.22.7", "caddy": "2.11.0"}}',
+    "cluster.json": _PULL_HINT,
+    "versions.json": _PULL_HINT,
     "addresses.json": _REGENERATE_HINT,
     "acl.json": _REGENERATE_HINT,
     "verified.json": _REGENERATE_HINT,
     "maintenance.json": _REGENERATE_HINT,
     "unrecorded.json": "delete it; its records will be missing from inv audit",
-    "lineage.json": "delete it, then run inv secrets.sync",
-    "synced.json": _REGENERATE_HINT,
+    REPLICATED_FILE: _PULL_HINT,
 }
 _ARCHIVE_NAME_FORMAT = "before-destroy-{}"
 _CLUSTER_FILES = (SECRETS_FILE, *RECOVERY_HINTS, SNAPSHOT_DIRECTORY)  # only these secrets can decrypt the snapshots
@@ -111,14 +109,14 @@ class StateDirectory:
         """The cluster's ID, or None before the first deploy."""
         return self.read("cluster.json").get("id")
 
-    def ensure_cluster_id(self, adopt: str | None = None) -> str:
-        """Save and return the cluster ID: `adopt` if given, or else the existing ID, or else a new one.
+    def ensure_cluster_id(self) -> str:
+        """Return the cluster ID, after creating it if there is none.
 
         A concurrent command may have just created the ID. New IDs are random, so that clusters of the same name differ.
         """
         with self.locked():
             data = self.read("cluster.json")
-            cluster_id = str(adopt or data.get("id") or secrets.token_hex(8))
+            cluster_id = str(data.get("id") or secrets.token_hex(8))
             if data.get("id") != cluster_id:
                 self._write("cluster.json", {**data, "id": cluster_id})
         return cluster_id
@@ -158,24 +156,6 @@ class StateDirectory:
     def save_maintenance_history(self, value: Mapping[str, float | str]) -> None:
         self._merge("maintenance.json", value)
 
-    def lineage(self) -> tuple[str, ...]:
-        """Return the IDs of earlier versions of the secrets, oldest first (see `vault.merge`)."""
-        return tuple(self.read("lineage.json").get("ids", ()))
-
-    def extend_lineage(self, ids: Iterable[str]) -> None:
-        """Append new version IDs to the lineage. The caller must hold the lock."""
-        known = self.lineage()
-        if new := [version_id for version_id in ids if version_id not in known]:
-            self._write("lineage.json", {"ids": [*known, *new][-MAX_LINEAGE_LENGTH:]})
-
-    def synced_digests(self) -> dict[str, str]:
-        """Return each secret's digest as of the last sync with the shared file, by name."""
-        return self.read("synced.json")
-
-    def save_synced_digests(self, digests: Mapping[str, str]) -> None:
-        with self.locked():
-            self._write("synced.json", digests)
-
     def pending_audit_records(self) -> dict[str, Any]:
         """Return the audit records that have not been written to the cluster yet, by ID."""
         return self.read("unrecorded.json")
@@ -188,10 +168,6 @@ class StateDirectory:
 def _check_string(value: object) -> str:
     valid = isinstance(value, str) and value.isascii() and value.isprintable() and value
     return "" if valid else "must be a non-empty ASCII string"
-
-
-def _check_string_list(value: object) -> str:
-    return "" if isinstance(value, list) and not any(map(_check_string, value)) else "must be a list of strings"
 
 
 def _check_version(_: str, value: object) -> str:
@@ -221,8 +197,7 @@ _FIELD_CHECKS: Mapping[str, Callable[[str, Any], str]] = {
     "verified.json": lambda key, value: _check_timestamp(value) if key == "at" else "",
     "maintenance.json": lambda key, value: _check_string(value) if key == "copy" else _check_timestamp(value),
     "unrecorded.json": lambda _, value: "" if isinstance(value, dict) else "must be a JSON object",
-    "lineage.json": lambda key, value: _check_string_list(value) if key == "ids" else "",
-    "synced.json": lambda _, value: _check_string(value),
+    REPLICATED_FILE: lambda *_: "",
 }
 _REQUIRED_FIELDS: Mapping[str, str] = {"cluster.json": "id"}  # by file name
 

@@ -1,12 +1,24 @@
-"""A fixture that runs commands in process, from their command-line arguments."""
+"""Fixtures that run commands in process, from their command-line arguments."""
 
 from __future__ import annotations
+
+from collections.abc import Iterator
 
 import pytest
 
 from fabfile.cli.namespace import namespace
 from fabfile.cli.program import NexusProgram
+from fabfile.ssh.fleet import close_spare_remotes
+from fabfile.state import copies, operations
 from tests.support.cli_types import RunCli
+
+
+@pytest.fixture(autouse=True)
+def _unreachable_managers(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Keep commands from pulling the cluster's state from the example addresses. tests/unit/state overrides this."""
+    monkeypatch.setattr(operations, "CopyReader", lambda *_: copies.CopyReader([], None))
+    yield
+    close_spare_remotes()
 
 
 @pytest.fixture

@@ -47,7 +47,7 @@ OTHER_PURE_MODULES = {
     "network": "peers timing",
     "ssh": "settings",
     "volumes": "risks",
-    "workspace/vault": "credentials merge redaction serialization",
+    "workspace/vault": "credentials redaction serialization",
 }
 IO_MODULES = {
     *("socket", "subprocess", "http", "urllib", "requests", "fabric", "invoke", "paramiko", "consul", "rich"),

@@ -188,9 +188,6 @@ _SECRETS = (
     Entry("secrets.unset", "Remove an unused secret", ["OLD_API_KEY"]),
     Entry("secrets.export", "Export all secrets to an encrypted file", ["prod-secrets.age"]),
     Entry("secrets.import", "Import exported secrets", ["prod-secrets.age"]),
-    Entry(
-        "secrets.sync", "Share secrets through an encrypted file in Git", ["", "--prefer file"], values={"prefer": "SOURCE"}
-    ),
     Entry("secrets.rotate", "Rotate cluster keys, tokens or certificates", ["tokens"]),
 )
 

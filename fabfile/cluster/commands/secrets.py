@@ -1,6 +1,6 @@
 """The `secrets.*` commands.
 
-`rotate` replaces the cluster's own credentials. `export`, `import` and `sync` share secrets between operators. `set`,
+`rotate` replaces the cluster's own credentials. `export` and `import` back up and restore the cluster's state. `set`,
 `list` and `unset` manage the passwords and keys that services.yml refers to.
 """
 
@@ -9,8 +9,10 @@ from __future__ import annotations
 import getpass
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import BinaryIO, cast
+from typing import BinaryIO
 
 from invoke.context import Context
 from voluptuous import Invalid
@@ -20,6 +22,7 @@ from ...common.errors import InputError, RefusedError
 from ...common.formatting import quote_value
 from ...common.paths import display_path, explain_read_error, validate_output_path
 from ...common.refusals import Refusal
+from ...config.model.cluster import Cluster
 from ...config.model.secrets import scoped_secret_name
 from ...config.services.keys.secrets import MAX_SECRET_BYTES, decode_secret
 from ...config.yaml.schema import did_you_mean
@@ -28,22 +31,19 @@ from ...console.audit_hooks import record_change_start
 from ...console.command import command
 from ...console.inputs import load_inventory, load_with_services
 from ...console.output import confirm, print_json, print_message, print_table
-from ...consul_client.secrets_version import check_vault_current
 from ...deploy.data_risks import refuse_pending_risks
 from ...deploy.operations import DeployOptions, run_deploy
-from ...health.queries import manager_remotes
 from ...ssh.fleet import Fleet
+from ...state.operations import ClusterVault, push_history, require_current_state
 from ...workspace.maintenance_history import record_export, record_rotation
 from ...workspace.services_file import SERVICES_FILE
 from ...workspace.vault.export import export_state, import_state
-from ...workspace.vault.merge import Side
 from ...workspace.vault.service_secrets import require_secrets, set_secret, unset_secret
-from ...workspace.vault.store import Vault
-from ...workspace.vault.sync import shared_file_path, sync_secrets
 from .. import rotation
 from ..project_secrets import load_project_secrets
 
 ROTATION_KINDS = ("gossip", "tokens", "certs", "mesh")
+_MIN_PASSPHRASE = 8  # characters
 _PASSPHRASE_HELP = "file whose first line is the passphrase (default: prompt)"
 _NAME_HELP = "letters, digits and _, like a variable name: DB_PASSWORD"
 _FILE_HELP = "file that contains the value (default: stdin, or prompt)"
@@ -63,7 +63,7 @@ def rotate(
     # The deploy checks these again, but a failure there would leave the rotation half finished.
     require_secrets(cluster, services)
     with Fleet(cluster) as fleet:
-        check_vault_current(manager_remotes(fleet), cluster)
+        require_current_state(cluster)
         refuse_pending_risks(fleet, services)
     if kind == "tokens":
         print_message(
@@ -78,23 +78,25 @@ def rotate(
         options = DeployOptions(f"secrets.rotate {kind}", yes=True, wait=kind != "mesh" or not cluster.has_mesh)
         run_deploy(cluster, services, cluster.hosts, options)
 
-    getattr(rotation, kind)(cluster, Vault(cluster.state), deploy, print_message)
+    getattr(rotation, kind)(cluster, ClusterVault(cluster), deploy, print_message)
     record_rotation(cluster.state, kind)
+    push_history(cluster)
     print_message(f"{kind}: rotated")
 
 
 @command(positional=["file"], help={"file": "where to write the encrypted copy", "passphrase_file": _PASSPHRASE_HELP})
 def export(c: Context, file: str, inventory_: str = "", passphrase_file: str = "", debug: bool = False) -> None:
-    """Export the cluster's secrets to a file encrypted with age, for another operator or as a backup."""
+    """Export the cluster's secrets to a file encrypted with age, to recover from the loss of all managers."""
     cluster = load_inventory(inventory_)
     path = validate_output_path("FILE", file)
     if path.exists():
         raise RefusedError(Refusal.FILE_EXISTS, f"{file} already exists", "choose another file name")
     passphrase = _read_passphrase(passphrase_file, twice=True)
-    record_change_start("export all secrets")
-    write_atomically(path, export_state(cluster.state, passphrase))
-    record_export(cluster.state)
-    print_message(f"{file}: encrypted secrets of {cluster.name}. Send the file and the passphrase over different channels.")
+    with _audited_change(cluster, "export all secrets"):
+        write_atomically(path, export_state(cluster.state, passphrase))
+        record_export(cluster.state)
+        push_history(cluster)
+    print_message(f"{file}: encrypted secrets of {cluster.name}. Store the file and the passphrase separately.")
 
 
 @command(
@@ -109,7 +111,7 @@ def export(c: Context, file: str, inventory_: str = "", passphrase_file: str = "
 def import_(
     c: Context, file: str, inventory_: str = "", passphrase_file: str = "", replace: bool = False, debug: bool = False
 ) -> None:
-    """Import the secrets that another operator exported."""
+    """Import exported secrets, after the loss of all managers."""
     cluster = load_inventory(inventory_)
     backup_directory = import_state(Path(file), cluster.state, _read_passphrase(passphrase_file), replace)
     record_export(cluster.state)
@@ -120,33 +122,19 @@ def import_(
     )
 
 
-@command(help={"passphrase_file": _PASSPHRASE_HELP, "prefer": "mine or file: which value wins if both have changed"})
-def sync(c: Context, inventory_: str = "", passphrase_file: str = "", prefer: str = "", debug: bool = False) -> None:
-    """Sync the secrets with an encrypted file next to hosts.yml, for operators who share a repository."""
-    if prefer not in ("", "mine", "file"):
-        raise InputError([f"--prefer {quote_value(prefer)}: must be mine or file"], "inv --help secrets.sync")
-    cluster = load_inventory(inventory_)
-    file = shared_file_path(cluster)
-    is_new = not file.exists()
-    passphrase = _read_passphrase(passphrase_file, twice=is_new, min_length=16 if is_new else 8)
-    result = sync_secrets(cluster, passphrase, cast("Side | None", prefer or None))
-    record_export(cluster.state)
-    if result.pulled:
-        print_message(f"pulled from {file.name}: {', '.join(result.pulled)}")
-    if result.backup_directory:
-        print_message(f"the replaced secrets are saved in {display_path(result.backup_directory)}")
-    if result.pushed:
-        print_message(f"pushed to {file.name}: {', '.join(result.pushed)}. Commit it: git add {display_path(file)}")
-    if not (result.pulled or result.pushed):
-        print_message(f"{file.name} and {display_path(cluster.state)} are in sync")
+@contextmanager
+def _audited_change(cluster: Cluster, description: str) -> Iterator[None]:
+    """Record a change in the audit log, which is written over a fleet's connections."""
+    with Fleet(cluster, cluster.hosts_with_role("manager")):
+        record_change_start(description)
+        yield
 
 
-def _read_passphrase(file: str, twice: bool = False, min_length: int = 8) -> str:
+def _read_passphrase(file: str, twice: bool = False) -> str:
     """Read the passphrase from the first line of `file`, or prompt for it if `file` is empty.
 
     Args:
         twice: Prompt a second time to confirm.
-        min_length: In characters. Use more for a file in a repository, which is open to offline brute-force attacks.
     """
     if file:
         try:
@@ -165,8 +153,8 @@ def _read_passphrase(file: str, twice: bool = False, min_length: int = 8) -> str
         raise RefusedError(
             Refusal.TERMINAL_REQUIRED, "cannot prompt for the passphrase without a terminal", "--passphrase-file FILE"
         )
-    if len(passphrase) < min_length:
-        raise RefusedError(Refusal.INVALID_ARGUMENT, f"the passphrase must have at least {min_length} characters")
+    if len(passphrase) < _MIN_PASSPHRASE:
+        raise RefusedError(Refusal.INVALID_ARGUMENT, f"the passphrase must have at least {_MIN_PASSPHRASE} characters")
     return passphrase
 
 
@@ -177,8 +165,9 @@ def set_(c: Context, name: str, file: str = "", env: str = "", inventory_: str =
     cluster = load_inventory(inventory_)
     project = load_project_secrets(cluster, env)
     value = _read_secret_value(name, file)
-    record_change_start(f"set the secret {scoped_secret_name(project.app, name)}")
-    changed = [set_secret(cluster, name, value, int(time.time()), owner) for owner in project.owners(name)]
+    vault = ClusterVault(cluster)
+    with _audited_change(cluster, f"set the secret {scoped_secret_name(project.app, name)}"):
+        changed = [set_secret(cluster, name, value, int(time.time()), owner, vault=vault) for owner in project.owners(name)]
     if any(changed):
         print_message(
             f"{project.label(name)}: set. The next deploy applies it, and restarts the services and agents that use it."
@@ -214,11 +203,12 @@ def unset(c: Context, name: str, env: str = "", inventory_: str = "", debug: boo
     if users := project.users(name):
         file = SERVICES_FILE if project.service_users(name) else cluster.source.name
         raise RefusedError(Refusal.SECRET_IN_USE, f"{name} is used by {', '.join(users)}", f"remove it from {file} first")
-    record_change_start(f"remove the secret {scoped_secret_name(project.app, name)}")
-    if not unset_secret(cluster, name, project.app):
+    with _audited_change(cluster, f"remove the secret {scoped_secret_name(project.app, name)}"):
+        was_set = unset_secret(cluster, name, project.app, vault=ClusterVault(cluster))
+    if not was_set:
         problem = f"{quote_value(name)} is not set"
         raise InputError(["; ".join(filter(None, (problem, did_you_mean(name, project.own))))], "inv secrets.list")
-    print_message(f"{name}: removed locally. Deploys remove it from the workers once no revert or rollback needs it.")
+    print_message(f"{name}: removed. Deploys remove it from the workers once no revert or rollback needs it.")
 
 
 def _validate_secret_name(name: str) -> None:

@@ -29,7 +29,6 @@ from ...console.output import confirm_by_name, print_json, print_message, print_
 from ...consul_client import lock, snapshots
 from ...consul_client.ownership import cluster_fingerprint, read_ownership, write_ownership
 from ...consul_client.published_services import read_published_services
-from ...consul_client.secrets_version import check_vault_current
 from ...consul_client.snapshot_format import Snapshot, parse_snapshot
 from ...consul_client.snapshots import SavedSnapshot
 from ...deploy.data_risks import accept_risks, describe_accepted, fetch_restore_risks
@@ -44,6 +43,7 @@ from ...health.queries import fetch_services_health
 from ...health.wait import SERVICE_READY_TIMEOUT, wait_until_converged
 from ...ssh.fleet import Fleet, for_each_host
 from ...ssh.remote import Remote
+from ...state.operations import require_current_state
 from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
 from ..repository_snapshots import download_repository_snapshot, list_repository_snapshots
@@ -195,8 +195,8 @@ def restore(
 ) -> None:
     """Restore the cluster state from a snapshot, on existing or new managers. Services keep running."""
     cluster = load_inventory(inventory_)
+    require_current_state(cluster)  # with outdated secrets, the ACL sync would delete newer hosts' tokens
     with _connect_managers(cluster) as (fleet, managers, secrets):
-        check_vault_current(managers, cluster)  # with an outdated vault, the ACL sync would delete newer hosts' tokens
         old = None
         if snapshot != NO_SNAPSHOT:
             path = Path(snapshot).expanduser()

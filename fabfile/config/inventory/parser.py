@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -51,7 +52,7 @@ def parse_inventory(text: str, source: Path, *, state_root: Path, home: Path) ->
         schema.validate_document(INVENTORY_SCHEMA, document) if isinstance(document.value, dict) else ({}, document.errors)
     )
     schema.raise_if_errors([*errors, *_find_cross_key_errors(document, errors)], source.name, REFERENCE_HINT)
-    cluster = _build_cluster(value, source, state_root, home)
+    cluster = replace(_build_cluster(value, source, state_root, home), text=text)
     return cluster, tuple(_find_warnings(cluster, document, source.name))
 
 

@@ -155,6 +155,7 @@ class Cluster:
         dns: The settings of DNS failover. `secret` is a `${secret:NAME}` and `owner` is empty; a deploy resolves both.
         timing: The name of the timing profile, or None if the deploy chooses it.
         backups: The backup destinations by name, in file order. Empty if backups are disabled.
+        text: The content of hosts.yml.
     """
 
     name: str
@@ -181,6 +182,7 @@ class Cluster:
     dns: DnsSettings | None = None
     timing: str | None = None
     backups: Mapping[str, BackupDestination] = field(default_factory=dict)
+    text: str = field(default="", compare=False, repr=False)
 
     @property
     def backup_secret_names(self) -> set[str]:

@@ -172,7 +172,6 @@ def plan_deploy(
     facts: Mapping[str, Facts],
     errors: tuple[HostError, ...],
     report: Reporter,
-    adopt: bool = False,
     warn: bool = True,
     published: Published | None = None,
     drift: tuple[str, ...] | None = None,
@@ -186,19 +185,17 @@ def plan_deploy(
         services: The desired services.
         errors: The errors of the unreachable hosts.
         report: Receives warnings and download progress.
-        adopt: Take over the ID of a running cluster whose state directory was lost.
         warn: Report warnings. A deploy that plans again has already shown them.
         published: The services that are published in Consul.
         drift: The result of `fetch_acl_drift`.
         distances: The round trips that were measured for this deploy.
     """
     state = StateDirectory(cluster.state)
-    identities, cluster_id = _check_identity(cluster, facts, adopt)
+    identities, cluster_id = _check_identity(cluster, facts)
     checks.check_datacenter(cluster, [facts[name] for name in identities])
     former_workers = [host for host in identity.hosts_losing_role("worker", cluster, identities) if host in selected]
     checks.check_former_worker_volumes(former_workers, (published or Published()).volume_hosts)
-    if cluster_id is None or cluster_id != state.cluster_id:
-        cluster_id = state.ensure_cluster_id(cluster_id)
+    cluster_id = cluster_id or state.ensure_cluster_id()
     host_addresses = resolve_addresses(cluster, facts, state.addresses())
     network_checks.check_range_unchanged(cluster, identities)
     joining = {h.name: facts[h.name] for h in selected if h.name not in identities}
@@ -319,16 +316,14 @@ def _desired_rollouts(services: Services, published: Published | None) -> dict[s
     return {s.name: records[s.name] for s in services if s.name in records and records[s.name].revision == s.spec().revision}
 
 
-def _check_identity(
-    cluster: Cluster, facts: Mapping[str, Facts], adopt: bool = False
-) -> tuple[Mapping[str, identity.HostIdentity], str | None]:
+def _check_identity(cluster: Cluster, facts: Mapping[str, Facts]) -> tuple[Mapping[str, identity.HostIdentity], str | None]:
     """Return the identity of each deployed host, and the cluster ID.
 
     Raises:
         RefusedError: The hosts or the local secrets belong to another cluster, or the local secrets are out of date.
     """
     identities = identity.read_identities(facts)
-    cluster_id = identity.resolve_cluster_id(cluster, StateDirectory(cluster.state).cluster_id, identities, adopt)
+    cluster_id = identity.resolve_cluster_id(cluster, StateDirectory(cluster.state).cluster_id, identities)
     identity.check_host_names(cluster, identities)
     stored = Vault(cluster.state).load()
     identity.check_secrets_current(cluster, identities, stored.serial if stored else None)

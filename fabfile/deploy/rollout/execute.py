@@ -49,8 +49,8 @@ from ...network.timing import (
 from ...ssh.errors import command_error
 from ...ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
 from ...ssh.remote import Remote
+from ...state.operations import ClusterVault
 from ...workspace.state import StateDirectory
-from ...workspace.vault.store import Vault
 from ..data_risks import refuse_unplanned_risks
 from ..plan.binaries import record_caddy_version, record_versions
 from ..plan.checks import check_primary
@@ -149,7 +149,7 @@ def roll_out(
             progress.notice("managers", "cannot configure Consul's autopilot; the next change to a manager retries")
         verified = _verify_hosts(fleet, plan)
         if plan.publishes and len(plan.host_plans) == len(plan.cluster.hosts):  # not in a rollback
-            Vault(plan.cluster.state).release_subnets(plan.cluster)
+            ClusterVault(plan.cluster).release_subnets(plan.cluster)
         if acl_sync.has_synced:
             wait_for_tokens(fleet, {name: verified.get(name, plan.facts[name]) for name in plan.host_plans}, progress)
         _complete_catalog(fleet, plan, verified)
@@ -380,7 +380,7 @@ class AclSync:
             for remote in self._fleet:
                 remote.use_secrets(secrets)
             StateDirectory(cluster.state).save_acl_digest(acl_digest(desired_acls(cluster, secrets)))
-            Vault(cluster.state).prune_unused(cluster)  # the sync deleted these tokens in Consul
+            ClusterVault(cluster).prune_unused(cluster)  # the sync deleted these tokens in Consul
             self._needs_sync, self.has_synced = False, True
 
 

@@ -12,11 +12,9 @@ from ...config.model.cluster import Cluster
 from ...console.command import command
 from ...console.inputs import load_inventory, select_hosts
 from ...console.output import confirm_by_name, print_errors, print_json, print_message
-from ...consul_client.secrets_version import check_vault_current
 from ...deploy.plan.observe import probe_when_unlocked
 from ...deploy.progress_views import create_progress
 from ...facts.identity import read_identities, resolve_cluster_id
-from ...facts.managers import running_managers
 from ...ssh.fleet import Fleet
 from ...workspace.state import StateDirectory, archive_state, has_state
 from .. import destroy as hosts_destroy
@@ -53,9 +51,9 @@ def destroy(
         identities = {
             name: identity for name, identity in read_identities(facts).items() if inventory.host(name) in selected
         }
-        cluster_id = resolve_cluster_id(inventory, StateDirectory(inventory.state).cluster_id, identities, adopt=True) or "-"
-        if servers := running_managers(inventory, facts):
-            check_vault_current(fleet.select(servers), inventory)
+        # Without the state, as after the loss of all managers, the hosts of a cluster with this name can still be cleaned.
+        named = next((identity.id for identity in identities.values() if identity.cluster == inventory.name), None)
+        cluster_id = resolve_cluster_id(inventory, StateDirectory(inventory.state).cluster_id or named, identities) or "-"
         check_destroy_quorum(inventory, facts, selected)
         remaining = remaining_hosts(inventory, facts, selected)
         plan = hosts_destroy.plan_destroy(fleet, selected, cluster_id, unreachable)

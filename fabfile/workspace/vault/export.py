@@ -21,7 +21,7 @@ from ...common.errors import InputError, NexusError, RefusedError
 from ...common.paths import display_path, explain_read_error
 from ...common.refusals import Refusal
 from ...common.strict_json import JsonError, parse_json_object
-from ..state import SECRETS_FILE, StateDirectory
+from ..state import REPLICATED_FILE, SECRETS_FILE, StateDirectory
 from . import store
 
 _EXPORTED_FILES = (
@@ -30,12 +30,12 @@ _EXPORTED_FILES = (
     "versions.json",
     "addresses.json",
     "acl.json",
-    "lineage.json",
+    REPLICATED_FILE,
 )
 _IRREPLACEABLE_FILES = (SECRETS_FILE, "cluster.json", "versions.json")  # cannot be regenerated
 _DECRYPT_ATTEMPTS = 5
 _WORK_FACTOR_MESSAGE = "Excessive work parameter"  # from pyrage
-_BACKUP_NAME_FORMAT = "before-import-{}"  # the directory for files that an import replaces
+_BACKUP_NAME_FORMAT = "before-import-{}"  # the directory for files that an import or a pull replaces
 
 
 def export_state(directory: Path, passphrase: str) -> bytes:
@@ -90,7 +90,7 @@ def import_state(file: Path, directory: Path, passphrase: str, replace: bool) ->
             raise RefusedError(reason, f"{display_path(directory / conflict)} already has {difference}", hint)
         backup = back_up_files(directory, before) if conflicting else None
         if SECRETS_FILE in conflicting:
-            (directory / "lineage.json").unlink(missing_ok=True)  # it describes the replaced secrets; the export has its own
+            (directory / REPLICATED_FILE).unlink(missing_ok=True)  # it describes the replaced secrets
         for name, content in files.items():
             write_atomically(directory / name, content)
     return backup

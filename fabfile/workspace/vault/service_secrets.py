@@ -60,12 +60,13 @@ def require_secrets(cluster: Cluster, services: Services) -> None:
             raise InputError(errors, "see docs/guides/domains.md")
 
 
-def set_secret(cluster: Cluster, name: str, value: str, at: int, app: str = DEFAULT_APP) -> bool:
+def set_secret(cluster: Cluster, name: str, value: str, at: int, app: str = DEFAULT_APP, *, vault: Vault | None = None) -> bool:
     """Set a secret and return whether it changed. Create the vault if the cluster has not been deployed yet.
 
     Args:
         at: The time of the change, in Unix seconds.
         app: The application that owns it. The secrets of hosts.yml are stored with those of the default application.
+        vault: Where to store it. By default only on this machine, which suits a cluster that has not been deployed.
     """
     key = scoped_secret_name(app, name)
 
@@ -76,32 +77,32 @@ def set_secret(cluster: Cluster, name: str, value: str, at: int, app: str = DEFA
         return replace(current, changes=changes, values={**current.values, key: ServiceSecret(value, at, changes)})
 
     _ensure_vault(cluster)
-    return _update_service_secrets(cluster, change)
+    return _update_service_secrets(vault or Vault(cluster.state), change)
 
 
-def unset_secret(cluster: Cluster, name: str, app: str = DEFAULT_APP) -> bool:
+def unset_secret(cluster: Cluster, name: str, app: str = DEFAULT_APP, *, vault: Vault | None = None) -> bool:
     """Remove one of an application's secrets and return whether it was set."""
-    return _remove_secrets(cluster, {scoped_secret_name(app, name)})
+    return _remove_secrets(cluster, {scoped_secret_name(app, name)}, vault)
 
 
-def remove_app_secrets(cluster: Cluster, app: str) -> tuple[str, ...]:
+def remove_app_secrets(cluster: Cluster, app: str, *, vault: Vault | None = None) -> tuple[str, ...]:
     """Remove all secrets of an application, except those that hosts.yml uses. Return their sorted names."""
     stored = load_service_secrets(cluster, app).values
     names = sorted(name for name in stored if app != DEFAULT_APP or not inventory_uses_of_secret(cluster, name))
     if names:
-        _remove_secrets(cluster, {scoped_secret_name(app, name) for name in names})
+        _remove_secrets(cluster, {scoped_secret_name(app, name) for name in names}, vault)
     return tuple(names)
 
 
-def _remove_secrets(cluster: Cluster, keys: Set[str]) -> bool:
+def _remove_secrets(cluster: Cluster, keys: Set[str], vault: Vault | None) -> bool:
     def change(current: ServiceSecrets) -> ServiceSecrets:
         values = {key: secret for key, secret in current.values.items() if key not in keys}
         return current if values == current.values else replace(current, changes=current.changes + 1, values=values)
 
-    return load_service_secrets(cluster).key != "" and _update_service_secrets(cluster, change)
+    return load_service_secrets(cluster).key != "" and _update_service_secrets(vault or Vault(cluster.state), change)
 
 
-def _update_service_secrets(cluster: Cluster, change: Callable[[ServiceSecrets], ServiceSecrets]) -> bool:
+def _update_service_secrets(vault: Vault, change: Callable[[ServiceSecrets], ServiceSecrets]) -> bool:
     changed = False
 
     def apply(secrets: Secrets) -> Secrets:
@@ -111,7 +112,7 @@ def _update_service_secrets(cluster: Cluster, change: Callable[[ServiceSecrets],
         changed = new != current
         return replace(secrets, services=new) if changed else secrets
 
-    Vault(cluster.state).update(apply)
+    vault.update(apply)
     return changed
 
 
@@ -124,7 +125,7 @@ def _ensure_vault(cluster: Cluster) -> None:
         return
     state = StateDirectory(cluster.state)
     if state.cluster_id is not None:
-        hint = "restore secrets.json from a backup, or run inv secrets.import FILE; for a new cluster, inv plan creates them"
+        hint = "make a manager reachable, or run inv secrets.import FILE; for a new cluster, inv plan creates them"
         raise RefusedError(
             Refusal.SECRETS_MISSING, f"the cluster's secrets are missing from {display_path(cluster.state)}", hint
         )

@@ -1,7 +1,8 @@
 """Load, generate and update the secrets in secrets.json.
 
-The secrets are in a single file with mode 0600, so they can be replaced atomically and shared in one step. If the file is
-lost, a deploy stops before it changes anything (see `facts.identity`); a running cluster never gets new secrets instead.
+The secrets are in a single file with mode 0600, so they can be replaced atomically. `Vault` changes only that file; use
+`state.operations.ClusterVault` for a change that the managers must store. A running cluster never gets new secrets because
+the file is missing (see `facts.identity`).
 A host that is missing from hosts.yml may only be commented out, so its secrets are kept until a deploy revokes its tokens.
 """
 
@@ -10,7 +11,6 @@ from __future__ import annotations
 import base64
 import uuid
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from secrets import token_bytes
@@ -28,12 +28,11 @@ from ...config.model.secrets import SCRAPE_CERT, SCRAPE_NAME, KeyPair, Secrets, 
 from ..state import SECRETS_FILE, StateDirectory
 from . import serialization
 from .credentials import token_names
-from .merge import secrets_version_id
 from .mesh import add_missing_nodes, without_keys
 from .pki import create_authority, issue_certificate
 
 T = TypeVar("T")
-_RESTORE_HINT = "restore it from a backup, or run inv secrets.import FILE --replace"
+_RESTORE_HINT = "make a manager reachable, which has a copy; or run inv secrets.import FILE --replace"
 
 
 class Vault:
@@ -118,9 +117,6 @@ class Vault:
             self.update(remove_credentials)
 
     def _write(self, secrets: Secrets) -> None:
-        with suppress(NexusError):  # an unreadable file cannot be recorded as an ancestor
-            if before := self.load():
-                self._state.extend_lineage([secrets_version_id(before)])
         write_atomically(self.path, serialization.serialize_secrets(secrets))
 
 

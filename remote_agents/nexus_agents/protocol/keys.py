@@ -72,7 +72,6 @@ APPLICATIONS = "nexus/applications/"  # the deployed definition of each applicat
 APPLICATION_LOCKS = "nexus/application-locks/"  # the command that is changing each application
 AUDIT = "nexus/audit/"
 ROLLING_OPERATIONS = "nexus/rolling-operations/"
-OPERATOR_STATE = "nexus/state"
 SERVICE_FILES = "nexus-files/"  # encrypted secrets and files; outside ROOT, which the agents on managers can read
 
 # The last segment of a key.

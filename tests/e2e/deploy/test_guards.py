@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 
 from tests.e2e.support.lab import Lab
@@ -24,18 +23,4 @@ def test_deploy_refuses_host_of_another_cluster(lab: Lab, tmp_path: Path) -> Non
     result = other.inv("deploy", "--yes")
     assert result.returncode == 1
     assert "m1 belongs to another cluster: lab" in result.stderr
-    assert lab.inv("plan").returncode == 0
-
-
-def test_lost_state_directory_requires_adopt_and_secrets(lab: Lab, tmp_path: Path) -> None:
-    empty = {"NEXUS_STATE": str(tmp_path / "state")}
-    refused = lab.inv("deploy", "--yes", env=empty)
-    assert refused.returncode == 1
-    assert "this state directory has no record of" in refused.stderr.replace("\n", " ")
-    without_secrets = lab.inv("deploy", "--yes", "--adopt", env=empty)
-    assert without_secrets.returncode == 1
-    assert "secrets.import" in without_secrets.stderr
-    (tmp_path / "state" / "lab").mkdir(parents=True, exist_ok=True)
-    (tmp_path / "state" / "lab" / "secrets.json").write_text(json.dumps(lab.secrets()))
-    lab.inv_ok("deploy", "--yes", "--adopt", env=empty)
     assert lab.inv("plan").returncode == 0

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-import json
+import shutil
 import signal
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
-from tests.e2e.support.lab import Lab
-from tests.e2e.support.security_checks import assert_no_secrets, deployed_files, secret_values
+from fabfile.state.model import STATE_FILE
+from tests.e2e.support.lab import HOSTS, MANAGERS, Lab
+from tests.e2e.support.security_checks import deployed_files
 
 
 def test_omitted_host_loses_tokens_on_deploy_but_not_on_plan(lab: Lab, tmp_path: Path) -> None:
@@ -44,53 +47,46 @@ def test_sigterm_during_add_worker_restores_hosts_yml(lab: Lab) -> None:
     assert lab.run("m1", "grep -s '^expires [1-9]' /run/nexus/lock", check=False) == ""
 
 
-def test_missing_or_corrupt_secrets_stop_commands_before_any_change(lab: Lab) -> None:
-    """The commands explain how to recover, and do not generate new secrets."""
-    file = lab.state / "secrets.json"
-    backup = file.with_name("kept")
-    before = deployed_files(lab)
-    file.rename(backup)
+@contextmanager
+def without_ssh(lab: Lab, host: str) -> Iterator[None]:
+    """Drop SSH packets, as a host without power does."""
+    rules = "add table inet mute; add chain inet mute in { type filter hook input priority -300; }"
+    lab.run(host, f"nft '{rules}; add rule inet mute in tcp dport 22 drop'")
     try:
-        # These must report the missing secrets, not a lost quorum.
-        read_only = (("status",), ("verify",), ("doctor",), ("service.list",), ("events",))
-        for args in (("plan",), ("deploy", "--yes"), ("deploy", "--yes", "--adopt"), ("rollback", "--yes"), *read_only):
-            result = lab.inv(*args)
-            assert result.returncode == 1, result.stdout
-            assert "run with secrets that" in result.stderr
-            assert "secrets.import" in result.stderr
-            assert "Traceback" not in result.stderr
-            assert not file.exists()
-        text = backup.read_text()
-        file.write_text(text[: len(text) // 2])
-        for args in (("plan",), ("deploy", "--yes"), ("status",)):
-            result = lab.inv(*args)
-            assert result.returncode == 1
-            assert f"{file.name} cannot be read" in result.stderr.replace("\n", "")
-            assert "Traceback" not in result.stderr
-            assert_no_secrets(result.stdout + result.stderr, secret_values(json.loads(text)), "the error")
-            assert file.read_text() == text[: len(text) // 2]
+        yield
     finally:
-        backup.replace(file)
-    assert deployed_files(lab) == before
-    assert lab.inv("plan").returncode == 0
+        lab.run(host, "nft delete table inet mute")
 
 
-def test_operator_with_outdated_secrets_is_refused_until_sync(lab: Lab, tmp_path: Path) -> None:
-    """After the other operator rotates a secret, nothing can be planned or changed until both have run secrets.sync."""
-    other = {"NEXUS_STATE": str(tmp_path / "state")}
-    (tmp_path / "pass").write_text("correct horse battery staple\n")
-    sync = ("secrets.sync", "--passphrase-file", str(tmp_path / "pass"))
-    file = lab.inventory.with_name("lab.secrets.age")
-    try:
-        assert "Commit it" in lab.inv_ok(*sync)
-        lab.inv_ok(*sync, env=other)
-        assert lab.inv("plan", env=other).returncode == 0
-        lab.inv_ok("secrets.rotate", "gossip", "--yes", env=other)
-        for args in (("plan",), ("deploy", "--yes"), ("secrets.rotate", "tokens", "--yes")):
-            refused = lab.inv(*args)
-            assert (refused.returncode, "inv secrets.sync" in refused.stderr) == (1, True), args
-    finally:
-        lab.inv_ok(*sync, env=other)
-        lab.inv_ok(*sync)
-        file.unlink()
+def stored_versions(lab: Lab) -> dict[str, str]:
+    """Return the version of the state on each host that has a copy."""
+    return {host: version for host in HOSTS if (version := lab.run(host, f"head -c 16 {STATE_FILE}", check=False))}
+
+
+def test_state_survives_a_deleted_cache_and_a_manager_that_missed_a_change(lab: Lab, tmp_path: Path) -> None:
+    files, secrets, versions = deployed_files(lab), lab.secrets(), stored_versions(lab)
+    assert tuple(versions) == MANAGERS
+    assert lab.run("m1", f"stat -c '%a %U' {STATE_FILE}") == "600 root\n"
+    shutil.rmtree(lab.state)
     assert lab.inv("plan").returncode == 0
+    assert (lab.secrets(), stored_versions(lab)) == (secrets, versions)
+
+    (tmp_path / "value").write_text("set while m1 was down")
+    first, second = ({"NEXUS_STATE": str(tmp_path / name)} for name in ("first", "second"))
+    with without_ssh(lab, "m1"):
+        lab.inv_ok("secrets.set", "MISSED", "--file", str(tmp_path / "value"), env=first)
+    assert stored_versions(lab)["m1"] == versions["m1"]
+    with without_ssh(lab, "m3"):
+        assert "MISSED" in lab.inv_ok("secrets.list", env=second)
+    assert "set the secret MISSED" in lab.inv_ok("audit", "--json", env=second)
+    assert "nothing changed" in lab.inv_ok("deploy", "--yes", env=second)
+    assert len(set(stored_versions(lab).values())) == 1
+    lab.inv_ok("secrets.unset", "MISSED")
+    assert deployed_files(lab) == files
+
+
+def test_state_of_a_rotation_reaches_other_operators(lab: Lab, tmp_path: Path) -> None:
+    before = lab.secrets()
+    lab.inv_ok("secrets.rotate", "tokens", "--yes", env={"NEXUS_STATE": str(tmp_path / "state")})
+    assert lab.inv("plan").returncode == 0
+    assert lab.secrets()["management"] != before["management"]

@@ -99,7 +99,7 @@ def session(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch,
     Path("hosts.yml").write_text("cluster: prod\nhosts: {m1: {ssh: 198.18.0.1, roles: [manager, worker]}}\n")
     session = Session(capsys, monkeypatch)
     for package in ("health", "services", "doctor"):
-        session.stub(f"{package}.commands.check_vault_present", None)
+        session.stub(f"{package}.commands.require_state_present", None)
     return session
 
 

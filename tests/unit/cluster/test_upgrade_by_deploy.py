@@ -49,8 +49,8 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
         "_run_passes": fake.run_passes,
         **dict.fromkeys(
             (
-                "check_vault_current",
-                "record_secrets_version",
+                "push_state",
+                "_store_inventory",
                 "fetch_acl_drift",
                 "refuse_orphans_and_duplicates",
                 "refuse_unlisted_primary",

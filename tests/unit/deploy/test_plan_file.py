@@ -189,31 +189,6 @@ def test_deploy_json_prints_one_object_per_line(run_cli: RunCli, tmp_path: Path,
     assert (code, events[-1]["code"], events[2]["text"]) == (0, 0, "disk full")
 
 
-def test_example_workflow_pushes_secrets_after_concurrent_push(tmp_path: Path) -> None:
-    """Otherwise the only copy of the cluster's secrets would be lost with the CI runner."""
-    steps = yaml.safe_load((RESOURCES_DIR / "docs/examples/github/deploy.yml").read_text())["jobs"]["deploy"]["steps"]
-    [push] = [step["run"] for step in steps if "git push" in step.get("run", "")]
-    (tmp_path / "bin").mkdir()
-    nexus = tmp_path / "bin/nexus"
-    nexus.write_text("#!/bin/sh\necho made >prod.secrets.age\n")
-    nexus.chmod(0o755)
-    git_identity = {f"GIT_{role}_{key}": "x" for role in ("AUTHOR", "COMMITTER") for key in ("NAME", "EMAIL")}
-    path = f"{nexus.parent}:{os.environ['PATH']}"
-    env = {"PATH": path, "HOME": str(tmp_path), "RUNNER_TEMP": "/x", "GITHUB_REF_NAME": "main", **git_identity}
-
-    def run(script: str, directory: str = ".") -> str:
-        argv = ["bash", "-e", "-c", script]
-        return subprocess.run(argv, cwd=tmp_path / directory, env=env, check=True, capture_output=True, text=True).stdout
-
-    run(
-        "git init -q --bare -b main origin; git clone -q origin ann; cd ann; git checkout -q -B main; "
-        "touch hosts.yml; git add .; git commit -qm 1; git push -q origin main; cd ..; git clone -q origin runner; "
-        "cd ann; touch services.yml; git add .; git commit -qm 2; git push -q origin main"
-    )
-    run(push, "runner")
-    assert run("git ls-tree --name-only main", "origin").split() == ["hosts.yml", "prod.secrets.age", "services.yml"]
-
-
 def test_example_workflow_runs_only_pinned_code(tmp_path: Path) -> None:
     """Actions and the toolkit are selected by commit hash, and the installation runs before any step with a secret."""
     jobs = yaml.safe_load((RESOURCES_DIR / "docs/examples/github/deploy.yml").read_text())["jobs"]

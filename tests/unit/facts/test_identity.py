@@ -81,22 +81,19 @@ def test_host_of_another_cluster_is_refused() -> None:
     with refused(Refusal.OTHER_CLUSTER, naming=("w1", "prod (id bbbb)", "prod (id aaaa)")) as caught:
         resolve_cluster_id(CLUSTER, "aaaa", {"m1": THIS_CLUSTER, "w1": OTHER_CLUSTER})
     assert "w1" in caught.value.hint
-    with refused(Refusal.OTHER_CLUSTER):
-        resolve_cluster_id(CLUSTER, "aaaa", {"w1": OTHER_CLUSTER}, adopt=True)
 
 
-def test_cluster_missing_from_state_directory_requires_adopt() -> None:
+def test_running_cluster_without_state_is_refused() -> None:
     with refused(Refusal.UNKNOWN_CLUSTER, naming="m1") as caught:
         resolve_cluster_id(CLUSTER, None, {"m1": THIS_CLUSTER})
-    assert "--adopt" in caught.value.hint
-    assert resolve_cluster_id(CLUSTER, None, {"m1": THIS_CLUSTER, "w1": THIS_CLUSTER}, adopt=True) == "aaaa"
+    assert "secrets.import" in caught.value.hint
 
 
-def test_adopt_refuses_mixed_or_differently_named_clusters() -> None:
+def test_mixed_or_differently_named_clusters_are_refused() -> None:
     with refused(Refusal.OTHER_CLUSTER):
-        resolve_cluster_id(CLUSTER, None, {"m1": THIS_CLUSTER, "w1": OTHER_CLUSTER}, adopt=True)
+        resolve_cluster_id(CLUSTER, None, {"m1": THIS_CLUSTER, "w1": OTHER_CLUSTER})
     with refused(Refusal.OTHER_CLUSTER):
-        resolve_cluster_id(CLUSTER, None, {"m1": HostIdentity("stage", "cccc")}, adopt=True)
+        resolve_cluster_id(CLUSTER, None, {"m1": HostIdentity("stage", "cccc")})
 
 
 def test_new_cluster_needs_no_secrets() -> None:

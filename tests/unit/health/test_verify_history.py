@@ -80,7 +80,7 @@ def test_command_exits_1_if_guarantee_is_violated(
 ) -> None:
     stale = PrimaryAction(8, 101.0, 1, "m2", "s-2", "place")
     trace = replace(CONSISTENT, actions=(*CONSISTENT.actions, stale)) if forged else CONSISTENT
-    monkeypatch.setattr("fabfile.health.commands.check_vault_present", lambda _: None)
+    monkeypatch.setattr("fabfile.health.commands.require_state_present", lambda _: None)
     monkeypatch.setattr(health_commands, "load_inventory", lambda _: CLUSTER)
     monkeypatch.setattr("fabfile.health.commands.fetch_trace", lambda _: trace)
     monkeypatch.setattr(fleet.Fleet, "__init__", lambda *_: None)

@@ -8,17 +8,13 @@ from pathlib import Path
 import pytest
 import yaml
 
-from fabfile.consul_client import secrets_version
 from fabfile.deploy.plan.diff import diff_host
-from fabfile.facts import managers
 from fabfile.facts.cluster_format import CLUSTER_FORMAT
 from fabfile.facts.manifest import Directory, Manifest
 from fabfile.ssh import fleet
-from fabfile.workspace.vault.store import Vault
 from tests.support.cli_types import RunCli
 from tests.support.hosts.directory_hosts import DirectoryRemote, make_host_dir
 from tests.support.hosts.script_host import GROUP, USER, apply, file, manifest_paths, probe, tree, unpack
-from tests.support.samples.cluster import SECRETS
 
 HOSTS = """cluster: shop
 hosts:
@@ -178,21 +174,3 @@ def test_destroy_works_without_state_directory(site: Site, run_cli: RunCli) -> N
     (site.state / "cluster.json").unlink()
     code, _, err = run_cli("destroy", *YES)
     assert (code, site.clean_hosts()) == (0, ["m1", "w1", "b1"]), err
-
-
-@pytest.mark.slow
-def test_stale_state_directory_is_refused_if_consul_is_reachable(
-    site: Site, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Its operator may not know all hosts, and would archive the wrong secrets."""
-    Vault(site.state).save(SECRETS)
-    monkeypatch.setattr(managers, "_runs_consul", lambda _: True)
-    with monkeypatch.context() as patch:
-        patch.setattr(
-            secrets_version,
-            "_read_deployed_version",
-            lambda _: secrets_version.DeployedVersion(id="newer", by="bo@pc", at=1.7e9),
-        )
-        code, _, err = run_cli("destroy", *YES)
-    assert (code, "newer secrets" in err, site.clean_hosts()) == (1, True, [])
-    assert run_cli("destroy", *YES)[0] == 0

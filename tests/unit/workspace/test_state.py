@@ -65,10 +65,9 @@ def test_saved_values_round_trip(state: StateDirectory) -> None:
     assert reopened.verified_at() == 2.5
 
 
-def test_cluster_id_is_unique_stable_and_adoptable(state: StateDirectory) -> None:
+def test_cluster_id_is_unique_and_stable(state: StateDirectory) -> None:
     first = state.ensure_cluster_id()
     assert StateDirectory(state.path.parent / "stage").ensure_cluster_id() != first == state.ensure_cluster_id()
-    assert state.ensure_cluster_id("abcd") == state.cluster_id == "abcd"
 
 
 def test_unchanged_value_is_not_rewritten(state: StateDirectory) -> None:
@@ -88,7 +87,7 @@ READERS: dict[str, Callable[[StateDirectory], object]] = {
     "maintenance.json": lambda s: s.maintenance_history(),
 }
 WRITERS: dict[str, Callable[[StateDirectory], object]] = {
-    "cluster.json": lambda s: s.ensure_cluster_id("ab"),
+    "cluster.json": lambda s: s.ensure_cluster_id(),
     "versions.json": lambda s: s.save_versions({"consul": "1.2.3"}),
     "addresses.json": lambda s: s.save_addresses({"m1": HostAddress("10.0.0.1", "10.0.0.1")}),
     "acl.json": lambda s: s.save_acl_digest("d"),

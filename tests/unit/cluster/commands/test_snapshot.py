@@ -109,13 +109,3 @@ def test_takeover_needs_confirmation_and_outranks_the_last_owner(run_cli: RunCli
         assert run_cli("takeover", "--yes")[0] == 0
         stored = consul.call("GET", f"{path}?raw")[2]
         assert (stored["state"], stored["generation"]) == ("owner", future + 1)
-
-
-@pytest.mark.usefixtures("hosts")
-def test_restore_refuses_outdated_secrets(run_cli: RunCli, consul: RealConsul) -> None:
-    """A restore syncs the ACL tokens, which would revoke those of hosts that only another operator knows."""
-    assert run_cli("snapshot.save", "now.snap")[0] == 0
-    consul.call("PUT", f"/v1/kv/{keys.OPERATOR_STATE}", {"id": "another", "by": "ann@laptop", "at": 1})
-    code, _, err = run_cli("snapshot.restore", "now.snap", "--yes")
-    assert (code, "newer secrets than those in" in err, "by ann@laptop" in err) == (1, True, True)
-    assert json.loads(run_cli("snapshot.list", "--json")[1] or "[]") == []

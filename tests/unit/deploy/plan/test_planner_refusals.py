@@ -23,7 +23,7 @@ from tests.support.samples.cluster import ADDRESSES, CLUSTER, CONTEXT, desired_m
 @pytest.fixture
 def cluster(tmp_path: Path) -> Cluster:
     initialized = replace(CLUSTER, state=tmp_path)
-    StateDirectory(tmp_path).ensure_cluster_id(CONTEXT.cluster_id)
+    (tmp_path / "cluster.json").write_text(f'{{"id": "{CONTEXT.cluster_id}"}}')
     StateDirectory(tmp_path).save_addresses(ADDRESSES)
     Vault(tmp_path).ensure(initialized)
     return initialized

@@ -32,7 +32,7 @@ BACKUP_PATH = f"before-import-1/{SECRETS_FILE}"
 def make_state(root: Path, secrets: Secrets = EXPORTED, name: str = "prod") -> Path:
     """Create a state directory as a deploy leaves it."""
     state = StateDirectory(root / name)
-    state.ensure_cluster_id("0123456789abcdef")
+    (state.ensure() / "cluster.json").write_text('{"id": "0123456789abcdef"}')
     state.save_versions({"consul": "1.22.7"})
     state.save_addresses({"m1": HostAddress("10.0.0.1", "10.0.0.1")})
     state.save_acl_digest("digest")
@@ -189,7 +189,7 @@ def test_each_replacing_import_gets_its_own_backup(tmp_path: Path) -> None:
 def test_different_cluster_id_requires_replace_and_is_backed_up(tmp_path: Path) -> None:
     """The ID of a running cluster is as important as its secrets."""
     file, local = make_export(tmp_path), make_state(tmp_path / "mine")
-    StateDirectory(local).ensure_cluster_id("fedcba9876543210")
+    StateDirectory(local).ensure_cluster_id()
     with refused(Refusal.OTHER_CLUSTER):
         import_state(file, local, PASSPHRASE, replace=False)
     backup = import_state(file, local, PASSPHRASE, replace=True)

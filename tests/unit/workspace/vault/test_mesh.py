@@ -16,8 +16,7 @@ from fabfile.common.strict_json import JsonError
 from fabfile.config.model.cluster import Cluster
 from fabfile.config.model.network import MeshNode
 from fabfile.config.model.secrets import Secrets
-from fabfile.workspace.vault.merge import VaultCopy, merge_secrets, secret_digests
-from fabfile.workspace.vault.mesh import add_missing_nodes, with_new_keys, without_keys
+from fabfile.workspace.vault.mesh import add_missing_nodes, with_new_keys
 from fabfile.workspace.vault.redaction import Redactor, collect_secret_values
 from fabfile.workspace.vault.serialization import parse_secrets, serialize_secrets
 from fabfile.workspace.vault.store import Vault
@@ -38,12 +37,6 @@ def subnets(secrets: Secrets) -> dict[str, int]:
 
 def with_hosts(secrets: Secrets, *workers: str) -> Secrets:
     return replace(secrets, mesh=add_missing_nodes(secrets.mesh, cluster_of(*workers)))
-
-
-def merged(local: Secrets, shared: Secrets, base: Secrets = BASE) -> Secrets:
-    result = merge_secrets(VaultCopy(local), VaultCopy(shared), secret_digests(base))
-    assert result.conflicts == ()
-    return result.secrets
 
 
 @pytest.fixture
@@ -95,26 +88,6 @@ def test_replaced_host_gets_new_keys_in_the_same_subnet(vault: Vault) -> None:
     assert (after["m1"], after["w1"].subnet) == (before["m1"], before["w1"].subnet)
     assert after["w1"].public_key not in (None, before["w1"].public_key)
     assert after["w1"].private_key not in (None, before["w1"].private_key)
-
-
-def test_shared_file_keeps_the_subnet_if_two_operators_each_added_a_host() -> None:
-    local, shared = with_hosts(BASE, "ann"), with_hosts(BASE, "bo")
-    result = merged(local, shared)
-    assert result.mesh == shared.mesh
-    assert subnets(with_hosts(result, "ann", "bo")) == {"m1": 1, "bo": 2, "ann": 3}
-
-
-def test_shared_file_wins_if_two_operators_added_the_same_hosts_in_another_order() -> None:
-    shared = with_hosts(BASE, "w1", "w2")
-    assert merged(with_hosts(BASE, "w2", "w1"), shared).mesh == shared.mesh
-
-
-def test_merge_does_not_restore_a_revoked_key() -> None:
-    base = with_hosts(BASE, "w1")
-    revoked, added = replace(base, mesh=without_keys(base.mesh, lambda name: name == "w1")), with_hosts(base, "w1", "w2")
-    expected = {**added.mesh, "w1": MeshNode(2)}
-    assert merged(revoked, added, base).mesh == expected
-    assert merged(added, revoked, base).mesh == expected
 
 
 def test_nodes_with_and_without_keys_round_trip() -> None:

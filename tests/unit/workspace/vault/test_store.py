@@ -280,7 +280,7 @@ def test_vault_is_private_regardless_of_umask(vault: Vault, mask: int, request: 
     assert S_IMODE(vault.path.stat().st_mode) == 0o600
     assert S_IMODE(vault.path.parent.stat().st_mode) == 0o700
     assert (vault.path.parent.parent / ".gitignore").read_text() == "*\n"
-    assert sorted(p.name for p in vault.path.parent.iterdir()) == [".lock", "lineage.json", SECRETS_FILE]
+    assert sorted(p.name for p in vault.path.parent.iterdir()) == [".lock", SECRETS_FILE]
 
 
 def test_save_restricts_a_world_readable_file(vault: Vault) -> None:

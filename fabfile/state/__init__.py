@@ -1,0 +1,1 @@
+"""The cluster's keys, secrets and inventory: stored on the managers, and cached in the state directory."""

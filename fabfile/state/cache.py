@@ -1,0 +1,124 @@
+"""Serialize the cluster's state, and cache it in the state directory.
+
+`replicated.json` is the last version that this machine has seen. The files that commands read, such as secrets.json, are
+that version plus what has been generated here and not deployed yet.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from contextlib import suppress
+from dataclasses import asdict, replace
+from pathlib import Path
+from typing import Any
+
+from nexus_agents.protocol.codec import from_data, to_data
+
+from ..common.atomic_write import write_atomically
+from ..common.errors import NexusError, RefusedError
+from ..common.paths import display_path
+from ..common.refusals import Refusal
+from ..common.strict_json import JsonError, parse_json_object
+from ..config.model.secrets import Secrets
+from ..facts.cluster_format import CLUSTER_FORMAT
+from ..workspace.state import REPLICATED_FILE, SECRETS_FILE, StateDirectory
+from ..workspace.vault.export import back_up_files
+from ..workspace.vault.serialization import UnknownFieldError, parse_secrets, serialize_secrets
+from ..workspace.vault.store import Vault
+from .model import ClusterState, DeployedInventory, with_local_records, with_local_secrets
+
+HISTORY_FILE = "maintenance.json"
+SHARED_FILES = ("versions.json", "addresses.json", "acl.json", HISTORY_FILE)
+_ID = re.compile(r"[0-9a-f]{16}")
+
+
+def serialize_state(state: ClusterState) -> bytes:
+    """Return the state as one line of JSON."""
+    data = {**asdict(replace(state, inventory=None)), "inventory": state.inventory and to_data(state.inventory)}
+    return json.dumps({"format": CLUSTER_FORMAT, **data}).encode() + b"\n"
+
+
+def parse_state(content: bytes, origin: str) -> ClusterState | None:
+    """Parse and validate untrusted content. Returns None if it is corrupt, or has an older format.
+
+    Raises:
+        RefusedError: A newer version of Nexus Ops wrote it. The message starts with `origin`.
+    """
+    try:
+        data = parse_json_object(content)
+        if data["format"] <= CLUSTER_FORMAT:
+            return _build_state(data) if data["format"] == CLUSTER_FORMAT else None
+    except UnknownFieldError:
+        pass
+    except (ValueError, KeyError, TypeError, NexusError):
+        return None
+    message = f"{origin}: a newer version of Nexus Ops wrote the cluster's state"
+    raise RefusedError(Refusal.CLUSTER_FORMAT, message, "upgrade Nexus Ops")
+
+
+def _build_state(data: dict[str, Any]) -> ClusterState:
+    validator = StateDirectory(Path())
+    state = ClusterState(
+        cluster=str(data["cluster"]),
+        cluster_id=data["cluster_id"],
+        managers=tuple(map(str, data["managers"])),
+        secrets=parse_secrets(json.dumps(data["secrets"]).encode()),
+        records={name: validator.parse(name, json.dumps(data["records"][name]).encode()) for name in SHARED_FILES},
+        inventory=None if data["inventory"] is None else from_data(DeployedInventory, data["inventory"]),
+        serial=data["serial"],
+        version=data["version"],
+        ancestors=tuple(map(str, data["ancestors"])),
+    )
+    if not (_ID.fullmatch(state.version) and _ID.fullmatch(state.cluster_id) and isinstance(state.serial, int)):
+        raise JsonError("has an invalid version")
+    return state
+
+
+def read_cached_state(directory: Path) -> ClusterState | None:
+    """Return the last version that this machine has seen, or None if there is no valid one."""
+    try:
+        return parse_state((directory / REPLICATED_FILE).read_bytes(), display_path(directory))
+    except OSError:
+        return None
+
+
+def read_local_secrets(directory: Path) -> Secrets | None:
+    """Return the content of secrets.json, or None if it is missing or corrupt."""
+    with suppress(NexusError):
+        return Vault(directory).load()
+    return None
+
+
+def read_local_records(directory: Path, name: str) -> dict[str, Any]:
+    """Return the content of one of the JSON files, which is empty if the file is missing or corrupt."""
+    with suppress(NexusError):
+        return StateDirectory(directory).read(name)
+    return {}
+
+
+def cache_state(directory: Path, new: ClusterState) -> Path | None:
+    """Update the state directory to a version, and repair its files.
+
+    Returns:
+        The directory with a backup of the secrets, if they are replaced although they did not come from the cluster.
+    """
+    with StateDirectory(directory).locked():
+        old, local, backup = read_cached_state(directory), read_local_secrets(directory), None
+        if old and old.includes(new):  # a concurrent command may have cached a newer version
+            new = old
+        if local and local != new.secrets and not (old and new.includes(old)):
+            backup = back_up_files(directory, {SECRETS_FILE: serialize_secrets(local)})
+        secrets = with_local_secrets(new.secrets, old.secrets, local) if old and local else new.secrets
+        if secrets != local:
+            write_atomically(directory / SECRETS_FILE, serialize_secrets(secrets))
+        files: dict[str, Any] = {"cluster.json": {"id": new.cluster_id}}
+        for name, records in new.records.items():
+            pending = read_local_records(directory, name) if old else {}
+            files[name] = with_local_records(records, old.records[name] if old else {}, pending)
+        for name, content in files.items():
+            if content != read_local_records(directory, name):
+                write_atomically(directory / name, (json.dumps(content, indent=1) + "\n").encode())
+        if new is not old:
+            write_atomically(directory / REPLICATED_FILE, serialize_state(new))
+    return backup

@@ -1,0 +1,55 @@
+#!/bin/sh
+# Read, replace or delete a manager's copy of the cluster's state. Only root can read it.
+#
+# usage: state.sh ROOT read KNOWN                print the copy, or only its first line if its version is KNOWN
+#        state.sh ROOT write EXPECTED BYTES      replace the copy with stdin if its version is EXPECTED, or else exit with 4
+#        state.sh ROOT delete
+# The first line of a copy is `VERSION HOST`. The version of a missing or unreadable copy is `-`.
+set -eu
+umask 077
+LC_ALL=C
+PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+export LC_ALL PATH
+
+version_of() {
+  printf '%s\n' "$1" | sed -n 's/^\([0-9a-f]\{16\}\) .*/\1/p' | grep . || echo -
+}
+
+read_copy() {
+  [ -f "$file" ] || return 0
+  {
+    IFS= read -r header || :
+    printf '%s\n' "$header"
+    [ "$1" != - ] && [ "$(version_of "$header")" = "$1" ] || cat
+  } <"$file"
+}
+
+write_copy() {
+  mkdir -p "$state"
+  new=$file.new.$$
+  trap 'rm -f "$new"' EXIT
+  trap 'exit 129' HUP INT TERM PIPE
+  if ! cat >"$new" || [ "$(wc -c <"$new")" -ne "$2" ]; then
+    echo "the cluster's state was not written completely: check the free space in $state" >&2
+    exit 3
+  fi
+  sync "$new"
+  exec 9<"$state"   # a lock on the directory needs no disk space
+  flock 9
+  [ "$(version_of "$(head -n 1 "$file" 2>/dev/null || :)")" = "$1" ] || exit 4
+  mv "$new" "$file"
+  sync "$state"
+}
+
+main() {
+  state=$1/var/lib/nexus
+  file=$state/cluster-state
+  case "$2" in
+    read) read_copy "$3" ;;
+    write) write_copy "$3" "$4" ;;
+    delete) rm -f "$file" "$file".* ;;
+    *) exit 64 ;;
+  esac
+}
+
+main "$@"
