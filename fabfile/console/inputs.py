@@ -7,20 +7,27 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from ..common.errors import InputError
+from ..common.errors import InputError, RefusedError
+from ..common.refusals import Refusal
 from ..config.inventory import selectors
 from ..config.model.cluster import Cluster, Host
 from ..config.model.service import Services
+from ..state.discovery import discover_cluster, find_entry_points
 from ..state.operations import pull_state
 from ..workspace.hosts_file import load_hosts_file
-from ..workspace.services_file import load_project
+from ..workspace.services_file import load_project, load_services_file
 from ..workspace.state import restrict_permissions
 from .audit_hooks import set_audited_cluster
 from .output import print_message
 
 
 def load_inventory(path: str | None, warn: bool = True) -> Cluster:
-    """Load and validate hosts.yml, print its warnings if `warn` is set, and pull the cluster's state."""
+    """Load and validate hosts.yml, print its warnings if `warn` is set, and pull the cluster's state.
+
+    In a project without hosts.yml, the inventory comes from the managers that services.yml lists.
+    """
+    if entry_points := find_entry_points(path, os.environ, Path.cwd()):
+        return _discover(entry_points)
     cluster, warnings = load_hosts_file(path, os.environ, Path.cwd())
     return _prepare_cluster(cluster, warnings if warn else ())
 
@@ -30,8 +37,26 @@ def load_with_services(path: str | None, warn: bool = True) -> tuple[Cluster, Se
 
     Errors in both files are reported together, before any connection is opened. Warnings are printed if `warn` is set.
     """
+    if entry_points := find_entry_points(path, os.environ, Path.cwd()):
+        services = load_services_file(entry_points)
+        return _discover(entry_points), services
     cluster, warnings, services = load_project(path, os.environ, Path.cwd())
     return _prepare_cluster(cluster, warnings if warn else ()), services
+
+
+def require_hosts_file(path: str | None) -> None:
+    """Raise RefusedError in a project that has only `cluster`, for a command that applies or edits hosts.yml."""
+    if find_entry_points(path, os.environ, Path.cwd()):
+        message = "this command changes the cluster's hosts, but this project has no hosts.yml"
+        raise RefusedError(Refusal.NOT_CONFIGURED, message, "run it in the project that has the cluster's hosts.yml")
+
+
+def _discover(entry_points: Cluster) -> Cluster:
+    cluster, warnings = discover_cluster(entry_points, os.environ, Path.cwd())
+    set_audited_cluster(cluster)
+    for warning in warnings:
+        print_message(f"warning: {warning}")
+    return cluster
 
 
 def _prepare_cluster(cluster: Cluster, warnings: Sequence[str]) -> Cluster:

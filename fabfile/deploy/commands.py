@@ -10,7 +10,7 @@ from invoke.exceptions import Exit
 from ..common.errors import HostError, InputError
 from ..config.model.cluster import Host
 from ..console.command import command
-from ..console.inputs import load_inventory, load_with_services, select_hosts
+from ..console.inputs import load_inventory, load_with_services, require_hosts_file, select_hosts
 from ..console.options import parse_comma_list
 from ..console.output import confirm, print_errors, print_json, print_message, print_table
 from ..consul_client.application_lock import destroy_session, fetch_application_holders
@@ -189,6 +189,7 @@ def rollback(
 
     To roll back an application, use `inv service.rollback`.
     """
+    require_hosts_file(inventory_)
     cluster = load_inventory(inventory_)
     selected = select_hosts(cluster, hosts)
     progress = create_progress()

@@ -106,7 +106,7 @@ def _locally_built_services(plan: DeployPlan) -> str:
 
 def outline_plan(plan: DeployPlan) -> saved.PlanOutline:
     """Return the inputs and steps of a plan."""
-    files = [path for path in (plan.cluster.source, plan.services.source) if path]
+    files = [path for path in (plan.cluster.source, plan.services.source) if path and path.exists()]
     inputs = {
         **saved.secret_inputs(plan.secrets),
         **{path.name: file_sha256(path) for path in files},

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from pathlib import Path
 
 from invoke.context import Context
@@ -21,6 +22,7 @@ from ..console.inputs import load_inventory
 from ..console.output import confirm, print_errors, print_json, print_message, print_table, substitute_program_name
 from ..hosts.maintenance.update import fetch_package_status
 from ..ssh.fleet import Fleet, for_each_host
+from ..state.discovery import discover_cluster, find_entry_points
 from ..state.operations import pull_state, require_state_present
 from ..workspace import hosts_file
 from ..workspace.services_file import load_services_file
@@ -108,17 +110,22 @@ def load_doctor_inputs(path: str) -> tuple[Cluster, OperatorFiles]:
     Raises:
         InputError: hosts.yml is invalid, so the hosts to check are unknown.
     """
-    cluster, warnings = hosts_file.load_hosts_file(path, os.environ, Path.cwd())
+    warnings: Sequence[str]
+    if entry_points := find_entry_points(path, os.environ, Path.cwd()):
+        cluster, warnings = discover_cluster(entry_points, os.environ, Path.cwd())
+    else:
+        cluster, warnings = hosts_file.load_hosts_file(path, os.environ, Path.cwd())
     services, errors = Services(), list[str]()
     try:
         services = load_services_file(cluster)
     except InputError as error:
         errors += error.problems
     try:
-        warnings = (*warnings, *restrict_permissions(cluster.state), *pull_state(cluster))
+        if cluster.has_hosts_file:
+            warnings = (*warnings, *restrict_permissions(cluster.state), *pull_state(cluster))
     except RefusedError as error:
         errors.append(f"{error.message}: {error.hint}")
-    return cluster, OperatorFiles(services, tuple(errors), warnings)
+    return cluster, OperatorFiles(services, tuple(errors), tuple(warnings))
 
 
 def _bundle_path(name: str) -> Path | None:

@@ -12,7 +12,7 @@ from ..common.formatting import quote_value
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host
 from ..config.model.service import Services
-from ..console.inputs import load_with_services
+from ..console.inputs import load_with_services, require_hosts_file
 from ..console.output import print_message
 from ..consul_client.api import Consul, member_liveness, query_first_server
 from ..deploy.file_edits import revert_on_failure
@@ -86,6 +86,7 @@ def add_to_cluster(new: NewHost, inventory: str, *, fingerprint: str, yes: bool,
     depend on a manager that hosts.yml does not list, or a peer of the mesh could not be cleaned.
     """
     new = new.with_split_address()
+    require_hosts_file(inventory)
     cluster, services = load_with_services(inventory, warn=False)  # the second load, with the new host, prints the warnings
     if host := new.find_existing(cluster):
         _check_matches_existing(new, host, cluster.source.name)

@@ -73,7 +73,7 @@ def new_connection(cluster: Cluster, host: Host) -> Any:
         hint = getattr(error, "hint", f"fix its ProxyJump; `ssh -G {host.ssh}` shows the effective settings")
         raise HostError(host.name, str(error), hint) from error
     for hop in iter_hops(connection):
-        enforce_pinned_keys(hop, cluster.ssh.known_hosts)
+        enforce_pinned_keys(hop, cluster.ssh.known_hosts, cluster.ssh.fallback_known_hosts)
     return connection
 
 

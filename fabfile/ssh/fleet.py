@@ -19,7 +19,7 @@ from typing import TypeVar
 
 from ..common.errors import HostError
 from ..common.scripts import load_shell_script
-from ..config.model.cluster import Cluster, Host, SshDefaults
+from ..config.model.cluster import Cluster, Host
 from ..facts.model import Facts
 from ..facts.paths import IDENTITY_FILE, MANAGED_PATHS, PROBED_UNITS
 from ..facts.probe import parse_probe_output
@@ -35,7 +35,7 @@ MAX_PARALLEL_UPLOADS = 24
 active_fleets: list[Fleet] = []  # fleets inside their `with` block, newest last
 # A hook that can take ownership of each connection when a fleet exits. If it returns False, the connection is closed.
 adopt_connection: Callable[[Remote], bool] | None = None
-_spare_remotes: dict[tuple[Host, SshDefaults], Remote] = {}  # connections that no fleet owns yet
+_spare_remotes: dict[str, Remote] = {}  # connections that no fleet owns yet, by host name
 
 
 def shared_remote(cluster: Cluster, host: Host) -> Remote:
@@ -48,16 +48,18 @@ def shared_remote(cluster: Cluster, host: Host) -> Remote:
 
 def share_remote(remote: Remote) -> Remote:
     """Leave a connection to the next fleet that needs its host, and return it."""
-    _spare_remotes[remote.host, remote.cluster.ssh] = remote
+    _spare_remotes[remote.host.name] = remote
     return remote
 
 
 def _take_remote(cluster: Cluster, host: Host) -> Remote:
-    remote = _spare_remotes.pop((host, cluster.ssh), None)
-    if remote is None or remote.has_untrusted_key:  # the command may have pinned the key since
-        return Remote(cluster, host)
-    remote.cluster = cluster
-    return remote
+    if remote := _spare_remotes.pop(host.name, None):
+        # The command may have pinned an untrusted key since.
+        if (remote.host, remote.cluster.ssh) == (host, cluster.ssh) and not remote.has_untrusted_key:
+            remote.cluster = cluster
+            return remote
+        remote.close()
+    return Remote(cluster, host)
 
 
 @atexit.register

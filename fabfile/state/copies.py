@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 import time
 from collections.abc import Iterator, Sequence
@@ -48,13 +49,13 @@ def read_copy(remote: Remote, known: ClusterState | None = None) -> Copy:
         HostError: The manager is unreachable.
         RefusedError: A newer version of Nexus Ops wrote the copy.
     """
-    arguments = ("", "read", known.version if known else NO_VERSION)
+    arguments = ("", "read", hashlib.sha256(serialize_state(known) if known else b"").hexdigest())
     output = remote.run_script(load_shell_script("state"), *arguments, repeat=True, check_format=False).stdout
     first_line, _, content = output.partition(b"\n")
     if not (header := _HEADER.fullmatch(first_line)):
         return Copy(remote)
     version = header[1].decode()
-    state = known if known and known.version == version else parse_state(content, remote.host.name)
+    state = known if content == b"known\n" else parse_state(content, remote.host.name)
     return Copy(remote, version, state if state and state.version == version else None, header[2].decode(errors="replace"))
 
 

@@ -240,6 +240,8 @@ def push_inventory(cluster: Cluster, deployed: Collection[Host]) -> list[str]:
     Call this once the hosts in `deployed` match hosts.yml, even if nothing has changed. A failure is only a warning, because
     the deploy may be the repair of a cluster without a majority.
     """
+    if not cluster.has_hosts_file:
+        return []
     joined = {host.name for host in deployed if host.has_role("manager")}
     inventory = describe_inventory(cluster)
 

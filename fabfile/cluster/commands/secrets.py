@@ -29,7 +29,7 @@ from ...config.yaml.schema import did_you_mean
 from ...config.yaml.validators import validate_variable_name
 from ...console.audit_hooks import record_change_start
 from ...console.command import command
-from ...console.inputs import load_inventory, load_with_services
+from ...console.inputs import load_inventory, load_with_services, require_hosts_file
 from ...console.output import confirm, print_json, print_message, print_table
 from ...deploy.data_risks import refuse_pending_risks
 from ...deploy.operations import DeployOptions, run_deploy
@@ -59,6 +59,7 @@ def rotate(
         raise InputError(
             ["; ".join(filter(None, (problem, did_you_mean(kind, ROTATION_KINDS))))], "inv --help secrets.rotate"
         )
+    require_hosts_file(inventory_)
     cluster, services = load_with_services(inventory_)
     # The deploy checks these again, but a failure there would leave the rotation half finished.
     require_secrets(cluster, services)

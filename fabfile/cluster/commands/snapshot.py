@@ -23,7 +23,7 @@ from ...config.model.secrets import Secrets
 from ...config.model.service import Published
 from ...config.yaml.schema import did_you_mean
 from ...console.command import command
-from ...console.inputs import load_inventory
+from ...console.inputs import load_inventory, require_hosts_file
 from ...console.options import parse_comma_list
 from ...console.output import confirm_by_name, print_json, print_message, print_table
 from ...consul_client import lock, snapshots
@@ -194,6 +194,7 @@ def restore(
     c: Context, snapshot: str, inventory_: str = "", yes: bool = False, accept_risk: str = "", debug: bool = False
 ) -> None:
     """Restore the cluster state from a snapshot, on existing or new managers. Services keep running."""
+    require_hosts_file(inventory_)
     cluster = load_inventory(inventory_)
     require_current_state(cluster)  # with outdated secrets, the ACL sync would delete newer hosts' tokens
     with _connect_managers(cluster) as (fleet, managers, secrets):

@@ -127,11 +127,16 @@ class AlertSettings:
 
 @dataclass(frozen=True, slots=True)
 class SshDefaults:
-    """SSH settings shared by all hosts. If `config` is None, the user's ~/.ssh/config is used."""
+    """SSH settings shared by all hosts. If `config` is None, the user's ~/.ssh/config is used.
+
+    Attributes:
+        fallback_known_hosts: Files to try in turn for a server that has no key in the regular known_hosts files.
+    """
 
     known_hosts: Path | None = None
     config: Path | None = None
     use_config: bool = True
+    fallback_known_hosts: tuple[Path, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,6 +161,7 @@ class Cluster:
         timing: The name of the timing profile, or None if the deploy chooses it.
         backups: The backup destinations by name, in file order. Empty if backups are disabled.
         text: The content of hosts.yml.
+        has_hosts_file: False if the inventory came from the managers. `source` then names a missing file in the project.
     """
 
     name: str
@@ -183,6 +189,7 @@ class Cluster:
     timing: str | None = None
     backups: Mapping[str, BackupDestination] = field(default_factory=dict)
     text: str = field(default="", compare=False, repr=False)
+    has_hosts_file: bool = True
 
     @property
     def backup_secret_names(self) -> set[str]:

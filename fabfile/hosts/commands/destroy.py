@@ -10,7 +10,7 @@ from ...common.paths import display_path
 from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster
 from ...console.command import command
-from ...console.inputs import load_inventory, select_hosts
+from ...console.inputs import load_inventory, require_hosts_file, select_hosts
 from ...console.output import confirm_by_name, print_errors, print_json, print_message
 from ...deploy.plan.observe import probe_when_unlocked
 from ...deploy.progress_views import create_progress
@@ -43,6 +43,7 @@ def destroy(
     debug: bool = False,
 ) -> None:
     """Restore hosts to their state before the first deploy. Safe to re-run if interrupted or if a host was unreachable."""
+    require_hosts_file(inventory_)
     inventory = load_inventory(inventory_)
     selected = select_hosts(inventory, hosts)
     _check_cluster_name(inventory, cluster, yes=yes and not dry_run)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import dataclasses
+import os
 import sys
 from collections.abc import Mapping
 from functools import partial
+from pathlib import Path
 
 from invoke.context import Context
 from invoke.exceptions import Exit
@@ -16,12 +18,13 @@ from ...common.refusals import Refusal
 from ...config.model.cluster import ROLES, Cluster
 from ...config.model.service import Services
 from ...console.command import command
-from ...console.inputs import load_inventory, load_with_services, select_hosts
+from ...console.inputs import load_inventory, load_with_services, require_hosts_file, select_hosts
 from ...console.options import parse_comma_list
 from ...console.output import confirm, print_errors, print_message
 from ...deploy.data_risks import refuse_pending_risks
 from ...deploy.operations import DeployOptions, run_deploy
 from ...ssh.fleet import Fleet
+from ...state.discovery import find_entry_points
 from ...volumes import commands as volume_commands
 from ...volumes.store import survey_volumes
 from ...workspace.hosts_file import remove_host
@@ -68,7 +71,7 @@ def trust(
     debug: bool = False,
 ) -> None:
     """Show the hosts' SSH key fingerprints and pin them in known_hosts when confirmed. Continues if a host fails."""
-    cluster = load_inventory(inventory_)
+    cluster = find_entry_points(inventory_, os.environ, Path.cwd()) or load_inventory(inventory_)
     failed: list[str] = []
     for host in select_hosts(cluster, hosts):
         try:
@@ -219,6 +222,7 @@ def _restore_volumes(inventory: str, restores: Mapping[str, str], yes: bool) -> 
 
 def _load_for_removal(inventory: str) -> tuple[Cluster, Services]:
     """Load the configuration, and require the services' secrets now: the final deploy runs after the host is gone."""
+    require_hosts_file(inventory)
     cluster, services = load_with_services(inventory, warn=False)
     require_secrets(cluster, services)
     return cluster, services

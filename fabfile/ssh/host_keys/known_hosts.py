@@ -293,9 +293,14 @@ def load_pinned_keys(connection: Any, files: Iterable[Path]) -> PinnedKeys:
     return pinned
 
 
-def enforce_pinned_keys(connection: Any, configured: Path | None) -> None:
+def enforce_pinned_keys(connection: Any, configured: Path | None, fallbacks: Sequence[Path] = ()) -> None:
     """Make the connection accept only the keys in its known_hosts files, and raise UntrustedKeyError for any other."""
-    pinned = load_pinned_keys(connection, known_hosts_files(configured, connection))
+    files = list(known_hosts_files(configured, connection))
+    pinned = load_pinned_keys(connection, files)
+    for file in fallbacks:
+        if not (pinned.keys or pinned.authorities):
+            files.append(file)
+            pinned = load_pinned_keys(connection, files)
 
     class PinnedKeyPolicy(MissingHostKeyPolicy):
         def missing_host_key(self, client: SSHClient, hostname: str, key: PKey) -> None:  # noqa: ARG002

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Read, replace or delete a manager's copy of the cluster's state. Only root can read it.
 #
-# usage: state.sh ROOT read KNOWN                print the copy, or only its first line if its version is KNOWN
+# usage: state.sh ROOT read SHA256               print the copy's first line, and the rest, or `known` if that has this digest
 #        state.sh ROOT write EXPECTED BYTES      replace the copy with stdin if its version is EXPECTED, or else exit with 4
 #        state.sh ROOT delete
 # The first line of a copy is `VERSION HOST`. The version of a missing or unreadable copy is `-`.
@@ -20,8 +20,9 @@ read_copy() {
   {
     IFS= read -r header || :
     printf '%s\n' "$header"
-    [ "$1" != - ] && [ "$(version_of "$header")" = "$1" ] || cat
+    content=$(cat)
   } <"$file"
+  if [ "$(printf '%s\n' "$content" | sha256sum)" = "$1  -" ]; then echo known; else printf '%s\n' "$content"; fi
 }
 
 write_copy() {

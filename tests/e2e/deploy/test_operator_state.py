@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 import signal
 import time
@@ -10,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from fabfile.state.model import STATE_FILE
+from fabfile.workspace.hosts_file import load_hosts_file
 from tests.e2e.support.lab import HOSTS, MANAGERS, Lab
 from tests.e2e.support.security_checks import deployed_files
 
@@ -90,3 +92,20 @@ def test_state_of_a_rotation_reaches_other_operators(lab: Lab, tmp_path: Path) -
     lab.inv_ok("secrets.rotate", "tokens", "--yes", env={"NEXUS_STATE": str(tmp_path / "state")})
     assert lab.inv("plan").returncode == 0
     assert lab.secrets()["management"] != before["management"]
+
+
+def test_state_serves_a_project_without_hosts_yml(lab: Lab, tmp_path: Path) -> None:
+    """It has an SSH key, and the host key of only one of the managers that it lists. The other is down."""
+    cluster = load_hosts_file(str(lab.inventory), {}, tmp_path)[0]
+    m1, m2 = cluster.host("m1"), cluster.host("m2")
+    (tmp_path / ".ssh").mkdir()
+    (tmp_path / ".ssh/config").write_text(f"IdentityFile {m2.key}\nUserKnownHostsFile {tmp_path}/.ssh/known_hosts\n")
+    addresses = [f"{host.user}@{host.ssh}:{host.port or 22}" for host in (m1, m2)]
+    (tmp_path / "services.yml").write_text(f"app: shop\ncluster: {json.dumps(addresses)}\nservices: {{}}\n")
+    project, home = Lab(tmp_path / "hosts.yml"), {"HOME": str(tmp_path)}
+    assert "inv trust" in project.inv("status", env=home).stderr
+    key = lab.run("m2", "ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub").split()[1]
+    project.inv_ok("trust", "--hosts", f"{m2.ssh}:{m2.port or 22}", "--fingerprint", key, "--yes", env=home)
+    assert json.loads(project.inv("status", "--json", env=home).stdout)["healthy"]
+    with without_ssh(lab, "m1"):
+        assert "reached" in project.inv_ok("host.exec", "w2", "--", "echo", "reached", env=home)
