@@ -30,6 +30,7 @@ from ..network.packages import require_available
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from ..state.operations import push_inventory, push_state
+from ..state.recovery import describe_recovery
 from ..volumes.store import PlacementStore, record_discovered_volumes
 from ..workspace.state import StateDirectory
 from ..workspace.vault.service_secrets import require_secrets
@@ -359,6 +360,8 @@ def _run_passes(fleet: Fleet, prepared: _PreparedDeploy, options: DeployOptions,
         plan = replace(plan_pass(), images=initial.images, repeats_first_start=True)
         roll_out(fleet, plan, options.command, progress, _volume_discovery_hook(fleet, plan, progress))
     _store_inventory(prepared)
+    if not initial.deployed_hosts:
+        progress.notice("cluster", describe_recovery(cluster))
 
 
 def _store_inventory(prepared: _PreparedDeploy) -> None:

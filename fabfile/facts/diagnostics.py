@@ -37,6 +37,7 @@ class MaintenanceHistory:
         rotated_at: When `gossip`, `tokens`, `certs` and `mesh` were last created or rotated, as far as recorded.
         backed_up_at: When each volume was last backed up.
         pending_rotations: The unfinished rotations; see `Secrets.pending_rotations`.
+        has_recovery_key: Whether an operator has saved the recovery key.
     """
 
     exported_at: float | None = None
@@ -44,6 +45,7 @@ class MaintenanceHistory:
     rotated_at: Mapping[str, float] = field(default_factory=dict)
     backed_up_at: Mapping[str, float] = field(default_factory=dict)
     pending_rotations: tuple[str, ...] = ()
+    has_recovery_key: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -44,8 +44,8 @@ def demoted_managers(cluster: Cluster, facts: Mapping[str, Facts]) -> list[Host]
 def demotion_warnings(cluster: Cluster, facts: Mapping[str, Facts]) -> list[str]:
     """Return a warning for each host that stops being a manager: its disk keeps Consul's data, snapshots and server key."""
     return [
-        f"{host.name} is no longer a manager, but root there can still recover the management token and a server "
-        "certificate; after this deploy, run `inv secrets.rotate tokens` and `inv secrets.rotate certs`"
+        f"{host.name} is no longer a manager, but root there may still recover the cluster's keys and "
+        "secrets; after this deploy, run `inv secrets.rotate tokens` and `inv secrets.rotate certs`"
         for host in demoted_managers(cluster, facts)
     ]
 

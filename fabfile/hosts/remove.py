@@ -32,6 +32,7 @@ from ..health.queries import fetch_services_health, manager_remotes
 from ..ssh.errors import command_error
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
+from ..state.operations import retain_managers
 from ..volumes.model import named_volumes
 from ..volumes.store import PlacementStore
 from ..workspace.editing import read_config_text
@@ -135,6 +136,7 @@ def remove_from_cluster(
         addresses = StateDirectory(fleet.cluster.state).addresses().get(name)
         with lock.cluster_lock(_hosts_that_run_commands(others), f"{command} --dead", print_message):
             remove_dead_member(name, (addresses.cluster,) if addresses else (), others, is_replaced)
+        _release_state(fleet, removal)
         return
     state, primary = evacuate(fleet, removal.host)
     if state.remaining and {service.name for service in state.remaining} <= {
@@ -156,8 +158,14 @@ def remove_from_cluster(
         undo_faults(remote, cluster_id)  # some faults can only be undone while the host's Consul agent runs
         leave_consul(remote, others, lambda text: print_message(f"{name}: {text}"), is_replaced)
         cleaned = clean_host(remote, cluster_id, on_step=lambda text: print_message(f"{name}: {text}"))
+    _release_state(fleet, removal)
     for line in cleaned.leftovers:
         print_message(f"{name}: not removed: {line}")
+
+
+def _release_state(fleet: Fleet, removal: Removal) -> None:
+    if removal.host.has_role("manager") and (quorum := removal.quorum):
+        retain_managers(fleet.cluster, {*quorum.healthy, *quorum.unhealthy} - {removal.host.name})
 
 
 def _hosts_that_run_commands(remotes: list[Remote]) -> list[Remote]:

@@ -23,6 +23,7 @@ from ..common.strict_json import JsonError, parse_json_object
 from ..config.model.secrets import Secrets
 from ..facts.cluster_format import CLUSTER_FORMAT
 from ..workspace.state import REPLICATED_FILE, SECRETS_FILE, StateDirectory
+from ..workspace.vault.credentials import snapshot_public_key
 from ..workspace.vault.export import back_up_files
 from ..workspace.vault.serialization import UnknownFieldError, parse_secrets, serialize_secrets
 from ..workspace.vault.store import Vault
@@ -72,6 +73,8 @@ def _build_state(data: dict[str, Any]) -> ClusterState:
     )
     if not (_ID.fullmatch(state.version) and _ID.fullmatch(state.cluster_id) and isinstance(state.serial, int)):
         raise JsonError("has an invalid version")
+    if not snapshot_public_key(state.secrets):
+        raise JsonError("has no recovery key")
     return state
 
 

@@ -10,10 +10,13 @@ from dataclasses import dataclass
 from queue import Empty, SimpleQueue
 from threading import Thread
 
+from pyrage import encrypt, x25519
+
 from ..common.errors import HostError
 from ..common.scripts import RUN_SCRIPT_FROM_STDIN, load_shell_script
 from ..ssh.errors import command_error
 from ..ssh.remote import Remote
+from ..workspace.vault.credentials import snapshot_public_key
 from .cache import parse_state, serialize_state
 from .model import NO_VERSION, ClusterState
 
@@ -100,13 +103,19 @@ def write_copy(old: Copy, state: ClusterState) -> None:
         HostError: The manager is unreachable, or its disk is full.
     """
     remote, script = old.remote, load_shell_script("state").encode()
-    content = f"{state.version} {remote.host.name}\n".encode() + serialize_state(state)
+    content = f"{state.version} {remote.host.name}\n".encode() + serialize_state(state) + _seal(state)
     argv = ["sh", "-c", RUN_SCRIPT_FROM_STDIN, "nexus", str(len(script)), "", "write", old.version, str(len(content))]
     result = remote.run(argv, [script, content])
     if result.code == _EXIT_CHANGED:
         raise CopyChangedError
     if result.code:
         raise command_error(remote.host, result)
+
+
+def _seal(state: ClusterState) -> bytes:
+    """Return the line `UNIX_SECONDS-VERSION`, followed by the state, encrypted to the recovery key."""
+    recipient = x25519.Recipient.from_str(snapshot_public_key(state.secrets))
+    return f"{int(time.time())}-{state.version}\n".encode() + bytes(encrypt(serialize_state(state), [recipient]))
 
 
 def delete_copy(remote: Remote) -> None:

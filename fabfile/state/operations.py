@@ -256,6 +256,21 @@ def push_inventory(cluster: Cluster, deployed: Collection[Host]) -> list[str]:
     return []
 
 
+def retain_managers(cluster: Cluster, voters: Collection[str]) -> None:
+    """Stop counting the managers that are not among Consul's `voters`, so that lost ones do not prevent a majority.
+
+    Raises:
+        RefusedError: No majority of the remaining managers has stored the change.
+    """
+
+    def change(current: ClusterState) -> ClusterState:
+        return replace(current, managers=tuple(name for name in current.managers if name in voters) or current.managers)
+
+    if read_cached_state(cluster.state):
+        with suppress(_NoCopiesError):
+            _commit(cluster, change)
+
+
 def push_history(cluster: Cluster) -> None:
     """Share the records of `workspace.maintenance_history`. After a failure, the next deploy does."""
     if read_cached_state(cluster.state):

@@ -25,6 +25,11 @@ def record_export(directory: Path) -> None:
     _record(directory, {"exported": time.time(), "copy": file_sha256(directory / SECRETS_FILE)})
 
 
+def record_recovery_key(directory: Path) -> None:
+    """Record that the recovery key has been saved."""
+    _record(directory, {"recovery key": time.time()})
+
+
 def record_rotation(directory: Path, kind: str) -> None:
     """Record a rotation of `gossip`, `tokens` or `mesh`. Certificates contain their issue date and need no record."""
     _record(directory, {kind: time.time()})
@@ -57,6 +62,7 @@ def read_maintenance_history(directory: Path) -> MaintenanceHistory:
         rotated_at,
         {key.removeprefix(_VOLUME_KEY_PREFIX): at for key, at in records.items() if key.startswith(_VOLUME_KEY_PREFIX)},
         secrets.pending_rotations,
+        "recovery key" in records,
     )
 
 

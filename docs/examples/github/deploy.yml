@@ -1,10 +1,9 @@
-# Save this as .github/workflows/deploy.yml in the repository that contains hosts.yml, services.yml and
-# PROD.secrets.age (see nexus secrets.sync).
+# Save this as .github/workflows/deploy.yml in the repository that contains hosts.yml and services.yml.
 # A pull request shows its plan, and merging it deploys exactly that plan. If the plan is out of date, the job lists what
 # changed and deploys nothing. "Run workflow" creates a new plan and deploys it immediately.
 #
 # Secrets:   SSH_KEY (a private key that the hosts accept), KNOWN_HOSTS (`ssh-keyscan` output, checked against
-#            `nexus trust`), STATE_PASSPHRASE (the passphrase for secrets.sync)
+#            `nexus trust`)
 # Variables: NEXUS_REPOSITORY (the toolkit's Git URL), NEXUS_COMMIT (the full commit hash, because a tag can be moved)
 # Anyone who can push a branch can read these secrets, which give full control of the cluster. The runner needs SSH
 # access to the hosts: see admin_from in hosts.yml, or use a self-hosted runner.
@@ -38,18 +37,15 @@ jobs:
           echo "$RUNNER_TEMP/bin" >>"$GITHUB_PATH"
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
       - &ready
-        name: Write the SSH key and decrypt the cluster's secrets
+        name: Write the SSH key and the host keys
         env:
           SSH_KEY: ${{ secrets.SSH_KEY }}
           KNOWN_HOSTS: ${{ secrets.KNOWN_HOSTS }}
-          STATE_PASSPHRASE: ${{ secrets.STATE_PASSPHRASE }}
         run: |
           umask 077
           mkdir -p ~/.ssh
           printf '%s\n' "$SSH_KEY" >~/.ssh/id_ed25519
           printf '%s\n' "$KNOWN_HOSTS" >~/.ssh/known_hosts
-          printf '%s\n' "$STATE_PASSPHRASE" >"$RUNNER_TEMP/passphrase"
-          nexus secrets.sync --passphrase-file "$RUNNER_TEMP/passphrase"
       - name: Plan (exit code 2 means changes)
         run: |
           code=0
@@ -64,7 +60,6 @@ jobs:
     runs-on: ubuntu-24.04
     concurrency: {group: deploy, cancel-in-progress: false}
     environment: production
-    permissions: {contents: write, actions: read, pull-requests: read}
     steps:
       - *install
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
@@ -83,16 +78,3 @@ jobs:
       - name: Plan and deploy
         if: github.event_name == 'workflow_dispatch'
         run: nexus deploy --hosts all --yes --json
-      - name: Commit newly generated secrets (a push with this token does not trigger a workflow)
-        if: always()
-        run: |
-          for _ in 1 2 3; do # retry after a concurrent push, merging the secrets of both sides
-            git fetch origin "$GITHUB_REF_NAME"
-            git reset --hard FETCH_HEAD
-            nexus secrets.sync --passphrase-file "$RUNNER_TEMP/passphrase"
-            git add ./*.secrets.age
-            git diff --cached --quiet && exit
-            git -c user.name=deploy -c user.email=deploy@localhost commit --message "Secrets of the last deploy"
-            git push origin "HEAD:$GITHUB_REF_NAME" && exit
-          done
-          exit 1

@@ -186,7 +186,7 @@ _SECRETS = (
     Entry("secrets.set", "Store a secret for services", ["DB_PASSWORD", "SIGNING_KEY --file signing.pem"]),
     Entry("secrets.list", "List the names of the services' secrets", [""]),
     Entry("secrets.unset", "Remove an unused secret", ["OLD_API_KEY"]),
-    Entry("secrets.export", "Export all secrets to an encrypted file", ["prod-secrets.age"]),
+    Entry("secrets.export", "Export all secrets to an encrypted file", ["prod-secrets.age", "prod.key --recovery-key"]),
     Entry("secrets.import", "Import exported secrets", ["prod-secrets.age"]),
     Entry("secrets.rotate", "Rotate cluster keys, tokens or certificates", ["tokens"]),
 )

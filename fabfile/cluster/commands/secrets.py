@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import getpass
+import os
 import sys
 import time
 from collections.abc import Iterator
@@ -35,10 +36,12 @@ from ...deploy.data_risks import refuse_pending_risks
 from ...deploy.operations import DeployOptions, run_deploy
 from ...ssh.fleet import Fleet
 from ...state.operations import ClusterVault, push_history, require_current_state
-from ...workspace.maintenance_history import record_export, record_rotation
+from ...state.recovery import describe_recovery, download_state, read_recovery_key
+from ...workspace.maintenance_history import record_export, record_recovery_key, record_rotation
 from ...workspace.services_file import SERVICES_FILE
-from ...workspace.vault.export import export_state, import_state
+from ...workspace.vault.export import export_state, import_files, import_state
 from ...workspace.vault.service_secrets import require_secrets, set_secret, unset_secret
+from ...workspace.vault.store import Vault
 from .. import rotation
 from ..project_secrets import load_project_secrets
 
@@ -85,13 +88,25 @@ def rotate(
     print_message(f"{kind}: rotated")
 
 
-@command(positional=["file"], help={"file": "where to write the encrypted copy", "passphrase_file": _PASSPHRASE_HELP})
-def export(c: Context, file: str, inventory_: str = "", passphrase_file: str = "", debug: bool = False) -> None:
+@command(
+    positional=["file"],
+    help={
+        "file": "where to write the encrypted copy",
+        "passphrase_file": _PASSPHRASE_HELP,
+        "recovery_key": "write only the recovery key, unencrypted; with the backup bucket, it restores everything",
+    },
+)
+def export(
+    c: Context, file: str, inventory_: str = "", passphrase_file: str = "", recovery_key: bool = False, debug: bool = False
+) -> None:
     """Export the cluster's secrets to a file encrypted with age, to recover from the loss of all managers."""
-    cluster = load_inventory(inventory_)
     path = validate_output_path("FILE", file)
     if path.exists():
         raise RefusedError(Refusal.FILE_EXISTS, f"{file} already exists", "choose another file name")
+    cluster = load_inventory(inventory_)
+    if recovery_key:
+        _export_recovery_key(cluster, path)
+        return
     passphrase = _read_passphrase(passphrase_file, twice=True)
     with _audited_change(cluster, "export all secrets"):
         write_atomically(path, export_state(cluster.state, passphrase))
@@ -100,11 +115,24 @@ def export(c: Context, file: str, inventory_: str = "", passphrase_file: str = "
     print_message(f"{file}: encrypted secrets of {cluster.name}. Store the file and the passphrase separately.")
 
 
+def _export_recovery_key(cluster: Cluster, path: Path) -> None:
+    secrets = Vault(cluster.state).load()
+    if not (secrets and secrets.management):  # a key that was never deployed may not become the cluster's
+        raise RefusedError(Refusal.SECRETS_MISSING, "this cluster has no recovery key yet", "run inv deploy to create it")
+    with _audited_change(cluster, "export the recovery key"):
+        write_atomically(path, f"# The recovery key of the cluster {cluster.name}\n{secrets.snapshots}\n".encode())
+        record_recovery_key(cluster.state)
+        push_history(cluster)
+    print_message(f"{display_path(path)}: the recovery key of {cluster.name}. Move it to a password manager, or offline.")
+    if not cluster.has_bucket:
+        print_message(f"warning: {describe_recovery(cluster)}")
+
+
 @command(
     name="import",
     positional=["file"],
     help={
-        "file": "a file written by secrets.export",
+        "file": "a file written by secrets.export; with a recovery key, the secrets come from the backup bucket",
         "passphrase_file": _PASSPHRASE_HELP,
         "replace": "replace existing secrets, keeping a backup",
     },
@@ -112,15 +140,19 @@ def export(c: Context, file: str, inventory_: str = "", passphrase_file: str = "
 def import_(
     c: Context, file: str, inventory_: str = "", passphrase_file: str = "", replace: bool = False, debug: bool = False
 ) -> None:
-    """Import exported secrets, after the loss of all managers."""
-    cluster = load_inventory(inventory_)
-    backup_directory = import_state(Path(file), cluster.state, _read_passphrase(passphrase_file), replace)
-    record_export(cluster.state)
+    """Import the cluster's secrets after the loss of all managers. A newer version on a manager takes precedence."""
+    cluster, path = load_inventory(inventory_), Path(file)
+    if key := read_recovery_key(path):
+        files, warnings = download_state(cluster, key, os.environ)
+        for warning in warnings:
+            print_message(f"warning: {warning}")
+        backup_directory = import_files(files, path, cluster.state, replace)
+    else:
+        backup_directory = import_state(path, cluster.state, _read_passphrase(passphrase_file), replace)
+        record_export(cluster.state)
     if backup_directory:
         print_message(f"the previous secrets are saved in {display_path(backup_directory)}")
-    print_message(
-        f"imported the secrets of {cluster.name} to {display_path(cluster.state)}; inv plan should show no changes"
-    )
+    print_message(f"imported the secrets of {cluster.name} to {display_path(cluster.state)}")
 
 
 @contextmanager

@@ -196,6 +196,11 @@ class Cluster:
         return {name for destination in self.backups.values() for name in destination.secret_names.values()}
 
     @property
+    def has_bucket(self) -> bool:
+        """Whether a backup destination survives the loss of all hosts."""
+        return any(destination.s3 for destination in self.backups.values())
+
+    @property
     def network(self) -> str:
         """The range of the cluster network, in CIDR notation."""
         return self.network_range or (LAB_RANGE if self.is_lab else DEFAULT_RANGE)

@@ -96,7 +96,7 @@ class Secrets:
         serial: A counter that increases with each rotation. Hosts report theirs, which reveals an outdated vault.
         spare: Certificates that hosts.yml no longer needs, by their first DNS name. They remain until the next deploy.
         services: The secrets that services.yml refers to. None until the first one is set.
-        snapshots: The `age` identity that decrypts snapshots. It never changes, and is None in vaults of early versions.
+        snapshots: The recovery key, an `age` identity that decrypts snapshots. It never changes. None in early vaults.
         mesh: The subnet and the WireGuard keys of each host, by name.
     """
 

@@ -112,14 +112,14 @@ def _check_anonymous_volumes(diagnostics: Diagnostics) -> Iterator[Issue]:
 
 
 def _check_volume_backups(diagnostics: Diagnostics) -> Iterator[Issue]:
-    """Report volumes without a schedule for which this state directory records no recent `volume.backup`."""
+    """Report volumes without a schedule and without a recent `volume.backup`."""
     consul = diagnostics.health.consul
     if diagnostics.health.cluster.backups and not consul.leader:  # the schedules are unknown
         return
     volumes = {name for spec in diagnostics.specs.values() for name in named_volumes(spec) | named_volumes(spec, "per-host")}
     volumes -= {*diagnostics.disposable_volumes, *(consul.backups.volumes if consul.backups else ())}
     backed_up_at = diagnostics.maintenance.backed_up_at
-    yield from _issue_for_names(sorted(volumes - backed_up_at.keys()), how="never backed up from this machine")
+    yield from _issue_for_names(sorted(volumes - backed_up_at.keys()), how="never backed up")
     old = [name for name in sorted(volumes & backed_up_at.keys()) if diagnostics.now - backed_up_at[name] > _MAX_BACKUP_AGE]
     yield from _issue_for_names(
         old, min((backed_up_at[name] for name in old), default=None), how="not backed up for a month"
@@ -140,9 +140,13 @@ def _check_proven_restores(diagnostics: Diagnostics) -> Iterator[Issue]:
 
 def _check_secrets_export(diagnostics: Diagnostics) -> Iterator[Issue]:
     history = diagnostics.maintenance
-    if history.exported_at is None or history.export_outdated:
+    if diagnostics.health.cluster.has_bucket:
+        if not (history.has_recovery_key or history.exported_at == 0):
+            yield Issue((), {"what": "the recovery key has never been saved", "option": " --recovery-key"})
+    elif history.exported_at is None or history.export_outdated:
         state = "have never been exported" if history.exported_at is None else "have changed since the last export"
-        yield Issue((), {"how": state}, since=history.exported_at)
+        what = f"the cluster's secrets {state}, and there is no backup bucket"
+        yield Issue((), {"what": what, "option": ""}, since=history.exported_at)
 
 
 def _check_config_errors(diagnostics: Diagnostics) -> Iterator[Issue]:
@@ -165,10 +169,10 @@ def _check_config_warnings(diagnostics: Diagnostics) -> Iterator[Issue]:
 RISK_CHECKS: tuple[Check[Diagnostics], ...] = (
     Check(
         "secrets export",
-        "the cluster's secrets have been exported",
+        "the recovery key has been saved or, without a backup bucket, the cluster's secrets have been exported",
         Severity.RISK,
-        "the cluster's secrets {how}; the cluster cannot be managed without them",
-        "inv secrets.export FILE",
+        "{what}: nothing else recovers from the loss of all managers",
+        "inv secrets.export FILE{option}",
         _check_secrets_export,
     ),
     Check(

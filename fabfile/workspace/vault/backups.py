@@ -24,7 +24,11 @@ def backup_master_key(secrets: Secrets) -> str:
     """
     if not secrets.snapshots:
         raise RefusedError(Refusal.SECRETS_MISSING, "the cluster's secrets have no key for backups yet", "inv deploy")
-    return hmac.new(secrets.snapshots.encode(), b"backups", "sha256").hexdigest()
+    return derive_master_key(secrets.snapshots)
+
+
+def derive_master_key(recovery_key: str) -> str:
+    return hmac.new(recovery_key.encode(), b"backups", "sha256").hexdigest()
 
 
 def check_backup_secrets(cluster: Cluster, secrets: Secrets | None) -> None:

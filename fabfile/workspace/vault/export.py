@@ -73,7 +73,11 @@ def import_state(file: Path, directory: Path, passphrase: str, replace: bool) ->
         RefusedError: The directory has different secrets or a different cluster ID, and `replace` is false.
         NexusError: The file is not an export, the passphrase is wrong, or the content is corrupt. Nothing is written.
     """
-    files = read_export(file, directory.name, passphrase)
+    return import_files(read_export(file, directory.name, passphrase), file, directory, replace)
+
+
+def import_files(files: Mapping[str, bytes], file: Path, directory: Path, replace: bool) -> Path | None:
+    """Like `import_state`, for the decrypted `files` by name. `file` is used in error messages."""
     state = StateDirectory(directory)
     try:
         validate_state_files(files, state)

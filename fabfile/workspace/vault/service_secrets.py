@@ -60,7 +60,9 @@ def require_secrets(cluster: Cluster, services: Services) -> None:
             raise InputError(errors, "see docs/guides/domains.md")
 
 
-def set_secret(cluster: Cluster, name: str, value: str, at: int, app: str = DEFAULT_APP, *, vault: Vault | None = None) -> bool:
+def set_secret(
+    cluster: Cluster, name: str, value: str, at: int, app: str = DEFAULT_APP, *, vault: Vault | None = None
+) -> bool:
     """Set a secret and return whether it changed. Create the vault if the cluster has not been deployed yet.
 
     Args:

@@ -20,6 +20,7 @@ ADMIN_PORT = 872  # rest-server for managers: the same directory, with deletion
 
 ADMIN_USER = "manager"
 CONSUL = "_consul"  # in place of a volume's name for Consul's snapshots; no volume can have this name
+STATE_TAG = "cluster-state"  # the tag and file name of the cluster's encrypted state, in the repository of CONSUL
 CONSUL_FILE = "consul.snap"  # the only file in a snapshot of the kind CONSUL
 DUMP_FILE = "dump"  # the only file in a snapshot of the kind DUMP
 INCOMPLETE_TAG = "incomplete"  # of a snapshot from which a repair has removed damaged data
@@ -151,6 +152,7 @@ class ManagerSettings:
     snapshot_token: str  # the path of the token that may take Consul snapshots
     restic: str = "/usr/local/lib/nexus/restic"
     cache: str = "/var/cache/nexus-backup-manager"
+    sealed_state: str = field(default="/var/cache/nexus-backup-manager/sealed/cluster-state", metadata=OPTIONAL)
     consul: str = field(default="/run/consul/http.sock", metadata=OPTIONAL)
     port: int = KEY_SERVICE_PORT
 

@@ -5,6 +5,7 @@
 #        state.sh ROOT write EXPECTED BYTES      replace the copy with stdin if its version is EXPECTED, or else exit with 4
 #        state.sh ROOT delete
 # The first line of a copy is `VERSION HOST`. The version of a missing or unreadable copy is `-`.
+# For a write, two lines of copy are followed by the sealed copy, which is encrypted. The backup agent may read that one.
 set -eu
 umask 077
 LC_ALL=C
@@ -26,20 +27,25 @@ read_copy() {
 }
 
 write_copy() {
-  mkdir -p "$state"
+  mkdir -p "$state/sealed"
+  chmod 0700 "$state"
+  chmod 0755 "$state/sealed"
   new=$file.new.$$
-  trap 'rm -f "$new"' EXIT
+  trap 'rm -f "$new" "$new".*' EXIT
   trap 'exit 129' HUP INT TERM PIPE
-  if ! cat >"$new" || [ "$(wc -c <"$new")" -ne "$2" ]; then
+  if ! { cat >"$new.in" && [ "$(wc -c <"$new.in")" -eq "$2" ] &&
+    head -n 2 "$new.in" >"$new" && tail -n +3 "$new.in" >"$new.sealed"; }; then
     echo "the cluster's state was not written completely: check the free space in $state" >&2
     exit 3
   fi
-  sync "$new"
+  chmod 0644 "$new.sealed"
+  sync "$new" "$new.sealed"
   exec 9<"$state"   # a lock on the directory needs no disk space
   flock 9
   [ "$(version_of "$(head -n 1 "$file" 2>/dev/null || :)")" = "$1" ] || exit 4
   mv "$new" "$file"
-  sync "$state"
+  mv "$new.sealed" "$state/sealed/cluster-state"
+  sync "$state" "$state/sealed"
 }
 
 main() {
@@ -48,7 +54,7 @@ main() {
   case "$2" in
     read) read_copy "$3" ;;
     write) write_copy "$3" "$4" ;;
-    delete) rm -f "$file" "$file".* ;;
+    delete) rm -f "$file" "$file".* "$state/sealed/cluster-state" ;;
     *) exit 64 ;;
   esac
 }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shlex
 import shutil
@@ -20,12 +21,14 @@ from tests.e2e.support.backups import (
     S3Server,
     postgres_service,
     s3_server,
+    set_secret,
     stored_rows,
     write_project,
 )
 from tests.e2e.support.lab import ROOT, Lab, eventually
 from tests.e2e.support.public_dns import dns_server
 from tests.support.markdown import code_blocks
+from tests.support.restic import restic_binary
 
 RUNBOOK = ROOT / "docs/runbook/whole-cluster-lost.md"
 NODES = {node.name: node for node in compose.NODES}
@@ -44,9 +47,8 @@ def runbook_commands(directory: Path) -> list[list[str]]:
     """Return the runbook's commands, confirmed, with its files in `directory`, and repeated for each volume."""
     commands = []
     for line in (line for block in code_blocks(RUNBOOK) for line in block.text.splitlines()):
-        words = [str(directory / word) if word.endswith(".age") else word for word in shlex.split(line)[1:]]
+        words = [str(directory / word) if word.endswith(".key") else word for word in shlex.split(line)[1:]]
         words += ["--yes"] * (words[0] in ("deploy", "snapshot.restore", "volume.restore", "takeover"))
-        words += ["--passphrase-file", str(directory / "passphrase")] * words[0].startswith("secrets.")
         names = (VOLUME, "uploads") if "VOLUME" in words else ("",)
         commands += [[name if word == "VOLUME" else word for word in words] for name in names]
     return commands
@@ -84,9 +86,9 @@ def test_runbook_can_be_rehearsed_and_recovers_the_cluster(fresh_lab: Lab, tmp_p
         s3.store_keys(lab)
         database = postgres_service(lab, ["w1", worker], POLICY)
         lab.deploy()
-        # The export is older than the database's volume.
-        (tmp_path / "passphrase").write_text("a long passphrase for the export")
-        lab.inv_ok("secrets.export", str(tmp_path / "prod.age"), "--passphrase-file", str(tmp_path / "passphrase"))
+        # The recovery key is older than the database's volume and a secret.
+        lab.inv_ok("secrets.export", str(tmp_path / "prod.key"), "--recovery-key")
+        set_secret(lab, "SET_LATER", "after the key was saved")
         lab.consul("m1", "kv put app/setting saved")
         lab.run("w1", f"echo photo >{VOLUMES}/uploads/photo")
         write_project(lab, roles=roles, backups=backups, services={"files": FILES, "db": database})
@@ -110,8 +112,11 @@ def test_runbook_can_be_rehearsed_and_recovers_the_cluster(fresh_lab: Lab, tmp_p
         lab.run(worker, f"mkdir -p {VOLUMES}/uploads/lost+found")  # like a new disk that is mounted there
         commands = runbook_commands(tmp_path)
         takeover = commands.index(["takeover", "--yes"])
+        (tmp_path / "restic").symlink_to(restic_binary())
+        env = {"AWS_ACCESS_KEY_ID": s3.access_key, "AWS_SECRET_ACCESS_KEY": s3.secret_key}
+        env |= {"PATH": f"{tmp_path}:{os.environ['PATH']}", "NO_PROXY": "*", "no_proxy": "*"}
         for n, command in enumerate(commands[:takeover]):
-            result = lab.inv(*command)
+            result = lab.inv(*command, env=env if command[0] == "secrets.import" else None)
             print(f"$ {' '.join(command)}\n{result.stdout}{result.stderr[-1500:]}")
             is_first_deploy = n == commands.index(["deploy", "--yes"])
             assert result.returncode == is_first_deploy
@@ -121,6 +126,7 @@ def test_runbook_can_be_rehearsed_and_recovers_the_cluster(fresh_lab: Lab, tmp_p
                 eventually(lambda: "has had data there" in lab.inv("service.list").stderr)
                 assert lab.run(worker, f"cd {VOLUMES} && find *").split() == ["uploads", "uploads/lost+found"]
 
+        assert lab.secrets()["services"] == production.secrets()["services"]
         assert committed <= stored_rows(lab, worker)
         assert lab.run(worker, f"cat {VOLUMES}/uploads/photo") == "photo\n"
         assert lab.consul(manager, "kv get app/setting") == "saved\n"

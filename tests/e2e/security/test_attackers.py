@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import secrets
-import subprocess
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -24,7 +23,6 @@ from tests.e2e.support.security_checks import ADDRESS, OPERATOR, routes_to_mesh_
 from tests.e2e.support.workloads import python_command, set_secret, set_services
 from tests.support.alert_receivers import http_receiver
 
-_OPERATOR = "operator"
 _ROOT_ON_HOST = "root on the host"
 _VALUES = {name: secrets.token_hex(16) for name in ("COMMAND", "CONTAINER", "SAME_HOST", "OTHER_HOST", "WEBHOOK", "PING")}
 _SETTINGS = """
@@ -142,7 +140,7 @@ def _secrets(lab: Lab) -> dict[str, Secret]:
         "the heartbeat URL": Secret((_VALUES["PING"],), MANAGER_ROOT),
         "another host's ACL tokens": Secret(other_tokens, MANAGER_ROOT),
         "the management token": Secret((state["management"],), MANAGER_ROOT),
-        "the CA's key": Secret((key(state["authority"]),), _OPERATOR),
+        "the CA's key": Secret((key(state["authority"]),), MANAGER_ROOT),
     }
 
 
@@ -216,8 +214,6 @@ def test_each_attacker_obtains_exactly_what_the_document_lists(target: Lab) -> N
         outcomes = {name: future.result() for name, future in futures.items()}
     finally:
         manager_request(lab, "PUT", "catalog/deregister", json.dumps(attackers.FORGED))
-    state = subprocess.run(["sh", "-c", attackers.read_files(str(lab.state))], capture_output=True, check=True).stdout
-    outcomes[_OPERATOR] = Outcome(_secrets_in(known, state.decode(errors="replace")))
 
     controls = {name: row.entitled for name, row in {**known, **PROBES}.items()} | {_ROOT_ON_HOST: MANAGER_ROOT}
     assert documented.keys() == controls.keys()

@@ -220,7 +220,7 @@ def test_example_workflow_uses_existing_commands_and_options(run_cli: RunCli) ->
     lines = [
         line.strip().removeprefix("nexus ") for text in scripts for line in text.splitlines() if line.strip()[:6] == "nexus "
     ]
-    assert len(lines) == 6
+    assert len(lines) == 3
     for line in lines:
         args = [word.strip('"') for word in line.partition(" >")[0].split()]
         code, _, err = run_cli(*args, "--inventory", "/none")

@@ -434,7 +434,7 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         spec(volumes=(VolumeMount(source="db", target="/d"),)),
         "backup",
         "risk",
-        "volumes never backed up from this machine: db",
+        "volumes never backed up: db",
     ),
     (
         spec(volumes=(VolumeMount(source="db", target="/d"),))

@@ -14,7 +14,14 @@ from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
 from fabfile.ssh.fleet import Fleet, shared_remote
 from fabfile.ssh.remote import Remote
-from fabfile.state.operations import ClusterVault, pull_state, push_inventory, push_state, require_current_state
+from fabfile.state.operations import (
+    ClusterVault,
+    pull_state,
+    push_inventory,
+    push_state,
+    require_current_state,
+    retain_managers,
+)
 from fabfile.workspace.state import StateDirectory
 from fabfile.workspace.vault.export import export_state, import_state
 from fabfile.workspace.vault.service_secrets import load_service_secrets, set_secret
@@ -97,11 +104,20 @@ def test_minority_allows_a_repair_but_no_change(site: Site, ann: Cluster) -> Non
     assert (site.versions(), names(ann)) == (before, set())
 
 
+def test_last_survivor_suffices_once_the_lost_managers_have_left_consul(site: Site, ann: Cluster) -> None:
+    site.down = {"m2", "m3"}
+    retain_managers(ann, {"m1"})
+    store(ann, "A")
+    site.down = set()
+    site.deploy(ann)
+    assert (names(site.operator("bo")), len(set(site.versions().values()))) == ({"A"}, 1)
+
+
 def test_one_full_disk_blocks_nothing(site: Site, ann: Cluster) -> None:
     site.full = {"m1"}
     store(ann, "A")
     assert names(site.operator("bo")) == {"A"}
-    assert [path.name for path in site.file("m1").parent.iterdir()] == [site.file("m1").name]
+    assert not list(site.file("m1").parent.glob("*.new*"))
 
 
 def test_diverged_copies_are_refused_until_a_majority_decides(site: Site, ann: Cluster) -> None:

@@ -20,7 +20,7 @@ from ...protocol.backups import CONSUL, DrillAssignment, Keyring, ManagerSecrets
 from ...protocol.codec import decode, from_data
 from ..errors import BackupError
 from ..restic import Restic
-from . import consul_snapshots
+from . import cluster_state, consul_snapshots
 from .drills import plan_drills
 from .integrity import Jobs
 from .key_service import KeyServer
@@ -141,7 +141,7 @@ class DestinationLoop:
         """Return a value whose change calls for a check."""
         common = state.values.primary(), state.values.ownership(), state.request(volume, self._name)
         if volume == CONSUL:
-            return common, consul_snapshots.fingerprint(state)
+            return common, consul_snapshots.fingerprint(state), cluster_state.current_label(self._settings)
         failed_drill = state.drill_record(volume).failed.get(self._name)
         return common, state.report(volume).results.get(self._name), state.policies.volumes[volume].keep, failed_drill
 

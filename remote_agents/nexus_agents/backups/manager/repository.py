@@ -26,7 +26,7 @@ from ...protocol.backups import (
 )
 from ..errors import BackupError
 from ..restic import PENDING_HOST, Restic
-from . import consul_snapshots, findings, integrity, retention
+from . import cluster_state, consul_snapshots, findings, integrity, retention
 from .integrity import Job, Jobs, Outcome
 from .retention import DAY, HOUR, Ledger
 from .store import State, Store
@@ -184,11 +184,14 @@ class RepositoryCheck:
                 self._unlock()
 
     def _upload(self) -> Failure | None:
-        if consul_snapshots.is_due(self._state, self._status.newest, self._clock()):
-            try:
+        is_due = consul_snapshots.is_due(self._state, self._status.newest, self._clock())
+        try:
+            cluster_state.upload(self._restic, self._settings, self._snapshots)
+            if is_due:
                 consul_snapshots.upload(self._restic, self._settings, self._state)
-            except BackupError as error:
-                return error.failure
+        except BackupError as error:
+            return error.failure
+        if is_due:
             self._list()
         return None
 

@@ -189,7 +189,7 @@ def test_each_replacing_import_gets_its_own_backup(tmp_path: Path) -> None:
 def test_different_cluster_id_requires_replace_and_is_backed_up(tmp_path: Path) -> None:
     """The ID of a running cluster is as important as its secrets."""
     file, local = make_export(tmp_path), make_state(tmp_path / "mine")
-    StateDirectory(local).ensure_cluster_id()
+    (local / "cluster.json").write_text('{"id": "fedcba9876543210"}')
     with refused(Refusal.OTHER_CLUSTER):
         import_state(file, local, PASSPHRASE, replace=False)
     backup = import_state(file, local, PASSPHRASE, replace=True)

@@ -314,7 +314,7 @@ def test_truncated_file_is_reported_and_left_unchanged(vault: Vault, fraction: f
         with pytest.raises(NexusError) as caught:
             access()
         assert str(vault.path) in caught.value.message
-        assert "backup" in caught.value.hint
+        assert "secrets.import" in caught.value.hint
     assert vault.path.read_bytes() == truncated
 
 
