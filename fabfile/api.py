@@ -16,6 +16,7 @@ from fabric import ThreadingGroup
 from .common.errors import HostError, HostKeyError, InputError, NexusError
 from .config.inventory.selectors import select_hosts
 from .ssh.connect import MAX_CONCURRENT_LOGINS, Connector
+from .state.discovery import discover_cluster, find_entry_points
 from .workspace.hosts_file import load_hosts_file
 
 __all__ = ["HostError", "HostKeyError", "InputError", "NexusError", "connect"]
@@ -39,7 +40,10 @@ def connect(hosts: str = "all", *, inventory: str | Path = "") -> Iterator[Threa
         HostKeyError: A host key is unknown or has changed.
         HostError: A host is unreachable or rejects the login.
     """
-    cluster, _ = load_hosts_file(str(inventory), os.environ, Path.cwd())
+    if entry_points := find_entry_points(str(inventory), os.environ, Path.cwd()):
+        cluster = discover_cluster(entry_points, os.environ, Path.cwd())[0]
+    else:
+        cluster = load_hosts_file(str(inventory), os.environ, Path.cwd())[0]
     selected = select_hosts(cluster, hosts)
     with ExitStack() as stack:
         connectors = [stack.enter_context(closing(Connector(cluster, host))) for host in selected]

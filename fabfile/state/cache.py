@@ -29,15 +29,17 @@ from ..workspace.vault.serialization import UnknownFieldError, parse_secrets, se
 from ..workspace.vault.store import Vault
 from .model import ClusterState, DeployedInventory, with_local_records, with_local_secrets
 
-HISTORY_FILE = "maintenance.json"
-SHARED_FILES = ("versions.json", "addresses.json", "acl.json", HISTORY_FILE)
+DEPLOY_FILES = ("versions.json", "addresses.json", "acl.json", "maintenance.json")
+HISTORY_FILES = ("maintenance.json", "verified.json")
+_SHARED_FILES = sorted({*DEPLOY_FILES, *HISTORY_FILES})
 _ID = re.compile(r"[0-9a-f]{16}")
 
 
 def serialize_state(state: ClusterState) -> bytes:
     """Return the state as one line of JSON."""
+    records = {name: state.records.get(name, {}) for name in _SHARED_FILES}
     data = {**asdict(replace(state, inventory=None)), "inventory": state.inventory and to_data(state.inventory)}
-    return json.dumps({"format": CLUSTER_FORMAT, **data}).encode() + b"\n"
+    return json.dumps({"format": CLUSTER_FORMAT, **data, "records": records}).encode() + b"\n"
 
 
 def parse_state(content: bytes, origin: str) -> ClusterState | None:
@@ -59,13 +61,13 @@ def parse_state(content: bytes, origin: str) -> ClusterState | None:
 
 
 def _build_state(data: dict[str, Any]) -> ClusterState:
-    validator = StateDirectory(Path())
+    validator, records = StateDirectory(Path()), dict(data["records"])
     state = ClusterState(
         cluster=str(data["cluster"]),
         cluster_id=data["cluster_id"],
         managers=tuple(map(str, data["managers"])),
         secrets=parse_secrets(json.dumps(data["secrets"]).encode()),
-        records={name: validator.parse(name, json.dumps(data["records"][name]).encode()) for name in SHARED_FILES},
+        records={name: validator.parse(name, json.dumps(records.get(name, {})).encode()) for name in _SHARED_FILES},
         inventory=None if data["inventory"] is None else from_data(DeployedInventory, data["inventory"]),
         serial=data["serial"],
         version=data["version"],

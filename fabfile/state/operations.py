@@ -23,7 +23,7 @@ from ..facts.identity import check_secrets_current, read_identities
 from ..ssh.fleet import Fleet, shared_remote
 from ..workspace.state import StateDirectory
 from ..workspace.vault.store import Vault
-from .cache import HISTORY_FILE, SHARED_FILES, cache_state, read_cached_state, read_local_records, read_local_secrets
+from .cache import DEPLOY_FILES, HISTORY_FILES, cache_state, read_cached_state, read_local_records, read_local_secrets
 from .copies import Copy, CopyChangedError, CopyReader, delete_copy, write_copy
 from .inventory import describe_inventory
 from .model import NO_VERSION, STATE_FILE, ClusterState, has_same_keys, majority, newest_version
@@ -195,7 +195,7 @@ def _local_state(cluster: Cluster) -> ClusterState:
         return replace(cached, secrets=secrets)
     cluster_id = StateDirectory(cluster.state).ensure_cluster_id()
     state = ClusterState(cluster=cluster.name, cluster_id=cluster_id, managers=_manager_names(cluster), secrets=secrets)
-    return _with_records(state, cluster, SHARED_FILES)
+    return _with_records(state, cluster, DEPLOY_FILES)
 
 
 def _manager_names(cluster: Cluster) -> tuple[str, ...]:
@@ -247,7 +247,7 @@ def push_inventory(cluster: Cluster, deployed: Collection[Host]) -> list[str]:
 
     def change(current: ClusterState) -> ClusterState:
         managers = tuple(sorted({*_remaining_managers(current, cluster), *joined}))
-        return _with_records(replace(current, managers=managers, inventory=inventory), cluster, SHARED_FILES)
+        return _with_records(replace(current, managers=managers, inventory=inventory), cluster, DEPLOY_FILES)
 
     try:
         _commit(cluster, change, adds_copies=True)
@@ -272,10 +272,10 @@ def retain_managers(cluster: Cluster, voters: Collection[str]) -> None:
 
 
 def push_history(cluster: Cluster) -> None:
-    """Share the records of `workspace.maintenance_history`. After a failure, the next deploy does."""
+    """Share the times of exports, rotations, backups and the last verified change to hosts. A failure is ignored."""
     if read_cached_state(cluster.state):
         with suppress(NexusError, _NoCopiesError):
-            _commit(cluster, lambda current: _with_records(current, cluster, [HISTORY_FILE]))
+            _commit(cluster, lambda current: _with_records(current, cluster, HISTORY_FILES))
 
 
 class ClusterVault(Vault):

@@ -35,6 +35,7 @@ from ...console.output import confirm, print_json, print_message, print_table
 from ...deploy.data_risks import refuse_pending_risks
 from ...deploy.operations import DeployOptions, run_deploy
 from ...ssh.fleet import Fleet
+from ...state.cache import read_cached_state
 from ...state.operations import ClusterVault, push_history, require_current_state
 from ...state.recovery import describe_recovery, download_state, read_recovery_key
 from ...workspace.maintenance_history import record_export, record_recovery_key, record_rotation
@@ -205,6 +206,8 @@ def set_(c: Context, name: str, file: str = "", env: str = "", inventory_: str =
         print_message(
             f"{project.label(name)}: set. The next deploy applies it, and restarts the services and agents that use it."
         )
+        if read_cached_state(cluster.state) is None:
+            print_message("no deployed manager was found, so it is stored only on this machine until the first deploy")
     else:
         print_message(f"{project.label(name)}: already has this value")
 

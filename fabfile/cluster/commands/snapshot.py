@@ -43,7 +43,7 @@ from ...health.queries import fetch_services_health
 from ...health.wait import SERVICE_READY_TIMEOUT, wait_until_converged
 from ...ssh.fleet import Fleet, for_each_host
 from ...ssh.remote import Remote
-from ...state.operations import require_current_state
+from ...state.operations import push_history, require_current_state
 from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
 from ..repository_snapshots import download_repository_snapshot, list_repository_snapshots
@@ -218,6 +218,7 @@ def restore(
         missing = volumes_to_restore(fleet, managers)
         _wait_for_recovery(fleet, managers, services=not missing)
     StateDirectory(cluster.state).save_verified_at(time.time())  # `verify` should ignore errors logged during the restore
+    push_history(cluster)
     for volume in missing:
         print_message(f"next: inv volume.restore {volume} (no host has its data, so its services are waiting)")
     print_message("next: inv plan shows differences from services.yml, and inv deploy --hosts all applies them")

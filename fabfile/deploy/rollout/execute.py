@@ -49,7 +49,7 @@ from ...network.timing import (
 from ...ssh.errors import command_error
 from ...ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
 from ...ssh.remote import Remote
-from ...state.operations import ClusterVault
+from ...state.operations import ClusterVault, push_history
 from ...workspace.state import StateDirectory
 from ..data_risks import refuse_unplanned_risks
 from ..plan.binaries import record_caddy_version, record_versions
@@ -342,6 +342,8 @@ def _verify_hosts(fleet: Fleet, plan: DeployPlan) -> Mapping[str, Facts]:
     state = StateDirectory(plan.cluster.state)
     record_caddy_version(state, plan.cluster, plan.binaries, {**plan.facts, **facts})
     state.save_verified_at(time.time())
+    if changed:
+        push_history(plan.cluster)  # so that `verify` ignores the errors of a restart on other machines too
     return facts
 
 

@@ -72,6 +72,7 @@ def test_state_survives_a_deleted_cache_and_a_manager_that_missed_a_change(lab: 
     shutil.rmtree(lab.state)
     assert lab.inv("plan").returncode == 0
     assert (lab.secrets(), stored_versions(lab)) == (secrets, versions)
+    assert (lab.state / "verified.json").exists()
 
     (tmp_path / "value").write_text("set while m1 was down")
     first, second = ({"NEXUS_STATE": str(tmp_path / name)} for name in ("first", "second"))

@@ -17,6 +17,7 @@ from fabfile.ssh.remote import Remote
 from fabfile.state.operations import (
     ClusterVault,
     pull_state,
+    push_history,
     push_inventory,
     push_state,
     require_current_state,
@@ -58,6 +59,8 @@ def test_fresh_clone_gets_everything_without_waiting_for_a_hung_manager(
 ) -> None:
     StateDirectory(ann.state).save_versions({"consul": "1.22.7"})
     site.deploy(ann)
+    StateDirectory(ann.state).save_verified_at(5.0)
+    push_history(ann)
     run, released, bo = Remote.run, Event(), site.operator("bo")
 
     def hang(remote: Remote, *args: Any, **kwargs: Any) -> Any:
@@ -66,7 +69,7 @@ def test_fresh_clone_gets_everything_without_waiting_for_a_hung_manager(
     monkeypatch.setattr(Remote, "run", hang)
     assert pull_state(bo) == []
     released.set()
-    for name in ("secrets.json", "cluster.json", "versions.json"):
+    for name in ("secrets.json", "cluster.json", "versions.json", "verified.json"):
         assert (bo.state / name).read_bytes() == (ann.state / name).read_bytes()
     assert {host: site.file(host).stat().st_mode & 0o777 for host in site.versions()} == dict.fromkeys(MANAGERS, 0o600)
     opened = shared_remote(bo, bo.host("m2"))
