@@ -93,6 +93,11 @@ class RenderedFile:
         self.key_by_line[len(self.lines)] = (service, key)
 
 
+def render_application_keys(app: str, cluster: Sequence[str]) -> str:
+    """Render the lines for `app` and, unless it is empty, `cluster`."""
+    return f"app: {render_value(app)}\n" + (f"cluster: {render_value(list(cluster))}\n" if cluster else "")
+
+
 def render_services_file(project: ProjectDraft, source: str, title: str = "") -> RenderedFile:
     """Render services.yml. The header names the input, `source`, and lists the next steps, unless `title` replaces both."""
     out = RenderedFile([], {})

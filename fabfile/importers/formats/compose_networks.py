@@ -80,7 +80,7 @@ def _read_definition(
         project.add_note(
             "decide",
             f"networks.{key}",
-            "was defined elsewhere; add its other services to this file, and set internal: true if it was internal",
+            "was defined elsewhere; set shared: true to reach other applications, and internal: true if it was internal",
         )
     if driver not in (None, "bridge", "overlay"):
         project.add_note("lost", f"networks.{key}.driver", f"{driver} is not supported; use publish or network: host")

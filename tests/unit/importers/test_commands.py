@@ -9,6 +9,8 @@ import pytest
 
 from fabfile.cli.namespace import namespace
 from fabfile.cli.program import NexusProgram
+from fabfile.config.model.service import Application
+from fabfile.workspace.services_file import load_application
 
 RunImport = Callable[..., tuple[int, str, str]]
 COMPOSE = """services:
@@ -64,3 +66,11 @@ def test_unreadable_input_fails_without_traceback(run_import: RunImport, file: s
     assert (code, out) == (1, "")
     assert err.startswith("error: ")
     assert "Traceback" not in err
+
+
+def test_overwritten_file_keeps_its_application(run_import: RunImport, tmp_path: Path) -> None:
+    path = tmp_path / "services.yml"
+    path.write_text("app: shop\ncluster: ['ops@[2001:db8::1]:2222', m2]\nservices: {old: [run]}\n")
+    assert run_import("compose.yml", "--output", "services.yml", "--yes")[0] == 0
+    assert load_application(tmp_path) == Application("shop", ("ops@[2001:db8::1]:2222", "m2"))
+    assert "old" not in path.read_text()
