@@ -20,7 +20,7 @@ from .model import parse_request
         "host": "one or more servers, as [user@]host[:port] or an ssh_config alias; the first becomes the load balancer",
         "domain": "serve the application at this domain, with HTTPS (default: plain HTTP at the first host's address)",
         "key": "SSH private key (default: your SSH agent and ssh_config)",
-        "name": "name of the cluster (default: the name of this directory)",
+        "name": "name of the new cluster, or of the application on an existing one (default: the name of this directory)",
         "fingerprint": "the expected host keys (SHA256:…), comma-separated in the order of the hosts, for scripts",
     },
 )
@@ -37,7 +37,8 @@ def init(
 ) -> None:
     """Check your servers, and write hosts.yml and services.yml for the application in this directory.
 
-    Never overwrites a file, and changes nothing on the servers.
+    With a manager of an existing cluster, it writes only services.yml, which adds an application to that cluster.
+    Never overwrites a file, and changes nothing on the servers except to store that application's secrets.
     """
     request = parse_request(
         host.split(),

@@ -95,17 +95,23 @@ def check_distinct(hosts: Sequence[Host], facts: Mapping[str, Facts]) -> None:
             )
 
 
-def check_unused(hosts: Sequence[Host], facts: Mapping[str, Facts]) -> None:
-    """Raise RefusedError if a host belongs to a cluster."""
+def find_members(hosts: Sequence[Host], facts: Mapping[str, Facts]) -> dict[str, Facts]:
+    """Return the facts of the hosts by their deployed names, or nothing if all are unused.
+
+    Raises:
+        RefusedError: Some hosts belong to a cluster that the others do not belong to.
+    """
     identities = read_identities(facts)
+    is_mixed = len({identities[host.name].id if host.name in identities else None for host in hosts}) > 1
     for host in hosts:
-        if identity := identities.get(host.name):
+        if is_mixed and (identity := identities.get(host.name)):
             raise RefusedError(
                 Refusal.OTHER_CLUSTER,
-                f"{host.ssh} already belongs to the cluster {identity.cluster}",
-                "add your application to that cluster's services.yml; to reuse the host, "
+                f"{host.ssh} already belongs to the cluster {identity.cluster}, but not all of these servers do",
+                "to add an application to that cluster, list only its managers; to reuse the host, "
                 "first run inv host.remove or inv destroy in that cluster's directory",
             )
+    return {identity.host: facts[name] for name, identity in identities.items()}
 
 
 def parse_listening_ports(text: str) -> set[int]:

@@ -9,6 +9,8 @@ from pathlib import Path
 
 from voluptuous import Invalid
 
+from nexus_agents.protocol.applications import DEFAULT_APP
+
 from ..common.errors import InputError
 from ..common.formatting import quote_value
 from ..config.inventory.ssh import validate_ssh_destination
@@ -56,6 +58,7 @@ class Application:
 
     Attributes:
         found: The name of the file that describes it, or an empty string for the example service.
+        name: Its name on the cluster, which also selects its secrets.
         files: The content of each file to create, by name.
         ignore: The patterns that each ignore file must have, by name.
         secrets: The values to store in the vault, by name.
@@ -67,6 +70,7 @@ class Application:
     """
 
     found: str
+    name: str = DEFAULT_APP
     files: dict[str, str] = field(default_factory=dict)
     ignore: dict[str, tuple[str, ...]] = field(default_factory=dict)
     secrets: dict[str, str] = field(default_factory=dict, repr=False)

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from ..common.errors import HostError, MultipleErrors, NexusError, RefusedError
+from ..common.errors import HostError, InputError, MultipleErrors, NexusError, RefusedError
 from ..common.paths import display_path, home_directory
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host
@@ -26,9 +26,10 @@ from ..ssh.openssh import resolve_ssh_settings
 from ..ssh.remote import Remote
 from ..state.operations import ClusterVault, pull_state
 from ..workspace.hosts_file import HOSTS_FILE, load_hosts_file, load_hosts_text
+from ..workspace.services_file import load_application
 from ..workspace.state import StateDirectory
 from ..workspace.vault.service_secrets import load_service_secrets, set_secret
-from . import inventory
+from . import inventory, join
 from .application import ANY_DOMAIN, describe_application
 from .files import plan_ignore_files, writing
 from .model import Application, FileChange, Proposal, Request
@@ -42,7 +43,9 @@ _TRUST_HINTS = {
 
 
 def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
-    """Pin the host keys after confirmation, probe the hosts, and return what to write. Changes only known_hosts.
+    """Pin the host keys after confirmation, probe the hosts, and return what to write.
+
+    This changes only known_hosts and, for a deployed cluster, the cache of its state.
 
     Raises:
         NexusError: The application cannot be converted, or a host is unreachable, unconfirmed or unsuitable.
@@ -60,8 +63,13 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
             _adapt_hints(error)
         raise
     files = {}
-    if is_new:
-        inventory.check_unused(hosts, facts)
+    with suppress(InputError):  # the steps list the errors of an existing services.yml
+        application.name = load_application(directory).name
+    if is_new and (members := inventory.find_members(hosts, facts)):
+        cluster = join.find_cluster(request, cluster, env)
+        facts = {host.name: members[host.name] for host in cluster.hosts if host.name in members}
+        join.add_application(request, cluster, application)
+    elif is_new:
         files[HOSTS_FILE], cluster = _render(request, inventory.propose_hosts(hosts, facts, _ssh_addresses(cluster)), env)
     else:
         pull_state(cluster)
@@ -95,7 +103,7 @@ def apply(proposal: Proposal) -> None:
         if not os.path.lexists(cluster.state):
             undo.callback(shutil.rmtree, cluster.state, ignore_errors=True)
         for name, value in values.items():
-            set_secret(cluster, name, value, int(time.time()), vault=ClusterVault(cluster))
+            set_secret(cluster, name, value, int(time.time()), application.name, vault=ClusterVault(cluster))
         undo.pop_all()
 
 
@@ -109,7 +117,7 @@ def _render(request: Request, hosts: Sequence[Host], env: Mapping[str, str]) -> 
 
 def _new_cluster(request: Request, env: Mapping[str, str]) -> tuple[Cluster, Sequence[Host]]:
     _, cluster = _render(request, inventory.name_hosts(request.targets), env)
-    if StateDirectory(cluster.state).verified_at():
+    if StateDirectory(cluster.state).verified_at() and not load_application(request.directory).cluster:
         raise RefusedError(
             Refusal.OTHER_CLUSTER,
             f"{display_path(cluster.state)} has the state of a deployed cluster named {cluster.name}",
@@ -171,7 +179,7 @@ def _ssh_addresses(cluster: Cluster) -> dict[str, str]:
 
 def _drop_stored_secrets(cluster: Cluster, application: Application) -> None:
     """Keep the values in the vault: a database may have been created with them."""
-    stored = load_service_secrets(cluster).values
+    stored = load_service_secrets(cluster, application.name).values
     for name in sorted(application.secrets.keys() & stored.keys()):
         if application.secrets.pop(name) != stored[name].value:
             application.notes.append(f"the vault keeps its own value of {name}; to change it: inv secrets.set {name}")

@@ -26,6 +26,8 @@ def print_proposal(proposal: Proposal) -> None:
     """Print the files and the names of the secrets to write, and the notes."""
     application = proposal.application
     print_message(f"\nFound {application.found or 'no application, so services.yml gets an example service'}.")
+    if not proposal.cluster.has_hosts_file:
+        print_message(f"It will be the application {application.name} of the existing cluster {proposal.cluster.name}.")
     for change in proposal.changes:
         added = ", ".join(change.text.strip().splitlines()[1:])
         print_message(f"  append    {change.name}: {added}" if change.append else f"  create    {change.name}")
@@ -50,6 +52,7 @@ def to_json(proposal: Proposal) -> dict[str, object]:
     """Return the result for --json. It has the names of secrets, never their values."""
     return {
         "cluster": proposal.cluster.name,
+        "app": proposal.application.name,
         "hosts": [{"name": host.name, "ssh": host.ssh, "roles": host.roles} for host in proposal.cluster.hosts],
         "found": proposal.application.found or None,
         "created": [change.name for change in proposal.changes if not change.append],

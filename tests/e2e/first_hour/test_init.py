@@ -60,11 +60,18 @@ def serve(user: NewUser, files: dict[str, str]) -> str:
 
 
 def test_empty_project_serves_an_example(user: NewUser) -> None:
-    """A second project cannot use the same server."""
+    """A second project on the same server becomes an application, whose secrets are stored on the cluster."""
     assert "Hello" in serve(user, {})
-    code, output = user.attempt(f"mkdir ../second && (cd ../second && nexus init {FIRST_HOST})")
-    assert (code, list((user.home / "second").iterdir())) == (1, [])
-    assert "cluster shop" in output
+    second = user.home / "second"
+    second.mkdir()
+    (second / "compose.yml").write_text("services: {web: {image: x, ports: ['80:80'], environment: {API_TOKEN: hunter2}}}")
+    assert "existing cluster shop" in user.run(f"(cd ../second && nexus init {FIRST_HOST} --domain second.example.org)")
+    assert f"app: second\ncluster: [{FIRST_HOST}]\n" in (second / "services.yml").read_text().replace('"', "")
+    assert not (second / "hosts.yml").exists()
+    [secret] = json.loads(user.run("(cd ../second && rm -r .nexus && nexus secrets.list --json >out 2>&1; cat out)"))
+    assert (secret["name"], bool(secret["set"])) == ("API_TOKEN", True)
+    assert "API_TOKEN" not in user.run("nexus secrets.list")
+    user.run("(cd ../second && nexus status)")
 
 
 def test_static_site_does_not_publish_the_inventory(user: NewUser) -> None:

@@ -78,9 +78,12 @@ def test_same_private_address_is_not_the_same_machine() -> None:
     inventory.check_distinct(named("a", "b"), {"a": bare_facts(boot_id="1"), "b": bare_facts(boot_id="2")})
 
 
-def test_member_of_a_cluster_is_refused() -> None:
+def test_servers_must_all_be_unused_or_all_in_one_cluster() -> None:
+    member = facts_for(desired_manifest("m1"))
+    assert inventory.find_members(named("a"), {"a": bare_facts()}) == {}
+    assert inventory.find_members(named("a"), {"a": member}) == {"m1": member}
     with refused(Refusal.OTHER_CLUSTER, naming="prod"):
-        inventory.check_unused(named("a"), {"a": facts_for(desired_manifest("m1"))})
+        inventory.find_members(named("a", "b"), {"a": bare_facts(), "b": member})
 
 
 def test_other_programs_are_reported() -> None:
