@@ -246,3 +246,6 @@ def elf_architecture(head: bytes) -> Arch | None:
     if len(head) < 20 or not head.startswith(b"\x7fELF"):
         return None
     return _ELF_MACHINES.get((int.from_bytes(head[18:20], "little"), head[4]))
+
+
+Binaries = Mapping[Program, Mapping[Arch, Artifact]]

@@ -15,9 +15,9 @@ from ..config.model.cluster import Cluster
 from ..config.model.service import Services
 from ..console.activity import collapsed_output, print_line
 from ..console.command import command
-from ..console.inputs import load_with_services, select_hosts
+from ..console.inputs import load_with_services
 from ..console.output import print_message
-from ..deploy.operations import DeployOptions, run_deploy
+from ..deploy.operations import DeployRequest, run_deploy
 from ..health.commands import status
 from ..health.queries import fetch_cluster_health
 from ..health.verify import run_checks
@@ -37,7 +37,7 @@ def demo(c: Context, verbose: bool = False, debug: bool = False) -> None:
     demo_services.ensure_demo_secret()
     inventory = str(paths.ensure_lab_inventory())
     cluster, services = load_with_services(inventory)
-    run_deploy(cluster, services, select_hosts(cluster, "all"), DeployOptions("demo", yes=True, rebuild_sources=True))
+    run_deploy(cluster, DeployRequest(command="demo", hosts=cluster.hosts, services=services, yes=True))
     print_message("")
     status(c, inventory_=inventory)
     print_message("")

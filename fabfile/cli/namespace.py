@@ -40,6 +40,8 @@ _COMMANDS = {
     "alerts.list": "monitoring.commands:list_",
     "alerts.test": "monitoring.commands:send_test",
     "alerts.silence": "monitoring.commands:silence",
+    "app.list": "apps.commands:list_",
+    "app.remove": "apps.commands:remove",
     "host.keys": "cli.reference:host_keys",
     "host.exec": "hosts.commands.inspect:exec_",
     "host.shell": "hosts.commands.inspect:shell",

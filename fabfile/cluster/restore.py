@@ -26,9 +26,10 @@ from ..config.model.service import Services
 from ..consul_client import acl_sync, snapshots
 from ..consul_client.api import Consul, member_liveness, query_first_server
 from ..consul_client.kv import KvStore
-from ..consul_client.published_backups import publish_backup_policies, read_backup_policies
+from ..consul_client.published_backups import publish_repositories, read_backup_policies
 from ..consul_client.snapshot_format import Snapshot, parse_snapshot
 from ..consul_client.stored_state import find_orphaned_workers
+from ..deploy.rollout.existing_backups import guard_recovered_volumes
 from ..deploy.rollout.new_managers import read_disk_states, read_service_keys, run_orchestrator_script
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
@@ -68,7 +69,10 @@ def restore_snapshot(fleet: Fleet, servers: Sequence[Remote], old: Snapshot | No
         snapshots.restore_snapshot(fleet[query_first_server(servers, _host_if_leader_known)], archive)
         sync_tokens(fleet.cluster, servers, secrets)
         if fleet.cluster.backups:  # the snapshot may name other repositories, or none
-            publish_backup_policies(servers, fleet.cluster, Services())
+            publish_repositories(servers, fleet.cluster, round(time.time()))
+            if keys.DESIRED_SERVICES not in snapshot_values(current):
+                workers = fleet.select(host for host in fleet.cluster.hosts_with_role("worker") if host.name in hosts)
+                guard_recovered_volumes(servers, workers, log)
     for volume in disputed_volumes(snapshot_values(parse_snapshot(archive))):
         record = json.dumps(to_data(VolumePlacement(host="HOST")))
         log(f"warning: the cluster's records and the workers disagree on which host has the volume {volume}")

@@ -9,9 +9,8 @@ from dataclasses import replace
 from ..artifacts import binaries
 from ..artifacts.model import ConfigurableProgram
 from ..config.model.cluster import BinarySource, Cluster, Host
-from ..config.model.service import Services
 from ..console.output import print_message
-from ..deploy.operations import DeployOptions, run_deploy
+from ..deploy.operations import DeployRequest, apply_deploy, build_request, confirm_deploy, prepare_deploy
 from ..deploy.plan.compatibility import check_consul_version_change
 from ..deploy.plan.observe import probe_hosts
 from ..health.queries import fetch_consul_versions, manager_remotes
@@ -46,24 +45,19 @@ def check_upgrade(
 
 def run_upgrade(
     cluster: Cluster,
-    services: Services,
     program: ConfigurableProgram,
     desired: BinarySource,
     hosts: tuple[Host, ...],
     yes: bool,
 ) -> None:
     """Deploy the new version. hosts.yml is updated on confirmation, so any later deploy completes an interrupted upgrade."""
-    source, saved = cluster.source, False
-
-    def save_version(_: Fleet | None = None) -> None:
-        nonlocal saved
-        set_binary(source, program, desired)
-        saved = True
-        print_message(f"{source.name} now specifies {program} {desired.version}")
-
-    options = DeployOptions(
-        f"upgrade {program} {desired.version}", yes, on_confirmed=save_version, upgrade=program == "consul"
-    )
-    run_deploy(cluster.with_binary(program, desired), services, hosts, options)
-    if not saved:  # all hosts already had this version, so there was no prompt
-        save_version()
+    upgraded = cluster.with_binary(program, desired)
+    request = build_request(upgraded, DeployRequest(command=f"upgrade {program} {desired.version}", hosts=hosts, yes=yes))
+    with Fleet(upgraded) as fleet:
+        plan = prepare_deploy(fleet, request)
+        if program == "consul" and plan.hosts:  # a resumed upgrade gets a snapshot too
+            plan = replace(plan, hosts=replace(plan.hosts, starts_upgrade=True))
+        confirm_deploy(fleet, plan, request)
+        set_binary(cluster.source, program, desired)
+        print_message(f"{cluster.source.name} now specifies {program} {desired.version}")
+        apply_deploy(fleet, plan, request)

@@ -103,6 +103,13 @@ class RefusedError(NexusError):
         self.reason = reason
 
 
+class OutdatedPlanError(RefusedError):
+    """Another command has changed `subject`, such as `the hosts`, since the plan was made."""
+
+    def __init__(self, subject: str) -> None:
+        super().__init__(Refusal.CONCURRENT_CHANGE, f"another command has changed {subject}", "run the same command again")
+
+
 class ArtifactError(NexusError):
     """A binary could not be fetched or verified."""
 

@@ -24,7 +24,7 @@ from ..audit.store import PendingRecords
 from ..config.model.cluster import Cluster
 from ..ssh import fleet
 from ..ssh.remote import Remote
-from ..workspace.git import read_git_commit
+from ..workspace.git import read_commit
 from ..workspace.vault.redaction import Redactor, collect_secret_values
 from ..workspace.vault.store import Vault
 from .output import print_message
@@ -121,7 +121,8 @@ class AuditRecorder:
     def _add_command_details(self, record: AuditRecord, cluster: Cluster) -> AuditRecord:
         """Return the record with the Git commit and the command line added, and secrets redacted."""
         if self._commit is None:
-            self._commit = read_git_commit(cluster.source.parent, (cluster.source.name, "services.yml"))
+            commit = read_commit(cluster.source.parent, (cluster.source.name, "services.yml"))
+            self._commit = commit.label if commit else ""
         redactor = Redactor(collect_secret_values(Vault(cluster.state).load(), {}))
         args = map(redactor.redact_text, sys.argv[1:])  # before quoting, which could change how a secret is spelled
         return replace(

@@ -32,16 +32,16 @@ def load_inventory(path: str | None, warn: bool = True) -> Cluster:
     return _prepare_cluster(cluster, warnings if warn else ())
 
 
-def load_with_services(path: str | None, warn: bool = True) -> tuple[Cluster, Services]:
+def load_with_services(path: str | None, environment: str = "") -> tuple[Cluster, Services]:
     """Load and validate hosts.yml and the services.yml next to it.
 
-    Errors in both files are reported together, before any connection is opened. Warnings are printed if `warn` is set.
+    Errors in both files are reported together, before any connection is opened. `environment` is the value of --env.
     """
     if entry_points := find_entry_points(path, os.environ, Path.cwd()):
-        services = load_services_file(entry_points)
+        services = load_services_file(entry_points, environment)
         return _discover(entry_points), services
-    cluster, warnings, services = load_project(path, os.environ, Path.cwd())
-    return _prepare_cluster(cluster, warnings if warn else ()), services
+    cluster, warnings, services = load_project(path, os.environ, Path.cwd(), environment)
+    return _prepare_cluster(cluster, warnings), services
 
 
 def require_hosts_file(path: str | None) -> None:

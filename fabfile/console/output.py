@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 import re
 import sys
-from collections.abc import Sequence
-from itertools import zip_longest
+from collections.abc import Iterable, Sequence
+from itertools import chain, zip_longest
 
 from rich import box
 from rich.cells import cell_len
@@ -59,6 +59,12 @@ def print_errors(*errors: NexusError) -> None:
                 print_message(f"  | {line}")
         if error.hint and (following is None or following.hint != error.hint):
             print_message(f"hint: {error.hint}")
+
+
+def print_warnings(*groups: Iterable[str]) -> None:
+    """Print each line of each group to stderr as a warning."""
+    for warning in chain(*groups):
+        print_message(f"warning: {warning}")
 
 
 def print_json(value: object, one_line: bool = False) -> None:

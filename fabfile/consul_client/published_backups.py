@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import BackupPolicies
 
-from ..config.model.backups import policies_to_publish
+from ..config.model.backups import with_repositories
 from ..config.model.cluster import Cluster
-from ..config.model.service import Services
 from ..ssh.remote import Remote
 from .kv import KvStore
 
@@ -20,14 +18,16 @@ def read_backup_policies(servers: Sequence[Remote]) -> BackupPolicies | None:
     return KvStore(servers).read(keys.BACKUP_POLICIES, BackupPolicies)
 
 
-def publish_backup_policies(servers: Sequence[Remote], cluster: Cluster, services: Services) -> None:
-    """Write the policies, or delete all reports with them if backups are disabled. The caller holds the cluster lock.
+def publish_repositories(servers: Sequence[Remote], cluster: Cluster, now: float) -> None:
+    """Publish the repositories of hosts.yml, or delete all policies and reports if it has none. `now` is in Unix seconds.
+
+    The caller holds the cluster lock.
 
     Raises:
         HostError: No server accepted the change.
     """
     store = KvStore(servers)
-    if policies := policies_to_publish(cluster, services, read_backup_policies(servers), round(time.time())):
+    if policies := with_repositories(cluster, read_backup_policies(servers), now):
         store.put(keys.BACKUP_POLICIES, policies)
     else:
         store.delete_prefix(keys.REPOSITORY_LEDGERS)

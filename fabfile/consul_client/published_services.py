@@ -1,91 +1,92 @@
-"""Read and publish the desired services, routes and hosts in Consul.
-
-Planning reads them, and a deploy writes them.
-"""
+"""Read the published applications and hosts from Consul, and publish the hosts."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from typing import TypeVar
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import decode, try_decode, valid_entries
+from nexus_agents.protocol.applications import DEFAULT_APP
+from nexus_agents.protocol.backups import BackupPolicies
+from nexus_agents.protocol.codec import try_decode, valid_entries
 from nexus_agents.protocol.network import DesiredHosts
-from nexus_agents.protocol.routes import Route, RouteTable
+from nexus_agents.protocol.routes import RouteTable
 from nexus_agents.protocol.spec import DesiredServices
 from nexus_agents.protocol.volumes import AnonymousVolumes, VolumePlacement
 
 from ..common.errors import HostError
-from ..config.model.service import Published, Services, desired_routes, desired_services
+from ..config.model.application import deployed_services
+from ..config.model.record import ApplicationRecord
+from ..config.model.service import Published, Services
 from ..ssh.remote import Remote
-from .api import query_first_server
-from .kv import KvStore, Put, values_by_key
+from .kv import KvEntry, KvStore, values_by_key
+
+T = TypeVar("T")
+# The KV prefixes that `parse_published` needs.
+PUBLISHED_PREFIXES = (
+    keys.DESIRED,
+    keys.ROUTES,
+    keys.APPLICATIONS,
+    keys.BACKUP_POLICIES,
+    keys.VOLUMES,
+    keys.ANONYMOUS_VOLUMES,
+)
 
 
-def read_published_services(servers: Iterable[Remote], stale: bool = False, with_routes: bool = False) -> Published | None:
-    """Read the published services from the first server that responds. Returns None if none does.
-
-    Also returns None if the whole value is corrupt. A corrupt spec is listed in `unreadable`, so that the checks that
-    protect the other services and the volumes still apply. In both cases, the next deploy publishes everything again.
+def read_published_services(servers: Iterable[Remote], stale: bool = False) -> Published | None:
+    """Read the published state in one transaction. Returns None if no server responds or the list of specs is corrupt.
 
     Args:
         stale: Accept a response from a server without a Raft leader.
-        with_routes: Also read the routes.
     """
     try:
-        return query_first_server(servers, lambda consul: _read_published(KvStore(consul, stale=stale), with_routes))
+        values = values_by_key(KvStore(servers, stale=stale).get_prefixes(PUBLISHED_PREFIXES))
     except HostError:
         return None
+    published, raw = parse_published(values), values.get(keys.DESIRED_SERVICES)
+    is_corrupt = raw is not None and not published.services and try_decode(DesiredServices, raw) is None
+    return None if is_corrupt else published
 
 
-def _read_published(store: KvStore, with_routes: bool) -> Published:
-    values = values_by_key(store.get_prefix(keys.DESIRED))
-    hosts = try_decode(DesiredHosts, values.get(keys.DESIRED_HOSTS))
-    if keys.DESIRED_SERVICES not in values:
-        return Published(hosts=hosts)
-    desired = decode(DesiredServices, values[keys.DESIRED_SERVICES])
-    specs, unreadable = desired.services.values(), tuple(entry.key for entry in desired.rejected)
+def fetch_published_services(servers: Iterable[Remote]) -> Published:
+    """Read the published state in one transaction. Raises HostError if no server responds."""
+    return parse_published(values_by_key(KvStore(servers).get_prefixes(PUBLISHED_PREFIXES)))
+
+
+def read_deployed_services(servers: Iterable[Remote]) -> Services:
+    """Return the services of all applications (see `deployed_services`), or none if they cannot be read."""
+    return deployed_services(read_published_services(servers) or Published())
+
+
+def parse_published(values: Mapping[str, bytes]) -> Published:
+    """Parse KV values by key. A corrupt value counts as missing, and a deploy replaces it.
+
+    A single corrupt spec is listed in `unreadable`, so that the checks that protect the other services and the volumes
+    still apply.
+    """
+    desired = try_decode(DesiredServices, values.get(keys.DESIRED_SERVICES)) or DesiredServices(services={})
+    table = try_decode(RouteTable, values.get(keys.ROUTES))
+    routed = {route.service: route.app for route in table.routes} if table else {}
+    anonymous = KvEntry(keys.ANONYMOUS_VOLUMES, values.get(keys.ANONYMOUS_VOLUMES, b"")).json()
     return Published(
         services=desired.services,
-        digest="" if unreadable else desired.digest,
-        routes=_read_routes(store) if with_routes else None,
-        volume_hosts=_read_volume_hosts(store) if unreadable or any(spec.volumes for spec in specs) else {},
-        anonymous_volumes=_read_anonymous_volumes(store) if any(spec.image for spec in specs) else {},
-        unreadable=unreadable,
-        hosts=hosts,
+        routes=table.routes if table else (),
+        volume_hosts={name: p.host for name, p in _decode_below(values, keys.VOLUMES, VolumePlacement).items() if p.host},
+        anonymous_volumes={name: volumes.paths for name, volumes in valid_entries(AnonymousVolumes, anonymous).items()},
+        unreadable={entry.key: routed.get(entry.key) or _app_in(entry.data) for entry in desired.rejected},
+        hosts=try_decode(DesiredHosts, values.get(keys.DESIRED_HOSTS)),
+        backups=try_decode(BackupPolicies, values.get(keys.BACKUP_POLICIES)),
+        records=_decode_below(values, keys.APPLICATIONS, ApplicationRecord),
     )
 
 
-def _read_routes(store: KvStore) -> tuple[Route, ...]:
-    table = store.read(keys.ROUTES, RouteTable)
-    return table.routes if table else ()  # missing or corrupt: the plan shows each route as new
+def _decode_below(values: Mapping[str, bytes], prefix: str, message_type: type[T]) -> dict[str, T]:
+    decoded = ((key, try_decode(message_type, value)) for key, value in values.items() if key.startswith(prefix))
+    return {key.removeprefix(prefix): message for key, message in decoded if message}
 
 
-def _read_volume_hosts(store: KvStore) -> dict[str, str]:
-    """Return the host of each volume, skipping corrupt records."""
-    placements = {entry.key: entry.try_decode(VolumePlacement) for entry in store.get_prefix(keys.VOLUMES)}
-    return {key.removeprefix(keys.VOLUMES): found.host for key, found in placements.items() if found and found.host}
-
-
-def _read_anonymous_volumes(store: KvStore) -> dict[str, tuple[str, ...]]:
-    by_service = valid_entries(AnonymousVolumes, store.get(keys.ANONYMOUS_VOLUMES).json())
-    return {name: volumes.paths for name, volumes in by_service.items()}
-
-
-def publish_services(servers: Iterable[Remote], services: Services, hosts: DesiredHosts | None = None) -> None:
-    """Write the specs and routes in one transaction, through the first server that accepts it.
-
-    `hosts` is part of the transaction, so that a label and the services that require it change together.
-    If a response is lost, the next server repeats the write, which is idempotent.
-
-    Raises:
-        HostError: No server accepted the transaction.
-    """
-    values = {
-        keys.DESIRED_SERVICES: desired_services(services),
-        keys.ROUTES: desired_routes(services),
-        keys.DESIRED_HOSTS: hosts,
-    }
-    KvStore(servers).transact(Put(key, value) for key, value in values.items() if value)
+def _app_in(spec: object) -> str:
+    return app if isinstance(spec, dict) and isinstance(app := spec.get("app"), str) else DEFAULT_APP
 
 
 def read_published_hosts(servers: Iterable[Remote]) -> DesiredHosts | None:

@@ -12,7 +12,7 @@ from nexus_agents.protocol.network import NetworkTable
 from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import ServiceSpec
 
-DESIRED_STATE_PREFIXES = (keys.DESIRED, keys.ROUTING, keys.PREVIOUS_VERSIONS, keys.REPLICA_COUNTS)
+DESIRED_STATE_PREFIXES = (keys.DESIRED, keys.ROUTING, keys.APPLICATIONS, keys.PREVIOUS_VERSIONS, keys.REPLICA_COUNTS)
 # New managers skip this many epochs. A worker learns of an epoch only when its assignment changes, so the lost managers may
 # have used epochs that no worker saw.
 NEW_MANAGERS_EPOCH_GAP = 10_000

@@ -8,7 +8,7 @@ from invoke.context import Context
 from invoke.exceptions import Exit
 
 from ..common.errors import HostError, InputError
-from ..config.model.cluster import Host
+from ..config.model.cluster import Cluster, Host
 from ..console.command import command
 from ..console.inputs import load_inventory, load_with_services, require_hosts_file, select_hosts
 from ..console.options import parse_comma_list
@@ -22,9 +22,11 @@ from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.queries import measure_clock_offset
 from . import plan_file
 from .data_risks import accept_risks, describe_accepted, host_rollback_risks
-from .operations import DeployOptions, preview_deploy, run_deploy
+from .operations import DeployRequest, apply_deploy, build_request, confirm_deploy, prepare_deploy, run_deploy
+from .plan.model import DeployPlan, Observation
 from .plan.observe import probe_when_unlocked
-from .plan.planner import DeployPlan, plan_rollback
+from .plan.resolve import resolve_rollback
+from .plan.saved import SavedPlan
 from .progress_views import JsonProgress, create_progress
 from .rollout.execute import refuse_unlisted_primary, roll_out
 from .views import plan_json, show_plan
@@ -99,7 +101,8 @@ def _fact_row(name: str, fact: Facts, clock: ClockOffset | None) -> list[str]:
 )
 def plan(
     c: Context,
-    hosts: str = "all",
+    hosts: str = "",
+    env: str = "",
     inventory_: str = "",
     json: bool = False,
     brief: bool = False,
@@ -109,17 +112,35 @@ def plan(
 ) -> None:
     """Show what deploy would change, as diffs."""
     file = plan_file.plan_output_path(out) if out else None
-    cluster, services = load_with_services(inventory_)
-    deploy_plan = preview_deploy(cluster, services, select_hosts(cluster, hosts))
+    cluster, request = _load_request(inventory_, hosts, env)
+    request = build_request(cluster, request)
+    with Fleet(cluster) as fleet:
+        deploy_plan = prepare_deploy(fleet, request, read_only=True)
     if json:
         print_json(plan_json(deploy_plan, not brief))
     else:
         show_plan(deploy_plan, not brief)
     if file:
         plan_file.write_plan(file, deploy_plan, hosts)
-        print_message(f"plan saved to {out}; to apply it: inv deploy {out}")
-    if deploy_plan.has_changes or deploy_plan.retries:
+        print_message(f"plan saved to {out}; to apply it: inv deploy {out}{f' --env {env}' if env else ''}")
+    if deploy_plan.has_changes or (deploy_plan.application and deploy_plan.application.retries):
         raise Exit(code=2)
+
+
+def _load_request(inventory: str, selector: str, environment: str) -> tuple[Cluster, DeployRequest]:
+    """Request the cluster flow if the project has a hosts.yml, and the application flow if it has a services.yml.
+
+    An environment, which may be a pull request's preview, never changes hosts unless `--hosts` selects them.
+    """
+    if selector:
+        require_hosts_file(inventory)
+    cluster, services = load_with_services(inventory, environment)
+    selector = selector or ("all" if cluster.has_hosts_file and not environment else "")
+    return cluster, DeployRequest(
+        command=f"deploy{f' --hosts {selector}' if selector else ''}{f' --env {environment}' if environment else ''}",
+        hosts=select_hosts(cluster, selector) if selector else None,
+        services=services if services.source else None,
+    )
 
 
 @command(
@@ -133,6 +154,7 @@ def deploy(
     c: Context,
     hosts: str = "",
     plan_: str = "",
+    env: str = "",
     inventory_: str = "",
     yes: bool = False,
     accept_risk: str = "",
@@ -140,39 +162,35 @@ def deploy(
     verbose: bool = False,
     debug: bool = False,
 ) -> None:
-    """Apply hosts.yml and services.yml: show the plan, confirm, roll out in safe waves, and verify."""
+    """Apply the project's hosts.yml and services.yml: show the plan, confirm, roll out in safe waves, and verify."""
     saved_plan = plan_file.read_plan(plan_) if plan_ else None
     if saved_plan and hosts:
         raise InputError([f"--hosts {hosts}: the saved plan already selects the hosts"], f"inv deploy {plan_}")
-    cluster, services = load_with_services(inventory_)
-    if saved_plan:
-        plan_file.check_cluster(saved_plan, cluster)
-    selector = saved_plan.hosts if saved_plan else hosts or "all"
-    selected = select_hosts(cluster, selector)
-
-    def check(_: Fleet, deploy_plan: DeployPlan) -> None:
-        if saved_plan:
-            plan_file.check_plan_current(plan_, saved_plan, deploy_plan)
-
+    cluster, request = _load_request(inventory_, saved_plan.hosts if saved_plan else hosts, env)
     progress = JsonProgress() if json else None
+    risks = parse_comma_list("--accept-risk", accept_risk)
+    request = replace(request, yes=yes, accepted_risks=risks, progress=progress or request.progress)
     try:
-        options = DeployOptions(
-            f"deploy --hosts {selector}",
-            yes,
-            rebuild_sources=True,
-            show_endpoints=True,
-            retry=[s.name for s in services],
-            check=check,
-            progress=progress,
-            accepted_risks=parse_comma_list("--accept-risk", accept_risk),
-        )
-        run_deploy(cluster, services, selected, options)
+        if saved_plan:
+            _deploy_saved_plan(cluster, request, plan_, saved_plan)
+        else:
+            run_deploy(cluster, request)
     except Exit as exit_request:
         if progress:
             progress.end(int(exit_request.code or 0))
         raise
     if progress:
         progress.end(0)
+
+
+def _deploy_saved_plan(cluster: Cluster, request: DeployRequest, file: str, saved: SavedPlan) -> None:
+    plan_file.check_cluster(saved, cluster)
+    request = build_request(cluster, request)
+    with Fleet(cluster) as fleet:
+        current = prepare_deploy(fleet, request)
+        plan_file.check_plan_current(file, saved, current)
+        confirm_deploy(fleet, current, request)
+        apply_deploy(fleet, current, request)
 
 
 @command()
@@ -195,13 +213,13 @@ def rollback(
     progress = create_progress()
     with Fleet(cluster) as fleet:
         facts, errors = probe_when_unlocked(fleet, selected, print_message, previous=True)
-        deploy_plan = plan_rollback(cluster, selected, facts, errors)
+        deploy_plan = resolve_rollback(cluster, selected, facts)
         for host in selected:
             if host.name not in deploy_plan.host_plans:
                 print_message(f"{host.name}: no previous generation")
         refuse_unlisted_primary(fleet, deploy_plan)
         risks = tuple(host_rollback_risks(deploy_plan.host_plans.values()))
-        progress.plan(replace(deploy_plan, data_risks=risks), diffs=True)
+        progress.plan(DeployPlan(cluster, Observation(facts, errors), deploy_plan, data_risks=risks), diffs=True)
         accept_risks(risks, parse_comma_list("--accept-risk", accept_risk), yes=yes)
         if not deploy_plan.has_changes:
             print_message("nothing to roll back")

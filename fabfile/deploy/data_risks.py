@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.spec import ServiceSpec
@@ -23,11 +24,13 @@ from ..volumes.risks import (
     DataRisk,
     DataState,
     RiskKind,
-    desired_data_state,
     find_data_risks,
     parse_data_state,
+    with_cluster,
+    with_services,
 )
 from .plan.diff import HostPlan
+from .plan.model import DeployPlan
 from .retention import read_key_trees
 
 _BACKUP_FILES = (paths.BACKUP_SETTINGS_FILE, paths.BACKUP_SERVER_SETTINGS_FILE, paths.BACKUP_MANAGER_SECRETS_FILE)
@@ -47,13 +50,18 @@ def _fetch_risks(
     return find_data_risks(current, change(current))
 
 
-def fetch_deploy_risks(servers: Iterable[Remote], cluster: Cluster, services: Services) -> tuple[DataRisk, ...]:
+def _after_deploy(plan: DeployPlan, current: DataState) -> DataState:
+    state = with_cluster(current, plan.cluster) if plan.hosts else current
+    return with_services(state, plan.cluster, plan.application.services) if plan.application else state
+
+
+def fetch_deploy_risks(servers: Iterable[Remote], plan: DeployPlan) -> tuple[DataRisk, ...]:
     """Return the risks for a plan. A deploy must be able to start Consul, so an unreadable cluster counts as empty."""
-    return _fetch_risks(servers, lambda current: desired_data_state(current, cluster, services), assume_empty=True)
+    return _fetch_risks(servers, partial(_after_deploy, plan), assume_empty=True)
 
 
-def fetch_rollback_risks(servers: Iterable[Remote], spec: ServiceSpec, services: Services) -> tuple[DataRisk, ...]:
-    """Return the risks of publishing an earlier spec of one service. Raises RefusedError if no server responds."""
+def fetch_spec_risks(servers: Iterable[Remote], spec: ServiceSpec, services: Services) -> tuple[DataRisk, ...]:
+    """Return the risks of publishing another spec of one service. Raises RefusedError if no server responds."""
     writers = services.declared_writers()
     return _fetch_risks(servers, lambda current: replace(current, specs={**current.specs, spec.name: spec}, writers=writers))
 
@@ -64,39 +72,30 @@ def fetch_restore_risks(servers: Iterable[Remote], cluster: Cluster, snapshot: M
     def restore(current: DataState) -> DataState:
         # New managers have no services to compare with, and a snapshot without services leaves the instances running.
         specs = parse_data_state(snapshot).specs if current.specs and keys.DESIRED_SERVICES in snapshot else current.specs
-        backups = desired_data_state(current, cluster, Services()).backups if cluster.backups else current.backups
+        backups = with_cluster(current, cluster).backups if cluster.backups else current.backups
         return replace(current, specs=specs, backups=backups)
 
     return _fetch_risks(servers, restore)
 
 
-def refuse_unplanned_risks(
-    servers: Iterable[Remote], cluster: Cluster, services: Services, accepted: Collection[DataRisk]
-) -> None:
+def refuse_unplanned_risks(servers: Iterable[Remote], plan: DeployPlan) -> None:
     """Raise RefusedError for risks that the plan did not show, because Consul was down or has changed since.
 
-    Call it under the cluster lock, before publishing.
+    Call it under a lock, before publishing.
     """
-    risks = _fetch_risks(servers, lambda current: desired_data_state(current, cluster, services))
-    if unplanned := [risk for risk in risks if risk not in accepted]:
+    risks = _fetch_risks(servers, partial(_after_deploy, plan))
+    if unplanned := [risk for risk in risks if risk not in plan.data_risks]:
         raise _refusal(unplanned, "the services and backup policies were not published; review them with inv plan")
 
 
-def refuse_pending_risks(fleet: Fleet, services: Services, leaving: str = "") -> None:
+def refuse_pending_risks(fleet: Fleet, leaving: str = "") -> None:
     """Raise RefusedError now if the deploy at the end of a longer operation would be refused, leaving it half finished.
 
     The host `leaving` may be dead, so it is queried last.
     """
-
-    def deploy(current: DataState) -> DataState:
-        desired = desired_data_state(current, fleet.cluster, services)
-        # Whether a rollback stays active is known only after the deploy has resolved sources and images.
-        rolled_back = {name: spec for name, spec in current.specs.items() if spec.rolled_back_from and name in desired.specs}
-        return replace(desired, specs={**desired.specs, **rolled_back})
-
     managers = sorted(fleet.cluster.hosts_with_role("manager"), key=lambda host: host.name == leaving)
     try:
-        risks = _fetch_risks(fleet.select(managers), deploy)
+        risks = _fetch_risks(fleet.select(managers), partial(with_cluster, cluster=fleet.cluster))
     except RefusedError:  # no manager responds, and the deploy checks again
         return
     accept_risks(risks, None, yes=True)
@@ -128,7 +127,7 @@ def accept_risks(risks: Sequence[DataRisk], named: Collection[str] | None, *, ye
     if not (pending := [risk for risk in risks if risk.id not in (named or ())]):
         return
     if named is None:
-        raise _refusal(pending, "this command accepts no data risks; make that change with inv service.deploy, or undo it")
+        raise _refusal(pending, "this command accepts no data risks; make that change with inv deploy, or undo it")
     if yes or not sys.stdin.isatty():
         raise _refusal(pending, f"nothing was changed; if this is intended, add --accept-risk {','.join(ids)}")
     for risk in pending:

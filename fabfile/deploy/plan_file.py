@@ -17,9 +17,10 @@ from ..common.refusals import Refusal
 from ..common.strict_json import JsonError
 from ..common.version import VERSION
 from ..config.model.cluster import Cluster
+from ..config.model.service import Services
 from ..console.output import print_message
 from .plan import saved
-from .plan.planner import DeployPlan
+from .plan.model import DeployPlan
 
 _REPLAN_HINT = "run inv plan --out {} again, review the new plan, and deploy it"
 
@@ -46,7 +47,7 @@ def write_plan(path: Path, plan: DeployPlan, hosts: str) -> None:
     """Save the plan to a file. `hosts` is the value of `--hosts`."""
     author = operator_name()
     header = saved.SavedPlan(VERSION, plan.cluster.name, hosts, author, int(time.time()), {}, ())
-    write_atomically(path, saved.serialize_plan(saved.with_digests(header, outline_plan(plan), plan.secrets)))
+    write_atomically(path, saved.serialize_plan(saved.with_digests(header, outline_plan(plan), plan.flows[0].secrets)))
     if names := _locally_built_services(plan):
         print_message(
             f"warning: {names}: the image is built locally and differs on each machine: deploy this plan from this machine"
@@ -85,7 +86,7 @@ def check_cluster(plan: saved.SavedPlan, cluster: Cluster) -> None:
 
 def check_plan_current(file: str, saved_plan: saved.SavedPlan, current_plan: DeployPlan) -> None:
     """Raise RefusedError, listing every difference, unless the current plan equals the saved plan or its remaining steps."""
-    if lines := saved.changes_since(saved_plan, outline_plan(current_plan), current_plan.secrets):
+    if lines := saved.changes_since(saved_plan, outline_plan(current_plan), current_plan.flows[0].secrets):
         saved_at = format_local_time(saved_plan.at)
         headline = f"{file}, saved by {saved_plan.operator} at {saved_at}, is out of date; nothing was changed"
         built = _locally_built_services(current_plan)
@@ -101,39 +102,38 @@ def check_plan_current(file: str, saved_plan: saved.SavedPlan, current_plan: Dep
 
 def _locally_built_services(plan: DeployPlan) -> str:
     """List the services whose image is built locally. Layers contain timestamps, so such builds are not reproducible."""
-    return ", ".join(service.name for service in plan.services if service.image_build)
+    services = plan.application.services if plan.application else ()
+    return ", ".join(service.name for service in services if service.image_build)
 
 
 def outline_plan(plan: DeployPlan) -> saved.PlanOutline:
     """Return the inputs and steps of a plan."""
-    files = [path for path in (plan.cluster.source, plan.services.source) if path and path.exists()]
+    services = plan.application.services if plan.application else Services()
+    host_plans = plan.hosts.host_plans if plan.hosts else {}
+    files = [path for path in (plan.hosts and plan.cluster.source, services.source) if path]
     inputs = {
-        **saved.secret_inputs(plan.secrets),
+        **saved.secret_inputs(plan.flows[0].secrets),
         **{path.name: file_sha256(path) for path in files},
-        **{f"the spec of {service.name}": encode(service.spec()).decode() for service in plan.services},
-        **{
-            f"the desired state of {name}": saved.manifest_input(host_plan.desired)
-            for name, host_plan in plan.host_plans.items()
-        },
+        **{f"the spec of {service.name}": encode(service.spec()).decode() for service in services},
+        **{f"the desired state of {name}": saved.manifest_input(part.desired) for name, part in host_plans.items()},
     }
-    steps = [step for host_plan in plan.host_plans.values() for step in saved.host_steps(host_plan)]
-    goals = tuple(saved.generation_step(name, host_plan.desired.id) for name, host_plan in plan.host_plans.items())
+    steps = [step for host_plan in host_plans.values() for step in saved.host_steps(host_plan)]
+    goals = tuple(saved.generation_step(name, host_plan.desired.id) for name, host_plan in host_plans.items())
     return saved.PlanOutline(inputs, (*steps, *((line, "") for line in _cluster_steps(plan))), goals)
 
 
 def _cluster_steps(plan: DeployPlan) -> Iterator[str]:
-    if plan.acl_stale:  # no details: they depend on tokens that planning itself adds to the vault
-        yield "~ Consul's ACL policies and tokens"
-    yield from (f"{name}: + package {package}" for name, packages in plan.packages.items() for package in packages)
+    if hosts := plan.hosts:
+        if hosts.acl_stale:  # no details: they depend on tokens that planning itself adds to the vault
+            yield "~ Consul's ACL policies and tokens"
+        yield from (f"{name}: + package {package}" for name, packages in hosts.packages.items() for package in packages)
     yield from (f"{name}: + a container engine" for name in plan.docker_installs)
-    yield from (
-        f"{name}: + source of {upload.service} {upload.checksum[:12]}"
-        for name, uploads in plan.source_uploads.items()
-        for upload in uploads
-    )
-    yield from (f"{name}: + image {image.name}" for image, names in plan.images.uploads for name in names)
-    yield from (f"+ image {image.description}" for image in plan.images.from_workers)
-    yield from plan.replication.lines
-    yield from (f"services: {line}" for line in plan.service_changes)
+    for supply in (flow.supply for flow in plan.flows):
+        for name, uploads in supply.sources.items():
+            yield from (f"{name}: + source of {upload.service} {upload.checksum[:12]}" for upload in uploads)
+        yield from (f"{name}: + image {image.name}" for image, names in supply.images.uploads for name in names)
+        yield from (f"+ image {image.description}" for image in supply.images.from_workers)
+        yield from supply.replication.lines
+    yield from (f"services: {line}" for line in (plan.application.changes if plan.application else ()))
     yield from (f"backups: {line}" for line in plan.backup_changes)
     yield from (f"data risk: {risk.message}" for risk in plan.data_risks)

@@ -4,18 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import TypeVar
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import TracksRejected
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
-from nexus_agents.protocol.routes import RouteTable
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 
 from ..common.errors import InputError, NexusError, RefusedError, parsing_host_data
 from ..common.refusals import Refusal
+from ..config.model.application import ApplicationState, application_in
 from ..config.model.cluster import Cluster
-from ..config.model.service import Services, desired_services_digest
+from ..config.model.service import Services
 from ..config.model.versions import (
     build_rollback_spec,
     changed_version_keys,
@@ -24,7 +22,8 @@ from ..config.model.versions import (
     without_rollback_marker,
 )
 from ..consul_client.api import Consul, query_first_server
-from ..consul_client.kv import KvConflictError, KvStore, Put
+from ..consul_client.kv import KvStore, Put, values_by_key
+from ..consul_client.published_services import PUBLISHED_PREFIXES, parse_published
 from ..facts.model import Facts
 from ..facts.service_files import files_of_spec, is_installed
 from ..health.queries import query_services_health
@@ -32,7 +31,6 @@ from ..health.services import ServiceHealth
 from ..ssh.remote import Remote
 from .desired.services import can_run_on
 
-Message = TypeVar("Message")
 _MANUAL_ROLLBACK_HINT = "restore the old version in services.yml and its files, then run inv service.deploy"
 
 
@@ -42,12 +40,14 @@ class ServiceRollback:
 
     Attributes:
         changed_keys: The keys in which the two versions differ.
-        writes: The KV operations of the transaction that applies it.
+        application: The service's application before the rollback.
+        writes: The KV operations that accompany the publication of `spec`.
         spec: The spec that it publishes.
         is_running: Whether a revert has already restored that version, so that no instance is replaced.
     """
 
     service: str
+    application: ApplicationState
     changed_keys: tuple[str, ...]
     writes: tuple[Put, ...]
     undoes_rollback: bool  # the service is already rolled back, so this would restore the rejected version
@@ -112,13 +112,14 @@ def plan_service_rollback(consul: Consul, name: str) -> ServiceRollback:
         RefusedError: There is no previous version, or it cannot be restored automatically.
     """
     with parsing_host_data(consul.host, "the services in Consul"):
-        desired, index = _read_key(consul, keys.DESIRED_SERVICES, DesiredServices)
-        services = desired.services if desired else {}
+        store = KvStore(consul)
+        published = parse_published(values_by_key(store.get_prefixes(PUBLISHED_PREFIXES)))
+        services = published.services
         if name not in services:
             raise InputError(
                 [f"{name}: service not found; the cluster runs {', '.join(services) or 'nothing'}"], "inv service.list"
             )
-        current, previous = services[name], _read_key(consul, keys.previous_version_key(name), ServiceSpec)[0]
+        current, previous = services[name], store.get(keys.previous_version_key(name)).decode(ServiceSpec)
         health = _read_health(consul).get(name) or ServiceHealth(name, 0, ())
         works = _version_works(health)
         if health.rollout and not (works and previous):
@@ -139,20 +140,15 @@ def plan_service_rollback(consul: Consul, name: str) -> ServiceRollback:
             raise RefusedError(
                 Refusal.ROLLBACK_UNSUPPORTED, f"{name} cannot be rolled back automatically: {reason}", _MANUAL_ROLLBACK_HINT
             )
-        services = {**services, name: build_rollback_spec(current, previous)}
-        table = _read_key(consul, keys.ROUTES, RouteTable)[0] or RouteTable(routes=())
-        value = DesiredServices(services=services, digest=desired_services_digest(services, table))
-        writes = (
-            Put(keys.DESIRED_SERVICES, value, index=index),
-            Put(keys.previous_version_key(name), without_rollback_marker(current if works else previous)),
-        )
+        spec = build_rollback_spec(current, previous)
         return ServiceRollback(
             service=name,
             changed_keys=changed_version_keys(current, previous),
-            writes=writes,
+            application=application_in(published, current.app),
+            writes=(Put(keys.previous_version_key(name), without_rollback_marker(current if works else previous)),),
             undoes_rollback=current.rolled_back_from is not None,
-            spec=services[name],
-            is_running=health.is_reverted and services[name].revision == previous.revision,
+            spec=spec,
+            is_running=health.is_reverted and spec.revision == previous.revision,
         )
 
 
@@ -173,26 +169,3 @@ def can_roll_back(servers: Iterable[Remote], name: str) -> bool:
         return not query_first_server(servers, lambda consul: plan_service_rollback(consul, name)).undoes_rollback
     except NexusError:
         return False
-
-
-def apply_service_rollback(consul: Consul, rollback: ServiceRollback) -> None:
-    """Apply a rollback atomically. Raises RefusedError if the services were deployed since it was planned."""
-    try:
-        KvStore(consul).transact(rollback.writes)
-    except KvConflictError as error:
-        hint = "run the same command again"
-        raise RefusedError(
-            Refusal.CONCURRENT_CHANGE, "the services changed in the meantime; nothing was rolled back", hint
-        ) from error
-
-
-def _read_key(consul: Consul, key: str, message_type: type[Message]) -> tuple[Message | None, int]:
-    """Return the message and its ModifyIndex, or (None, 0) if the key does not exist.
-
-    Raises ProtocolError if any part is unreadable, because writing the rest back would remove that part.
-    """
-    entry = KvStore(consul).get(key)
-    message = entry.decode(message_type)
-    if isinstance(message, TracksRejected):
-        message.require_complete()
-    return message, entry.index

@@ -13,7 +13,7 @@ from ..common.formatting import join_truncated
 from ..console.activity import Activity, print_line
 from ..console.output import print_message
 from ..console.verbosity import is_verbose
-from .plan.planner import DeployPlan
+from .plan.model import DeployPlan
 from .views import plan_json, show_plan, show_summary
 
 _MAX_NAMED_HOSTS = 6

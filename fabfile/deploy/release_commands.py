@@ -48,34 +48,16 @@ def _parse_failure(entry: KvEntry, revisions: Mapping[str, object]) -> FailedRel
     return FailedReleaseCommand(name, record.host, record.reason, record.revision, entry.index)
 
 
-def retry_release_commands(servers: Iterable[Remote], failures: Iterable[FailedReleaseCommand]) -> None:
-    """Delete the failure records, so that the primary runs the commands again. A record that has changed since is kept."""
-    store = KvStore(servers)
-    for failure in failures:
-        store.delete(keys.release_key(failure.service), index=failure.index)
-
-
-class ReleaseCommandRetry:
-    """The release commands that had already failed when this deploy began."""
-
-    def __init__(self, servers: Sequence[Remote], services: Iterable[Service]) -> None:
-        self._servers, self._services = servers, tuple(services)
-        self._failures = _failures_for_services(servers, self._services)
-        self.names = [failure.service for failure in self._failures]
-
-    def retry(self) -> bool:
-        """Start the failed commands again, and return whether there were any."""
-        if self._failures:
-            for failure in _failures_for_services(self._servers, self._services):
-                if failure in self._failures:  # a new version runs its own command, which is not a retry
-                    print_message(f"{failure.service}: retrying its failed release command")
-            retry_release_commands(self._servers, self._failures)
-        return bool(self._failures)
+def retry_failed_releases(servers: Sequence[Remote], services: Iterable[Service]) -> None:
+    """Delete the records of these services' failed release commands, so that the primary runs them again."""
+    for failure in find_failed_releases(servers, services):
+        print_message(f"{failure.service}: retrying its failed release command")
+        KvStore(servers).delete(keys.release_key(failure.service), index=failure.index)
 
 
 def show_failed_release_commands(fleet: Fleet, services: Sequence[Service]) -> None:
     """Print an error and the last log lines for each failed release command of these services."""
-    for failure in _failures_for_services(fleet.select(fleet.cluster.hosts_with_role("manager")), services):
+    for failure in find_failed_releases(fleet.select(fleet.cluster.hosts_with_role("manager")), services):
         print_message(
             f"error: {failure.service}: release command failed on {failure.host}: {failure.reason}; "
             "the new version was not started"
@@ -86,7 +68,8 @@ def show_failed_release_commands(fleet: Fleet, services: Sequence[Service]) -> N
             print_message(f"hint: if the command needs another service, list that under depends_on of {failure.service}")
 
 
-def _failures_for_services(servers: Sequence[Remote], services: Iterable[Service]) -> tuple[FailedReleaseCommand, ...]:
+def find_failed_releases(servers: Sequence[Remote], services: Iterable[Service]) -> tuple[FailedReleaseCommand, ...]:
+    """Return the failed release commands of these services, or none if Consul cannot be queried."""
     names = {service.name for service in services if service.release}
     if not names:
         return ()

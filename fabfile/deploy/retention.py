@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import TypeVar
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment, ReleaseAssignment
-from nexus_agents.protocol.codec import decode
+from nexus_agents.protocol.codec import decode, try_decode
 from nexus_agents.protocol.rollouts import Rollout
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 
 from ..common.errors import HostError
+from ..config.model.service import Published
 from ..config.model.versions import ServiceVersions
 from ..consul_client.kv import KvStore, values_by_key
 from ..ssh.remote import Remote
 
 T = TypeVar("T")
-_PREFIXES = (keys.DESIRED_SERVICES, keys.ASSIGNMENTS, keys.ROLLOUTS, keys.PREVIOUS_VERSIONS, keys.APPROVED_VERSIONS)
+# The KV prefixes that `parse_service_versions` needs besides the desired services.
+VERSION_PREFIXES = (keys.ASSIGNMENTS, keys.ROLLOUTS, keys.PREVIOUS_VERSIONS, keys.APPROVED_VERSIONS)
 
 
 def needed_specs(servers: Iterable[Remote]) -> tuple[ServiceSpec, ...] | None:
@@ -28,12 +31,7 @@ def needed_specs(servers: Iterable[Remote]) -> tuple[ServiceSpec, ...] | None:
 
 def read_service_versions(servers: Iterable[Remote]) -> ServiceVersions | None:
     """Read the needed versions in one transaction. Returns None if they are unknown; nothing may be removed then."""
-    return parse_service_versions(read_version_keys(servers))
-
-
-def read_version_keys(servers: Iterable[Remote], *others: str) -> dict[str, bytes]:
-    """Read the input of `parse_service_versions`, and the keys below the prefixes `others`. Empty if no server responds."""
-    return read_key_trees(servers, (*_PREFIXES, *others)) or {}
+    return parse_service_versions(read_key_trees(servers, (keys.DESIRED_SERVICES, *VERSION_PREFIXES)) or {})
 
 
 def read_key_trees(servers: Iterable[Remote], prefixes: Iterable[str]) -> dict[str, bytes] | None:
@@ -64,6 +62,17 @@ def parse_service_versions(values: Mapping[str, bytes]) -> ServiceVersions | Non
         return ServiceVersions(active, tuple(records(ServiceSpec, keys.PREVIOUS_VERSIONS).values()), rollouts)
     except (KeyError, ValueError):
         return None
+
+
+def with_running_services(published: Published, values: Mapping[str, bytes]) -> Published:
+    """If the published specs are lost or corrupt, list the assigned services as unreadable, so that they have an owner.
+
+    `values` has the KV values by key, including the assignments.
+    """
+    if published.services or try_decode(DesiredServices, values.get(keys.DESIRED_SERVICES)) is not None:
+        return published
+    assignments = (try_decode(Assignment, value) for key, value in values.items() if key.startswith(keys.ASSIGNMENTS))
+    return replace(published, unreadable={spec.name: spec.app for a in assignments if a for spec in a.services.values()})
 
 
 def _assigned_specs(values: Mapping[str, bytes]) -> Iterator[ServiceSpec]:

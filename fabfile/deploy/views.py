@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from rich.text import Text
 
+from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.timing import LAN
 
 from ..common.formatting import format_bytes
@@ -17,37 +18,54 @@ from ..console.verbosity import is_verbose
 from ..network.timing import MOST_TOLERANT, describe_distances, describe_profile
 from ..volumes.risks import DataRisk
 from .plan.diff import HostPlan, describe_host_plan
-from .plan.planner import DeployPlan
+from .plan.model import ClusterPlan, DeployPlan
 from .plan.summary import count_additions, disruptions, group_hosts, host_summaries
 from .uploads.model import SourceUpload
 
 
 def summary_lines(plan: DeployPlan) -> Iterator[str]:
     """Yield the short form of a plan: a line per host, the disruptive changes, and the changes to services."""
-    packages = group_hosts({name: [" ".join(names)] for name, names in plan.packages.items()})
-    implied = {f"+ {name}" for name, host_plan in plan.host_plans.items() if host_plan.is_new_host}
-    hosts = [
-        *host_summaries(plan),
-        *(line for line in plan.host_changes if line not in implied),
-        *(f"+ packages {names} on {hosts}" for names, hosts in packages.items()),
-        *engine_lines(plan),
-    ]
-    if plan.acl_stale and (plan.deployed_hosts or not hosts):  # implied for a new cluster
-        hosts += ["~ Consul's ACL policies and tokens", *(f"  {line}" for line in plan.acl_drift)]
+    hosts = _cluster_summary(plan.hosts, engine_lines(plan)) if plan.hosts else engine_lines(plan)
     sections = {
-        f"cluster {plan.cluster.name}": [*hosts, *disruptions(plan)],
-        "sources and images": [*source_archive_lines(plan), *image_lines(plan)],
-        "secrets and files": plan.service_files.lines,
-        "services": list(service_lines(plan)),
-        "placement": list(plan.placement_notes),
-        "backups": list(plan.backup_changes),
-        "DNS records": list(plan.record_changes),
+        f"cluster {plan.cluster.name}": hosts,
+        "sources and images": [*source_archive_lines(plan), *image_lines(plan), *_replication_lines(plan)],
+        **_application_sections(plan),
     }
     for title, lines in sections.items():
         if lines:
             yield title
             yield from (f"  {line}" for line in lines)
-    yield from _procedure_lines(plan)
+    if plan.hosts:
+        yield from _procedure_lines(plan.hosts)
+
+
+def _cluster_summary(plan: ClusterPlan, engines: Iterable[str]) -> list[str]:
+    packages = group_hosts({name: [" ".join(names)] for name, names in plan.packages.items()})
+    implied = {f"+ {name}" for name, host_plan in plan.host_plans.items() if host_plan.is_new_host}
+    lines = [
+        *host_summaries(plan),
+        *(line for line in plan.host_changes if line not in implied),
+        *(f"+ packages {names} on {hosts}" for names, hosts in packages.items()),
+        *engines,
+    ]
+    if plan.acl_stale and (plan.deployed_hosts or not lines):  # implied for a new cluster
+        lines += _acl_lines(plan)
+    return [*lines, *disruptions(plan)]
+
+
+def _acl_lines(plan: ClusterPlan) -> list[str]:
+    return ["~ Consul's ACL policies and tokens", *(f"  {line}" for line in plan.acl_drift)] if plan.acl_stale else []
+
+
+def _application_sections(plan: DeployPlan) -> dict[str, Sequence[str]]:
+    app = plan.application.after.name if plan.application else DEFAULT_APP
+    return {
+        "secrets and files": _file_lines(plan),
+        "services" if app == DEFAULT_APP else f"services of {app}": list(service_lines(plan)),
+        "placement": plan.placement_notes,
+        "backups": plan.backup_changes,
+        "DNS records": plan.record_changes,
+    }
 
 
 def plan_lines(plan: DeployPlan, diffs: bool, verbose: bool = True) -> Iterator[str]:
@@ -56,69 +74,37 @@ def plan_lines(plan: DeployPlan, diffs: bool, verbose: bool = True) -> Iterator[
     Args:
         verbose: List everything that a new host gets. Otherwise it is counted, and disruptive changes are pointed out.
     """
-    unchanged = [name for name in plan.host_plans if name not in plan.changed_hosts]
-    for name, host_plan in plan.host_plans.items():
-        if not host_plan.is_empty:
-            yield f"{name}  [{', '.join(plan.cluster.host(name).roles)}]  {plan.addresses[name].advertise}"
-            yield from (f"  {line}" for line in _host_lines(host_plan, diffs, verbose))
-            yield ""
-    if not verbose and (lines := list(disruptions(plan))):
-        yield "disruptive changes"
-        yield from (f"  {line}" for line in lines)
-        yield ""
-    if plan.acl_stale:
-        yield f"cluster {plan.cluster.name}"
-        yield "  ~ Consul's ACL policies and tokens"
-        yield from (f"    {line}" for line in plan.acl_drift)
-        yield ""
-    if plan.packages:
-        yield "packages"
-        yield from (f"  + {' '.join(packages)} on {name}" for name, packages in plan.packages.items())
-        yield ""
-    if plan.docker_installs:
-        yield "container engine"
-        yield from (f"  {line}" for line in engine_lines(plan))
-        yield ""
-    if plan.source_uploads:
-        yield "service sources"
-        yield from (f"  {line}" for line in source_archive_lines(plan))
-        yield ""
-    if plan.images.summary_lines and plan.has_changes:
-        yield "images"
-        yield from (f"  {line}" for line in image_lines(plan))
-        yield ""
-    if plan.replication.has_work:
-        yield "published versions"
-        yield from (f"  {line}" for line in plan.replication.lines)
-        yield ""
-    if plan.service_files.has_work:
-        yield "secrets and files"
-        yield from (f"  {line}" for line in plan.service_files.lines)
-        yield ""
-    if plan.host_changes:
-        yield "published hosts"
-        yield from (f"  {line}" for line in plan.host_changes)
-        yield ""
-    if plan.service_changes or plan.retries:
-        yield "services"
-        yield from (f"  {line}" for line in service_lines(plan))
-        yield ""
-    if plan.backup_changes:
-        yield "backups"
-        yield from (f"  {line}" for line in plan.backup_changes)
-        yield ""
-    if plan.placement_notes:
-        yield "placement"
-        yield from (f"  {line}" for line in plan.placement_notes)
-        yield ""
-    if plan.record_changes:
-        yield "DNS records"
-        yield from (f"  {line}" for line in plan.record_changes)
-        yield ""
-    yield from _procedure_lines(plan)
-    if unchanged:
-        label = "host configuration unchanged" if plan.has_changes or plan.retries else "nothing to do"
-        yield f"{label}: {', '.join(unchanged)}"
+    sections = {
+        **(_cluster_sections(plan.hosts, diffs, verbose) if plan.hosts else {}),
+        "container engine": engine_lines(plan),
+        "service sources": list(source_archive_lines(plan)),
+        "images": list(image_lines(plan)) if plan.has_changes else [],
+        "published versions": _replication_lines(plan),
+        **_application_sections(plan),
+    }
+    for title, lines in sections.items():
+        if lines:
+            yield from (title, *(f"  {line}" for line in lines), "")
+    has_work = plan.has_changes or (plan.application and plan.application.retries)
+    if plan.hosts:
+        yield from _procedure_lines(plan.hosts)
+        if unchanged := [name for name in plan.hosts.host_plans if name not in plan.changed_hosts]:
+            yield f"{'host configuration unchanged' if has_work else 'nothing to do'}: {', '.join(unchanged)}"
+    elif plan.application and not has_work:
+        yield f"nothing to do: {plan.application.after.name}"
+
+
+def _cluster_sections(plan: ClusterPlan, diffs: bool, verbose: bool) -> dict[str, Sequence[str]]:
+    def title(name: str) -> str:
+        return f"{name}  [{', '.join(plan.cluster.host(name).roles)}]  {plan.addresses[name].advertise}"
+
+    return {
+        **{title(name): list(_host_lines(p, diffs, verbose)) for name, p in plan.host_plans.items() if not p.is_empty},
+        "disruptive changes": [] if verbose else list(disruptions(plan)),
+        f"cluster {plan.cluster.name}": _acl_lines(plan),
+        "packages": [f"+ {' '.join(packages)} on {name}" for name, packages in plan.packages.items()],
+        "published hosts": plan.host_changes,
+    }
 
 
 def _host_lines(plan: HostPlan, diffs: bool, verbose: bool) -> Iterator[str]:
@@ -131,13 +117,13 @@ def _host_lines(plan: HostPlan, diffs: bool, verbose: bool) -> Iterator[str]:
         yield from describe_host_plan(existing, diffs)
 
 
-def _procedure_lines(plan: DeployPlan) -> Iterator[str]:
+def _procedure_lines(plan: ClusterPlan) -> Iterator[str]:
     if plan.new_links:
         yield f"one host of each pair must be reachable on UDP port {MESH_PORT} (tested first)"
     yield from _timing_lines(plan)
 
 
-def _timing_lines(plan: DeployPlan) -> Iterator[str]:
+def _timing_lines(plan: ClusterPlan) -> Iterator[str]:
     if plan.timing is None:
         return
     if plan.timing != (before := plan.deployed_timing or LAN):
@@ -154,27 +140,27 @@ def _timing_lines(plan: DeployPlan) -> Iterator[str]:
 
 def service_lines(plan: DeployPlan) -> Iterator[str]:
     """Yield a line for each service change, and for each failed version that is tried again."""
-    yield from plan.service_changes
-    for name, revision in plan.retries.items():
-        yield f"> {name} (the deploy retries the {plan.rollouts[name].state} version {revision})"
+    if application := plan.application:
+        yield from application.changes
+        for name, revision in application.retries.items():
+            yield f"> {name} (the deploy retries the {application.rollouts[name].state} version {revision})"
 
 
-def engine_lines(plan: DeployPlan) -> Iterator[str]:
-    """Yield a line for each missing part of Docker, with the hosts that lack it."""
-    clientless = [name for name in plan.docker_installs if plan.facts[name].docker == "clientless"]
-    no_parser = [name for name in plan.docker_installs if plan.facts[name].docker == "no-apparmor-parser"]
-    if no_docker := [name for name in plan.docker_installs if name not in (*clientless, *no_parser)]:
-        yield f"+ package docker.io on {', '.join(no_docker)}"
-    if clientless:
-        yield f"+ the client /usr/bin/docker on {', '.join(clientless)}: Docker is installed, but services cannot call it"
-    if no_parser:
-        yield f"+ package apparmor on {', '.join(no_parser)}: AppArmor is enabled, and Docker needs apparmor_parser"
+def engine_lines(plan: DeployPlan) -> list[str]:
+    """Return a line for each missing part of Docker, with the hosts that lack it."""
+    templates = {
+        "clientless": "+ the client /usr/bin/docker on {}: Docker is installed, but services cannot call it",
+        "no-apparmor-parser": "+ package apparmor on {}: AppArmor is enabled, and Docker needs apparmor_parser",
+    }
+    facts = plan.observed.facts
+    by_host = {name: [templates.get(facts[name].docker, "+ package docker.io on {}")] for name in plan.docker_installs}
+    return [template.format(hosts) for template, hosts in group_hosts(by_host).items()]
 
 
 def source_archive_lines(plan: DeployPlan) -> Iterator[str]:
     """Yield a line for each source archive, with its size and target hosts."""
     hosts: dict[SourceUpload, list[str]] = {}
-    for name, uploads in plan.source_uploads.items():
+    for name, uploads in plan.application.supply.sources.items() if plan.application else ():
         for upload in uploads:
             hosts.setdefault(upload, []).append(name)
     for upload, names in hosts.items():
@@ -183,10 +169,19 @@ def source_archive_lines(plan: DeployPlan) -> Iterator[str]:
 
 def image_lines(plan: DeployPlan) -> Iterator[str]:
     """Yield lines that describe the resolved images and their uploads."""
-    yield from plan.images.summary_lines
-    for image, hosts in plan.images.uploads:
-        yield f"+ {image.local_name} ({format_bytes(image.size)} at most) to {', '.join(hosts)}"
-    yield from (f"+ {image.description}" for image in plan.images.from_workers)
+    for images in (flow.supply.images for flow in plan.flows):
+        yield from images.summary_lines
+        for image, hosts in images.uploads:
+            yield f"+ {image.local_name} ({format_bytes(image.size)} at most) to {', '.join(hosts)}"
+        yield from (f"+ {image.description}" for image in images.from_workers)
+
+
+def _replication_lines(plan: DeployPlan) -> list[str]:
+    return [line for flow in plan.flows for line in flow.supply.replication.lines]
+
+
+def _file_lines(plan: DeployPlan) -> list[str]:
+    return [line for flow in plan.flows for line in flow.supply.files.lines]
 
 
 def show_plan(plan: DeployPlan, diffs: bool = True) -> None:
@@ -197,7 +192,11 @@ def show_plan(plan: DeployPlan, diffs: bool = True) -> None:
 
 def show_summary(plan: DeployPlan, mention_diffs: bool) -> None:
     """Print the short form of a plan to stdout."""
-    hint = ["--verbose shows every file and its diff"] if mention_diffs and any(host_summaries(plan)) else []
+    hint = (
+        ["--verbose shows every file and its diff"]
+        if mention_diffs and plan.hosts and any(host_summaries(plan.hosts))
+        else []
+    )
     if lines := list(summary_lines(plan)):
         _print_colored([*lines, *hint, ""], wrap=True)
     show_risks(plan.data_risks)
@@ -232,22 +231,24 @@ def _print_colored(lines: Iterable[str], wrap: bool) -> None:
 
 def plan_json(plan: DeployPlan, diffs: bool = True) -> dict[str, object]:
     """Return the plan for `--json`, optionally with unified diffs."""
+    hosts = plan.hosts
     return {
         "cluster": plan.cluster.name,
+        "application": plan.application.after.name if plan.application else None,
         "changes": len(plan.changed_hosts),
-        "acl": plan.acl_stale,
-        "acl_drift": list(plan.acl_drift),
+        "acl": bool(hosts and hosts.acl_stale),
+        "acl_drift": list(hosts.acl_drift) if hosts else [],
         "backups": list(plan.backup_changes),
         "data_risks": [risk.json() for risk in plan.data_risks],
-        "published_hosts": list(plan.host_changes),
+        "published_hosts": list(hosts.host_changes) if hosts else [],
         "services": list(service_lines(plan)),
         "placement": list(plan.placement_notes),
-        "packages": {name: list(packages) for name, packages in plan.packages.items()},
+        "packages": {name: list(packages) for name, packages in hosts.packages.items()} if hosts else {},
         "engines": list(plan.docker_installs),
         "sources": list(source_archive_lines(plan)),
-        "images": [*image_lines(plan), *plan.replication.lines],
-        "files": plan.service_files.lines,
-        "timing": plan.timing.name if plan.timing else None,
+        "files": _file_lines(plan),
+        "images": [*image_lines(plan), *_replication_lines(plan)],
+        "timing": hosts.timing.name if hosts and hosts.timing else None,
         **({"dns": list(plan.record_changes)} if plan.record_changes else {}),
         "hosts": [
             {
@@ -256,6 +257,6 @@ def plan_json(plan: DeployPlan, diffs: bool = True) -> dict[str, object]:
                 "changes": list(describe_host_plan(host_plan, diffs=False)),
                 **({"diff": list(describe_host_plan(host_plan))} if diffs else {}),
             }
-            for name, host_plan in plan.host_plans.items()
+            for name, host_plan in (hosts.host_plans.items() if hosts else ())
         ],
     }

@@ -10,9 +10,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-from nexus_agents.protocol import keys
 from nexus_agents.protocol.rollouts import running_spec
-from nexus_agents.protocol.routes import Route, RouteTable
+from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.service_files import CERTIFICATES_DIR
 from nexus_agents.protocol.spec import ServiceSpec
 
@@ -21,16 +20,16 @@ from ..artifacts.binaries import cache_dir, load_pins
 from ..artifacts.model import Program, parse_version
 from ..common.errors import HostError, NexusError, parsing_host_data
 from ..common.scripts import load_shell_script
+from ..config.model.application import deployed_services, with_undeployed
 from ..config.model.network import MeshNode, host_address
 from ..config.model.secrets import Secrets
-from ..config.model.service import Services
+from ..config.model.service import Published, Services
 from ..consul_client.acl_sync import find_unknown_credentials
 from ..consul_client.api import Consul
-from ..consul_client.kv import KvStore
 from ..consul_client.lock_holders import is_other_process
 from ..consul_client.published_services import read_published_services
 from ..consul_client.unknown_credentials import UnknownCredential
-from ..deploy.plan.observe import fetch_published_services
+from ..deploy.plan.observe import fetch_published
 from ..deploy.plan.service_files import plan_service_files
 from ..facts.diagnostics import ClockOffset, HostDiagnostics, parse_host_diagnostics
 from ..facts.identity import read_identities
@@ -83,7 +82,9 @@ def collect_diagnostics(fleet: Fleet, files: OperatorFiles) -> Diagnostics:
         [fleet[name] for name in facts], lambda remote: fetch_host_diagnostics(remote, whole=True)
     )
     members = _read_members(fleet, health)
-    specs, domains = _read_specs_and_domains(fleet, health, facts, files.services)
+    published = read_published_services(fleet.select(running_managers(cluster, facts)), stale=True)
+    specs, domains = _specs_and_domains(health, published, files.services)
+    services = with_undeployed(deployed_services(published or Published()), files.services)
     maintenance, history_error = try_read_maintenance_history(cluster.state)
     state = StateDirectory(cluster.state)
     secrets = _read_or_default(Vault(cluster.state).load, None)
@@ -113,7 +114,7 @@ def collect_diagnostics(fleet: Fleet, files: OperatorFiles) -> Diagnostics:
         links=tuple(links),
         link_errors={error.host: error.short_reason for error in link_errors},
         failovers=failover_shortages(health.consul.services_health.workload),
-        disposable_volumes={name for s in files.services for name, policy in s.volume_backups.items() if policy is None},
+        disposable_volumes={name for s in services for name, policy in s.volume_backups.items() if policy is None},
     )
 
 
@@ -221,21 +222,20 @@ def _find_altered_service_files(
     if not (secrets and health.consul.leader):
         return {}
     deployed = {name: facts[name] for name in read_identities(facts)}
-    plan = plan_service_files(fleet.cluster, deployed, fetch_published_services(fleet, facts), secrets)
+    plan = plan_service_files(
+        fleet.cluster, deployed, fetch_published(fleet.select(running_managers(fleet.cluster, facts))), secrets
+    )
     return {name: [file.path for file in files if file.content is None] for name, files in plan.missing.items()}
 
 
-def _read_specs_and_domains(
-    fleet: Fleet, health: ClusterHealth, facts: Mapping[str, Facts], services: Services
+def _specs_and_domains(
+    health: ClusterHealth, published: Published | None, services: Services
 ) -> tuple[Mapping[str, ServiceSpec], Collection[str]]:
-    """Return the running specs by name and the routed domains. Fall back to services.yml if they cannot be read."""
-    published = read_published_services(fleet.select(running_managers(fleet.cluster, facts)), stale=True)
-    if published is not None and not published.unreadable and health.consul.server is not None:
-        with suppress(HostError), parsing_host_data(health.consul.server, "the route table"):
-            table = KvStore([fleet[health.consul.server]], stale=True).get(keys.ROUTES).decode(RouteTable)
-            rollouts = {service.name: service.rollout for service in health.consul.services_health.services}
-            specs = {name: running_spec(spec, rollouts.get(name)) for name, spec in published.services.items()}
-            return specs, _route_domains(table.routes if table else ())
+    """Return the running specs by name and the routed domains. Fall back to services.yml if they are unknown."""
+    if published is not None and not published.unreadable:
+        rollouts = {service.name: service.rollout for service in health.consul.services_health.services}
+        specs = {name: running_spec(spec, rollouts.get(name)) for name, spec in published.services.items()}
+        return specs, _route_domains(published.routes or ())
     configured = list(services)
     return {s.name: s.spec() for s in configured}, _route_domains([route for s in configured for route in s.route_entries()])
 

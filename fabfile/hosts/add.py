@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
@@ -11,14 +11,13 @@ from ..common.errors import HostError, InputError, InvalidFile, RefusedError, Va
 from ..common.formatting import quote_value
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host
-from ..config.model.service import Services
-from ..console.inputs import load_with_services, require_hosts_file
+from ..console.inputs import load_inventory, require_hosts_file
 from ..console.output import print_message
 from ..consul_client.api import Consul, member_liveness, query_first_server
 from ..deploy.file_edits import revert_on_failure
-from ..deploy.operations import DeployOptions, run_deploy
-from ..deploy.plan.planner import DeployPlan
-from ..facts.managers import describe_fault_tolerance
+from ..deploy.operations import DeployRequest, apply_deploy, build_request, confirm_deploy, prepare_deploy
+from ..deploy.plan.model import DeployPlan
+from ..facts.managers import describe_fault_tolerance, running_managers
 from ..facts.paths import MESH_KEY_FILE
 from ..health.queries import fetch_services_health
 from ..ssh.fleet import Fleet
@@ -87,14 +86,17 @@ def add_to_cluster(new: NewHost, inventory: str, *, fingerprint: str, yes: bool,
     """
     new = new.with_split_address()
     require_hosts_file(inventory)
-    cluster, services = load_with_services(inventory, warn=False)  # the second load, with the new host, prints the warnings
+    cluster = load_inventory(inventory, warn=False)  # the second load, with the new host, prints the warnings
     if host := new.find_existing(cluster):
         _check_matches_existing(new, host, cluster.source.name)
         print_message(f"{host.name} ({host.ssh}) is already in {cluster.source.name}; running the remaining steps")
-        _trust_and_deploy(cluster, services, host, fingerprint, yes, command)
+        request = _trust(cluster, host, fingerprint, yes, command)
+        with Fleet(cluster) as fleet:
+            plan = prepare_deploy(fleet, request)
+            confirm_deploy(fleet, plan, request)
+            _join(fleet, plan, request, host)
         return
-    chosen = [new.name]
-    confirmed_fleets: list[Fleet] = []
+    chosen, is_confirmed = [new.name], False
 
     def choose_name(current: Cluster) -> str:
         """Choose the name from the file's current content, which a concurrent run may have changed."""
@@ -111,9 +113,9 @@ def add_to_cluster(new: NewHost, inventory: str, *, fingerprint: str, yes: bool,
             raise as_option_errors(error, cluster.source.name, chosen[0], command) from None
 
     def reason_to_keep() -> str:
-        if confirmed_fleets and _has_joined(confirmed_fleets[0].cluster, chosen[0]):
+        if is_confirmed and _has_joined(cluster, chosen[0]):
             return f"{chosen[0]} has already joined, so it stays in {cluster.source.name}; run the command again to resume"
-        if confirmed_fleets and _has_mesh_key(confirmed_fleets[0].cluster, chosen[0]):
+        if is_confirmed and _has_mesh_key(cluster, chosen[0]):
             return (
                 f"{chosen[0]} is partly set up, so it stays in {cluster.source.name}; "
                 f"run the command again to resume, or undo it with inv host.remove {chosen[0]}"
@@ -121,34 +123,31 @@ def add_to_cluster(new: NewHost, inventory: str, *, fingerprint: str, yes: bool,
         return ""
 
     with revert_on_failure(add, reason_to_keep):
-        cluster, services = load_with_services(inventory)
-        host, check = cluster.host(chosen[0]), _pending_removal_check(chosen[0])
-        _trust_and_deploy(cluster, services, host, fingerprint, yes, command, check, confirmed_fleets.append)
+        cluster = load_inventory(inventory)
+        host = cluster.host(chosen[0])
+        request = _trust(cluster, host, fingerprint, yes, command)
+        with Fleet(cluster) as fleet:
+            plan = prepare_deploy(fleet, request)
+            _refuse_pending_removal(fleet, plan, host.name)
+            confirm_deploy(fleet, plan, request)
+            is_confirmed = True  # the host may join at any time from now on
+            _join(fleet, plan, request, host)
 
 
-def _trust_and_deploy(
-    cluster: Cluster,
-    services: Services,
-    host: Host,
-    fingerprint: str,
-    yes: bool,
-    command: str,
-    check: Callable[[Fleet, DeployPlan], None] = lambda *_: None,
-    on_confirmed: Callable[[Fleet], None] = lambda _: None,
-) -> None:
-    """Pin the host's key and deploy all hosts.
-
-    `check` and `on_confirmed` are passed to `DeployOptions`. The host may join at any time after `on_confirmed` is called.
-    """
+def _trust(cluster: Cluster, host: Host, fingerprint: str, yes: bool, command: str) -> DeployRequest:
+    """Pin the host's key, and return the request to deploy all hosts, because each needs the new one as a mesh peer."""
     trust_host(cluster, host, fingerprint=fingerprint, yes=yes)
     managers = len(cluster.hosts_with_role("manager"))
     if host.has_role("manager"):
         next_step = "; next: inv host.add ADDRESS --roles manager" if managers % 2 == 0 else ""
         print_message(f"{managers} managers with {host.name}: {describe_fault_tolerance(managers)}{next_step}")
-    # Deploy all hosts, because each needs the new one as a mesh peer.
-    options = DeployOptions(f"{command} {host.ssh}", yes, required_hosts=(host,), check=check, on_confirmed=on_confirmed)
-    run_deploy(cluster, services, cluster.hosts, options)
-    print_message(f"{host.name} ({host.ssh}) is a {' and '.join(host.roles)} of {cluster.name}")
+    request = DeployRequest(command=f"{command} {host.ssh}", hosts=cluster.hosts, required_hosts=(host,), yes=yes)
+    return build_request(cluster, request)
+
+
+def _join(fleet: Fleet, plan: DeployPlan, request: DeployRequest, host: Host) -> None:
+    apply_deploy(fleet, plan, request)
+    print_message(f"{host.name} ({host.ssh}) is a {' and '.join(host.roles)} of {fleet.cluster.name}")
 
 
 def _check_matches_existing(new: NewHost, host: Host, file: str) -> None:
@@ -169,24 +168,17 @@ def _check_matches_existing(new: NewHost, host: Host, file: str) -> None:
         )
 
 
-def _pending_removal_check(name: str) -> Callable[[Fleet, DeployPlan], None]:
-    """Return a deploy check that raises RefusedError while a host with this name is being removed.
-
-    The new host would inherit the drain and be removed along with the old one.
-    """
-
-    def check(fleet: Fleet, plan: DeployPlan) -> None:
-        drained = None
-        with suppress(HostError):  # first deploy, or no manager is reachable; the deploy reports the latter
-            drained = drain.drain_state(fetch_services_health(fleet.select(plan.running_managers())), name)
-        if drained:
-            raise RefusedError(
-                Refusal.UNFINISHED_OPERATION,
-                f"the removal of the previous {name} was interrupted",
-                f"finish it with inv host.remove {name}, or choose another name with --name",
-            )
-
-    return check
+def _refuse_pending_removal(fleet: Fleet, plan: DeployPlan, name: str) -> None:
+    """Raise RefusedError while a host with this name is being removed. The new host would inherit its drain."""
+    drained, servers = None, fleet.select(running_managers(fleet.cluster, plan.observed.facts))
+    with suppress(HostError):  # first deploy, or no manager is reachable; the deploy reports the latter
+        drained = drain.drain_state(fetch_services_health(servers), name)
+    if drained:
+        raise RefusedError(
+            Refusal.UNFINISHED_OPERATION,
+            f"the removal of the previous {name} was interrupted",
+            f"finish it with inv host.remove {name}, or choose another name with --name",
+        )
 
 
 def _format_labels(labels: Mapping[str, str]) -> str:

@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
+from pathlib import Path
 
 from invoke.context import Context
 from invoke.exceptions import Exit
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.spec import ServiceSpec
 
 from ..common.errors import HostError, InputError, MultipleErrors
-from ..common.formatting import join_truncated, quote_value
+from ..common.formatting import join_truncated, pluralize, quote_value
+from ..config.model.application import ApplicationState
 from ..config.model.cluster import Cluster
-from ..config.model.service import Services
 from ..config.yaml.schema import did_you_mean
 from ..console.attach import AttachedTerminal, run_attached
 from ..console.audit_hooks import record_change_start
@@ -23,13 +28,15 @@ from ..console.names import resolve_service
 from ..console.options import parse_comma_list
 from ..console.output import confirm, print_json, print_message
 from ..consul_client.api import query_first_server
-from ..deploy.data_risks import accept_risks, describe_accepted, fetch_rollback_risks
+from ..consul_client.published_services import read_deployed_services
+from ..deploy.data_risks import accept_risks, describe_accepted, fetch_spec_risks
 from ..deploy.file_edits import revert_on_failure
-from ..deploy.operations import DeployOptions, PendingWork, run_deploy
+from ..deploy.operations import DeployRequest, run_deploy
 from ..deploy.plan.observe import probe_when_unlocked
-from ..deploy.previous_versions import apply_service_rollback, check_rollback_files, plan_service_rollback
+from ..deploy.previous_versions import check_rollback_files, plan_service_rollback
 from ..deploy.views import show_risks
 from ..deploy.wait import wait_for_services
+from ..facts.managers import reachable_managers
 from ..facts.paths import AGENT_ZIPAPP
 from ..health.capacity import check_change_fits
 from ..health.queries import fetch_service_health, fetch_services_health, find_service, manager_remotes
@@ -37,8 +44,9 @@ from ..health.services import maintenance_lines, restart_notes, summarize_places
 from ..health.views import job_run_lines, placement_backoff_lines, print_instance_table, print_service_table, waiting_lines
 from ..ssh.fleet import Fleet
 from ..state.operations import require_state_present
+from ..workspace.editing import FileEdit
 from ..workspace.services_file import SERVICES_FILE, load_services_file, set_maintenance, set_replicas
-from . import jobs
+from . import changes, jobs
 from .restart import fetch_restart_state, restart_service
 
 _INSTANCE_HELP = {
@@ -85,59 +93,56 @@ def list_(c: Context, name: str = "", env: str = "", inventory_: str = "", json:
 def deploy(
     c: Context,
     name: str = "",
+    env: str = "",
     inventory_: str = "",
     yes: bool = False,
     accept_risk: str = "",
     verbose: bool = False,
     debug: bool = False,
 ) -> None:
-    """Apply services.yml to the cluster and wait until all services are ready."""
-    cluster, services = load_with_services(inventory_)
-    _require_service(services, name)
-    options = DeployOptions(
-        f"service.deploy{f' --name {name}' if name else ''}",
-        yes,
-        required_hosts=(),
-        wait=False,
-        rebuild_sources=True,
-        show_endpoints=True,
+    """Apply services.yml without changing the hosts, and wait until its services are ready."""
+    cluster, services = load_with_services(inventory_, env)
+    if services.source is None:
+        raise InputError([f"{SERVICES_FILE} not found next to {cluster.source.name}"], "create one: inv init")
+    awaited = tuple(service.name for service in services if name in ("", service.name, service.short_name))
+    if name and not awaited:
+        suggestion = did_you_mean(name, [service.short_name for service in services])
+        raise InputError(["; ".join(filter(None, (f"{name} is not in {SERVICES_FILE}", suggestion)))], "inv service.list")
+    request = DeployRequest(
+        command=f"service.deploy{f' --name {name}' if name else ''}",
+        services=services,
+        awaited=awaited,
+        yes=yes,
         accepted_risks=parse_comma_list("--accept-risk", accept_risk),
-        retry=[name] if name else [service.name for service in services],
-        on_applied=lambda fleet, work: wait_for_services(
-            fleet, services, {name} if name else None, work.new_services, work.updated_services, allow_postponed=False
-        ),
     )
-    if summary := run_deploy(cluster, services, cluster.hosts, options).summary:
-        print_message(summary())
+    run_deploy(cluster, request)
 
 
 @command(positional=["name", "count"], help={"name": "service name", "count": "number of instances"})
 def scale(
-    c: Context, name: str, count: str, inventory_: str = "", yes: bool = False, verbose: bool = False, debug: bool = False
+    c: Context, name: str, count: str, env: str = "", inventory_: str = "", yes: bool = False, debug: bool = False
 ) -> None:
-    """Set a service's replicas in services.yml, apply the change, and wait until the service is ready."""
+    """Set a service's replicas, in the cluster and in services.yml, and wait until the service is ready."""
     if not re.fullmatch(r"[0-9]{1,9}", count):
         raise InputError([f"COUNT {quote_value(count)}: must be a number of instances"], f"inv service.scale {name} 3")
-    cluster, _ = load_with_services(inventory_)
-    _scale(cluster, name, int(count), yes)
+    cluster = load_inventory(inventory_)
+    name = resolve_service(cluster, name, env)
+    with Fleet(cluster) as fleet:
+        question = f"Scale {name} to {pluralize(int(count), 'instance')} in {cluster.name}?"
+        _scale(fleet, changes.fetch_owner(fleet, name), name, int(count), question, yes)
 
 
 @command(positional=["name"], help={"name": "service name"})
-def stop(c: Context, name: str, inventory_: str = "", yes: bool = False, verbose: bool = False, debug: bool = False) -> None:
+def stop(c: Context, name: str, env: str = "", inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
     """Stop a service by setting `replicas: 0`, or stop the current run of a job."""
-    cluster, services = load_with_services(inventory_)
-    _require_service(services, name)
-    if services.service(name).schedule:
-        confirm(f"Stop the current run of {name} in {cluster.name}?", yes)
-        _stop_job_run(cluster, name)
-    else:
-        confirm(f"Stop {name} on all hosts of {cluster.name}?", yes)
-        _scale(cluster, name, 0, yes)
-
-
-def _stop_job_run(cluster: Cluster, name: str) -> None:
+    cluster = load_inventory(inventory_)
+    name = resolve_service(cluster, name, env)
     with Fleet(cluster) as fleet:
-        record_change_start(f"stop the run of {name}")
+        application = changes.fetch_owner(fleet, name)
+        if not application.specs[name].is_job:
+            _scale(fleet, application, name, 0, f"Stop {name} on all hosts of {cluster.name}?", yes)
+            return
+        confirm(f"Stop the current run of {name} in {cluster.name}?", yes)
         run = jobs.stop_run(fleet, name)
     if run.result == "stopped":
         print_message(f"{run.host} is stopping the run of {name}. The schedule is unchanged.")
@@ -145,36 +150,36 @@ def _stop_job_run(cluster: Cluster, name: str) -> None:
         print_message(f"The run of {name} had already ended: {run.describe()}")
 
 
-def _scale(cluster: Cluster, name: str, count: int, yes: bool) -> None:
-    file = cluster.source.parent / SERVICES_FILE
-    with revert_on_failure(lambda: set_replicas(file, name, count)):
-        services = load_services_file(cluster)
-        pending = _deploy_services(cluster, services, yes, f"service.scale {name} {count}")
-    # The cluster has the new count, so a failed wait must not revert it.
-    _wait_and_finish(cluster, services, {name}, pending)
+def _scale(fleet: Fleet, application: ApplicationState, name: str, count: int, question: str, yes: bool) -> None:
+    spec, servers = changes.with_replicas(application.specs[name], count), manager_remotes(fleet)
+    services = read_deployed_services(servers)
+    accept_risks(fetch_spec_risks(servers, spec, services), None, yes=yes)
+    workload = fetch_services_health(servers).workload
+    check_change_fits(workload, workload.with_spec(spec))
+    with _editing_checkout(fleet.cluster, spec, partial(set_replicas, count=count)):
+        if spec != application.specs[name]:
+            confirm(question, yes)
+            changes.publish_service(fleet, name, application, application.with_spec(spec), f"service.scale {name} {count}")
+    # The cluster has the new count, so a failed wait must not revert the file.
+    wait_for_services(fleet, read_deployed_services(servers), {name})
+    print_message(f"{name}: {pluralize(count, 'instance')}")
 
 
-def _require_service(services: Services, name: str) -> None:
-    """Raise InputError if services.yml has no such service. An empty name means all services."""
-    names = [s.name for s in services]
-    if name and name not in names:
-        suggestion = did_you_mean(name, names)
-        raise InputError(
-            [f"{name} is not in {SERVICES_FILE}" + (f"; {suggestion}" if suggestion else "")], "inv service.list"
-        )
-
-
-def _deploy_services(cluster: Cluster, services: Services, yes: bool, command_line: str) -> PendingWork:
-    """Deploy to the reachable hosts, so that scaling works while a host is down. It catches up on the next deploy."""
-    options = DeployOptions(command_line, yes, required_hosts=(), wait=False)
-    return run_deploy(cluster, services, cluster.hosts, options)
-
-
-def _wait_and_finish(cluster: Cluster, services: Services, names: set[str] | None, pending: PendingWork) -> None:
-    with Fleet(cluster) as fleet:
-        wait_for_services(fleet, services, names, pending.new_services, pending.updated_services)
-    if pending.summary:
-        print_message(pending.summary())
+@contextmanager
+def _editing_checkout(cluster: Cluster, spec: ServiceSpec, edit: Callable[[Path, str], FileEdit]) -> Iterator[None]:
+    """Apply a change to services.yml too, if that defines the service, and revert it if the block fails."""
+    try:
+        configured = [
+            service for service in load_services_file(cluster) if (service.app, service.name) == (spec.app, spec.name)
+        ]
+    except InputError:  # an error elsewhere in the file must not keep the operator from stopping a service
+        configured = []
+    if configured:
+        with revert_on_failure(lambda: edit(cluster.source.parent / SERVICES_FILE, configured[0].short_name)):
+            yield
+    else:
+        yield
+        print_message(f"warning: no {SERVICES_FILE} was changed, so the next deploy of {spec.app} undoes this")
 
 
 @command(positional=["name"], help={"name": "service name"})
@@ -219,22 +224,28 @@ def maintenance(
     name: str,
     state: str,
     page: str = "",
+    env: str = "",
     inventory_: str = "",
     yes: bool = False,
-    verbose: bool = False,
     debug: bool = False,
 ) -> None:
-    """Turn `maintenance` on or off in services.yml. While it is on, the load balancers return a 503 page."""
+    """Turn `maintenance` on or off, in the cluster and in services.yml. While it is on, the load balancers return 503."""
     if state not in ("on", "off"):
         raise InputError([f"{quote_value(state)}: must be on or off"], f"inv service.maintenance {quote_value(name)} on")
     if page and state == "off":
         raise InputError(
             ["--page: only applies when turning maintenance on"], f"inv service.maintenance {quote_value(name)} off"
         )
-    cluster, _ = load_with_services(inventory_)
-    with revert_on_failure(lambda: set_maintenance(cluster.source.parent / SERVICES_FILE, name, state == "on", page)):
-        options = DeployOptions(f"service.maintenance {name} {state}", yes, required_hosts=(), wait=False)
-        run_deploy(cluster, load_services_file(cluster), cluster.hosts, options)
+    cluster = load_inventory(inventory_)
+    content = changes.read_maintenance_page(cluster, page) if page else None
+    name = resolve_service(cluster, name, env)
+    with Fleet(cluster) as fleet:
+        before = changes.fetch_owner(fleet, name)
+        after = changes.with_maintenance(before, name, (content or True) if state == "on" else None)
+        with _editing_checkout(cluster, before.specs[name], partial(set_maintenance, on=state == "on", page=page)):
+            if after != before:
+                confirm(f"Turn maintenance {state} for {name} in {cluster.name}?", yes)
+                changes.publish_service(fleet, name, before, after, f"service.maintenance {name} {state}")
     status = "the load balancers return 503; its instances keep running" if state == "on" else "serving requests again"
     print_message(f"{name}: {status}")
 
@@ -243,6 +254,7 @@ def maintenance(
 def rollback(
     c: Context,
     name: str,
+    env: str = "",
     inventory_: str = "",
     yes: bool = False,
     accept_risk: str = "",
@@ -250,13 +262,14 @@ def rollback(
     debug: bool = False,
 ) -> None:
     """Roll a service back to its previously deployed version. Run it again to return to the newer version."""
-    cluster, services = load_with_services(inventory_)
+    cluster = load_inventory(inventory_)
+    name = resolve_service(cluster, name, env)
     with Fleet(cluster) as fleet:
         facts, _ = probe_when_unlocked(fleet, (), print_message)
-        consul, planned = query_first_server(
-            manager_remotes(fleet), lambda consul: (consul, plan_service_rollback(consul, name))
-        )
-        risks = () if planned.is_running else fetch_rollback_risks(manager_remotes(fleet), planned.spec, services)
+        servers = fleet.select(reachable_managers(cluster, facts)) or manager_remotes(fleet)
+        planned = query_first_server(servers, lambda consul: plan_service_rollback(consul, name))
+        services = read_deployed_services(servers)
+        risks = () if planned.is_running else fetch_spec_risks(servers, planned.spec, services)
         show_risks(risks)
         accept_risks(risks, parse_comma_list("--accept-risk", accept_risk), yes=yes)
         if planned.is_running:
@@ -268,7 +281,10 @@ def rollback(
             check_change_fits(workload, workload.with_spec(planned.spec))
             print_message(f"{name} will roll back to the previous version; changes: {', '.join(planned.changed_keys)}")
             confirm(f"Replace the instances of {name}{describe_accepted(risks)}?", yes)
-        apply_service_rollback(consul, planned)
+        before = planned.application
+        changes.publish_service(
+            fleet, name, before, before.with_spec(planned.spec), f"service.rollback {name}", planned.writes
+        )
         print_message("services.yml was not changed: deploys keep this version until its definition or source changes")
         wait_for_services(fleet, services, {name}, updated={name})
 

@@ -17,10 +17,13 @@ from nexus_agents.protocol.backups import CONSUL, SnapshotKind
 
 from ..common.errors import InputError, NexusError
 from ..common.formatting import format_bytes, format_local_time, format_seconds
+from ..config.model.application import with_undeployed
+from ..config.model.service import Services
 from ..console.command import command
-from ..console.inputs import load_inventory, load_with_services
+from ..console.inputs import load_inventory
 from ..console.names import resolve_volume
 from ..console.output import confirm, confirm_by_name, print_errors, print_json, print_message, print_table
+from ..consul_client.published_services import read_deployed_services
 from ..health.backups import BACKUP_COLUMNS, backup_problems, backup_rows, volume_backups_json
 from ..health.capacity import check_change_fits
 from ..health.queries import fetch_backup_health, fetch_services_health
@@ -28,6 +31,7 @@ from ..health.wait import SERVICE_READY_TIMEOUT, wait_until_converged
 from ..ssh.fleet import Fleet
 from ..state.operations import push_history
 from ..workspace.maintenance_history import record_backup
+from ..workspace.services_file import load_services_file
 from . import integrity, operations
 from .backup import back_up_to_file, back_up_to_repositories, prepare_backup
 from .backup_file import STDIO, check_backup_target, open_backup_for_reading, open_backup_for_writing, verify_backup
@@ -55,9 +59,15 @@ def open_context(inventory: str, command_line: str, name: str = "", read_only: b
     """Connect to the hosts and survey one volume, or all volumes if `name` is empty."""
     if name:
         check_volume_name(name)
-    cluster, services = load_with_services(inventory, warn=bool(name))
+    cluster = load_inventory(inventory, warn=bool(name))
+    try:
+        configured = load_services_file(cluster)
+    except InputError as error:  # the volume may belong to another application, and may be needed urgently
+        print_message(f"warning: {error.problems[0]}; using only the deployed services")
+        configured = Services()
     with Fleet(cluster) as fleet:
-        survey, servers = survey_volumes(fleet, services, name, read_only)
+        survey, servers = survey_volumes(fleet, configured, name, read_only)
+        services = with_undeployed(read_deployed_services(servers), configured)
         yield VolumeContext(fleet, servers, survey, command_line, print_message, services)
 
 

@@ -13,14 +13,12 @@ from nexus_agents.protocol.backup_runs import backup_identity
 from nexus_agents.protocol.backups import BackupPolicies, DrillRecord, FindingKind, RepositoryStatus, repository_name
 from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.rollouts import Rollout
-from nexus_agents.protocol.routes import RouteTable
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 from nexus_agents.protocol.volumes import RENAMING, VOLUME_NAME
 
 from ..common.errors import InputError, RefusedError
 from ..common.formatting import quote_value, sanitize_line
 from ..common.refusals import Refusal
-from ..config.model.service import desired_services_digest
 from ..config.model.versions import version_digest
 from .checks import plan_backup, require_single_host
 from .model import Placement, VolumeSurvey
@@ -76,7 +74,7 @@ def record_prefixes(old: str, new: str) -> tuple[str, ...]:
     """Return the KV prefixes of all records that `plan_rename` and `renamed_records` read or replace."""
     services = (keys.DESIRED_SERVICES, keys.PREVIOUS_VERSIONS, keys.APPROVED_VERSIONS, keys.ROLLOUTS, keys.RELEASES)
     backups = (key for name in (old, new) for key in (keys.repository_status_key(name, ""), keys.drill_record_key(name)))
-    return (*services, keys.ROUTES, keys.BACKUP_POLICIES, *backups)
+    return (*services, keys.BACKUP_POLICIES, *backups)
 
 
 def plan_rename(survey: VolumeSurvey, values: Values, *, old: str, new: str, command: str) -> Rename | None:
@@ -168,8 +166,7 @@ def renamed_records(values: Values, old: str, new: str) -> dict[str, object]:
             rejected = version_digest(_renamed_spec(_rejected_version(values, spec), old, new))
             specs[name] = replace(specs[name], rolled_back_from=replace(spec.rolled_back_from, version=rejected))
     if specs != desired.services:
-        routes = try_decode(RouteTable, values.get(keys.ROUTES)) or RouteTable(routes=())
-        records[keys.DESIRED_SERVICES] = DesiredServices(services=specs, digest=desired_services_digest(specs, routes))
+        records[keys.DESIRED_SERVICES] = DesiredServices(services=specs)
     if (policies := try_decode(BackupPolicies, values.get(keys.BACKUP_POLICIES))) and old in policies.volumes:
         volumes = {new if name == old else name: policy for name, policy in policies.volumes.items()}
         records[keys.BACKUP_POLICIES] = replace(policies, volumes=volumes)

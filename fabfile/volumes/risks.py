@@ -19,7 +19,7 @@ from nexus_agents.protocol.spec import DesiredServices, ServiceSpec, VolumeMount
 from nexus_agents.protocol.volumes import VolumePlacement
 
 from ..common.formatting import format_interval
-from ..config.model.backups import policies_to_publish
+from ..config.model.backups import backup_policies, with_repositories, with_volume_policies
 from ..config.model.cluster import Cluster
 from ..config.model.service import Services, host_path, writes_data
 
@@ -39,6 +39,7 @@ class RiskKind(StrEnum):
     BACKUP_TO = "backup-to"
     BACKUP_HOST = "backup-host"
     REPOSITORY = "repository"
+    BEHIND = "behind"  # the checkout is older than the deployed commit
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,13 +119,23 @@ def parse_data_state(values: Mapping[str, bytes]) -> DataState:
     )
 
 
-def desired_data_state(current: DataState, cluster: Cluster, services: Services) -> DataState:
-    """Return the state once hosts.yml and services.yml are published. Without a services.yml, the services stay."""
+def with_cluster(current: DataState, cluster: Cluster) -> DataState:
+    """Return the state once the workers and repositories of hosts.yml are published."""
     return replace(
         current,
-        specs={service.name: service.spec() for service in services} if services.source else current.specs,
-        backups=policies_to_publish(cluster, services, current.backups, now=0) or BackupPolicies(),
+        backups=with_repositories(cluster, current.backups, now=0) or BackupPolicies(),
         workers={host.name: host.labels for host in cluster.hosts_with_role("worker")},
+    )
+
+
+def with_services(current: DataState, cluster: Cluster, services: Services) -> DataState:
+    """Return the state once an application's services are published. The other applications stay."""
+    others = {name: spec for name, spec in current.specs.items() if spec.app != services.app}
+    return replace(
+        current,
+        specs=others | {service.name: service.spec() for service in services},
+        backups=with_volume_policies(current.backups, services.app, backup_policies(cluster, services), now=0)
+        or current.backups,
         writers=services.declared_writers(),
     )
 

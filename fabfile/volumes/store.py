@@ -91,7 +91,7 @@ def survey_volumes(
     published = read_published_services(managers)
     if published is not None and published.unreadable:
         if not read_only:
-            problem = f"the published spec of {sanitize_line(published.unreadable[0])} is corrupt, and may use a volume"
+            problem = f"the published spec of {sanitize_line(min(published.unreadable))} is corrupt, and may use a volume"
             raise HostError("cluster", problem, "inv service.deploy publishes it again; volume.backup --live works now")
         published = None
     if published is None and not read_only:

@@ -1,23 +1,46 @@
-"""Read the Git commit of the project directory."""
+"""Read the Git commit of the project directory, and compare it with a deployed one."""
 
 from __future__ import annotations
 
+import re
 import subprocess
 from pathlib import Path
 
+from ..config.model.record import MAX_ANCESTORS, Ancestry, Commit
+
 _GIT_TIMEOUT = 2  # seconds
+_ID_LENGTH = 12
 
 
-def read_git_commit(directory: Path, files: tuple[str, ...]) -> str:
-    """Return the HEAD commit as 12 hex digits, followed by `+` if any of `files` has uncommitted changes.
-
-    The result is empty if Git is not installed or there is no commit.
-    """
-    head = _run_git(directory, "rev-parse", "--short=12", "HEAD")
-    if head is None or head.returncode != 0:
-        return ""
+def read_commit(directory: Path, files: tuple[str, ...] = (".",)) -> Commit | None:
+    """Return HEAD, which is dirty if any of `files` has uncommitted changes. None without Git or without a commit."""
+    history = _run_git(directory, "rev-list", f"--max-count={MAX_ANCESTORS + 1}", "HEAD", "--")
+    if history is None or history.returncode != 0 or not history.stdout:
+        return None
+    head, *ancestors = (line[:_ID_LENGTH] for line in history.stdout.split())
     diff = _run_git(directory, "diff", "--quiet", "--no-ext-diff", "--no-textconv", "HEAD", "--", *files)
-    return head.stdout.strip() + ("+" if diff is not None and diff.returncode == 1 else "")
+    shallow = _run_git(directory, "rev-parse", "--is-shallow-repository")
+    return Commit(
+        id=head,
+        is_dirty=diff is not None and diff.returncode == 1,
+        ancestors=tuple(ancestors),
+        is_shallow=shallow is not None and shallow.stdout.strip() == "true",
+    )
+
+
+def compare_commits(directory: Path, local: Commit | None, deployed: Commit | None) -> Ancestry:
+    """Return how the checkout in `directory`, which is at `local`, relates to the deployed commit. Nothing is fetched."""
+    # The deployed ID comes from the cluster, and must not become an option of Git.
+    if not (local and deployed and re.fullmatch("[0-9a-f]+", deployed.id)) or deployed.id in (local.id, *local.ancestors):
+        return Ancestry.CURRENT
+    if local.id in deployed.ancestors or _is_ancestor(directory, local.id, deployed.id):
+        return Ancestry.BEHIND
+    return Ancestry.CURRENT if local.is_shallow or _is_ancestor(directory, deployed.id, local.id) else Ancestry.DIVERGED
+
+
+def _is_ancestor(directory: Path, older: str, newer: str) -> bool:
+    result = _run_git(directory, "merge-base", "--is-ancestor", older, newer)
+    return result is not None and result.returncode == 0
 
 
 def _run_git(directory: Path, *args: str) -> subprocess.CompletedProcess[str] | None:

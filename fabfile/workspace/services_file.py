@@ -60,7 +60,9 @@ def load_application(directory: Path, environment: str = "") -> Application:
     )
 
 
-def load_project(path: str | None, env: Mapping[str, str], cwd: Path) -> tuple[Cluster, tuple[str, ...], Services]:
+def load_project(
+    path: str | None, env: Mapping[str, str], cwd: Path, environment: str = ""
+) -> tuple[Cluster, tuple[str, ...], Services]:
     """Load hosts.yml and the services.yml next to it. Return the cluster, its warnings and the services.
 
     Raises:
@@ -71,7 +73,7 @@ def load_project(path: str | None, env: Mapping[str, str], cwd: Path) -> tuple[C
         cluster, warnings = hosts_file.load_hosts_file(path, env, cwd)
     except InputError as error:
         raise MultipleErrors([error, *_default_file_errors(source)]) from None
-    return cluster, warnings, load_services_file(cluster)
+    return cluster, warnings, load_services_file(cluster, environment)
 
 
 def parse_services_text(text: str, path: Path, state: Path | None = None, environment: str = "") -> Services:

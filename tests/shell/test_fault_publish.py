@@ -98,7 +98,6 @@ def test_bad_release_is_published_and_reverted(host: ManagerHost, name: str) -> 
         {"command", "revision", "release"} if name == "web" else {"options", "revision"}
     )
     assert host.get(keys.previous_version_key(name)) == previous
-    assert host.get(keys.DESIRED_SERVICES)["digest"] != original["digest"]
     assert host.revert() == ("reverted",)
     assert (host.get(keys.DESIRED_SERVICES), host.get(keys.previous_version_key(name))) == (original, previous)
 
@@ -119,9 +118,7 @@ def test_revert_preserves_deploy_made_during_fault(host: ManagerHost) -> None:
     value = host.get(keys.DESIRED_SERVICES)
     host.put(keys.DESIRED_SERVICES, {**value, "services": {"web": value["services"]["web"]}})
     assert host.revert() == ("reverted",)
-    assert host.get(keys.DESIRED_SERVICES) == to_data(desired_services(Services((WEB,), Path("x")))) | {
-        "digest": host.get(keys.DESIRED_SERVICES)["digest"]
-    }
+    assert host.get(keys.DESIRED_SERVICES) == to_data(desired_services(Services((WEB,), Path("x"))))
 
 
 def test_timer_reverts_bad_release_even_after_reboot(host: ManagerHost) -> None:

@@ -95,7 +95,7 @@ class Operator:
             specs += [with_release(with_volume(service("db", self.revision))), with_volume(service("backup", 1, "ttl"))]
             specs += [replace(service(LARGE_SERVICE, self.revision, min=3, max=3), memory_mb=LARGE_MB)]
             specs += [as_job(service(JOB, self.revision, "ttl", min=0, max=0))]
-        self.write(keys.DESIRED_SERVICES, DesiredServices(digest=str(self.revision), services={s.name: s for s in specs}))
+        self.write(keys.DESIRED_SERVICES, DesiredServices(services={s.name: s for s in specs}))
 
     def restart(self) -> None:
         """Request a start-first restart, without waiting for it."""

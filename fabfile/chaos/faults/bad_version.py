@@ -28,7 +28,7 @@ def ineligible_services(
 
 def _ineligible_reason(service: Service | None, health: ServiceHealth, cluster: Cluster, alive: Mapping[str, bool]) -> str:
     if service is None:
-        return "is not in services.yml"
+        return "is being removed"
     if service.schedule:
         return "is a scheduled job and serves no requests"
     if service.in_place:

@@ -13,7 +13,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 
 from ...common.errors import HostError, NexusError
-from ...config.model.service import Objective
+from ...config.model.objective import Objective
 from ...consul_client import lock
 from ...health import queries
 from ...health.history import Trace

@@ -16,7 +16,7 @@ import time
 from dataclasses import dataclass, field
 
 from ...common.tls import verifying_context
-from ...config.model.service import Objective
+from ...config.model.objective import Objective
 
 __all__ = ["DEFAULT_RATE", "MAX_RATE", "LoadGenerator", "LoadTarget", "RequestSample"]
 

@@ -15,13 +15,13 @@ from ...common.errors import HostError, RefusedError
 from ...common.polling import Attempts
 from ...common.refusals import Refusal
 from ...consul_client.api import Consul
+from ...consul_client.published_services import read_deployed_services
 from ...facts.addresses import resolve_addresses
 from ...facts.identity import read_identities
 from ...health.queries import fetch_consul_status, manager_remotes
 from ...network.timing import deployed_profile
 from ...ssh.fleet import Fleet
 from ...ssh.remote import Remote
-from ...workspace import services_file
 from ...workspace.state import StateDirectory
 from .plan import ClusterState
 from .prober import Observation, steady_state_problems
@@ -56,7 +56,7 @@ def read_cluster_state(fleet: Fleet) -> ClusterState:
         status.leader,
         status.members,
         resolve_addresses(cluster, facts, StateDirectory(cluster.state).addresses()),
-        services_file.load_services_file(cluster),
+        read_deployed_services(fleet.select(cluster.hosts_with_role("manager"))),
         _consul_version(fleet, str(status.server)),
         deployed_profile(read_identities(facts).values()) or LAN,
     )

@@ -17,7 +17,7 @@ from itertools import pairwise
 from typing import TypeAlias
 
 from ...common.formatting import format_count, format_exact_seconds, format_milliseconds, format_seconds
-from ...config.model.service import Objective
+from ...config.model.objective import Objective
 from ..limits import DrillGuarantee, Verdict, compare_to_limit
 from .record import RequestStats, Sample
 

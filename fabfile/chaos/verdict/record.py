@@ -15,7 +15,7 @@ from typing import Literal, NamedTuple, TypeAlias, get_args
 
 from nexus_agents.protocol.codec import TIMESTAMP, from_data, wire
 
-from ...config.model.service import Objective
+from ...config.model.objective import Objective
 from ...health.history import Trace
 from ..limits import DrillGuarantee, Verdict
 

@@ -25,15 +25,16 @@ from ...common.paths import display_path, explain_read_error, validate_output_pa
 from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster
 from ...config.model.secrets import scoped_secret_name
+from ...config.model.service import Services
 from ...config.services.keys.secrets import MAX_SECRET_BYTES, decode_secret
 from ...config.yaml.schema import did_you_mean
 from ...config.yaml.validators import validate_variable_name
 from ...console.audit_hooks import record_change_start
 from ...console.command import command
-from ...console.inputs import load_inventory, load_with_services, require_hosts_file
+from ...console.inputs import load_inventory, require_hosts_file
 from ...console.output import confirm, print_json, print_message, print_table
 from ...deploy.data_risks import refuse_pending_risks
-from ...deploy.operations import DeployOptions, run_deploy
+from ...deploy.operations import DeployRequest, run_deploy
 from ...ssh.fleet import Fleet
 from ...state.cache import read_cached_state
 from ...state.operations import ClusterVault, push_history, require_current_state
@@ -64,12 +65,12 @@ def rotate(
             ["; ".join(filter(None, (problem, did_you_mean(kind, ROTATION_KINDS))))], "inv --help secrets.rotate"
         )
     require_hosts_file(inventory_)
-    cluster, services = load_with_services(inventory_)
+    cluster = load_inventory(inventory_)
     # The deploy checks these again, but a failure there would leave the rotation half finished.
-    require_secrets(cluster, services)
+    require_secrets(cluster, Services())
     with Fleet(cluster) as fleet:
         require_current_state(cluster)
-        refuse_pending_risks(fleet, services)
+        refuse_pending_risks(fleet)
     if kind == "tokens":
         print_message(
             "This also deletes every ACL token and auth method that Nexus Ops did not create. `inv doctor` lists them."
@@ -79,9 +80,7 @@ def rotate(
     confirm(f"Rotate the {'mesh keys' if kind == 'mesh' else kind} of cluster {cluster.name} on all hosts?", yes)
 
     def deploy() -> None:
-        # Changed services cannot become ready while the mesh rotation pauses placement.
-        options = DeployOptions(f"secrets.rotate {kind}", yes=True, wait=kind != "mesh" or not cluster.has_mesh)
-        run_deploy(cluster, services, cluster.hosts, options)
+        run_deploy(cluster, DeployRequest(command=f"secrets.rotate {kind}", hosts=cluster.hosts, yes=True))
 
     getattr(rotation, kind)(cluster, ClusterVault(cluster), deploy, print_message)
     record_rotation(cluster.state, kind)

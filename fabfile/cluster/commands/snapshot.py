@@ -13,7 +13,7 @@ from invoke.exceptions import Exit
 from nexus_agents.protocol.ownership import Ownership, OwnershipState
 
 from ...common.atomic_write import write_atomically
-from ...common.errors import HostError, InputError, MultipleErrors, RefusedError
+from ...common.errors import HostError, InputError, RefusedError
 from ...common.formatting import format_bytes, format_local_time, pluralize, quote_value
 from ...common.paths import validate_output_path
 from ...common.polling import Attempts
@@ -25,17 +25,17 @@ from ...config.yaml.schema import did_you_mean
 from ...console.command import command
 from ...console.inputs import load_inventory, require_hosts_file
 from ...console.options import parse_comma_list
-from ...console.output import confirm_by_name, print_json, print_message, print_table
+from ...console.output import confirm_by_name, print_json, print_message, print_table, print_warnings
 from ...consul_client import lock, snapshots
 from ...consul_client.ownership import cluster_fingerprint, read_ownership, write_ownership
 from ...consul_client.published_services import read_published_services
 from ...consul_client.snapshot_format import Snapshot, parse_snapshot
 from ...consul_client.snapshots import SavedSnapshot
 from ...deploy.data_risks import accept_risks, describe_accepted, fetch_restore_risks
-from ...deploy.plan.observe import fetch_published_services
-from ...deploy.plan.service_files import plan_service_files
+from ...deploy.plan.observe import fetch_published
 from ...deploy.progress_views import create_progress
-from ...deploy.uploads.service_files import install_service_files
+from ...deploy.supply import plan_published_supply, supply_hosts
+from ...deploy.uploads.replication_plan import unavailable_warnings
 from ...deploy.views import show_risks
 from ...facts.paths import IDENTITY_FILE
 from ...health.ownership import owner_duties, ownership_problems
@@ -211,7 +211,7 @@ def restore(
         with lock.cluster_lock(managers, f"snapshot.restore {snapshot}", print_message, wait=lock.Wait.NEVER):
             safety_snapshot = restore_snapshot(fleet, managers, old, secrets, print_message)
             print_message(f"restored; to undo: inv snapshot.restore {safety_snapshot}")
-            _install_restored_files(fleet, managers, secrets)
+            _supply_restored_versions(fleet, managers, secrets)
         for problem in ownership_problems(cluster, read_ownership(managers)):
             print_message(f"warning: {problem.line}")
             print_message("hint: unless this is a rehearsal, finish the recovery with inv takeover")
@@ -248,17 +248,19 @@ def takeover(c: Context, inventory_: str = "", yes: bool = False, debug: bool = 
     print_message("next: inv status")
 
 
-def _install_restored_files(fleet: Fleet, managers: list[Remote], secrets: Secrets) -> None:
-    """Install the secrets and files of the restored versions, which new hosts lack and the others may have pruned."""
+def _supply_restored_versions(fleet: Fleet, managers: list[Remote], secrets: Secrets) -> None:
+    """Give the hosts what the restored versions need, which new hosts lack and the others may have pruned."""
     facts = {name: fact for name, fact in fleet.probe()[0].items() if IDENTITY_FILE in fact.files}
-    plan = plan_service_files(fleet.cluster, facts, fetch_published_services(fleet, facts), secrets)
-    if plan.has_work:
-        progress = create_progress()
-        try:
-            with progress.running():
-                install_service_files(fleet, managers, plan, secrets, progress)
-        except (HostError, MultipleErrors) as error:
-            print_message(f"warning: some secrets and files were not installed: {error}")
+    progress = create_progress()
+    try:
+        supply = plan_published_supply(
+            fleet, [fleet.cluster.host(n) for n in facts], facts, fetch_published(managers), secrets
+        )
+        print_warnings(unavailable_warnings(supply.replication.unavailable))
+        with progress.running():
+            supply_hosts(fleet, managers, supply, secrets, progress)
+    except (HostError, InputError) as error:
+        print_message(f"warning: some hosts cannot run the restored services yet: {error}")
 
 
 def _show_restore_plan(cluster: Cluster, managers: list[Remote], old: Snapshot | None, name: str) -> None:
@@ -299,10 +301,10 @@ def _wait_for_recovery(fleet: Fleet, managers: list[Remote], *, services: bool =
         print_message("hint: inv status")
         raise Exit(code=1)
     print_message(f"{health.primary} is primary, epoch {health.epoch}")
-    if health.services and read_published_services(managers) == Published():
+    if health.services and not (read_published_services(managers) or Published()).services:
         print_message(
             "warning: no snapshot matches what the hosts run. The services keep running, but without failover until a "
-            "deploy publishes services.yml"
+            "deploy of each application publishes them again"
         )
         return
     if not services:

@@ -15,7 +15,7 @@ from ...config.inventory.keys import MIN_CADDY_VERSION, MIN_CONSUL_VERSION
 from ...config.model.cluster import BinarySource
 from ...config.yaml.validators import version_validator
 from ...console.command import command
-from ...console.inputs import load_with_services, require_hosts_file
+from ...console.inputs import load_inventory, require_hosts_file
 from ..upgrade import check_upgrade, run_upgrade
 
 
@@ -44,11 +44,11 @@ def upgrade(
     target = cast("ConfigurableProgram", program)
     desired = _parse_binary(target, version)
     require_hosts_file(inventory_)
-    cluster, services = load_with_services(inventory_)
+    cluster = load_inventory(inventory_)
     hosts = cluster.hosts_with_role("loadbalancer") if target == "caddy" else cluster.hosts
     if not hosts:
         raise InputError([f"upgrade caddy: {cluster.source.name} has no load balancer"], "inv upgrade consul VERSION")
-    run_upgrade(cluster, services, target, check_upgrade(cluster, target, desired, hosts), hosts, yes)
+    run_upgrade(cluster, target, check_upgrade(cluster, target, desired, hosts), hosts, yes)
 
 
 def _parse_binary(program: ConfigurableProgram, text: str) -> BinarySource:

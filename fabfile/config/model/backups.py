@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
 from nexus_agents.protocol.backups import BackupPolicies, BackupPolicy
@@ -25,6 +25,8 @@ def backup_policies(cluster: Cluster, services: Services) -> dict[str, BackupPol
                 every=settings.every,
                 keep=settings.keep,
                 destinations=settings.to or tuple(cluster.backups),
+                app=services.app,
+                to_all=not settings.to,
                 dump=owner.backup if owner else (),
                 load=(owner or service).restore,  # earlier backups may be dumps
                 live=settings.live,
@@ -34,28 +36,37 @@ def backup_policies(cluster: Cluster, services: Services) -> dict[str, BackupPol
     return policies
 
 
-def policies_to_publish(
-    cluster: Cluster, services: Services, published: BackupPolicies | None, now: float
-) -> BackupPolicies | None:
-    """Return what replaces `published`, or None if backups are disabled. `now` is in Unix seconds.
+def with_repositories(cluster: Cluster, published: BackupPolicies | None, now: float) -> BackupPolicies | None:
+    """Return the policies with the repositories of hosts.yml, or None if it has none. `now` is in Unix seconds.
 
-    Without a services.yml, the volumes keep their policies. One that loses all its destinations gets the remaining ones.
+    A volume that loses all its destinations gets the remaining ones.
     """
     if not cluster.backups:
         return None
     before, names = published or BackupPolicies(), tuple(cluster.backups)
-    volumes = backup_policies(cluster, services)
-    if services.source is None:
-        volumes = {
-            volume: replace(policy, destinations=tuple(name for name in policy.destinations if name in names) or names)
-            for volume, policy in before.volumes.items()
-        }
+
+    def redirect(policy: BackupPolicy) -> BackupPolicy:
+        remaining = () if policy.to_all else tuple(name for name in policy.destinations if name in names)
+        redirected = replace(policy, destinations=remaining or names)
+        return replace(redirected, since=_start_time(policy, redirected, now))
+
     return BackupPolicies(
         destinations=names,
         locations={name: entry.s3 or f"{entry.host}:{entry.path}" for name, entry in cluster.backups.items()},
-        volumes={v: replace(p, since=_start_time(before.volumes.get(v), p, now)) for v, p in volumes.items()},
+        volumes={volume: redirect(policy) for volume, policy in before.volumes.items()},
         since=before.since if before.destinations == names else now,
     )
+
+
+def with_volume_policies(
+    published: BackupPolicies | None, app: str, policies: Mapping[str, BackupPolicy], now: float
+) -> BackupPolicies | None:
+    """Replace the policies of one application, which are keyed by volume. Returns None if backups are disabled."""
+    if published is None:
+        return None
+    others = {volume: policy for volume, policy in published.volumes.items() if policy.app != app}
+    own = {v: replace(policy, since=_start_time(published.volumes.get(v), policy, now)) for v, policy in policies.items()}
+    return replace(published, volumes=others | own, rejected=())
 
 
 def _start_time(old: BackupPolicy | None, new: BackupPolicy, now: float) -> float:

@@ -24,12 +24,13 @@ from nexus_agents.protocol.spec import (
     PortProtocol,
     ServiceSpec,
     VolumeMount,
-    content_hash,
 )
 
 from ...common.errors import KeyPath, ValidationError
 from .cluster import Host
 from .image import ImageBuild
+from .objective import Objective
+from .record import ApplicationRecord
 from .routes import MaintenancePage, ServiceRoute
 from .versions import ServiceVersions, with_current_settings
 
@@ -62,25 +63,6 @@ class UpdateOrder(StrEnum):
 
     START_FIRST = "start-first"
     STOP_FIRST = "stop-first"
-
-
-@dataclass(frozen=True, slots=True)
-class Objective:
-    """A service level objective. A limit that is None is not checked.
-
-    Attributes:
-        p99_ms: The maximum 99th-percentile latency, in milliseconds.
-        errors: The maximum percentage of failed requests.
-    """
-
-    p99_ms: float | None = None
-    errors: float | None = None
-
-    @property
-    def description(self) -> str:
-        """The objective as text: `p99 latency within 500 ms, at most 0.1 % errors`."""
-        latency = [] if self.p99_ms is None else [f"p99 latency within {self.p99_ms:,.9g} ms"]
-        return ", ".join([*latency, *([] if self.errors is None else [f"at most {self.errors:.9g} % errors"])])
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -301,14 +283,14 @@ class Published:
     """The services that a running cluster has stored. `Published()` means that nothing was ever published."""
 
     services: Mapping[str, ServiceSpec] = field(default_factory=dict)
-    digest: str = ""
     routes: tuple[Route, ...] | None = None  # None if they were not read
     volume_hosts: Mapping[str, str] = field(default_factory=dict)  # volume -> the host that has its data
     anonymous_volumes: Mapping[str, tuple[str, ...]] = field(default_factory=dict)  # service -> paths in its container
     hosts: DesiredHosts | None = field(default=None, compare=False)  # read with the same request; None if missing
-    unreadable: tuple[str, ...] = ()  # published services that are not in `services` because their spec is corrupt
+    unreadable: Mapping[str, str] = field(default_factory=dict)  # service with a corrupt spec -> its application
     versions: ServiceVersions | None = field(default=None, compare=False)  # see `deploy.retention`; None if unknown
-    backups: BackupPolicies | None = field(default=None, compare=False)  # read with `versions`; None if missing
+    backups: BackupPolicies | None = field(default=None, compare=False)  # None if missing
+    records: Mapping[str, ApplicationRecord] = field(default_factory=dict, compare=False)  # by application
 
     @property
     def needed(self) -> tuple[ServiceSpec, ...] | None:
@@ -327,14 +309,8 @@ def writes_data(mount: VolumeMount) -> bool:
 
 
 def desired_services(services: Services) -> DesiredServices:
-    """Return the specs to publish. Their digest also covers the routes."""
-    specs = {service.name: service.spec() for service in services}
-    return DesiredServices(services=specs, digest=desired_services_digest(specs, desired_routes(services)))
-
-
-def desired_services_digest(specs: Mapping[str, ServiceSpec], table: RouteTable) -> str:
-    """Return the hexadecimal SHA-256 that identifies a set of specs and routes."""
-    return content_hash({"services": specs, "routes": table.routes})
+    """Return the specs to publish."""
+    return DesiredServices(services={service.name: service.spec() for service in services})
 
 
 def desired_routes(services: Services) -> RouteTable:

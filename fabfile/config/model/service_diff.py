@@ -10,6 +10,7 @@ from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import VARIANT_KEYS, NetworkMode, ServiceSpec
 
+from .application import application_in
 from .ports import describe_opened_ports
 from .routes import restrictions
 from .service import Published, Service, Services, desired_services
@@ -45,12 +46,11 @@ _ROUTE_KEYS = {
 def diff_services(published: Published | None, services: Services) -> tuple[str, ...]:
     """Return one line per change that publishing would make: `+ web`, `~ api (new version)`, `- old`.
 
-    `published` is None if the state of the cluster is unknown.
+    `published` is None if the state of the cluster is unknown. The other applications in it are ignored.
     """
-    published, desired = published or Published(), desired_services(services)
-    if services.source is None or published.digest == desired.digest:
-        return ()
-    before, after = published.services, desired.services
+    published = published or Published()
+    deployed = application_in(published, services.app)
+    before, after = deployed.specs, desired_services(services).services
     changed = {name for name, spec in after.items() if name not in before or before[name].revision != spec.revision}
     lines = [
         f"+ {name}{_describe_exposure(None, spec)}{_describe_waits(spec, changed)}"
@@ -66,8 +66,8 @@ def diff_services(published: Published | None, services: Services) -> tuple[str,
         for service in (s for s in services if s.name in before):
             old_routes = (route for route in published.routes if route.service == service.name)
             lines += _diff_routes(service.name, _routes_by_url(old_routes), _routes_by_url(service.route_entries()))
-    lines += [f"- {name}" for name in (*before, *published.unreadable) if name not in after]
-    return tuple(lines) or (("~ routes",) if published != Published() or after else ())
+    removed = (*before, *deployed.unreadable, *(route.service for route in deployed.routes))
+    return (*lines, *(f"- {name}" for name in dict.fromkeys(removed) if name not in after))
 
 
 def _describe_exposure(before: ServiceSpec | None, after: ServiceSpec) -> str:

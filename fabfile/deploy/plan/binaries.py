@@ -7,15 +7,13 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 
 from ...artifacts import binaries
-from ...artifacts.model import Artifact, Program
+from ...artifacts.model import Artifact, Binaries, Program
 from ...artifacts.vulnerabilities import find_vulnerabilities
 from ...common.formatting import Reporter
 from ...config.model.cluster import Arch, BinarySource, Cluster, Host
 from ...facts.model import Facts
 from ...facts.paths import BACKUP_SERVER_UNIT, CADDY_BINARY, CONSUL_BINARY, backup_units
 from ...workspace.state import StateDirectory
-
-Binaries = Mapping[Program, Mapping[Arch, Artifact]]
 
 
 def resolve_binaries(

@@ -8,8 +8,10 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
+
+from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.errors import HostError, InputError, MultipleErrors, RefusedError
 from ...common.refusals import Refusal
@@ -61,10 +63,13 @@ def _remount_hint(mount: str) -> str:
     return f"on the host, run mount -o remount,exec {mount} and remove noexec from /etc/fstab"
 
 
-def hosts_without_engine(services: Services, selected: Collection[Host], facts: Mapping[str, Facts]) -> tuple[str, ...]:
+def hosts_without_engine(
+    specs: Iterable[ServiceSpec], selected: Collection[Host], facts: Mapping[str, Facts]
+) -> tuple[str, ...]:
     """Return the hosts that can be assigned a container but lack Docker, its client or the AppArmor parser."""
-    images = [s for s in services if s.image is not None]
-    return tuple(h.name for h in selected if facts[h.name].docker != "ready" and any(s.can_run_on(h) for s in images))
+    containers = [spec for spec in specs if spec.image is not None]
+    workers = (host for host in selected if host.has_role("worker") and facts[host.name].docker != "ready")
+    return tuple(host.name for host in workers if any(not host.missing_labels(spec.labels) for spec in containers))
 
 
 def check_docker_installable(hosts: Collection[str], facts: Mapping[str, Facts]) -> None:

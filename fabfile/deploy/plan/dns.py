@@ -10,7 +10,7 @@ from nexus_agents.protocol.routes import Route
 
 from ...common.errors import InputError
 from ...config.model.cluster import Cluster, Host
-from ...config.model.service import Published, Services, desired_routes
+from ...config.model.service import Published
 from ...facts.addresses import HostAddress, public_addresses
 
 
@@ -29,15 +29,14 @@ def route_domains(routes: Iterable[Route], zones: tuple[str, ...] = ()) -> list[
     return managed_domains((domain for route in routes for domain in route.domains), zones)
 
 
-def diff_records(cluster: Cluster, services: Services, published: Published, hosts: DesiredHosts) -> Iterator[str]:
+def diff_records(cluster: Cluster, published: Published, planned: Published) -> Iterator[str]:
     """Yield a line for each domain whose records change, assuming that all load balancers are healthy."""
-    old_addresses, addresses = _join_addresses(published.hosts), _join_addresses(hosts)
+    old_addresses, addresses = _join_addresses(published.hosts), _join_addresses(planned.hosts)
     if not (cluster.dns and addresses):
         if old_addresses and not addresses:
             yield "! the records are no longer updated, and keep their last addresses"
         return
-    old_routes = published.routes or ()
-    routes = desired_routes(services).routes if services.source else old_routes
+    old_routes, routes = published.routes or (), planned.routes or ()
     before, managed = route_domains(old_routes) if old_addresses else [], route_domains(routes, cluster.dns.zones)
     for domain in route_domains(routes):
         if domain not in managed:

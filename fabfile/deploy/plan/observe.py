@@ -2,38 +2,40 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from nexus_agents.protocol.backups import BackupPolicies
-from nexus_agents.protocol.codec import try_decode
-from nexus_agents.protocol.keys import BACKUP_POLICIES
+from nexus_agents.protocol import keys
 
 from ...artifacts.binaries import load_pins
-from ...common.errors import HostError
+from ...common.errors import HostError, MultipleErrors
 from ...common.formatting import Reporter
-from ...config.model.cluster import Host
-from ...config.model.service import Published, desired_routes
+from ...config.model.cluster import Cluster, Host
+from ...config.model.service import Published
 from ...consul_client.acl_drift import detect_acl_drift
 from ...consul_client.api import live_members, member_addresses, query_first_server
+from ...consul_client.application_lock import application_lock
 from ...consul_client.lock_holders import find_blocking_lock, wait_for_cluster_lock
-from ...consul_client.published_services import read_published_services
+from ...consul_client.published_services import PUBLISHED_PREFIXES, parse_published
 from ...facts.identity import hosts_losing_role, read_identities
-from ...facts.managers import running_managers
+from ...facts.managers import reachable_managers, running_managers
 from ...facts.model import Facts
 from ...facts.paths import CONSUL_BINARY
 from ...health.capacity import Workload
 from ...health.dns import describe_adoptions
 from ...health.queries import fetch_consul_versions, fetch_services_health
 from ...ssh.fleet import Fleet
+from ...ssh.remote import Remote
 from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
-from ..retention import parse_service_versions, read_version_keys
+from ..retention import VERSION_PREFIXES, parse_service_versions, read_key_trees, with_running_services
 from . import checks
 from .compatibility import check_consul_version_change
 from .dns import route_domains
-from .planner import DeployPlan
+from .model import ClusterPlan, Observation
+
+_PREFIXES = (*PUBLISHED_PREFIXES, *VERSION_PREFIXES)
 
 
 def probe_hosts(
@@ -71,39 +73,61 @@ def probe_when_unlocked(
             wait_for_cluster_lock([fleet[blocking[0]]], report)
 
 
-def fetch_published_services(fleet: Fleet, facts: Mapping[str, Facts]) -> Published | None:
-    """Return the services and hosts that are published in Consul, or None if no manager is running and reachable."""
-    servers = fleet.select(running_managers(fleet.cluster, facts))
-    published = read_published_services(servers, with_routes=True)
-    if published is None:
-        return None
-    values = read_version_keys(servers, BACKUP_POLICIES)
-    if BACKUP_POLICIES in values:
-        published = replace(published, backups=try_decode(BackupPolicies, values[BACKUP_POLICIES]) or BackupPolicies())
-    return replace(published, versions=parse_service_versions(values))
+def observe_cluster(
+    fleet: Fleet, required: Collection[Host], report: Reporter, *, app: str | None = None, read_only: bool = False
+) -> Observation:
+    """Probe the hosts, and read what Consul has published.
+
+    Args:
+        required: The hosts that must be reachable and meet the requirements.
+        app: Also wait for a running deploy of this application, which would outdate the plan.
+        read_only: Wait for no lock, and accept that no manager is reachable.
+
+    Raises:
+        MultipleErrors: A required host, or every manager, is unreachable.
+    """
+    while True:
+        facts, errors = probe_hosts(fleet, required) if read_only else probe_when_unlocked(fleet, required, report)
+        if errors and not (read_only or reachable_managers(fleet.cluster, facts)):
+            raise MultipleErrors(errors)
+        servers = fleet.select(running_managers(fleet.cluster, facts))
+        values = read_key_trees(servers, (*_PREFIXES, keys.APPLICATION_LOCKS))
+        if read_only or app is None or keys.APPLICATION_LOCKS + app not in (values or {}):
+            return Observation(facts, errors, None if values is None else _parse(values))
+        with application_lock(servers, app, "deploy", report):
+            continue
 
 
-def fetch_workload(fleet: Fleet, plan: DeployPlan, published: Published | None) -> Workload | None:
+def fetch_published(servers: Iterable[Remote]) -> Published | None:
+    """Return the published state with the versions that hosts need, or None if no server responds."""
+    values = read_key_trees(servers, _PREFIXES)
+    return None if values is None else _parse(values)
+
+
+def _parse(values: Mapping[str, bytes]) -> Published:
+    return replace(with_running_services(parse_published(values), values), versions=parse_service_versions(values))
+
+
+def fetch_workload(servers: Sequence[Remote], observed: Observation) -> Workload | None:
     """Return what runs where, or None if a deployed cluster cannot be queried."""
-    if published is None:
-        return None if plan.deployed_hosts else Workload()
+    if observed.published is None:
+        return None if read_identities(observed.facts) else Workload()
     try:
-        return fetch_services_health(fleet.select(plan.running_managers())).workload
+        return fetch_services_health(servers).workload
     except HostError:
         return None
 
 
-def fetch_adoptions(fleet: Fleet, plan: DeployPlan, published: Published | None) -> tuple[str, ...]:
-    """Describe the DNS records that the plan takes over for domains that are already deployed, if Consul responds."""
-    dns = plan.cluster.dns
-    if not (dns and (dns.adopt or dns.adopt_from) and published and plan.changed_hosts):
+def fetch_adoptions(servers: Sequence[Remote], cluster: Cluster, planned: Published) -> tuple[str, ...]:
+    """Describe the DNS records that a deploy takes over for domains that are already deployed, if Consul responds."""
+    dns = cluster.dns
+    if not (dns and (dns.adopt or dns.adopt_from)):
         return ()
     try:
-        health = fetch_services_health(fleet.select(plan.running_managers()))
+        health = fetch_services_health(servers)
     except HostError:
         return ()
-    routes = desired_routes(plan.services).routes if plan.services.source else published.routes or ()
-    return tuple(describe_adoptions(health, dns, route_domains(routes, dns.zones)))
+    return tuple(describe_adoptions(health, dns, route_domains(planned.routes or (), dns.zones)))
 
 
 def fetch_acl_drift(fleet: Fleet, facts: Mapping[str, Facts]) -> tuple[str, ...] | None:
@@ -145,7 +169,7 @@ def refuse_orphans_and_duplicates(fleet: Fleet, facts: Mapping[str, Facts], sele
             checks.check_duplicate_names(new_hosts, facts, query_first_server(servers, member_addresses))
 
 
-def check_consul_upgrade(fleet: Fleet, plan: DeployPlan, report: Reporter) -> bool:
+def check_consul_upgrade(fleet: Fleet, plan: ClusterPlan, report: Reporter) -> bool:
     """Return whether the plan starts a Consul upgrade, and if so, warn that it is irreversible.
 
     Consul is only queried if servers are running and a host gets a different binary.

@@ -11,55 +11,67 @@ from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.errors import InputError, ValidationError
-from ...config.model.service import Published, Service
+from ...config.model.service import Published, Service, Services
 from ...health.capacity import Workload, added_shortages, describe_memory_owners, shortage_hint
 from .hosts import desired_hosts
-from .planner import DeployPlan
+from .model import DeployPlan
 
 
-def check_placement(plan: DeployPlan, published: Published, current: Workload | None) -> tuple[str, ...]:
+def check_placement(plan: DeployPlan, after: Published, current: Workload | None) -> tuple[str, ...]:
     """Return the lines of the plan's `placement` section.
 
     Args:
+        after: The published state once the plan is applied.
         current: None if Consul is down. Nothing is refused then, because the deploy may be the fix.
 
     Raises:
         InputError: A change to services.yml does not fit, even with every host deployed and available.
     """
-    hosts = plan.hosts_to_publish(published.hosts).hosts
-    specs = {service.name: service.spec() for service in plan.services} if plan.services.source else published.services
-    notes = [note for spec in specs.values() for note in _failover_notes(spec, published.services.get(spec.name), hosts)]
+    published, hosts, specs = (
+        plan.observed.published or Published(),
+        after.hosts.hosts if after.hosts else {},
+        after.services,
+    )
+    # A deploy of only one application is no place for notes on the others.
+    shown = specs if plan.hosts or not plan.application else plan.application.after.specs
+    retries = plan.application.retries if plan.application else {}
+    notes = [note for spec in shown.values() for note in _failover_notes(spec, published.services.get(spec.name), hosts)]
     if current is not None and specs:
         planned = replace(current, hosts=hosts, specs=specs)
         forecast = planned.forecast()
-        if forecast.shortages or planned != planned.recovered():
-            _refuse_added_shortages(plan, published, planned)
+        if plan.application and (forecast.shortages or planned != planned.recovered()):
+            _refuse_added_shortages(plan, plan.application.services, planned)
         notes += (
             f"{name} is updated stop-first: an extra instance ({request_mb(specs[name])} MiB) does not fit"
             for name in sorted(forecast.stop_first)
-            if name in plan.retries or specs[name] != published.services.get(name)
+            if name in retries or specs[name] != published.services.get(name)
         )
-        notes += (f"{name} will wait: {shortage.describe()}" for name, shortage in sorted(forecast.shortages.items()))
+        notes += (f"{name} will wait: {s.describe()}" for name, s in sorted(forecast.shortages.items()) if name in shown)
         settled = replace(planned, assignments=forecast.assignments)
         notes += (f"{host}: {text}" for host, text in settled.overcommitted().items())
         notes += (*_revert_notes(current, settled), *_limit_notes(published, planned))
     return tuple(f"! {note}" for note in notes)
 
 
-def _refuse_added_shortages(plan: DeployPlan, published: Published, planned: Workload) -> None:
+def _refuse_added_shortages(plan: DeployPlan, services: Services, planned: Workload) -> None:
     """Compare with the published services on the same hosts, so that a lost or smaller host never blocks a deploy."""
-    hosts = desired_hosts(plan.cluster, plan.secrets, plan.addresses, plan.facts, published.hosts, selected=plan.facts).hosts
+    published, facts, hosts = plan.observed.published or Published(), plan.observed.facts, planned.hosts
+    if cluster := plan.hosts:
+        hosts = desired_hosts(plan.cluster, cluster.secrets, cluster.addresses, facts, published.hosts, selected=facts).hosts
     # An image is built for the architecture of unreachable workers only once one of them is back.
-    absent = {host.architecture for name, host in hosts.items() if name not in plan.facts and host.architecture}
+    absent = {host.architecture for name, host in hosts.items() if name not in facts and host.architecture}
     after = replace(planned.recovered(), hosts=hosts)
-    built = {service.image for service in plan.services if service.image_build}
+    built = {service.image for service in services if service.image_build}
     for spec in (spec for spec in planned.specs.values() if spec.image in built and spec.architectures):
         after = after.with_spec(replace(spec, architectures=tuple(sorted(absent.union(spec.architectures)))))
     added = added_shortages(replace(after, specs=published.services).forecast().shortages, after.forecast().shortages)
-    if added and plan.services.source:
-        errors = (_shortage_error(service, added[service.name], after) for service in plan.services if service.name in added)
-        file = plan.services.source.name
-        raise InputError([error.render(file) for error in errors], f"{shortage_hint(added)}; nothing was changed")
+    if added and services.source:
+        file = services.source.name
+        errors = [_shortage_error(s, added[s.name], after).render(file) for s in services if s.name in added]
+        displaced = (
+            f"{file}: {name} of {after.specs[name].app} would no longer fit: {s.describe()}" for name, s in added.items()
+        )
+        raise InputError(errors or list(displaced), f"{shortage_hint(added)}; nothing was changed")
 
 
 def _shortage_error(service: Service, shortage: Shortage, workload: Workload) -> ValidationError:

@@ -11,7 +11,7 @@ from ...facts.model import Facts
 from ...facts.paths import FIREWALL_RULES_FILE, FIREWALL_UFW_FILE
 from ...health.drift import firewall_drift
 from .diff import ChangeKind, FileChange, HostPlan, UnitAction
-from .planner import DeployPlan
+from .model import ClusterPlan
 
 _MAX_NAMED_FILES = 3
 # These match lines rendered from templates/firewall.
@@ -21,7 +21,7 @@ _ACCEPT_RULE = re.compile(r"^\s*(?:ip6? saddr (@admin\d|\{.*?\}) )?(tcp|udp) dpo
 _EVERYONE = ""
 
 
-def host_summaries(plan: DeployPlan) -> Iterator[str]:
+def host_summaries(plan: ClusterPlan) -> Iterator[str]:
     """Yield a line for each host that changes. Equal changes share one: `~ w1, w2  update consul.hcl; restart consul`."""
     changing = {name: host_plan for name, host_plan in plan.host_plans.items() if not host_plan.is_empty}
     width = max(map(len, changing), default=0)
@@ -67,7 +67,7 @@ def _unit_parts(plan: HostPlan) -> Iterator[str]:
         yield "daemon-reload"
 
 
-def disruptions(plan: DeployPlan) -> Iterator[str]:
+def disruptions(plan: ClusterPlan) -> Iterator[str]:
     """Yield a `!` line for each overwritten edit and closed port. Hosts with the same change share a line."""
     by_host = {name: _host_disruptions(p, plan.facts[name]) for name, p in plan.host_plans.items() if not p.is_empty}
     return (f"! {hosts}: {text}" for text, hosts in group_hosts(by_host).items())

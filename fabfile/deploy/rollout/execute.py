@@ -1,14 +1,13 @@
-"""Execute a plan under the cluster lock, then verify the hosts and publish the services.
+"""Apply a cluster plan to the hosts, and verify them.
 
-A rollout takes a snapshot, installs Docker where it is needed, and applies the host plans wave by wave, with a health gate
-after each wave. Consul's ACLs are synced as early as possible. A second probe must then find no remaining difference.
-Finally, images and sources are uploaded, and the hosts and services are published.
+A rollout takes a snapshot and applies the host plans wave by wave, with a health gate after each wave. Consul's ACLs are
+synced as early as possible. A second probe must then find no remaining difference.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -16,17 +15,15 @@ from functools import partial
 from nexus_agents.protocol.monitoring import ConsulAccess
 from nexus_agents.protocol.timing import LAN
 
-from ...common.errors import ApplyError, HostError, MultipleErrors, RefusedError, parsing_host_data
+from ...common.errors import ApplyError, HostError, MultipleErrors, parsing_host_data
 from ...common.formatting import pluralize
 from ...common.polling import Attempts
-from ...common.scripts import load_shell_script
 from ...config.model.cluster import Host
 from ...consul_client import acl_sync, lock, snapshots
 from ...consul_client.acl_policies import acl_digest, desired_acls
 from ...consul_client.api import Consul, query_first_server
 from ...consul_client.catalog import complete_node_entries
-from ...consul_client.published_backups import publish_backup_policies
-from ...consul_client.published_services import publish_hosts, publish_services, read_published_hosts
+from ...consul_client.published_services import publish_hosts, read_published_hosts
 from ...facts.identity import hosts_gaining_role, hosts_losing_role, read_identities
 from ...facts.managers import demoted_managers
 from ...facts.model import Facts
@@ -51,27 +48,18 @@ from ...ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
 from ...ssh.remote import Remote
 from ...state.operations import ClusterVault, push_history
 from ...workspace.state import StateDirectory
-from ..data_risks import refuse_unplanned_risks
 from ..plan.binaries import record_caddy_version, record_versions
 from ..plan.checks import check_primary
 from ..plan.diff import HostPlan, UnitAction, describe_host_plan, diff_host, summarize_host_plan
-from ..plan.planner import DeployPlan
+from ..plan.model import ClusterPlan
 from ..plan.waves import plan_waves
-from ..previous_versions import save_previous_versions
 from ..progress import ProgressListener, run_with_progress
-from ..uploads.images import extract_assets, upload_images
-from ..uploads.replicate import replicate
-from ..uploads.resolve_images import resolve_after_docker_install
-from ..uploads.service_files import install_service_files, store_service_files
-from ..uploads.sources import upload_sources
 from . import apply
 from .apply import apply_plan, upload_size
 from .autopilot import configure_autopilot
-from .existing_backups import guard_joining_workers
 from .gates import WaveGates, find_leader, has_leader
-from .new_managers import require_no_orphaned_workers, seed_epoch
+from .new_managers import seed_epoch
 
-DOCKER_INSTALL_TIMEOUT = 900.0  # seconds without output: a large package on a slow link, or waiting for apt's lock
 TOKEN_TIMEOUT = 35.0  # seconds; Consul caches an unknown token for 5, and an agent reports a failed call for 30
 _TOKEN_POLL_INTERVAL = 0.5
 _NOTICE_VERBS = ("save", "undo")  # steps of apply.sh: it saved a file before overwriting it, or reverted the firewall
@@ -86,24 +74,17 @@ class TimingChangedError(Exception):
         self.distances = distances
 
 
-def refuse_unlisted_primary(fleet: Fleet, plan: DeployPlan) -> None:
+def refuse_unlisted_primary(fleet: Fleet, plan: ClusterPlan) -> None:
     """Raise RefusedError if the cluster's primary is not a manager in the inventory."""
     running = plan.running_managers()
     check_primary(plan.cluster, find_primary(fleet.select(running)), [host.name for host in running])
 
 
-def roll_out(
-    fleet: Fleet,
-    plan: DeployPlan,
-    command: str,
-    progress: ProgressListener,
-    before_publishing: Callable[[Sequence[Remote]], None] = lambda _: None,
-) -> None:
-    """Apply the plan wave by wave under the cluster lock, verify the hosts, and publish the services.
+def roll_out(fleet: Fleet, plan: ClusterPlan, command: str, progress: ProgressListener) -> None:
+    """Apply the plan wave by wave under the cluster lock, and verify the hosts.
 
     Args:
         command: The command line, shown to operators who find the cluster locked.
-        before_publishing: Called with the managers before changed services are published.
 
     Raises:
         ApplyError, MultipleErrors: A wave failed. Later waves are not started.
@@ -122,12 +103,9 @@ def roll_out(
         elif epoch := seed_epoch(fleet.select(plan.reachable_managers()), (fleet[name] for name in plan.facts)):
             progress.notice("managers", f"starting at epoch {epoch}: the workers have seen earlier ones")
         install_network_packages(fleet, plan, progress)
-        if plan.docker_installs:
-            install_docker([fleet[name] for name in plan.docker_installs], progress)
         has_autopilot = _sync_autopilot(fleet.select(running), plan)  # first, because the gates rely on it
         acl_sync = AclSync(fleet, plan, progress)
         gates = WaveGates(fleet, plan, acl_sync.after_wave, progress)
-        _withdraw_former_balancers(fleet, plan, progress)
         retire_orchestrators(fleet, plan, progress)
         acl_sync.before_waves()
         demoted = [h.name for h in demoted_managers(plan.cluster, plan.facts)]
@@ -148,50 +126,12 @@ def roll_out(
         if not (has_autopilot or _sync_autopilot(fleet.select(plan.reachable_managers()), plan)):
             progress.notice("managers", "cannot configure Consul's autopilot; the next change to a manager retries")
         verified = _verify_hosts(fleet, plan)
-        if plan.publishes and len(plan.host_plans) == len(plan.cluster.hosts):  # not in a rollback
-            ClusterVault(plan.cluster).release_subnets(plan.cluster)
         if acl_sync.has_synced:
             wait_for_tokens(fleet, {name: verified.get(name, plan.facts[name]) for name in plan.host_plans}, progress)
         _complete_catalog(fleet, plan, verified)
-        # Try running managers first: a host may be reachable over SSH while its Consul is down.
-        servers = fleet.select(sorted(plan.reachable_managers(), key=lambda h: h not in running))
-        install_service_files(fleet, servers, plan.service_files, plan.secrets, progress)  # pulls need the logins
-        replicate(fleet, plan.replication, progress)
-        if plan.images.has_work:
-            upload_images(fleet, plan.images, progress)
-        if plan.source_uploads:
-            upload_sources(fleet, plan.source_uploads, progress)
-        if not plan.publishes:
-            return
-        workers = fleet.select(h for h in plan.cluster.hosts_with_role("worker") if h.name in plan.facts)
-        if plan.service_changes or plan.backup_changes:
-            refuse_unplanned_risks(servers, plan.cluster, plan.services, plan.data_risks)
-        if plan.cluster.backups and plan.host_changes:
-            guard_joining_workers(servers, workers, plan.services, partial(progress.notice, "backups"))
-        if not plan.service_changes:
-            _publish_only_hosts(servers, plan, progress)
-        else:
-            try:
-                require_no_orphaned_workers(servers, workers)
-                before_publishing(servers)
-            except RefusedError:
-                _publish_only_hosts(servers, plan, progress)  # the restore that must follow keeps the published hosts
-                raise
-            extract_assets(fleet, plan.services, _workers_with_docker(plan), plan.facts, progress)
-            for change in plan.service_changes:
-                progress.step("services", change)
-            notice = partial(progress.notice, "services")
-            services = resolve_after_docker_install(fleet, plan.services, plan.facts, plan.docker_installs, notice)
-            store_service_files(servers, plan.service_files, plan.secrets)
-            save_previous_versions(servers, services)
-            publish_services(servers, services, plan.hosts_to_publish(read_published_hosts(servers)))
-        if plan.backup_changes:
-            for change in plan.backup_changes:
-                progress.step("backups", change)
-            publish_backup_policies(servers, plan.cluster, plan.services)
 
 
-def _sync_autopilot(servers: Sequence[Remote], plan: DeployPlan) -> bool:
+def _sync_autopilot(servers: Sequence[Remote], plan: ClusterPlan) -> bool:
     """Return whether autopilot has the plan's profile and number of managers now."""
     managers = [host.name for host in plan.cluster.hosts if host.has_role("manager")]
     # A new number changes every manager's files. A new cluster reads it from them, and LAN is Consul's default.
@@ -201,9 +141,9 @@ def _sync_autopilot(servers: Sequence[Remote], plan: DeployPlan) -> bool:
     return bool(servers) and configure_autopilot(servers, plan.timing, len(managers))
 
 
-def _withdraw_former_balancers(fleet: Fleet, plan: DeployPlan, progress: ProgressListener) -> None:
+def withdraw_former_balancers(fleet: Fleet, plan: ClusterPlan, progress: ProgressListener) -> None:
     """Take the hosts that lose the load balancer role out of DNS, before their Caddy stops."""
-    if not (plan.cluster.dns and plan.publishes):
+    if not plan.cluster.dns:
         return
     losing = hosts_losing_role("loadbalancer", plan.cluster, read_identities(plan.facts))
     names, servers = [h.name for h in losing if h.name in plan.host_plans], fleet.select(plan.running_managers())
@@ -213,17 +153,7 @@ def _withdraw_former_balancers(fleet: Fleet, plan: DeployPlan, progress: Progres
         wait_until_withdrawn(poll_services(fleet), names, plan.cluster.dns.ttl, partial(progress.notice, "cluster"))
 
 
-def _publish_only_hosts(servers: Sequence[Remote], plan: DeployPlan, progress: ProgressListener) -> None:
-    """Publish the hosts if they differ. The list is read again, because Consul may have been down during planning."""
-    if not plan.host_changes and not has_leader(servers, timeout=0):
-        progress.notice("cluster", "the list of hosts was not checked, because Consul has no leader")
-        return
-    published = read_published_hosts(servers)
-    if (hosts := plan.hosts_to_publish(published)) != published:
-        publish_hosts(servers, hosts)
-
-
-def _complete_catalog(fleet: Fleet, plan: DeployPlan, changed: Collection[str]) -> None:
+def _complete_catalog(fleet: Fleet, plan: ClusterPlan, changed: Collection[str]) -> None:
     """Complete the catalog entries of the changed Consul clients. A failure costs only log lines on those hosts."""
     if clients := {name: plan.addresses[name].mesh for name in changed if not plan.cluster.host(name).has_role("manager")}:
         with suppress(HostError):
@@ -233,13 +163,7 @@ def _complete_catalog(fleet: Fleet, plan: DeployPlan, changed: Collection[str]) 
             )
 
 
-def _workers_with_docker(plan: DeployPlan) -> list[Host]:
-    """Return the workers that have Docker, including those on which this rollout installed it."""
-    ready = {name for name, fact in plan.facts.items() if fact.docker == "ready"} | {*plan.docker_installs}
-    return [host for host in plan.cluster.hosts_with_role("worker") if host.name in ready]
-
-
-def _save_snapshot(servers: Sequence[Remote], plan: DeployPlan, progress: ProgressListener) -> None:
+def _save_snapshot(servers: Sequence[Remote], plan: ClusterPlan, progress: ProgressListener) -> None:
     """Take a snapshot of Consul before changing anything. A failure is only reported, because the deploy may be the fix.
 
     Empty snapshots are discarded. Otherwise, after the loss of all managers, a few deploys would evict the last good ones
@@ -257,7 +181,7 @@ def _save_snapshot(servers: Sequence[Remote], plan: DeployPlan, progress: Progre
         progress.notice(copy_error.host, f"failed to store snapshot {name}: {copy_error.first_line}")
 
 
-def install_network_packages(fleet: Fleet, plan: DeployPlan, progress: ProgressListener) -> None:
+def install_network_packages(fleet: Fleet, plan: ClusterPlan, progress: ProgressListener) -> None:
     """Install the packages that the hosts lack for the cluster network. Raises MultipleErrors if any host fails."""
 
     def work(remote: Remote) -> str:
@@ -269,7 +193,7 @@ def install_network_packages(fleet: Fleet, plan: DeployPlan, progress: ProgressL
         run_with_progress([fleet[name] for name in plan.packages], work, progress)
 
 
-def require_new_links(fleet: Fleet, plan: DeployPlan, progress: ProgressListener) -> tuple[Distance, ...]:
+def require_new_links(fleet: Fleet, plan: ClusterPlan, progress: ProgressListener) -> tuple[Distance, ...]:
     """Wait until the plan's new links work, and return their round trips.
 
     Raises:
@@ -291,7 +215,7 @@ def require_new_links(fleet: Fleet, plan: DeployPlan, progress: ProgressListener
     return distances
 
 
-def hosts_to_lock(fleet: Fleet, plan: DeployPlan) -> list[Remote]:
+def hosts_to_lock(fleet: Fleet, plan: ClusterPlan) -> list[Remote]:
     """Return every reachable manager and every host that changes."""
     changing = {name for name, host_plan in plan.host_plans.items() if not host_plan.is_empty}
     managers = plan.reachable_managers()
@@ -327,7 +251,7 @@ def apply_on_hosts(fleet: Fleet, host_plans: Mapping[str, HostPlan], actor: str,
         raise MultipleErrors(errors)
 
 
-def _verify_hosts(fleet: Fleet, plan: DeployPlan) -> Mapping[str, Facts]:
+def _verify_hosts(fleet: Fleet, plan: ClusterPlan) -> Mapping[str, Facts]:
     """Probe the changed hosts again and return their facts. Raises ApplyError if one differs from its desired state."""
     changed = [fleet[name] for name, host_plan in plan.host_plans.items() if not host_plan.is_empty]
     facts, errors = fleet.probe(changed)
@@ -350,7 +274,7 @@ def _verify_hosts(fleet: Fleet, plan: DeployPlan) -> Mapping[str, Facts]:
 class AclSync:
     """The ACL sync of a rollout. It runs once, as soon as the servers can accept it and before any host depends on it."""
 
-    def __init__(self, fleet: Fleet, plan: DeployPlan, progress: ProgressListener) -> None:
+    def __init__(self, fleet: Fleet, plan: ClusterPlan, progress: ProgressListener) -> None:
         self._fleet, self._plan, self._progress = fleet, plan, progress
         self._pending = {h.name for h in plan.cluster.hosts_with_role("manager") if not _is_unchanged(plan, h)}
         self._needs_sync = plan.acl_stale or not plan.running_managers() or plan.secrets.management is None
@@ -386,23 +310,12 @@ class AclSync:
             self._needs_sync, self.has_synced = False, True
 
 
-def _is_unchanged(plan: DeployPlan, host: Host) -> bool:
+def _is_unchanged(plan: ClusterPlan, host: Host) -> bool:
     host_plan = plan.host_plans.get(host.name)
     return host_plan is None or host_plan.is_empty
 
 
-def install_docker(remotes: Sequence[Remote], progress: ProgressListener) -> None:
-    """Install the missing Docker packages from each host's own repositories. Raises MultipleErrors if any host fails."""
-    progress.wave("container engine (Docker and its client)", [r.host.name for r in remotes])
-
-    def work(remote: Remote) -> str:
-        remote.run_script(load_shell_script("install-docker"), "", timeout=DOCKER_INSTALL_TIMEOUT)
-        return "installed"
-
-    run_with_progress(remotes, work, progress)
-
-
-def retire_orchestrators(fleet: Fleet, plan: DeployPlan, progress: ProgressListener) -> None:
+def retire_orchestrators(fleet: Fleet, plan: ClusterPlan, progress: ProgressListener) -> None:
     """Stop and deregister the orchestrator on the hosts that lose the manager role. Safe to re-run if interrupted.
 
     This must precede the ACL sync. Consul deregisters a service with the service's own token, and would retry forever once

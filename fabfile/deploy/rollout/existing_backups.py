@@ -15,66 +15,71 @@ from nexus_agents.protocol.ownership import OwnershipState
 from ...common.errors import HostError, RefusedError
 from ...common.formatting import format_local_time
 from ...common.refusals import Refusal
-from ...config.model.backups import backup_policies
 from ...config.model.secrets import Secrets
-from ...config.model.service import VOLUMES_DIRECTORY, Services
+from ...config.model.service import VOLUMES_DIRECTORY
 from ...consul_client.kv import KvStore
 from ...consul_client.ownership import read_ownership, write_ownership
-from ...consul_client.published_services import read_published_hosts
+from ...consul_client.published_backups import read_backup_policies
+from ...consul_client.published_services import read_deployed_services, read_published_hosts
 from ...ssh.remote import Remote
 from ...volumes.host_runs import HostRunError
 from ...volumes.model import AWAITING_RESTORE
 from ...volumes.repositories import RepositoryContents, read_repositories
-from ...volumes.store import PlacementStore
+from ...volumes.store import PlacementStore, record_discovered_volumes
 from ...workspace.vault.backups import keyring
 
 _RUNBOOK = "docs/runbook/whole-cluster-lost.md"
 _START_OVER = "to continue without a snapshot: inv snapshot.restore none"
 
 
-def guard_existing_backups(
-    servers: Sequence[Remote], workers: Sequence[Remote], services: Services, secrets: Secrets, notice: Callable[[str], None]
-) -> None:
-    """Block the volumes that have backups but no data. Call this before publishing, once existing data has its placement.
+def refuse_earlier_cluster(servers: Sequence[Remote], secrets: Secrets) -> None:
+    """Raise RefusedError if the managers are new, and the repositories have or may have the state of an earlier cluster.
 
-    Args:
-        workers: The reachable workers.
-        secrets: The vault before this deploy. It has a management token if the cluster has run before.
-
-    Raises:
-        RefusedError: The managers are new, and the repositories have or may have the state of an earlier cluster.
+    Call this before publishing the repositories. `secrets` has a management token if the cluster has run before this deploy.
     """
-    cluster, stored = servers[0].cluster, set(KvStore(servers).list_keys(keys.ROOT))
-    policies = backup_policies(cluster, services)
-    hosts = [host.name for host in cluster.hosts_with_role("worker")]
     # Every `snapshot.restore` publishes the policies, so that the refusal is not repeated.
-    is_new = stored.isdisjoint((keys.DESIRED_SERVICES, keys.BACKUP_POLICIES))
-    volumes = [name for name in policies if not _is_known(name, hosts, stored)]
-    contents = read_repositories(servers[0], keyring(cluster, secrets), [CONSUL] * is_new + volumes)
-    state = contents.get(CONSUL, RepositoryContents())
-    for volume in volumes:
-        found = contents[volume]
-        if found.backups or (found.errors and state.backups):
+    if KvStore(servers).get_prefixes((keys.DESIRED_SERVICES, keys.BACKUP_POLICIES)):
+        return
+    state = read_repositories(servers[0], keyring(servers[0].cluster, secrets), [CONSUL])[CONSUL]
+    # Secrets that were exported before the first deploy have no token, so they appeared to be those of a new cluster.
+    if state.backups and not (ownership := read_ownership(servers)).generation:
+        write_ownership(servers, replace(ownership, state=OwnershipState.RECOVERED))
+    check_no_earlier_cluster(state, has_run_before=secrets.management is not None)
+
+
+def guard_existing_backups(
+    servers: Sequence[Remote], volumes: Collection[str], secrets: Secrets, notice: Callable[[str], None]
+) -> None:
+    """Block the volumes that have backups but no data. Call it before publishing, once existing data has its placement."""
+    cluster, stored = servers[0].cluster, set(KvStore(servers).list_keys(keys.ROOT))
+    hosts = [host.name for host in cluster.hosts_with_role("worker")]
+    unknown = [name for name in volumes if not _is_known(name, hosts, stored)]
+    for volume, found in read_repositories(servers[0], keyring(cluster, secrets), unknown).items():
+        if found.backups:
             _block_empty_start(servers, volume, hosts)
             notice(f"{volume} has backups but no data, so its services wait for: inv volume.restore {volume}")
         elif found.errors:
             notice(f"warning: cannot check whether the new volume {volume} has backups: {_describe(found.errors)}")
-    if state.backups:
-        # Secrets that were exported before the first deploy have no token, so they appeared to be those of a new cluster.
-        if not (ownership := read_ownership(servers)).generation:
-            write_ownership(servers, replace(ownership, state=OwnershipState.RECOVERED))
-        hold_empty_directories(PlacementStore(servers), workers, policies)
-    check_no_earlier_cluster(state, has_run_before=secrets.management is not None)
 
 
-def guard_joining_workers(
-    servers: Sequence[Remote], workers: Sequence[Remote], services: Services, notice: Callable[[str], None]
-) -> None:
+def guard_recovered_volumes(servers: Sequence[Remote], workers: Sequence[Remote], notice: Callable[[str], None]) -> None:
+    """Block every volume with a backup policy that has no data. Call this on new managers, before an orchestrator runs.
+
+    A snapshot may predate a volume's placement, and the operator may have prepared an empty disk for it.
+    """
+    policies, store = read_backup_policies(servers), PlacementStore(servers)
+    volumes = list(policies.volumes) if policies else []
+    record_discovered_volumes(store, workers, read_deployed_services(servers), lambda host, text: notice(f"{host}: {text}"))
+    for volume in sorted({*volumes} - store.all().keys()):
+        _block_empty_start(servers, volume, [host.name for host in servers[0].cluster.hosts_with_role("worker")])
+    hold_empty_directories(store, workers, volumes)
+
+
+def guard_joining_workers(servers: Sequence[Remote], workers: Sequence[Remote], notice: Callable[[str], None]) -> None:
     """Hold the empty disks of workers that take the name of a removed host. Call this before publishing the hosts."""
-    published = read_published_hosts(servers)
-    if published and (joining := [remote for remote in workers if remote.host.name not in published.hosts]):
-        volumes = [name for service in services for name, backup in service.volume_backups.items() if backup]
-        for name in hold_empty_directories(PlacementStore(servers), joining, volumes):
+    published, policies = read_published_hosts(servers), read_backup_policies(servers)
+    if published and policies and (joining := [remote for remote in workers if remote.host.name not in published.hosts]):
+        for name in hold_empty_directories(PlacementStore(servers), joining, policies.volumes):
             notice(f"{name} is empty on its new host, so its services wait for: inv volume.restore {name}")
 
 

@@ -16,7 +16,7 @@ from ...facts.paths import DNS_UNIT, ROUTER_UNIT
 from ...ssh.fleet import Fleet, for_each_host
 from ...ssh.remote import Remote
 from ..plan.diff import UnitAction
-from ..plan.planner import DeployPlan
+from ..plan.model import ClusterPlan
 from ..plan.waves import Wave
 from ..progress import ProgressListener
 
@@ -229,7 +229,7 @@ class WaveGates:
     """
 
     def __init__(
-        self, fleet: Fleet, plan: DeployPlan, acls_after_wave: Callable[[Collection[str]], None], progress: ProgressListener
+        self, fleet: Fleet, plan: ClusterPlan, acls_after_wave: Callable[[Collection[str]], None], progress: ProgressListener
     ) -> None:
         self._fleet, self._plan, self._progress = fleet, plan, progress
         quorum: Quorum | None = None  # stays None if no manager is running or there is no leader

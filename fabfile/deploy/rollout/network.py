@@ -7,13 +7,13 @@ from functools import partial
 from ...consul_client import lock
 from ...network.timing import Distance
 from ...ssh.fleet import Fleet
+from ..plan.model import ClusterPlan
 from ..plan.network import network_only_plan
-from ..plan.planner import DeployPlan
 from ..progress import ProgressListener
 from .execute import apply_on_hosts, hosts_to_lock, install_network_packages, require_new_links
 
 
-def connect_hosts(fleet: Fleet, plan: DeployPlan, command: str, progress: ProgressListener) -> tuple[Distance, ...]:
+def connect_hosts(fleet: Fleet, plan: ClusterPlan, command: str, progress: ProgressListener) -> tuple[Distance, ...]:
     """Change the firewall and the mesh on all hosts at once, wait until the new links work, and return their round trips.
 
     Raises:

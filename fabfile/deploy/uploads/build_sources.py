@@ -23,46 +23,37 @@ from ...common.formatting import Reporter, join_truncated, sanitize_line
 from ...common.paths import canonical_path
 from ...common.secret_detection import is_private_file
 from ...config.model.cluster import Cluster
-from ...config.model.service import Published, Service, Services
+from ...config.model.service import Service, Services
 from ...config.services.keys.source import SOURCE_MOUNT_PATH
 from ...config.yaml.file_reader import PathRefusedError
 from ...console.activity import collapsed_output
 from ...console.verbosity import is_verbose
-from .model import published_source_digests, published_static_digests, with_source_digests
+from .model import with_source_digests
 
 _STDERR = 2
 _PACK_HINT = "paths are relative to the directory of services.yml; use .nexusignore to exclude files"
 _OUTPUT_POLL_INTERVAL = 0.2  # seconds
 
 
-def build_and_pack_sources(
-    cluster: Cluster, services: Services, report: Reporter, published: Published | None = None
-) -> Services:
+def build_and_pack_sources(cluster: Cluster, services: Services, report: Reporter) -> Services:
     """Run the build commands, pack the sources and static files, and return the services with their checksums.
 
     Sources that depend on the hosts' architectures are left to `source_variants`.
-
-    Args:
-        published: If given, a service whose source or static files are published reuses them without a build.
 
     Raises:
         InputError: Some directories cannot be packed. The error lists all of them.
         NexusError: A build command failed.
     """
-    sources, static = published_source_digests(services, published), published_static_digests(services, published)
-    if published:  # a container's architectures follow from its images
-        reused = (published.services[name] for name in sources)
-        services = _with_architectures(services, {spec.name: spec.architectures for spec in reused if spec.image is None})
     portable = [service for service in services if not service.has_source_variants]
-    with_source = [service for service in portable if service.source and service.name not in sources]
-    with_static = [service for service in portable if service.static and service.name not in static]
+    with_source = [service for service in portable if service.source]
+    with_static = [service for service in portable if service.static]
     if not (with_source or with_static) or (file := services.source) is None:
-        return with_source_digests(services, sources, static)
+        return services
     for argv in dict.fromkeys(service.source_build for service in (*with_source, *with_static) if service.source_build):
         _run_build(argv, file.parent, report)
     packer = SourcePacker(cluster, file, report)
-    sources |= {s.name: v.sha256 for s in with_source if (v := packer.pack(s, "source", str(s.source)))}
-    static |= {s.name: v.sha256 for s in with_static if (v := packer.pack(s, "static", str(s.static)))}
+    sources = {s.name: v.sha256 for s in with_source if (v := packer.pack(s, "source", str(s.source)))}
+    static = {s.name: v.sha256 for s in with_static if (v := packer.pack(s, "static", str(s.static)))}
     packer.raise_errors()
     return with_source_digests(_with_architectures(services, packer.architectures), sources, static)
 

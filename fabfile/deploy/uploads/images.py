@@ -17,14 +17,13 @@ from ...common.scripts import load_shell_script
 from ...config.inventory.registries import docker_auth_key, image_registry
 from ...config.model.cluster import Host
 from ...config.model.image import ImagePlan, LocalImage, WorkerBuild, docker_arch
-from ...config.model.service import Services
+from ...config.model.service import Published, Services
 from ...facts.model import Facts
 from ...facts.paths import AGENT_ZIPAPP
 from ...ssh.errors import command_error
 from ...ssh.execute import CommandLimits, CommandResult
 from ...ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
 from ...ssh.remote import Remote
-from ..plan.observe import fetch_published_services
 from ..progress import ProgressListener, run_with_progress
 from .downloads import download_image
 from .model import ImageAssets, assets_to_extract, count_shared_layers, image_repository
@@ -177,7 +176,7 @@ def _run_images_script(remote: Remote, verb: str, *args: str) -> list[str]:
 
 
 def extract_assets(
-    fleet: Fleet, services: Services, hosts: Collection[Host], facts: Mapping[str, Facts], progress: ProgressListener
+    fleet: Fleet, services: Services, hosts: Collection[Host], published: Published | None, progress: ProgressListener
 ) -> None:
     """Extract the assets of new versions on all eligible workers before those versions are published.
 
@@ -187,9 +186,7 @@ def extract_assets(
     Args:
         hosts: The workers that have Docker.
     """
-    if not any(service.spec().assets for service in services):
-        return
-    pending = assets_to_extract(services, hosts, fetch_published_services(fleet, facts))
+    pending = assets_to_extract(services, hosts, published)
     if not pending:
         return
     progress.wave("service assets", pending)

@@ -110,22 +110,6 @@ def with_source_digests(
     )
 
 
-def published_static_digests(services: Services, published: Published | None) -> dict[str, str]:
-    """Return the published checksum of each service's static files."""
-    specs = _published_specs(published)
-    return {s.name: spec.static_sha256 for s in services if s.static and (spec := specs.get(s.name)) and spec.static_sha256}
-
-
-def published_source_digests(services: Services, published: Published | None) -> dict[str, str]:
-    """Return the checksum of each service's source at the last deploy, ignoring any rollback since."""
-    digests = {}
-    for service in services:
-        spec = _published_specs(published).get(service.name)
-        if service.source and spec and (sha256 := (spec.rolled_back_from or spec).source_sha256):
-            digests[service.name] = sha256
-    return digests
-
-
 def with_rolled_back_versions(services: Services, published: Published | None) -> Services:
     """Keep each rolled-back service at its previous version while services.yml still specifies the reverted one."""
     specs = _published_specs(published)

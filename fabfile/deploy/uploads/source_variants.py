@@ -26,14 +26,11 @@ def build_source_variants(
     facts: Mapping[str, Facts],
     published: Published | None,
     report: Reporter,
-    *,
-    rebuild: bool,
 ) -> Services:
     """Return the services with the version, builds and architectures of each such source.
 
     Args:
         services: The result of `build_and_pack_sources`.
-        rebuild: If false, a published version is never replaced. It gains missing architectures where that is possible.
 
     Raises:
         InputError: A directory cannot be packed.
@@ -48,13 +45,10 @@ def build_source_variants(
         if not service.has_source_variants:
             continue
         needed = _needed_architectures(service, cluster, facts, published)
-        if rebuild or not service.source_sha256:
-            specs = (*published.services.values(), *(published.needed or ()))
-            names = (spec.source_sha256 for spec in specs if spec.name == service.name)
-            entries[index] = _build(service, needed, packer, {name: known[name] for name in names if name in known})
-        elif builds := known.get(service.source_sha256):
-            entries[index] = _extend(_with_version(service, service.source_sha256, builds), needed, packer, report)
-        if service.static and not service.static_sha256:  # only now, because the build may generate the files
+        specs = (*published.services.values(), *(published.needed or ()))
+        names = (spec.source_sha256 for spec in specs if spec.name == service.name)
+        entries[index] = _build(service, needed, packer, {name: known[name] for name in names if name in known})
+        if service.static:  # only now, because the build may generate the files
             version = packer.pack(service, "static", service.static)
             packer.raise_errors()
             entries[index] = replace(entries[index], static_sha256=version.sha256 if version else "")
@@ -80,23 +74,6 @@ def _build(service: Service, architectures: Collection[str], packer: SourcePacke
     name, all_builds = name_version(builds, known.items())
     # Never use a build's checksum: a worker of another architecture may have that name from a source without `{arch}`.
     return _with_version(service, name if name in known else content_hash(builds), all_builds)
-
-
-def _extend(service: Service, needed: set[str], packer: SourcePacker, report: Reporter) -> Service:
-    """Add the missing architectures to a published version, if the local files still produce its other builds."""
-    if not (missing := needed.difference(service.architectures)):
-        return service
-    try:
-        built = _build(service, needed.union(service.architectures), packer, service.variants)
-    except NexusError:
-        packer.errors.clear()
-        reason = "it cannot be built on this machine"
-    else:
-        if built.source_sha256 == service.source_sha256:
-            return built
-        reason = "the local files differ from the deployed version"
-    report(f"warning: {service.name} cannot run on {' or '.join(sorted(missing))} yet: {reason}; run inv deploy")
-    return service
 
 
 def _with_version(service: Service, name: str, builds: Builds) -> Service:

@@ -6,7 +6,6 @@ import dataclasses
 import os
 import sys
 from collections.abc import Mapping
-from functools import partial
 from pathlib import Path
 
 from invoke.context import Context
@@ -18,11 +17,12 @@ from ...common.refusals import Refusal
 from ...config.model.cluster import ROLES, Cluster
 from ...config.model.service import Services
 from ...console.command import command
-from ...console.inputs import load_inventory, load_with_services, require_hosts_file, select_hosts
+from ...console.inputs import load_inventory, require_hosts_file, select_hosts
 from ...console.options import parse_comma_list
 from ...console.output import confirm, print_errors, print_message
+from ...consul_client.published_services import read_deployed_services
 from ...deploy.data_risks import refuse_pending_risks
-from ...deploy.operations import DeployOptions, run_deploy
+from ...deploy.operations import DeployRequest, apply_deploy, confirm_deploy, prepare_deploy, run_deploy
 from ...ssh.fleet import Fleet
 from ...state.discovery import find_entry_points
 from ...volumes import commands as volume_commands
@@ -180,21 +180,21 @@ def remove(
     debug: bool = False,
 ) -> None:
     """Drain a host, remove it from Consul and hosts.yml, and clean it. Safe to re-run if interrupted."""
-    cluster, services = _load_for_removal(inventory_)
+    cluster = _load_for_removal(inventory_)
     if all(host.name != name for host in cluster.hosts):
-        _resume_removal(cluster, services, name, dry_run, yes)
+        _resume_removal(cluster, name, dry_run, yes)
         return
     host = cluster.host(name)
     check_not_backup_destination(cluster, host)
     with Fleet(cluster) as fleet:
-        removal = plan_removal(fleet, host, dead, leave_volumes)
+        removal, services = plan_removal(fleet, host, dead, leave_volumes), _deployed_services(fleet, name)
         removal = _with_restores(removal, services, restore=restore, yes=yes, is_replaced=False)
         check_removal(removal)
         if not allow_downtime:
             check_last_balancer(removal, [service.name for service in services if service.all_routes])
             check_remaining_capacity(removal)
         remove_host(cluster.source, name, write=False)  # fail before the drain if hosts.yml cannot be edited
-        refuse_pending_risks(fleet, services, leaving=name)
+        refuse_pending_risks(fleet, leaving=name)
         show_removal(removal)
         if dry_run:
             return
@@ -206,7 +206,7 @@ def remove(
         remove_from_cluster(fleet, removal, allow_downtime)
     remove_host(cluster.source, name)
     print_message(f"removed {name} from {cluster.source.name}")
-    _finish_removal(*load_with_services(inventory_), name)
+    _finish_removal(load_inventory(inventory_), name)
 
 
 def _with_restores(removal: Removal, services: Services, *, restore: bool, yes: bool, is_replaced: bool) -> Removal:
@@ -220,15 +220,21 @@ def _restore_volumes(inventory: str, restores: Mapping[str, str], yes: bool) -> 
         volume_commands.restore_from_repository(inventory, volume, host=host, yes=yes)
 
 
-def _load_for_removal(inventory: str) -> tuple[Cluster, Services]:
-    """Load the configuration, and require the services' secrets now: the final deploy runs after the host is gone."""
+def _load_for_removal(inventory: str) -> Cluster:
+    """Load hosts.yml, and require its secrets now: the final deploy runs after the host is gone."""
     require_hosts_file(inventory)
-    cluster, services = load_with_services(inventory, warn=False)
-    require_secrets(cluster, services)
-    return cluster, services
+    cluster = load_inventory(inventory, warn=False)
+    require_secrets(cluster, Services())
+    return cluster
 
 
-def _resume_removal(cluster: Cluster, services: Services, name: str, dry_run: bool, yes: bool) -> None:
+def _deployed_services(fleet: Fleet, leaving: str) -> Services:
+    """Return the services of all applications. The host `leaving` may be dead, so it is queried last."""
+    managers = sorted(fleet.cluster.hosts_with_role("manager"), key=lambda host: host.name == leaving)
+    return read_deployed_services(fleet.select(managers))
+
+
+def _resume_removal(cluster: Cluster, name: str, dry_run: bool, yes: bool) -> None:
     """Finish removing a host that is no longer in hosts.yml. Raises InputError if Consul does not know it either."""
     with Fleet(cluster) as fleet:
         alive, drained_for = fetch_membership(fleet, name)
@@ -242,13 +248,15 @@ def _resume_removal(cluster: Cluster, services: Services, name: str, dry_run: bo
     if dry_run:
         return
     confirm(f"Deploy all hosts and purge {name} from {cluster.name}?", yes)
-    _finish_removal(cluster, services, name)
+    _finish_removal(cluster, name)
 
 
-def _finish_removal(cluster: Cluster, services: Services, name: str) -> None:
-    """Remove the host from the mesh, tokens and Consul. Does not wait for services, which may be missing its volumes."""
-    options = DeployOptions(f"host.remove {name}", yes=True, required_hosts=(), wait=False, removed_host=name)
-    run_deploy(cluster, services, cluster.hosts, options)
+def _finish_removal(cluster: Cluster, name: str) -> None:
+    """Remove the host from the mesh, tokens and Consul."""
+    request = DeployRequest(
+        command=f"host.remove {name}", hosts=cluster.hosts, required_hosts=(), removed_host=name, yes=True
+    )
+    run_deploy(cluster, request)
     with Fleet(cluster) as fleet:
         purge_host(fleet, name)
     print_message(f"{name} has left {cluster.name}")
@@ -288,7 +296,7 @@ def replace(
     debug: bool = False,
 ) -> None:
     """Replace a host of any role with a new machine of the same name. Safe to re-run if interrupted."""
-    cluster, services = _load_for_removal(inventory_)
+    cluster = _load_for_removal(inventory_)
     host = require_host(cluster, name)
     edits = hosts_replace.inventory_edits(
         cluster,
@@ -303,11 +311,11 @@ def replace(
     new = dataclasses.replace(host, **edits)  # type: ignore[arg-type]
     command = " ".join(filter(None, ("host.replace", name, address)))
     with Fleet(cluster) as fleet:
-        old = plan_removal(fleet, host, dead, leave_volumes, command)
+        old, services = plan_removal(fleet, host, dead, leave_volumes, command), _deployed_services(fleet, name)
         removal, restores = _plan_replacement(fleet, services, old, new.ssh, restore=restore, yes=yes)
         if removal:
             check_removal(removal)
-            refuse_pending_risks(fleet, services, leaving=name)
+            refuse_pending_risks(fleet, leaving=name)
             hosts_replace.show_replacement(removal, new, edits)
         else:
             print_message(f"{new.ssh} is already {name}; running the remaining steps")
@@ -317,10 +325,14 @@ def replace(
             hosts_replace.validate_new_machine(cluster, services, new, fingerprint, yes)
             confirm(f"Replace {name} with {new.ssh}?", yes)
             hosts_replace.retire_old_machine(fleet, removal, new, edits, allow_downtime)
-    cluster, services = load_with_services(inventory_)
-    hold = partial(hosts_replace.hold_empty_volumes, host=name, volumes=backed_up_volumes(old, services))
-    options = DeployOptions(command, yes=True, required_hosts=(cluster.host(name),), wait=False, on_confirmed=hold)
-    run_deploy(cluster, services, cluster.hosts, options)
+    cluster = load_inventory(inventory_)
+    request = DeployRequest(command=command, hosts=cluster.hosts, required_hosts=(cluster.host(name),), yes=True)
+    with Fleet(cluster) as fleet:
+        plan = prepare_deploy(fleet, request)
+        confirm_deploy(fleet, plan, request)
+        if plan.has_changes:
+            hosts_replace.hold_empty_volumes(fleet, name, backed_up_volumes(old, services))
+        apply_deploy(fleet, plan, request)
     hosts_replace.finish_replacement(cluster, services, old)
     print_message(f"{name} is now {new.ssh} and in service")
     _restore_volumes(inventory_, restores, yes)

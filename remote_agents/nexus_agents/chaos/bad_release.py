@@ -16,8 +16,7 @@ from pathlib import Path
 from ..common.consul import Consul, ConsulError, encode_value
 from ..protocol import keys
 from ..protocol.codec import ProtocolError, decode, encode, from_data, to_data
-from ..protocol.routes import RouteTable
-from ..protocol.spec import CheckKind, DesiredServices, ServiceSpec, content_hash
+from ..protocol.spec import CheckKind, DesiredServices, ServiceSpec
 
 FAILING_COMMAND = ("/bin/sh", "-c", "echo this version cannot start: it is a drill >&2; exit 1")
 _TIMEOUT = 5.0  # seconds per call; the fault script allows 20 s for three calls
@@ -59,9 +58,7 @@ class _PublishedServices:
     def publish(self, spec: ServiceSpec) -> None:
         """Replace one spec. Raises ConsulError if the services have changed since they were read."""
         services = {**self.specs, spec.name: spec}
-        _, table = self._consul.read(keys.ROUTES, consistent=True)
-        digest = content_hash({"services": services, "routes": from_data(RouteTable, table).routes if table else ()})
-        value = encode_value(to_data(DesiredServices(services=services, digest=digest)))
+        value = encode_value(to_data(DesiredServices(services=services)))
         self._consul.transact([{"Verb": "cas", "Key": keys.DESIRED_SERVICES, "Index": self._index, "Value": value}])
 
 

@@ -10,6 +10,7 @@ import hmac
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
+from .applications import DEFAULT_APP
 from .codec import LENIENT, OPTIONAL, TIMESTAMP, StrEnum, TracksRejected, short_text, wire
 from .spec import ServiceSpec
 
@@ -189,6 +190,8 @@ class BackupPolicy:
     every: float
     keep: float
     destinations: tuple[str, ...]  # never empty
+    app: str = field(default=DEFAULT_APP, metadata=OPTIONAL)
+    to_all: bool = field(default=False, metadata=OPTIONAL)  # `destinations` follows the repositories in hosts.yml
     dump: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # the service's `backup` command
     load: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # the service's `restore` command
     live: bool = field(default=False, metadata=OPTIONAL)

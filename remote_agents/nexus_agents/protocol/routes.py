@@ -43,7 +43,7 @@ class Route(Extensible):
     service: str
     domain: str  # can be `*.example.org`, or `*` for all other names
     path: str = "/"
-    app: str = field(default=DEFAULT_APP, metadata=OPTIONAL)  # of the service; for metrics
+    app: str = field(default=DEFAULT_APP, metadata=OPTIONAL)  # of the service
     headers: Mapping[str, str | None] = field(default_factory=dict)  # None removes a default response header
     timeout: float = 60.0  # seconds until the first byte of the response
     port: int | None = field(default=None, metadata=OPTIONAL)  # overrides the service's main port

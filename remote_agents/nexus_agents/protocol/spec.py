@@ -9,7 +9,6 @@ from dataclasses import dataclass, field, replace
 
 from .applications import DEFAULT_APP
 from .codec import (
-    LENIENT,
     OPTIONAL,
     Extensible,
     StrEnum,
@@ -338,13 +337,12 @@ class ServiceSpec(Extensible):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DesiredServices(TracksRejected):
-    """All services. The operator writes it to `keys.DESIRED_SERVICES`.
+    """The services of all applications. The operator writes it to `keys.DESIRED_SERVICES`.
 
     A service in `rejected` has an unreadable spec. It has not been removed, so its instances must keep running.
     """
 
     services: Mapping[str, ServiceSpec] = field(metadata=wire(skip_invalid=True))
-    digest: str = field(default="", metadata=LENIENT)  # content hash of the specs and the routes
 
 
 def content_hash(value: object) -> str:

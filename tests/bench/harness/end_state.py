@@ -12,13 +12,12 @@ from pathlib import Path
 from fabfile.artifacts.model import Artifact
 from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import Cluster
-from fabfile.deploy.plan.observe import probe_hosts
-from fabfile.deploy.plan.planner import plan_deploy
+from fabfile.deploy.cluster_flow import prepare_cluster
+from fabfile.deploy.plan.observe import observe_cluster
 from fabfile.facts.addresses import HostAddress
 from fabfile.facts.manifest import Directory, File, Manifest
 from fabfile.facts.paths import CONSUL_CONFIG_FILE
 from fabfile.ssh.fleet import Fleet
-from fabfile.workspace import services_file
 from tests.bench.harness.measure import Progress
 from tests.bench.harness.targets import Entry, HostFiles
 
@@ -46,9 +45,7 @@ class EndState:
 def prepare(cluster: Cluster, work: Path, progress: Progress) -> EndState:
     """Render every host's files and unpack Consul. All hosts must be reachable and have the same architecture."""
     with Fleet(cluster) as fleet:
-        plan = plan_deploy(
-            cluster, services_file.load_services_file(cluster), cluster.hosts, *probe_hosts(fleet, cluster.hosts), progress
-        )
+        plan = prepare_cluster(fleet, observe_cluster(fleet, cluster.hosts, progress, read_only=True), cluster.hosts)
     consul = plan.binaries["consul"]
     if len(consul) != 1:
         raise NexusError(f"the hosts have different architectures: {', '.join(consul)}")

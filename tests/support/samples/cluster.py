@@ -144,4 +144,4 @@ def facts_for(manifest: Manifest, **changes: Any) -> Facts:
 def as_published(services: service.Services, **fields: Any) -> service.Published:
     """Return what a cluster knows after these services were published and read back. `fields` are set on the result."""
     desired = decode(DesiredServices, encode(service.desired_services(services)))
-    return replace(service.Published(services=desired.services, digest=desired.digest), **fields)
+    return replace(service.Published(services=desired.services), **fields)

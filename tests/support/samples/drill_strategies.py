@@ -17,7 +17,7 @@ from fabfile.chaos.verdict.record import (
     Sample,
     TimelineEvent,
 )
-from fabfile.config.model.service import Objective
+from fabfile.config.model.objective import Objective
 from fabfile.health.history import LeadershipTerm, PrimaryAction, Trace
 from nexus_agents.protocol.codec import MAX_TIMESTAMP
 

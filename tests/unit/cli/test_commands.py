@@ -16,12 +16,12 @@ from fabfile.cli.arguments import OPTIONAL_POSITIONALS, REMAINDER_COMMANDS
 from fabfile.cli.help.topics import TOPICS
 from fabfile.cli.namespace import namespace
 from fabfile.cli.program import NexusProgram
-from fabfile.cluster.commands import secrets
 from fabfile.common.errors import ApplyError, HostError, InputError, MultipleErrors, RefusedError
 from fabfile.common.paths import display_path
 from fabfile.common.refusals import Refusal
 from fabfile.config.inventory import parser
 from fabfile.config.model.cluster import Host
+from fabfile.config.services.parser import parse_services
 from fabfile.console.command import command
 from fabfile.console.output import print_errors
 from fabfile.deploy import commands as deploy_commands
@@ -31,6 +31,7 @@ from fabfile.monitoring.logs import service_logs
 from fabfile.services import commands as services_commands
 from fabfile.ssh.fleet import Fleet
 from tests.support.samples.cluster import bare_facts
+from tests.support.samples.plans import application_plan
 
 HOSTS = "cluster: c\nhosts: {m1: {ssh: 192.0.2.1, roles: [manager, worker]}}\n"
 SERVICES = "services: {web: {command: run, port: 8080}}\n"
@@ -59,27 +60,16 @@ def run_failing(task: Any, *args: object, **options: object) -> int:
     return int(raised.value.code)
 
 
-@pytest.mark.parametrize(
-    ("task", "args"),
-    [
-        (deploy_commands.plan, ()),
-        (deploy_commands.deploy, ()),
-        (services_commands.deploy, ()),
-        (services_commands.scale, ("web", "2")),
-        (services_commands.stop, ("web",)),
-        (membership.add_worker, ("192.0.2.2",)),
-        (secrets.rotate, ("gossip",)),
-    ],
-)
+@pytest.mark.parametrize("task", [deploy_commands.plan, deploy_commands.deploy, services_commands.deploy])
 def test_invalid_services_file_is_reported_before_connecting(
-    directory: Path, capsys: pytest.CaptureFixture[str], task: Any, args: tuple[str, ...]
+    directory: Path, capsys: pytest.CaptureFixture[str], task: Any
 ) -> None:
     """If hosts.yml is invalid too, both errors are reported."""
     (directory / "services.yml").write_text("services: {web: {command: run, port: 0}}\n")
-    assert run_failing(task, *args) == 1
+    assert run_failing(task) == 1
     assert "error: services.yml:1: services.web.port: 0 is not a port (1-65535)" in capsys.readouterr().err
     (directory / "hosts.yml").write_text(HOSTS.replace("manager", "managr"))
-    assert run_failing(task, *args) == 1
+    assert run_failing(task) == 1
     output = capsys.readouterr().err
     assert "error: hosts.yml:2: hosts.m1.roles[0]: managr is not a role" in output
     assert "error: services.yml:1: services.web.port: 0 is not a port (1-65535)" in output
@@ -506,9 +496,13 @@ def test_short_option_means_the_same_in_every_command() -> None:
     assert len(meanings) == len(dict(meanings))
 
 
-def test_scaling_a_job_is_refused(run_command: Callable[..., tuple[int, list[str]]], directory: Path) -> None:
+def test_scaling_a_job_is_refused(
+    run_command: Callable[..., tuple[int, list[str]]], directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The error gives the real reason, not that the file cannot be edited."""
     (directory / "services.yml").write_text("services: {tick: {command: date, schedule: '@daily'}}\n")
+    deployed = application_plan(parse_services((directory / "services.yml").read_text(), Path("services.yml"))).after
+    monkeypatch.setattr(services_commands.changes, "fetch_owner", lambda *_: deployed)
     code, output = run_command("service.scale", "tick", "0", "--yes")
     assert (code, output[0]) == (1, "error: tick is a job: it runs on a schedule and has no replicas")
 

@@ -20,7 +20,7 @@ from fabfile.cli.namespace import namespace
 from fabfile.console import output
 from fabfile.dashboard.model.state import DashboardState
 from fabfile.deploy.plan.diff import diff_host
-from fabfile.deploy.plan.planner import DeployPlan
+from fabfile.deploy.plan.model import Supply
 from fabfile.deploy.views import show_plan
 from fabfile.doctor.model import Diagnostics
 from fabfile.health.model import ClusterHealth
@@ -31,9 +31,10 @@ from tests.support.golden import GOLDEN_DIR, assert_golden
 from tests.support.messages import make_spec
 from tests.support.samples import drill_records
 from tests.support.samples.backup_health import backup_health, failing_values
-from tests.support.samples.cluster import ADDRESSES, CLUSTER, CONTEXT, SECRETS, desired_manifest, facts_for
+from tests.support.samples.cluster import CLUSTER, CONTEXT, desired_manifest, facts_for
 from tests.support.samples.dashboard import applications, one_dead, six_hosts
 from tests.support.samples.diagnostics import GB, NOW, make_diagnostics
+from tests.support.samples.plans import cluster_plan, deploy_plan
 
 SNAPSHOTS = GOLDEN_DIR / "commands"
 COLUMNS = 80
@@ -170,7 +171,7 @@ def record_plan(session: Session) -> None:
     facts = {name: facts_for(desired_manifest(name)) for name in ("m1", "w1")}
     context = replace(CONTEXT, cluster=cluster)
     plans = {name: diff_host(name, desired_manifest(name, context=context), facts[name]) for name in facts}
-    show_plan(DeployPlan(cluster, facts, (), ADDRESSES, plans, {}, SECRETS, frozenset(), False, docker_installs=("w1",)))
+    show_plan(deploy_plan(cluster_plan(facts, plans, cluster=cluster, supply=Supply(docker_installs=("w1",)))))
     session.record_view("plan  # w1 has a new SSH port and needs Docker")
 
     Path("hosts.yml").write_text("cluster: prod\nhosts:\n  m1: {ssh: 198.18.0.1, roles: [managr]}\n")

@@ -16,9 +16,8 @@ from fabfile.cluster.restore_plan import RESTORE_EPOCH_GAP
 from fabfile.common.errors import HostError, NexusError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import BackupDestination
-from fabfile.config.model.service import Services
 from fabfile.consul_client import snapshots
-from fabfile.consul_client.published_backups import publish_backup_policies
+from fabfile.consul_client.published_backups import publish_repositories
 from fabfile.consul_client.snapshot_format import parse_snapshot
 from fabfile.consul_client.stored_state import NEW_MANAGERS_EPOCH_GAP
 from fabfile.deploy.rollout.new_managers import require_no_orphaned_workers, seed_epoch
@@ -193,5 +192,5 @@ def test_restore_publishes_backup_policies_and_disabling_deletes_them(hosts: Vol
     restore_snapshot(hosts.fleet, servers, None, SECRETS_WITH_KEY, hosts.messages.append)
     assert read_keys(consul)[keys.BACKUP_POLICIES]["destinations"] == ["nearby"]
     set_keys(consul, {keys.backup_report_key("w1", "data"): {}, keys.repository_ledger_key("data", "nearby"): {}})
-    publish_backup_policies(servers, without, Services())
+    publish_repositories(servers, without, now=0)
     assert list(read_keys(consul)) == [keys.EPOCH]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -11,10 +12,11 @@ from fabfile.cluster import upgrade as cluster_upgrade
 from fabfile.common.errors import HostError, RefusedError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import BinarySource, Cluster
-from fabfile.config.model.service import Services
+from fabfile.deploy.plan.model import DeployPlan
 from fabfile.workspace.hosts_file import load_hosts_file
 from tests.support.cli_types import RunCli
 from tests.support.refusals import refused
+from tests.support.samples.plans import cluster_plan, deploy_plan
 
 HOSTS = "cluster: c\nhosts:\n  m1: {ssh: a, roles: [manager]}\n"
 HOSTS_WITH_VERSION = HOSTS.replace("hosts:", 'consul: {version: "1.22.7"}\nhosts:')
@@ -29,33 +31,34 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     return load_hosts_file(None, {"HOME": "/"}, tmp_path)[0]
 
 
-def upgrade(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, error: Exception | None, confirmed: bool) -> None:
-    def deploy(target: Cluster, _: Any, __: Any, options: Any) -> None:
-        assert target.consul == BinarySource("1.22.7")
-        assert options.upgrade, "an upgrade requires a snapshot"
-        if confirmed:
-            options.on_confirmed(object())
-        if error:
-            raise error
+def upgrade(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, **steps: Mock) -> None:
+    """Upgrade a cluster whose hosts already have the version. `steps` replace those of the deploy."""
 
-    monkeypatch.setattr(cluster_upgrade, "run_deploy", deploy)
-    cluster_upgrade.run_upgrade(cluster, Services(), "consul", BinarySource("1.22.7"), cluster.hosts, True)
+    def prepare(fleet: Any, _: Any) -> DeployPlan:
+        assert fleet.cluster.consul == BinarySource("1.22.7")
+        return deploy_plan(cluster_plan({}, {}, cluster=fleet.cluster))
+
+    for name, step in {"prepare_deploy": prepare, **steps}.items():
+        monkeypatch.setattr(cluster_upgrade, name, step)
+    cluster_upgrade.run_upgrade(cluster, "consul", BinarySource("1.22.7"), cluster.hosts, True)
 
 
 def test_declined_upgrade_leaves_hosts_file_unchanged(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     with refused(Refusal.NOT_CONFIRMED):
-        upgrade(cluster, monkeypatch, RefusedError(Refusal.NOT_CONFIRMED, "not confirmed"), confirmed=False)
+        upgrade(cluster, monkeypatch, confirm_deploy=Mock(side_effect=RefusedError(Refusal.NOT_CONFIRMED, "declined")))
     assert cluster.source.read_text() == HOSTS
 
 
 def test_interrupted_upgrade_is_saved_for_the_next_deploy(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    apply = Mock(side_effect=HostError("m1", "the connection was lost"))
     with pytest.raises(HostError):
-        upgrade(cluster, monkeypatch, HostError("m1", "the connection was lost"), confirmed=True)
+        upgrade(cluster, monkeypatch, apply_deploy=apply)
+    assert apply.call_args.args[1].hosts.starts_upgrade, "an upgrade requires a snapshot"
     assert cluster.source.read_text() == HOSTS_WITH_VERSION
 
 
 def test_version_is_saved_if_all_hosts_already_run_it(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    upgrade(cluster, monkeypatch, None, confirmed=False)
+    upgrade(cluster, monkeypatch)
     assert cluster.source.read_text() == HOSTS_WITH_VERSION
 
 

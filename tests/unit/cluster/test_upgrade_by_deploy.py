@@ -11,18 +11,20 @@ import pytest
 from invoke.exceptions import Exit
 
 from fabfile.common.errors import HostError
-from fabfile.config.model.image import ImagePlan
+from fabfile.config.services.parser import parse_services
+from fabfile.deploy import application_flow, cluster_flow
+from fabfile.deploy import commands as deploy_commands
 from fabfile.deploy import operations as deploy_operations
-from fabfile.deploy.operations import _await_services
-from fabfile.deploy.plan import observe, planner
+from fabfile.deploy.plan import observe
 from fabfile.deploy.plan.diff import diff_host
+from fabfile.deploy.plan.model import Observation
 from fabfile.deploy.views import plan_lines
-from fabfile.services import commands as services_commands
 from fabfile.workspace.state import StateDirectory
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from tests.support.cli_types import RunCli
 from tests.support.messages import make_spec
-from tests.support.samples.cluster import CONTEXT, SECRETS, artifact, bare_facts, desired_manifest, facts_for, make_cluster
+from tests.support.samples.cluster import artifact, bare_facts, desired_manifest, facts_for, make_cluster
+from tests.support.samples.plans import application_plan, cluster_plan, deploy_plan
 from tests.unit.hosts.test_remove import HOSTS
 
 
@@ -36,30 +38,27 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
     plans = {"m1": diff_host("m1", desired_manifest("m1", "1.21.0"), fake.facts["m1"])}
     builds: Any = {"consul": {"amd64": artifact("consul", "1.21.0")}}
     cluster = replace(make_cluster(m1="manager", m2="manager"), state=tmp_path)
-    deploy_plan = planner.DeployPlan(cluster, fake.facts, (), CONTEXT.addresses, plans, builds, SECRETS, frozenset(), False)
-    fake.plan = deploy_plan
     fakes = {
         "Fleet": MagicMock(),
-        "probe_hosts": lambda *_: (fake.facts, ()),
-        "plan_deploy": lambda *_, **__: deploy_plan,
-        "resolve_service_images": lambda _, services, *__: (services, ImagePlan()),
-        "fetch_published_services": lambda *_: None,
+        "observe_cluster": lambda *_, **__: Observation(fake.facts),
+        "plan_cluster": lambda *_: cluster_plan(fake.facts, plans, cluster=cluster, binaries=builds),
         "fetch_consul_versions": fake.versions,
         "take_safety_snapshot": Mock(side_effect=HostError("m1", "no snapshot")),
-        "_run_passes": fake.run_passes,
-        **dict.fromkeys(
-            (
-                "push_state",
-                "_store_inventory",
-                "fetch_acl_drift",
-                "refuse_orphans_and_duplicates",
-                "refuse_unlisted_primary",
-            ),
-            Mock(),
-        ),
-        **dict.fromkeys(("ReleaseCommandRetry", "_await_services"), Mock()),
+        "_change_hosts": fake.change_hosts,
+        "push_inventory": lambda *_: (),
+        "has_leader": lambda *_, **__: False,
+        "fetch_deploy_risks": lambda *_: (),
+        "fetch_workload": lambda *_: None,
+        **dict.fromkeys(("cluster_lock", "application_lock", "hosts_to_lock", "resolve_cluster", "push_state"), MagicMock()),
+        **dict.fromkeys(("fetch_acl_drift", "refuse_orphans_and_duplicates", "refuse_unlisted_members"), Mock()),
+        **dict.fromkeys(("refuse_unlisted_primary", "_prune"), Mock()),
+        "describe_recovery": lambda _: "",
+        "_prepare_application": fake.prepare_application,
+        "retry_rollouts": fake.retry,
+        "wait_for_services": fake.wait,
     }
-    for module in (deploy_operations, observe, services_commands):
+    fakes["Fleet"].return_value.__enter__.return_value.cluster = cluster
+    for module in (deploy_commands, deploy_operations, cluster_flow, application_flow, observe):
         for name in fakes.keys() & vars(module).keys():
             monkeypatch.setattr(module, name, fakes[name])
     return fake
@@ -74,7 +73,7 @@ def test_version_jump_downgrade_or_missing_snapshot_stops_deploy(
 ) -> None:
     fake_cluster.versions.return_value = {"m1": installed}
     assert message in " ".join(run_cli(*command.split())[2].split())
-    assert not fake_cluster.run_passes.called
+    assert not fake_cluster.change_hosts.called
 
 
 @pytest.mark.parametrize("running", [{"m1": "1.20.0", "m2": "1.21.0"}, {"m1": "1.21.0", "w1": "1.22.7", "w2": "1.8.7"}])
@@ -93,33 +92,42 @@ def test_saved_version_applies_to_unreachable_but_not_wiped_servers(
     assert run_cli("deploy", "--yes")[0] == 0
 
 
+def plan_unchanged_services(**fields: Any) -> Any:
+    Path("services.yml").write_text("services: {web: {command: a}, api: {command: b}}")
+    plan = application_plan(parse_services(Path("services.yml").read_text(), Path("services.yml")), changes=(), **fields)
+    return replace(plan, before=plan.after)
+
+
 @pytest.mark.parametrize("code", [0, 1])
 def test_service_deploy_reports_success_only_after_the_wait(
     fake_cluster: Mock, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch, code: int
 ) -> None:
-    fake_cluster.versions.return_value = {"m1": "1.21.0"}
-    monkeypatch.setattr("fabfile.services.commands.wait_for_services", Mock(side_effect=Exit(code=code) if code else None))
+    fake_cluster.prepare_application.return_value = replace(plan_unchanged_services(), changes=("~ web",))
+    fake_cluster.wait.side_effect = Exit(code=code) if code else None
+    for step in ("_require_current", "store_service_files", "refuse_unplanned_risks", "_publish"):
+        monkeypatch.setattr(application_flow, step, Mock())
     result, _, stderr = run_cli("service.deploy", "--yes")
     assert (result, stderr.count("deployed: ")) == (code, 0 if code else 1)
 
 
-@pytest.mark.parametrize("has_changes", [True, False])
-@pytest.mark.parametrize("retry", [["web"], []])
-def test_failed_version_is_retried_only_on_request(
-    fake_cluster: Mock, monkeypatch: pytest.MonkeyPatch, retry: list[str], has_changes: bool
+@pytest.mark.parametrize(
+    ("command", "retried"),
+    [
+        ("deploy", ["web"]),
+        ("service.deploy", ["web"]),
+        ("service.deploy --name web", ["web"]),
+        ("service.deploy --name api", []),
+    ],
+)
+def test_failed_version_is_retried_unless_another_service_is_named(
+    fake_cluster: Mock, run_cli: RunCli, command: str, retried: list[str]
 ) -> None:
     fake_cluster.versions.return_value = {"m1": "1.21.0"}
-    plan = replace(
-        fake_cluster.plan, rollouts={"web": Rollout(revision="r2", state=RolloutState.REVERTED, previous=make_spec())}
+    plan = plan_unchanged_services(
+        rollouts={"web": Rollout(revision="r2", state=RolloutState.REVERTED, previous=make_spec())}
     )
-    assert "  > web (the deploy retries the reverted version r2)" in plan_lines(plan, diffs=False)
-    monkeypatch.setattr(
-        "fabfile.deploy.operations.plan_deploy", lambda *_, **__: plan if has_changes else replace(plan, host_plans={})
-    )
-    monkeypatch.setattr("fabfile.deploy.operations.ReleaseCommandRetry", lambda *_: Mock(names=[], retry=lambda: False))
-    monkeypatch.setattr(deploy_operations, "_await_services", _await_services)
-    monkeypatch.setattr("fabfile.deploy.operations.retry_rollouts", fake_cluster.retry)
-    options = deploy_operations.DeployOptions("deploy", yes=True, wait=False, retry=retry, on_applied=fake_cluster.applied)
-    deploy_operations.run_deploy(plan.cluster, plan.services, plan.cluster.hosts, options)
-    assert [call.args[1] for call in fake_cluster.retry.call_args_list] == [{"web": "r2"}] * len(retry)
-    assert fake_cluster.applied.call_args.args[1].updated_services == set(retry)
+    assert "  > web (the deploy retries the reverted version r2)" in plan_lines(deploy_plan(application=plan), diffs=False)
+    fake_cluster.prepare_application.return_value = plan
+    assert run_cli(*command.split(), "--yes")[0] == 0
+    assert [call.args[1] for call in fake_cluster.retry.call_args_list] == [{"web": "r2"}] * len(retried)
+    assert fake_cluster.wait.call_args.args[4] == set(retried)

@@ -12,7 +12,7 @@ import pytest
 
 from fabfile.common.errors import InputError
 from fabfile.config.inventory.parser import parse_inventory
-from fabfile.config.model.backups import backup_policies, diff_policies, policies_to_publish
+from fabfile.config.model.backups import backup_policies, diff_policies, with_repositories, with_volume_policies
 from fabfile.config.model.cluster import BackupDestination, Cluster
 from fabfile.config.model.service import Services, desired_services
 from fabfile.config.services.parser import parse_services
@@ -20,7 +20,7 @@ from fabfile.config.services.warnings import find_backup_warnings
 from fabfile.workspace.vault.backups import backup_master_key, keyring
 from fabfile.workspace.vault.service_secrets import require_secrets, set_secret
 from fabfile.workspace.vault.store import Vault
-from nexus_agents.protocol.backups import BackupPolicy, S3Key
+from nexus_agents.protocol.backups import BackupPolicies, BackupPolicy, S3Key
 from tests.support.samples.cluster import SECRETS
 
 S3 = {"s3": "https://s3.example.org/bucket/", "access_key": "ID", "secret_key": "KEY"}
@@ -44,6 +44,10 @@ def services(**entries: Any) -> Services:
 
 
 BOTH = cluster(nearby={"host": "w1", "max_size": "1.5G"}, offsite=S3)
+
+
+def after_deploy(deployed: Services, before: BackupPolicies | None, now: float) -> BackupPolicies | None:
+    return with_volume_policies(with_repositories(BOTH, before, now), deployed.app, backup_policies(BOTH, deployed), now)
 
 
 def test_destinations_are_normalized() -> None:
@@ -125,6 +129,7 @@ def test_policy_uses_the_dump_of_any_service_on_the_volume() -> None:
         every=600,
         keep=30 * 86400,
         destinations=("nearby", "offsite"),
+        to_all=True,
         dump=("dump",),
         load=("load",),
         drill_every=7 * 86400,
@@ -134,34 +139,34 @@ def test_policy_uses_the_dump_of_any_service_on_the_volume() -> None:
 
 def test_new_destination_or_drill_is_not_overdue_at_once() -> None:
     nearby = POLICY | {"to": ["nearby"]}
-    first = policies_to_publish(BOTH, services(db=entry(nearby)), None, 1)
+    first = after_deploy(services(db=entry(nearby)), None, 1)
     for policy in (POLICY, nearby | {"drill": "1d"}):
-        second = policies_to_publish(BOTH, services(db=entry(policy)), first, 2)
+        second = after_deploy(services(db=entry(policy)), first, 2)
         assert second
         assert (second.since, second.volumes["data"].since) == (1, 2)
     assert first
-    extended = policies_to_publish(BOTH, Services(), replace(first, destinations=("nearby",)), 3)
+    extended = with_repositories(BOTH, replace(first, destinations=("nearby",)), 3)
     assert extended
     assert extended.since == 3
 
 
 def test_plan_lines_and_start_times() -> None:
-    first = policies_to_publish(BOTH, services(db=entry()), None, 1)
-    assert diff_policies(first, policies_to_publish(BOTH, services(db=entry()), first, 2)) == ()
-    second = policies_to_publish(BOTH, services(db=entry(POLICY | {"keep": "7d"}), web=entry(source="new")), first, 2)
+    first = after_deploy(services(db=entry()), None, 1)
+    assert diff_policies(first, after_deploy(services(db=entry()), first, 2)) == ()
+    second = after_deploy(services(db=entry(POLICY | {"keep": "7d"}), web=entry(source="new")), first, 2)
     assert second
     assert (second.since, second.volumes["data"].since, second.volumes["new"].since) == (1, 1, 2)
     assert diff_policies(first, second) == (
         "~ volume data: a short stop every 10m to nearby and offsite, retained for 7d",
         "+ volume new: a short stop every 10m to nearby and offsite, retained for 30d",
     )
-    assert [line[0] for line in diff_policies(first, policies_to_publish(cluster(), Services(), first, 2))] == ["-"] * 3
+    assert [line[0] for line in diff_policies(first, with_repositories(cluster(), first, 2))] == ["-"] * 3
 
 
 def test_volumes_keep_their_policies_without_a_services_file() -> None:
-    before = policies_to_publish(BOTH, services(db=entry(POLICY | {"to": "nearby"})), None, 1)
-    assert policies_to_publish(BOTH, Services(), before, 2) == before
-    after = policies_to_publish(cluster(offsite=S3), Services(), before, 2)
+    before = after_deploy(services(db=entry(POLICY | {"to": "nearby"})), None, 1)
+    assert with_repositories(BOTH, before, 2) == before
+    after = with_repositories(cluster(offsite=S3), before, 2)
     assert after
     assert after.volumes["data"].destinations == ("offsite",)
 

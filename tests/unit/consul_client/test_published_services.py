@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -24,7 +22,7 @@ from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, Replicas, VolumeMount
 from nexus_agents.protocol.volumes import VolumePlacement
 from tests.support.consul.kv_entries import entry, to_api
-from tests.support.samples.cluster import as_published
+from tests.support.samples.plans import published_applications
 
 HEADERS = {"X-Consul-Index": "1"}
 SOURCE = Path("/ops/services.yml")
@@ -46,22 +44,18 @@ WEB, API = service("web"), service("api")
 
 def test_identical_services_have_no_diff() -> None:
     """Order and line numbers do not matter."""
-    published = as_published(services(WEB, API))
+    published = published_applications(services(WEB, API))
     assert diff_services(published, services(WEB, API)) == ()
     assert diff_services(published, services(API, service("web", line=7))) == ()
 
 
-def test_equal_digest_skips_the_comparison() -> None:
-    assert diff_services(Published(digest=desired_services(services(WEB)).digest), services(WEB)) == ()
-
-
-def test_missing_file_removes_nothing_but_empty_file_removes_all() -> None:
-    published = as_published(services(WEB, API))
-    assert diff_services(published, Services()) == ()
+def test_empty_file_removes_all_services_of_its_application() -> None:
+    published = published_applications(services(WEB, API))
+    assert diff_services(published, replace(services(), app="shop")) == ()
     assert sorted(diff_services(published, services())) == ["- api", "- web"]
 
 
-@pytest.mark.parametrize("published", [None, Published(), Published(digest="other")])
+@pytest.mark.parametrize("published", [None, Published()])
 def test_all_services_are_new_if_none_are_published(published: Published | None) -> None:
     """The same applies if no manager responds. The order is that of the file."""
     assert diff_services(published, services(WEB, API)) == ("+ web", "+ api")
@@ -91,7 +85,7 @@ def test_empty_file_and_empty_cluster_have_no_diff(published: Published | None) 
 )
 def test_diff_distinguishes_new_version_from_placement(changed: dict[str, Any], summary: str) -> None:
     """Only the replica count and the labels can change without replacing instances."""
-    [line] = diff_services(as_published(services(WEB, API)), services(service("web", **changed), API))
+    [line] = diff_services(published_applications(services(WEB, API)), services(service("web", **changed), API))
     keys = sorted({"env": "env.A", "memory_mb": "memory"}.get(key, key) for key in changed)
     assert line == f"~ web ({summary}); changed: {', '.join(keys)}"
 
@@ -103,9 +97,10 @@ def test_route_only_change_is_reported(changed: dict[str, Any]) -> None:
     """No instance changes, but the routes must be published."""
     before = ServiceRoute(domain="example.org")
     after = replace(before, **changed)
-    assert diff_services(as_published(services(service("web", route=before))), services(service("web", route=after))) == (
-        "~ routes",
+    lines = diff_services(
+        published_applications(services(service("web", route=before))), services(service("web", route=after))
     )
+    assert {line.split()[1] for line in lines} == {"route"}
 
 
 @pytest.mark.parametrize(
@@ -128,7 +123,8 @@ def test_domain_change_updates_http_check_without_new_revision(before: str | Non
         )
         for d in (before, after)
     )
-    assert diff_services(as_published(services(first)), services(second)) == (line,)
+    lines = diff_services(published_applications(services(first)), services(second))
+    assert [found for found in lines if found.split()[1] != "route"] == [line]
     assert first.revision == second.revision
     assert service("web", domain="a.test").spec().check_host is None
 
@@ -136,7 +132,11 @@ def test_domain_change_updates_http_check_without_new_revision(before: str | Non
 def test_diff_lists_added_then_changed_then_removed() -> None:
     before = services(WEB, service("old"))
     after = services(service("new"), service("web", env={"A": "1"}))
-    assert diff_services(as_published(before), after) == ("+ new", f"~ web ({NEW_VERSION}); changed: env.A", "- old")
+    assert diff_services(published_applications(before), after) == (
+        "+ new",
+        f"~ web ({NEW_VERSION}); changed: env.A",
+        "- old",
+    )
 
 
 def test_spec_from_another_release_is_compared() -> None:
@@ -144,9 +144,7 @@ def test_spec_from_another_release_is_compared() -> None:
     data, desired = to_data(WEB.spec()), services(service("web", labels={"disk": "ssd"}))
 
     def line(spec: dict[str, Any]) -> str:
-        [difference] = diff_services(
-            read_response(200, json.dumps({"digest": "old", "services": {"web": spec}}).encode()), desired
-        )
+        [difference] = diff_services(read({keys.DESIRED_SERVICES: {"services": {"web": spec}}}), desired)
         return difference
 
     del data["labels"]
@@ -172,12 +170,14 @@ SERVICES = st.lists(
 
 @given(SERVICES, SERVICES)
 def test_diff_has_one_line_per_changed_service(before: Services, after: Services) -> None:
-    """The diff is empty exactly if the digests are equal."""
-    published = as_published(before)
+    """The diff is empty exactly if the specs and routes are equal."""
+    published = published_applications(before)
     lines = diff_services(published, after)
-    assert (lines == ()) == (published.digest == desired_services(after).digest)
+    assert (lines == ()) == (
+        (desired_services(before), desired_routes(before)) == (desired_services(after), desired_routes(after))
+    )
     old, new = {s.name: s for s in before}, {s.name: s for s in after}
-    signs = {line.split()[1]: line[0] for line in lines if line != "~ routes"}
+    signs = {line.split()[1]: line[0] for line in lines if line.split()[1] != "route"}
     assert {n for n, sign in signs.items() if sign == "+"} == new.keys() - old.keys()
     assert {n for n, sign in signs.items() if sign == "-"} == old.keys() - new.keys()
     changed = {n for n in old.keys() & new.keys() if old[n].spec() != new[n].spec()}
@@ -186,30 +186,24 @@ def test_diff_has_one_line_per_changed_service(before: Services, after: Services
 
 @given(SERVICES, SERVICES)
 def test_diff_is_empty_after_publishing(before: Services, after: Services) -> None:
-    assert diff_services(as_published(after), after) == ()
+    assert diff_services(published_applications(after), after) == ()
     assert diff_services(None, before) == tuple(f"+ {s.name}" for s in before)
 
 
-def listing(value: bytes, key: str = keys.DESIRED_SERVICES) -> bytes:
-    return encode([to_api(entry(key, value))])
-
-
-def fake_server(request: Callable[..., HttpResponse]) -> Any:
-    return SimpleNamespace(host=SimpleNamespace(name="m1"), token=None, http=SimpleNamespace(request=request))
+def read(values: dict[str, Any], status: int = 200) -> Published | None:
+    """Read from a server that has these KV values, and answers only one request."""
+    results = [{"KV": to_api(entry(key, value))} for key, value in values.items()]
+    responses = [HttpResponse(status, HEADERS, encode({"Results": results or None}))]
+    http = SimpleNamespace(request=lambda *_: responses.pop())
+    server: Any = SimpleNamespace(host=SimpleNamespace(name="m1"), token=None, http=http)
+    return read_published_services([server])
 
 
 def test_hosts_are_read_without_a_request_of_their_own() -> None:
     hosts = DesiredHosts(range="10.77.0.0/16", hosts={})
-    responses = [HttpResponse(200, HEADERS, listing(encode(hosts), keys.DESIRED_HOSTS))]
-    server = fake_server(lambda *_: responses.pop())
-    published = read_published_services([server])
+    published = read({keys.DESIRED_HOSTS: hosts})
     assert published is not None
-    assert (published, published.hosts) == (Published(), hosts)
-
-
-def read_response(status: int, body: bytes) -> Published | None:
-    server = fake_server(lambda *_: HttpResponse(status, HEADERS, listing(body)))
-    return read_published_services([server])
+    assert (published.services, published.hosts) == ({}, hosts)
 
 
 @pytest.mark.parametrize(
@@ -227,25 +221,21 @@ def read_response(status: int, body: bytes) -> Published | None:
 )
 def test_corrupt_published_value_reads_as_unknown(value: str) -> None:
     """A deploy then publishes again."""
-    assert read_response(200, value.encode()) is None
+    assert read({keys.DESIRED_SERVICES: value.encode()}) is None
 
 
 @pytest.mark.parametrize(
     "damage", [1, {"port": "x"}, {"ports": [{"host": "x"}]}, {"labels": []}, {"ports": {"host": 1}}, {"env": {"A": 1}}]
 )
 def test_corrupt_spec_does_not_hide_other_services_or_volumes(damage: Any) -> None:
-    """A deploy publishes it again although the digest matches."""
+    """A deploy publishes it again."""
     desired = services(WEB, service("db"))
     value = to_data(desired_services(desired))
     value["services"]["db"] = value["services"]["db"] | damage if isinstance(damage, dict) else damage
-    placements = [to_api(entry(keys.volume_key("data"), VolumePlacement(host="w1")))]
-
-    def request(_: str, path: str, *__: Any) -> HttpResponse:
-        return HttpResponse(200, HEADERS, encode(placements) if keys.VOLUMES in path else listing(encode(value)))
-
-    server = fake_server(request)
-    published = read_published_services([server])
-    assert published == Published(services={"web": WEB.spec()}, volume_hosts={"data": "w1"}, unreadable=("db",))
+    published = read({keys.DESIRED_SERVICES: value, keys.volume_key("data"): VolumePlacement(host="w1")})
+    assert published == Published(
+        services={"web": WEB.spec()}, routes=(), volume_hosts={"data": "w1"}, unreadable={"db": "default"}
+    )
     assert diff_services(published, desired) == ("+ db",)
     assert diff_services(published, services(WEB)) == ("- db",)
 
@@ -254,15 +244,11 @@ def test_corrupt_anonymous_volumes_do_not_hide_services_or_volumes() -> None:
     """They only cause a warning, but a deploy needs the volumes' hosts to refuse a change of role."""
     db = service("db", volumes=(VolumeMount(source="data", target="/x"),))
     stored = {
-        keys.DESIRED: entry(keys.DESIRED_SERVICES, desired_services(services(replace(db, image="db:1", command=None)))),
-        keys.VOLUMES: entry(keys.volume_key("data"), VolumePlacement(host="w1")),
-        keys.ANONYMOUS_VOLUMES: entry(keys.ANONYMOUS_VOLUMES, b"no json"),
+        keys.DESIRED_SERVICES: desired_services(services(replace(db, image="db:1", command=None))),
+        keys.volume_key("data"): VolumePlacement(host="w1"),
+        keys.ANONYMOUS_VOLUMES: b"no json",
     }
-
-    def request(_: str, path: str, *__: Any) -> HttpResponse:
-        return HttpResponse(200, HEADERS, encode([to_api(found) for key, found in stored.items() if key in path]))
-
-    published = read_published_services([fake_server(request)])
+    published = read(stored)
     assert published is not None
     assert (list(published.services), published.volume_hosts, published.anonymous_volumes) == (["db"], {"data": "w1"}, {})
 
@@ -270,25 +256,14 @@ def test_corrupt_anonymous_volumes_do_not_hide_services_or_volumes() -> None:
 def test_published_services_round_trip() -> None:
     """A missing key means that nothing was published. A failed request means unknown."""
     published = desired_services(services(WEB, service("cron")))
-    assert read_response(200, encode(published)) == Published(services=published.services, digest=published.digest)
-    assert (read_response(404, b""), read_response(500, b"No cluster leader")) == (Published(), None)
+    assert read({keys.DESIRED_SERVICES: published}) == Published(services=published.services, routes=())
+    assert (read({}), read({}, status=500)) == (Published(routes=()), None)
 
 
 def test_removed_basic_auth_is_reported_alongside_other_changes() -> None:
     """It must be visible next to a new version, and when the route moves to another domain."""
     before = services(service("web", route=ServiceRoute(domain="a.test", basic_auth={"me": "PW"})))
-
-    def request(_: str, path: str, *__: Any) -> HttpResponse:
-        return HttpResponse(
-            200,
-            HEADERS,
-            listing(encode(desired_routes(before)), keys.ROUTES)
-            if "routes" in path
-            else listing(encode(desired_services(before))),
-        )
-
-    server = fake_server(request)
-    published = read_published_services([server], with_routes=True)
+    published = read({keys.DESIRED_SERVICES: desired_services(before), keys.ROUTES: desired_routes(before)})
     opened = diff_services(published, services(service("web", domain="a.test", env={"A": "hidden"})))
     assert opened == (f"~ web ({NEW_VERSION}); changed: env.A", "~ route a.test/ of web: basic_auth removed")
     moved = diff_services(published, services(service("web", domain="b.test")))

@@ -17,6 +17,7 @@ from fabfile.deploy.views import show_risks
 from fabfile.volumes.risks import DataRisk, RiskKind
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, desired_manifest, facts_for
+from tests.support.samples.plans import application_plan, deploy_plan
 from tests.unit.deploy.desired.test_backups import CONTEXT
 
 RISKS = [DataRisk(RiskKind.REMOVE, (name,), "") for name in "ab"]
@@ -61,7 +62,7 @@ def test_no_prompt_with_yes_or_in_other_commands(type_in: Keyboard, named: list[
 
 def test_nothing_is_published_unchecked() -> None:
     with refused(Refusal.NO_LEADER):
-        refuse_unplanned_risks([], CLUSTER, Services(), ())
+        refuse_unplanned_risks([], deploy_plan(application=application_plan(Services())))
 
 
 @pytest.mark.parametrize("host", ["m1", "w1", "lb1"])

@@ -22,16 +22,17 @@ from fabfile.config.model.secrets import Secrets, ServiceSecret, ServiceSecrets
 from fabfile.config.model.service import Service, Services
 from fabfile.deploy import commands as deploy_commands
 from fabfile.deploy import plan_file
-from fabfile.deploy.operations import DeployOptions
+from fabfile.deploy.operations import DeployRequest
 from fabfile.deploy.plan.diff import diff_host
-from fabfile.deploy.plan.planner import DeployPlan
+from fabfile.deploy.plan.model import DeployPlan
 from fabfile.deploy.progress_views import JsonProgress
 from fabfile.facts.manifest import Manifest, text_file
 from fabfile.facts.model import Facts
 from nexus_agents.protocol.spec import CheckKind, HealthCheck
 from tests.support.cli_types import RunCli
 from tests.support.refusals import refused
-from tests.support.samples.cluster import ADDRESSES, CLUSTER, SECRETS, bare_facts, desired_manifest, facts_for
+from tests.support.samples.cluster import CLUSTER, SECRETS, bare_facts, desired_manifest, facts_for
+from tests.support.samples.plans import application_plan, cluster_plan, deploy_plan
 
 PASSWORD = "hunter2"
 
@@ -43,11 +44,17 @@ def make_plan(tmp_path: Path) -> Callable[..., DeployPlan]:
     cluster = replace(CLUSTER, source=tmp_path / "hosts.yml", state=tmp_path / "state")
     secrets = replace(SECRETS, services=ServiceSecrets("ab" * 32, 1, {"DB": ServiceSecret(PASSWORD, 1, 1)}))
 
-    def make(facts: dict[str, Facts] | None = None, plan_secrets: Secrets = secrets, **changes: Any) -> DeployPlan:
+    def make(
+        facts: dict[str, Facts] | None = None,
+        plan_secrets: Secrets = secrets,
+        service_changes: tuple[str, ...] = ("+ web",),
+        services: Services | None = None,
+        **fields: Any,
+    ) -> DeployPlan:
         all_facts = {"w1": bare_facts(), "m1": facts_for(desired_manifest("m1", "1.17.0")), **(facts or {})}
         plans = {name: diff_host(name, desired_manifest(name), all_facts[name]) for name in ("w1", "m1")}
-        fields = {"service_changes": ("+ web",), **changes}
-        return DeployPlan(cluster, all_facts, (), ADDRESSES, plans, {}, plan_secrets, frozenset(), False, **fields)  # type: ignore[arg-type]
+        hosts = cluster_plan(all_facts, plans, cluster=cluster, secrets=plan_secrets, **fields)
+        return deploy_plan(hosts, application_plan(services or Services(), secrets=plan_secrets, changes=service_changes))
 
     return make
 
@@ -84,9 +91,9 @@ def test_unchanged_or_partly_applied_plan_is_accepted(make_plan: Callable[..., D
     assert check(make_plan({"w1": interrupted})) == ""
     finished = {name: facts_for(desired_manifest(name)) for name in ("m1", "w1")}
     assert check(make_plan(finished, service_changes=())) == ""
-    check = save_plan(replace(make_plan(), acl_stale=True), tmp_path)
-    assert check(replace(make_plan(), acl_stale=True, acl_drift=("+ token agent/w1",))) == ""
-    assert "Consul's ACL" in save_plan(make_plan(), tmp_path)(replace(make_plan(), acl_stale=True))
+    check = save_plan(make_plan(acl_stale=True), tmp_path)
+    assert check(make_plan(acl_stale=True, acl_drift=("+ token agent/w1",))) == ""
+    assert "Consul's ACL" in save_plan(make_plan(), tmp_path)(make_plan(acl_stale=True))
 
 
 def test_change_since_plan_is_refused_and_named(make_plan: Callable[..., DeployPlan], tmp_path: Path) -> None:
@@ -119,11 +126,11 @@ def test_changed_inputs_are_refused_and_named(
 ) -> None:
     """The inputs are hosts.yml, each service secret, the cluster secrets and the toolkit version."""
     first = make_plan()
-    check = save_plan(first, tmp_path)
-    assert first.secrets.services is not None
-    other = replace(first.secrets.services, values={"DB": ServiceSecret("another", 2, 2)})
-    assert "the secret DB has changed" in check(make_plan(plan_secrets=replace(first.secrets, services=other)))
-    rotated = check(make_plan(plan_secrets=replace(first.secrets, serial=2)))
+    check, secrets = save_plan(first, tmp_path), first.flows[0].secrets
+    assert secrets.services is not None
+    other = replace(secrets.services, values={"DB": ServiceSecret("another", 2, 2)})
+    assert "the secret DB has changed" in check(make_plan(plan_secrets=replace(secrets, services=other)))
+    rotated = check(make_plan(plan_secrets=replace(secrets, serial=2)))
     assert "the cluster secrets differ" in rotated
     assert len(rotated.splitlines()) == 2, "changes derived from the secrets must not be listed too"
     first.cluster.source.write_text("cluster: prod  # \n")
@@ -141,7 +148,8 @@ def test_plan_file_contains_no_secret_or_unkeyed_digest(make_plan: Callable[...,
     assert hashlib.sha256(PASSWORD.encode()).hexdigest()[:32] not in text
     before = json.loads(text)["inputs"]["the secret DB"]
     save_plan(
-        make_plan(plan_secrets=replace(make_plan().secrets, authority=replace(SECRETS.authority, key="OTHER"))), tmp_path
+        make_plan(plan_secrets=replace(make_plan().flows[0].secrets, authority=replace(SECRETS.authority, key="OTHER"))),
+        tmp_path,
     )
     assert json.loads((tmp_path / "plan.bin").read_text())["inputs"]["the secret DB"] != before
 
@@ -173,8 +181,8 @@ def test_deploy_json_prints_one_object_per_line(run_cli: RunCli, tmp_path: Path,
     assert json.loads(out)["error"]
     Path("hosts.yml").write_text("cluster: c\nhosts:\n  m1: {ssh: 192.0.2.1, roles: [manager]}\n")
 
-    def fake_deploy(_: object, __: object, ___: object, options: DeployOptions) -> None:
-        progress = options.progress
+    def fake_deploy(_: object, request: DeployRequest) -> None:
+        progress = request.progress
         assert isinstance(progress, JsonProgress)
         progress.wave("managers", ["m1"])
         progress.step("m1", "put /etc/a")
@@ -189,39 +197,23 @@ def test_deploy_json_prints_one_object_per_line(run_cli: RunCli, tmp_path: Path,
     assert (code, events[-1]["code"], events[2]["text"]) == (0, 0, "disk full")
 
 
-def test_example_workflow_runs_only_pinned_code(tmp_path: Path) -> None:
-    """Actions and the toolkit are selected by commit hash, and the installation runs before any step with a secret."""
-    jobs = yaml.safe_load((RESOURCES_DIR / "docs/examples/github/deploy.yml").read_text())["jobs"]
-    install = jobs["plan"]["steps"][0]
-    assert "secrets." not in str(install)
-    for job in jobs.values():
-        first, *rest = job["steps"]
-        assert first == install
-        assert [step for step in rest if "install" in step.get("run", "")] == []
-        assert {len(step["uses"].partition("@")[2]) for step in rest if "uses" in step} == {40}
+def test_example_workflow_deploys_with_pinned_code_and_one_secret(tmp_path: Path) -> None:
+    """Actions and the toolkit are selected by commit hash, and the installation runs before the step with the secret."""
+    text = (RESOURCES_DIR / "docs/examples/github/deploy.yml").read_text()
+    install, checkout, deploy = yaml.safe_load(text)["jobs"]["deploy"]["steps"]
+    assert (text.count("secrets."), "secrets." in str(deploy), len(checkout["uses"].partition("@")[2])) == (1, True, 40)
 
-    def run(script: str, commit: str = "") -> subprocess.CompletedProcess[str]:
-        env = {"PATH": os.environ["PATH"], "RUNNER_TEMP": str(tmp_path), "GITHUB_PATH": "path"}
-        env |= {"NEXUS_REPOSITORY": str(tmp_path / "origin"), "NEXUS_COMMIT": commit}
-        return subprocess.run(["bash", "-ec", script], cwd=tmp_path, env=env, capture_output=True, text=True)
+    def run(script: str, **variables: str) -> str:
+        env = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), **variables}
+        return subprocess.run(
+            ["bash", "-ec", script], cwd=tmp_path, env=env, capture_output=True, text=True, check=True
+        ).stdout
 
     pinned = run("""
-        git init -q -b main origin; cd origin; git config user.name x; git config user.email x
-        echo 'echo pinned "$@"' >inv; chmod +x inv; git add inv; git commit -qm 1; git rev-parse HEAD
+        echo host >known_hosts; git init -q -b main origin; cd origin; git config user.name x; git config user.email x
+        echo 'echo pinned "$@"; cat ~/.ssh/* || :' >inv; chmod +x inv; git add inv; git commit -qm 1; git rev-parse HEAD
         echo 'echo newer' >inv; git commit -qam 2
-    """).stdout.strip()
-    assert "must be a full commit hash" in run(install["run"], "main").stderr
-    assert run(install["run"] + '"$(cat path)/nexus" plan', pinned).stdout == "pinned plan\n"
-
-
-def test_example_workflow_uses_existing_commands_and_options(run_cli: RunCli) -> None:
-    jobs = yaml.safe_load((RESOURCES_DIR / "docs/examples/github/deploy.yml").read_text())["jobs"]
-    scripts = [step.get("run", "") for job in jobs.values() for step in job["steps"]]
-    lines = [
-        line.strip().removeprefix("nexus ") for text in scripts for line in text.splitlines() if line.strip()[:6] == "nexus "
-    ]
-    assert len(lines) == 3
-    for line in lines:
-        args = [word.strip('"') for word in line.partition(" >")[0].split()]
-        code, _, err = run_cli(*args, "--inventory", "/none")
-        assert (code, "/none: not found" in err or "plan.bin: not found" in err) == (1, True), err
+    """).strip()
+    run(install["run"], REPOSITORY=str(tmp_path / "origin"), COMMIT=pinned)
+    assert run(deploy["run"], SSH_KEY="key") == "pinned deploy --yes\nkey\nhost\n"
+    assert (tmp_path / ".ssh/id_ed25519").stat().st_mode & 0o077 == 0

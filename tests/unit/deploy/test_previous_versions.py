@@ -3,28 +3,33 @@
 from __future__ import annotations
 
 import base64
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
-from fabfile.common.errors import InputError, NexusError
+from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.routes import ServiceRoute
-from fabfile.config.model.service import Published, Service, Services, desired_routes, desired_services
+from fabfile.config.model.service import Service, Services, desired_routes, desired_services
 from fabfile.config.model.service_diff import diff_services
 from fabfile.consul_client import api
 from fabfile.consul_client.api import Consul, ConsulApiError
+from fabfile.consul_client.kv import CheckSession
+from fabfile.consul_client.published_services import fetch_published_services
 from fabfile.deploy.previous_versions import (
-    apply_service_rollback,
+    ServiceRollback,
     can_roll_back,
     plan_service_rollback,
     retry_rollouts,
     save_previous_versions,
 )
 from fabfile.deploy.uploads.model import with_rolled_back_versions
+from fabfile.services import changes
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import decode, encode
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
@@ -71,13 +76,14 @@ class FakeConsul(Consul):
         if path == "/v1/health/state/any":
             return [{"Node": "w1", "CheckID": "serfHealth", "ServiceID": "", "Status": "passing"}]
         prefixes = tuple(operation["KV"]["Key"] for operation in body)
-        return {"Results": [{"KV": to_api(entry(k, v))} for k, (_, v) in self.values.items() if k.startswith(prefixes)]}
+        found = (to_api(entry(k, v)) | {"ModifyIndex": i} for k, (i, v) in self.values.items() if k.startswith(prefixes))
+        return {"Results": [{"KV": item} for item in found]}
 
     def apply(self, operations: list[dict[str, Any]]) -> dict[str, Any]:
         writes = [operation["KV"] for operation in operations]
-        if any(w["Verb"] == "cas" and w["Index"] != self.values[w["Key"]][0] for w in writes):
+        if any(w["Verb"] == "cas" and w["Index"] != self.values.get(w["Key"], (0,))[0] for w in writes):
             raise ConsulApiError(self.host, "/v1/txn", 409, "")
-        for write in writes:
+        for write in (w for w in writes if "Value" in w):
             self.put(write["Key"], base64.b64decode(write["Value"]))
         return {}
 
@@ -112,7 +118,14 @@ def store(monkeypatch: pytest.MonkeyPatch) -> Any:
     monkeypatch.setattr(api, "Consul", lambda remote: remote)
     store: Any = FakeConsul()
     store.host = type("Host", (), {"name": "m1"})()  # a Remote has a Host here, not a name
+    monkeypatch.setattr(changes, "manager_remotes", lambda fleet: [fleet])
+    monkeypatch.setattr(changes, "application_lock", lambda *_: nullcontext(Mock(fence=CheckSession("lock", "session"))))
     return store
+
+
+def roll_back(store: Any, planned: ServiceRollback) -> None:
+    before = planned.application
+    changes.publish_service(store, planned.service, before, before.with_spec(planned.spec), "rollback", planned.writes)
 
 
 def test_rollback_restores_previous_version_and_is_reversible(store: Any) -> None:
@@ -122,13 +135,13 @@ def test_rollback_restores_previous_version_and_is_reversible(store: Any) -> Non
     store.deploy(NEW, other)
     planned = plan_service_rollback(store, "web")
     assert planned.changed_keys == ("env",)
-    apply_service_rollback(store, planned)
-    published = Published(services=store.desired().services, digest=store.desired().digest)
+    roll_back(store, planned)
+    published = fetch_published_services([store])
     store.run()
     assert {name: spec.env for name, spec in published.services.items()} == {"web": {"A": "1"}, "api": {"A": "1"}}
     configured = Services((NEW, other), Path("/ops/services.yml"))
     assert diff_services(published, with_rolled_back_versions(configured, published)) == ()
-    apply_service_rollback(store, plan_service_rollback(store, "web"))
+    roll_back(store, plan_service_rollback(store, "web"))
     assert store.desired() == desired_services(configured)
 
 
@@ -138,7 +151,7 @@ def test_rollback_is_refused_after_concurrent_deploy(store: Any) -> None:
     planned = plan_service_rollback(store, "web")
     store.deploy(replace(NEW, env={"A": "3"}))
     with refused(Refusal.CONCURRENT_CHANGE):
-        apply_service_rollback(store, planned)
+        roll_back(store, planned)
     assert store.desired().services["web"].env == {"A": "3"}
 
 
@@ -147,7 +160,7 @@ def test_rollback_skips_unhealthy_versions(store: Any) -> None:
     store.deploy(OLD)
     store.deploy(NEW, status="critical")
     store.deploy(replace(NEW, env={"A": "3"}), status="critical")
-    apply_service_rollback(store, plan_service_rollback(store, "web"))
+    roll_back(store, plan_service_rollback(store, "web"))
     assert store.desired().services["web"].env == {"A": "1"}
 
 
@@ -166,8 +179,8 @@ def test_rollback_does_not_drop_unreadable_service(store: Any) -> None:
     store.deploy(OLD)
     store.deploy(NEW)
     store.put(keys.DESIRED_SERVICES, encode({"services": {**store.desired().services, "api": {"name": "api", "port": "x"}}}))
-    with pytest.raises(NexusError, match="the services in Consul"):
-        plan_service_rollback(store, "web")
+    roll_back(store, plan_service_rollback(store, "web"))
+    assert (store.desired().services["web"].env, [entry.key for entry in store.desired().rejected]) == (OLD.env, ["api"])
 
 
 def test_can_roll_back_only_to_an_older_usable_version(store: Any) -> None:
@@ -178,7 +191,7 @@ def test_can_roll_back_only_to_an_older_usable_version(store: Any) -> None:
     store.deploy(NEW, status="critical")
     assert can_roll_back([store], "web")
     assert not can_roll_back([], "web")
-    apply_service_rollback(store, plan_service_rollback(store, "web"))
+    roll_back(store, plan_service_rollback(store, "web"))
     assert not can_roll_back([store], "web")
 
 
@@ -203,7 +216,7 @@ def test_rollback_while_reverted_keeps_the_running_version(store: Any) -> None:
     deploy_reverted(store, NEW)
     planned = plan_service_rollback(store, "web")
     assert (planned.is_running, planned.spec.revision) == (True, OLD.revision)
-    apply_service_rollback(store, planned)
+    roll_back(store, planned)
     with refused(Refusal.NO_PREVIOUS_VERSION):
         plan_service_rollback(store, "web")
 

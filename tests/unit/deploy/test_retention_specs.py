@@ -17,7 +17,7 @@ def spec(revision: str, name: str = "web") -> ServiceSpec:
 
 
 VALUES = {
-    keys.DESIRED_SERVICES: encode(DesiredServices(services={"web": spec("1")}, digest="")),
+    keys.DESIRED_SERVICES: encode(DesiredServices(services={"web": spec("1")})),
     keys.previous_version_key("web"): encode(spec("2")),
     keys.rollout_key("web"): encode(Rollout(revision="1", state=RolloutState.REVERTED, previous=spec("3"))),
     keys.assignment_key("w1"): encode(Assignment(epoch=1, services={"web": spec("4")})),

@@ -10,7 +10,7 @@ import pytest
 from invoke.exceptions import Exit
 
 from fabfile.config.services.parser import parse_services
-from fabfile.deploy import release_commands
+from fabfile.deploy import application_flow, release_commands
 from fabfile.deploy import wait as deploy_wait
 from fabfile.deploy.wait import wait_for_services
 from fabfile.health import wait as health_wait
@@ -23,6 +23,7 @@ from nexus_agents.protocol.reports import InstanceState
 from nexus_agents.protocol.rollouts import FailureCause, Rollout, RolloutFailure, RolloutState
 from tests.support.consul.kv_entries import entry
 from tests.support.samples.dashboard import SIX_HOSTS
+from tests.support.samples.plans import application_plan
 from tests.unit.health.test_services import checks, kv, report, spec
 
 SERVICES = parse_services('{"services": {"web": {"command": "a"}, "slow": {"command": "b"}}}', Path("services.yml"))
@@ -211,8 +212,12 @@ def test_only_the_same_release_command_is_reported_as_retried(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], same_version: bool
 ) -> None:
     failed = [release_commands.FailedReleaseCommand("web", "w1", "exited with code 1", "r1", 7)]
-    monkeypatch.setattr(release_commands, "fetch_failed_release_commands", Mock(side_effect=[failed, failed * same_version]))
-    monkeypatch.setattr(release_commands, "retry_release_commands", Mock())
-    services = parse_services("services: {web: {command: a, release: b}}", Path("services.yml"))
-    assert release_commands.ReleaseCommandRetry([], services).retry()
+    monkeypatch.setattr(release_commands, "fetch_failed_release_commands", lambda *_: failed)
+    monkeypatch.setattr(release_commands, "KvStore", Mock())
+    deployed, services = (
+        parse_services(f"services: {{web: {{command: {command}, release: b}}}}", Path("services.yml"))
+        for command in ("a", "a" if same_version else "new")
+    )
+    plan = application_plan(services, before=application_plan(deployed).after, failed_releases=("web",))
+    application_flow._retry_failures([], plan)
     assert ("retrying" in capsys.readouterr().err) is same_version

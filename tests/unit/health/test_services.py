@@ -36,7 +36,7 @@ def report(state: str = "running", revision: str = "r1", note: str = "", passing
 
 
 def kv(desired: Specs, assignments: Hosts, reports: Hosts, scale: object = None) -> list[KvEntry]:
-    entries = [entry(keys.DESIRED_SERVICES, {"digest": "d", "services": desired})]
+    entries = [entry(keys.DESIRED_SERVICES, {"services": desired})]
     entries += [entry(keys.assignment_key(h), {"epoch": 1, "services": o}) for h, o in assignments.items()]
     entries += [entry(keys.report_key(h), {"epoch": 1, "at": 0, "services": r}) for h, r in reports.items()]
     return [*entries, entry(keys.REPLICA_COUNTS, scale)] if scale is not None else entries

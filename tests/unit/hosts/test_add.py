@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
 from fabfile.common.errors import HostError, RefusedError
 from fabfile.common.refusals import Refusal
-from fabfile.config.model.cluster import Cluster
-from fabfile.deploy import operations as deploy_operations
+from fabfile.deploy.operations import DeployRequest
 from fabfile.health.maintenance import DrainedHost
 from fabfile.health.services import ServicesHealth
 from fabfile.hosts import add
 from tests.support.cli_types import RunCli
+from tests.support.samples.plans import deploy_plan
 
 HOSTS = "cluster: c\nhosts:\n  m1: {ssh: a, roles: [manager]}  # first\n  w1: {ssh: b, roles: [worker]}\n"
 
@@ -40,19 +37,22 @@ class FakeCluster:
 def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
     fake = FakeCluster()
 
-    def run_deploy(cluster: Cluster, _: Any, __: Any, options: deploy_operations.DeployOptions) -> None:
-        options.check(Mock(), Mock())
-        if fake.confirmed:
-            options.on_confirmed(SimpleNamespace(cluster=cluster))  # type: ignore[arg-type]
+    def confirm_deploy(*_: object) -> None:
+        if fake.error and not fake.confirmed:
+            raise fake.error
+
+    def apply_deploy(_: object, __: object, request: DeployRequest) -> None:
         if fake.error:
             raise fake.error
-        fake.deployed += [f"{host.name}: {' '.join(host.roles)}" for host in options.required_hosts or ()]
+        fake.deployed += [f"{host.name}: {' '.join(host.roles)}" for host in request.required_hosts or ()]
 
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("NEXUS_HOSTS", raising=False)
     (tmp_path / "hosts.yml").write_text(HOSTS)
     monkeypatch.setattr("fabfile.hosts.add.trust_host", lambda *_, **__: None)
-    monkeypatch.setattr("fabfile.hosts.add.run_deploy", run_deploy)
+    monkeypatch.setattr(add, "prepare_deploy", lambda *_: deploy_plan())
+    monkeypatch.setattr(add, "confirm_deploy", confirm_deploy)
+    monkeypatch.setattr(add, "apply_deploy", apply_deploy)
     monkeypatch.setattr(add, "_has_joined", lambda *_: fake.joined)
     monkeypatch.setattr(add, "_has_mesh_key", lambda *_: False)
     monkeypatch.setattr("fabfile.hosts.add.fetch_services_health", lambda _: ServicesHealth(drained=fake.drained))

@@ -13,6 +13,8 @@ from invoke.exceptions import Exit
 
 from fabfile.common.errors import HostError
 from fabfile.config.model.cluster import Cluster, Host
+from fabfile.config.model.service import Services
+from fabfile.config.services.parser import parse_services
 from fabfile.consul_client.quorum import Quorum
 from fabfile.health.maintenance import DrainedHost, RemainingService
 from fabfile.hosts import remove
@@ -28,7 +30,7 @@ hosts:
   w1: {ssh: b, roles: [worker]}
   w2: {ssh: c, roles: [worker]}
 """
-NEEDS_SECRET = "services: {web: {command: [sleep, 9], secrets: [DB_PASSWORD]}}\n"
+NEEDS_SECRET = HOSTS + "backups: {offsite: {s3: 'https://s3.example.org/b', access_key: S3_ID, secret_key: S3_KEY}}\n"
 STEPS = ["drain", "empty", "leave", "clean", "deploy", "forget"]
 
 
@@ -38,6 +40,7 @@ class FakeSteps:
     def __init__(self) -> None:
         self.completed, self.fail_at, self.remaining = list[str](), "", tuple[RemainingService, ...]()
         self.quorum: Quorum | None = Quorum(frozenset({"m1"}), {})  # after the drain
+        self.deployed = Services()
 
     def step(self, name: str, result: Any = None) -> Any:
         def run(*_: object, **__: object) -> Any:
@@ -90,6 +93,7 @@ def steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeSteps:
     monkeypatch.setattr(remove, "leave_consul", fake.step("leave"))
     monkeypatch.setattr(remove, "clean_host", fake.step("clean", CleanResult(True, ())))
     monkeypatch.setattr("fabfile.hosts.commands.membership.run_deploy", fake.step("deploy"))
+    monkeypatch.setattr(membership, "read_deployed_services", lambda _: fake.deployed)
     monkeypatch.setattr("fabfile.deploy.data_risks.read_key_trees", lambda *_: {})
     monkeypatch.setattr("fabfile.hosts.commands.membership.purge_host", fake.step("forget"))
     monkeypatch.setattr(
@@ -160,10 +164,10 @@ def test_undeletable_entry_is_reported_before_any_change(steps: FakeSteps, capsy
 
 def test_unset_secret_is_reported_before_any_change(steps: FakeSteps, capsys: pytest.CaptureFixture[str]) -> None:
     """The deploy at the end of the removal needs it."""
-    Path("services.yml").write_text(NEEDS_SECRET)
+    Path("hosts.yml").write_text(NEEDS_SECRET)
     assert run_remove() == 1
-    assert "DB_PASSWORD" in capsys.readouterr().err
-    assert (steps.completed, Path("hosts.yml").read_text()) == ([], HOSTS)
+    assert "S3_ID" in capsys.readouterr().err
+    assert (steps.completed, Path("hosts.yml").read_text()) == ([], NEEDS_SECRET)
 
 
 @pytest.mark.parametrize(
@@ -194,7 +198,9 @@ def test_remove_of_host_known_only_to_consul(
 def test_removing_only_balancer_requires_allow_downtime(steps: FakeSteps, run_cli: RunCli, tmp_path: Path) -> None:
     """--yes alone must not take a site offline."""
     (tmp_path / "hosts.yml").write_text(HOSTS + "  lb1: {ssh: d, roles: [loadbalancer]}\n")
-    (tmp_path / "services.yml").write_text("services: {web: {command: run, port: 8080, domain: example.org}}\n")
+    steps.deployed = parse_services(
+        "services: {web: {command: run, port: 8080, domain: example.org}}\n", Path("services.yml")
+    )
     code, _, err = run_cli("host.remove", "lb1", "--yes")
     assert (code, "web would be unreachable" in err, steps.completed) == (1, True, [])
     assert run_cli("host.remove", "lb1", "--yes", "--allow-downtime")[0] == 0

@@ -96,9 +96,9 @@ def machines(steps: FakeSteps, monkeypatch: pytest.MonkeyPatch) -> FakeMachines:
     monkeypatch.setattr(
         hosts_replace.drain, "undrain_host", step_with_effect("undrain", lambda *_: setattr(fake, "drained", ""))
     )
-    monkeypatch.setattr(
-        "fabfile.hosts.commands.membership.run_deploy", step_with_effect("deploy", lambda *_: fake.deployed.add("192.0.2.9"))
-    )
+    monkeypatch.setattr(membership, "prepare_deploy", Mock())
+    monkeypatch.setattr(membership, "confirm_deploy", Mock())
+    monkeypatch.setattr(membership, "apply_deploy", step_with_effect("deploy", lambda *_: fake.deployed.add("192.0.2.9")))
     monkeypatch.setattr("fabfile.deploy.data_risks.read_key_trees", lambda *_: {})
     monkeypatch.setattr(hosts_replace, "Fleet", FakeFleet)
     monkeypatch.setattr(hosts_replace.drain, "wait_until_undrained", lambda *_: ServicesHealth())
@@ -159,10 +159,10 @@ def test_unset_secret_is_reported_before_any_change(
     steps: FakeSteps, machines: FakeMachines, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The new machine's deploy needs it, and by then the old one is removed."""
-    Path("services.yml").write_text(NEEDS_SECRET)
+    Path("hosts.yml").write_text(NEEDS_SECRET)
     assert run_replace("192.0.2.9") == 1
-    assert "DB_PASSWORD" in capsys.readouterr().err
-    assert (steps.completed, Path("hosts.yml").read_text()) == ([], HOSTS)
+    assert "S3_ID" in capsys.readouterr().err
+    assert (steps.completed, Path("hosts.yml").read_text()) == ([], NEEDS_SECRET)
 
 
 def test_unavailable_binary_is_reported_before_any_change(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
@@ -222,7 +222,8 @@ def test_no_service_starts_on_an_empty_disk_before_its_restore(
         for name in volumes:
             hosts.consul.put(keys.volume_key(name), {"host": "w1", "hold": None})
         monkeypatch.setattr("fabfile.hosts.commands.membership.backed_up_volumes", lambda *_: volumes)
-        monkeypatch.setattr("fabfile.hosts.commands.membership.run_deploy", lambda *args: args[3].on_confirmed(hosts.fleet))
+        hold = hosts_replace.hold_empty_volumes
+        monkeypatch.setattr(hosts_replace, "hold_empty_volumes", lambda _, *args: hold(hosts.fleet, *args))
         code, _, err = run_cli("host.replace", "w1", "192.0.2.9", "--leave-volumes", "--yes")
         assert code == 0, err
         assert [name for name in volumes if hosts.placement(name)["hold"]] == ["empty"]

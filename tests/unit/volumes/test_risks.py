@@ -9,15 +9,15 @@ from typing import Any
 import pytest
 
 from fabfile.common.errors import InputError
-from fabfile.config.model.backups import policies_to_publish
 from fabfile.config.model.cluster import Cluster
 from fabfile.config.model.service import Services, desired_services
-from fabfile.volumes.risks import DataRisk, desired_data_state, find_data_risks, parse_data_state
+from fabfile.volumes.risks import DataRisk, find_data_risks, parse_data_state, with_cluster, with_services
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from nexus_agents.protocol.volumes import VolumePlacement
+from tests.support.samples.plans import published_applications
 from tests.unit.config.test_backups import BOTH, POLICY, S3, cluster, entry, services
 from tests.unit.importers.test_convert import import_services, parse_result
 
@@ -37,7 +37,7 @@ def stored(deployed: Services, inventory: Cluster = BOTH) -> dict[str, bytes]:
     messages = {
         keys.DESIRED_SERVICES: desired_services(deployed),
         keys.DESIRED_HOSTS: DesiredHosts(range="10.77.0.0/16", hosts=hosts),
-        keys.BACKUP_POLICIES: policies_to_publish(inventory, deployed, None, 1),
+        keys.BACKUP_POLICIES: published_applications(deployed, cluster=inventory).backups,
         keys.assignment_key("w1"): Assignment(epoch=1, services=running),
         **{keys.volume_key(v): VolumePlacement(host="w1") for s in deployed if not s.replicas.all for v in s.pinned_volumes},
     }
@@ -46,7 +46,9 @@ def stored(deployed: Services, inventory: Cluster = BOTH) -> dict[str, bytes]:
 
 def risks(values: dict[str, bytes], desired: Services, inventory: Cluster = BOTH) -> dict[str, DataRisk]:
     current = parse_data_state(values)
-    return {risk.id: risk for risk in find_data_risks(current, desired_data_state(current, inventory, desired))}
+    after = with_cluster(current, inventory)
+    after = with_services(after, inventory, desired) if desired.source else after
+    return {risk.id: risk for risk in find_data_risks(current, after)}
 
 
 DB, PATH, JOB = app("data:/d"), "/srv/a:/d", {"schedule": "0 3 * * *"}
@@ -127,8 +129,8 @@ def test_service_changes(name: str) -> None:
     ],
 )
 def test_repository_changes(backups: dict[str, Any], expected: str, desired: Services) -> None:
-    if "renamed" in backups and desired.source is None:
-        expected = "backup-to:data"  # the published policy has the old name
+    if desired.source and not backups:
+        desired = services(db=entry(False))  # a policy requires a repository
     assert list(risks(stored(services(db=entry())), desired, cluster(**backups))) == expected.split()
 
 

@@ -162,7 +162,7 @@ def find_route_file_errors(tree: YamlDocument, contents: Mapping[str, bytes]) ->
     for name, service in services.items() if isinstance(services, dict) else ():
         path = ("services", name)
         page = service.get("maintenance") if isinstance(service, dict) else None
-        if isinstance(page, str) and page in contents and (error := _maintenance_page_error(contents[page])):
+        if isinstance(page, str) and page in contents and (error := maintenance_page_error(contents[page])):
             errors.append(tree.error_at((*path, "maintenance"), f"{quote_value(page)} {error}"))
         for subpath, domains, file in _certificate_references(service) if isinstance(service, dict) else ():
             if file in contents and (error := _certificate_error(contents[file], domains)):
@@ -170,7 +170,8 @@ def find_route_file_errors(tree: YamlDocument, contents: Mapping[str, bytes]) ->
     return errors
 
 
-def _maintenance_page_error(content: bytes) -> str:
+def maintenance_page_error(content: bytes) -> str:
+    """Return why the load balancers cannot serve this page, or an empty string."""
     try:
         text = content.decode("utf-8-sig")
     except UnicodeDecodeError:

@@ -17,7 +17,7 @@ from voluptuous import Invalid, MultipleInvalid, Schema
 from nexus_agents.protocol.spec import CheckKind, HealthCheck
 
 from ....common.errors import KeyPath
-from ...model.service import Objective
+from ...model.objective import Objective
 from ...yaml import schema, validators
 from ...yaml.document import YamlDocument
 from ...yaml.schema import Key, restore_spelling, schema_for_keys, validator

@@ -250,8 +250,8 @@ def test_volume_markers_are_not_read_as_worker_reports() -> None:
 @pytest.mark.parametrize(
     ("value", "services"),
     [
-        ({"digest": "d", "services": {}}, DesiredServices(services={}, digest="d")),
-        ({"digest": "d"}, None),
+        ({"services": {}}, DesiredServices(services={})),
+        ({}, None),
         (b"", None),
         (b"no json", None),
         ({"services": None}, None),
@@ -530,7 +530,7 @@ class FakeSession:
 def make_primary(store: FakeStore, tmp_path: Path, specs: Mapping[str, Any] | None, **overrides: Any) -> Orchestrator:
     """Return m1 as the primary of epoch 3, with the workers w0, w1 and w2. No threads are started."""
     workers = ("w0", "w1", "w2")
-    desired = None if specs is None else [entry(keys.DESIRED_SERVICES, {"digest": "d", "services": specs})]
+    desired = None if specs is None else [entry(keys.DESIRED_SERVICES, {"services": specs})]
     orchestrator = object.__new__(Orchestrator)
     orchestrator._host, orchestrator._view = (
         "m1",

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from nexus_agents.protocol import alerts, assignments, hosts, jobs, leadership, monitoring, reports, volumes
 from nexus_agents.protocol.codec import ProtocolError, decode, encode, from_data, to_data, valid_entries
 from nexus_agents.protocol.routes import Route, RouteTable
-from nexus_agents.protocol.spec import DesiredServices, ServiceSpec, content_hash
+from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 
 # Published services and routes. If their revisions change, an upgrade replaces every instance.
 EXAMPLE = json.loads(Path(__file__).with_name("example.json").read_text())
@@ -76,10 +76,9 @@ def test_stored_json_round_trips_exactly(message_type: Any, data: dict[str, Any]
     assert encode(decode(message_type, raw)) == raw
 
 
-def test_revisions_and_digest_are_stable() -> None:
+def test_revisions_are_stable() -> None:
     desired = from_data(DesiredServices, EXAMPLE["desired"])
     assert [spec.with_computed_revision() for spec in desired.services.values()] == list(desired.services.values())
-    assert content_hash({"services": desired.services, **EXAMPLE["routes"]}) == desired.digest
 
 
 def test_fields_of_a_newer_release_pass_through() -> None:

@@ -76,7 +76,7 @@ def test_secret_is_set_listed_and_unset(run_command: RunLines, project: Path, se
     assert "hunter2" not in "".join(p.read_text() for p in (project / ".nexus").rglob("*") if p.is_file())
 
 
-@pytest.mark.parametrize("task", ["plan", "deploy --yes", "service.deploy --yes", "secrets.rotate gossip --yes"])
+@pytest.mark.parametrize("task", ["plan", "deploy --yes", "service.deploy --yes"])
 def test_missing_secret_is_reported_before_connecting(run_command: RunLines, task: str) -> None:
     """This applies to every command that plans or deploys services."""
     code, lines = run_command(*task.split())

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from fabfile.config.model.routes import ServiceRoute
-from fabfile.config.model.service import Published, Service, Services, desired_routes, desired_services_digest
+from fabfile.config.model.service import Published, Service, Services
 from fabfile.config.model.service_diff import diff_services
 from fabfile.config.model.versions import (
     build_rollback_spec,
@@ -18,7 +18,7 @@ from fabfile.config.model.versions import (
     with_current_settings,
     without_rollback_marker,
 )
-from fabfile.deploy.uploads.model import published_source_digests, rollback_warnings, with_rolled_back_versions
+from fabfile.deploy.uploads.model import rollback_warnings, with_rolled_back_versions
 from nexus_agents.protocol.codec import decode, encode, from_data, to_data
 from nexus_agents.protocol.spec import (
     CheckKind,
@@ -58,7 +58,7 @@ def published(service: Service) -> Published:
 def rolled_back(service: Service, previous: ServiceSpec) -> Published:
     """Return the published state after a rollback."""
     specs = {"web": decode(ServiceSpec, encode(build_rollback_spec(service.spec(), previous)))}
-    return Published(services=specs, digest=desired_services_digest(specs, desired_routes(services(service))))
+    return Published(services=specs)
 
 
 PREVIOUS = without_rollback_marker(published(OLD).services["web"])
@@ -117,13 +117,6 @@ def test_rollback_keeps_current_secret_values() -> None:
     (later,) = with_rolled_back_versions(services(replace(new, secrets_digest="three")), current)
     assert (later.spec().secrets_digest, later.spec().env) == ("three", {"A": "1"})
     assert later.spec().revision != current.services["web"].revision
-
-
-def test_published_source_digest_is_that_of_reverted_version() -> None:
-    """Commands that only scale need the digest of the source that services.yml specifies."""
-    assert published_source_digests(services(NEW), rolled_back(NEW, PREVIOUS)) == {"web": "b" * 64}
-    assert published_source_digests(services(NEW), published(OLD)) == {"web": "a" * 64}
-    assert published_source_digests(services(NEW), None) == {}
 
 
 @pytest.mark.parametrize(

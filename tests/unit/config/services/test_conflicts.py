@@ -89,9 +89,12 @@ def test_retained_volume_still_belongs_to_its_application() -> None:
 
 def test_service_with_an_unreadable_spec_keeps_its_domain() -> None:
     shop = parse("shop", "domain: a.example")
-    published = replace(publish(shop), services={}, unreadable=("shop_web",))
+    published = replace(publish(shop), services={}, unreadable={"shop_web": "shop"})
     assert find_conflicts(shop, published, {}) == []
-    assert find_conflicts(parse("blog", "domain: a.example"), published, {})
+    renamed = replace(shop, entries=tuple(replace(service, name="shop_site") for service in shop))
+    assert find_conflicts(renamed, published, {}) == []
+    [error] = find_conflicts(parse("blog", "domain: a.example"), published, {})
+    assert "the application shop" in error.message
 
 
 def test_environment_cannot_replace_an_application_with_the_same_name() -> None:

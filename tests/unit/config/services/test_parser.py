@@ -580,10 +580,10 @@ def test_instance_setting_changes_revision(change: dict[str, Any]) -> None:
         {"timeout": 3},
     ],
 )
-def test_placement_or_route_setting_changes_digest_but_not_revision(change: dict[str, Any]) -> None:
+def test_placement_or_route_setting_is_published_without_a_new_revision(change: dict[str, Any]) -> None:
     old, new = (parse(json.dumps({"services": {"web": BASE | c}})) for c in ({}, change))
     assert new.service("web").revision == old.service("web").revision
-    assert desired_services(new).digest != desired_services(old).digest
+    assert (desired_services(new), desired_routes(new)) != (desired_services(old), desired_routes(old))
 
 
 @pytest.mark.parametrize(

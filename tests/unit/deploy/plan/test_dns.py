@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -12,7 +11,7 @@ import pytest
 from fabfile.common.errors import InputError
 from fabfile.config.model.cluster import Host
 from fabfile.config.model.secrets import ServiceSecret, ServiceSecrets, Token
-from fabfile.config.model.service import Published, Services
+from fabfile.config.model.service import Published
 from fabfile.deploy.plan.dns import check_public_addresses, diff_records
 from fabfile.facts.addresses import HostAddress, public_addresses
 from fabfile.facts.paths import MANAGED_PATHS, RECORDS_SETTINGS_FILE
@@ -75,15 +74,16 @@ def balancer_at(*addresses: str) -> DesiredHosts:
 
 
 @pytest.mark.parametrize(
-    ("before", "services", "expected"),
+    ("before", "keeps_routes", "expected"),
     [
-        (balancer_at(), Services(), ["+ a.example.org", "! b.example.com"]),
-        (balancer_at("192.0.2.1"), Services(), []),
-        (balancer_at("192.0.2.2"), Services(), ["~ a.example.org"]),
-        (balancer_at("192.0.2.1"), Services(source=Path("services.yml")), ["- a.example.org"]),
+        (balancer_at(), True, ["+ a.example.org", "! b.example.com"]),
+        (balancer_at("192.0.2.1"), True, []),
+        (balancer_at("192.0.2.2"), True, ["~ a.example.org"]),
+        (balancer_at("192.0.2.1"), False, ["- a.example.org"]),
     ],
 )
-def test_plan_lists_the_records_that_change(before: DesiredHosts, services: Services, expected: list[str]) -> None:
+def test_plan_lists_the_records_that_change(before: DesiredHosts, keeps_routes: bool, expected: list[str]) -> None:
     routes = tuple(route(domain=name) for name in ("a.example.org", "b.example.com", "*"))
-    lines = diff_records(DNS_CLUSTER, services, Published(routes=routes, hosts=before), balancer_at("192.0.2.1"))
+    planned = Published(routes=routes if keeps_routes else (), hosts=balancer_at("192.0.2.1"))
+    lines = diff_records(DNS_CLUSTER, Published(routes=routes, hosts=before), planned)
     assert [" ".join(line.split()[:2]) for line in lines] == expected

@@ -8,17 +8,21 @@ from pathlib import Path
 import pytest
 
 from fabfile.common.errors import InputError
+from fabfile.config.model.application import with_application
 from fabfile.config.model.service import Published, Services
 from fabfile.config.services.parser import parse_services
 from fabfile.deploy.plan.diff import diff_host
 from fabfile.deploy.plan.hosts import diff_hosts
+from fabfile.deploy.plan.model import DeployPlan
 from fabfile.deploy.plan.placement import check_placement
-from fabfile.deploy.plan.planner import DeployPlan
+from fabfile.deploy.plan.planner import published_after
 from fabfile.deploy.views import plan_json, plan_lines, summary_lines
 from fabfile.facts.manifest import Manifest
 from fabfile.health.capacity import Workload
 from nexus_agents.protocol.capacity import allocatable_mb
-from tests.support.samples.cluster import ADDRESSES, CLUSTER, SECRETS, as_published, bare_facts
+from nexus_agents.protocol.network import DesiredHosts
+from tests.support.samples.cluster import CLUSTER, as_published, bare_facts
+from tests.support.samples.plans import application_plan, cluster_plan, deploy_plan
 from tests.support.samples.workloads import running
 
 GIB = 1 << 20  # in kB
@@ -31,36 +35,52 @@ def make_plan(*keys: str, version: int = 1, w1_kb: int = 24 * GIB) -> DeployPlan
     facts["w1"] = bare_facts(memory_kb=w1_kb, machine="aarch64")
     plans = {name: diff_host(name, Manifest(), fact) for name, fact in facts.items()}
     services = parse_services(text, Path("services.yml"))
-    return DeployPlan(CLUSTER, facts, (), ADDRESSES, plans, {}, SECRETS, frozenset(), False, services)
+    return deploy_plan(cluster_plan(facts, plans), application_plan(services))
+
+
+def hosts_of(plan: DeployPlan, published: DesiredHosts | None = None) -> DesiredHosts:
+    assert plan.hosts
+    return plan.hosts.hosts_to_publish(published)
+
+
+def services_of(plan: DeployPlan) -> Services:
+    assert plan.application
+    return plan.application.services
 
 
 def deployed(plan: DeployPlan) -> tuple[Published, Workload]:
-    hosts = plan.hosts_to_publish(None)
-    return as_published(plan.services, hosts=hosts), running(*(s.spec() for s in plan.services), hosts=hosts.hosts)
+    hosts, services = hosts_of(plan), services_of(plan)
+    return as_published(services, hosts=hosts), running(*(s.spec() for s in services), hosts=hosts.hosts)
+
+
+def check(plan: DeployPlan, published: Published, current: Workload | None) -> tuple[str, ...]:
+    after = published_after(plan.hosts, published) if plan.hosts else published
+    after = with_application(after, plan.application.after) if plan.application else after
+    return check_placement(replace(plan, observed=replace(plan.observed, published=published)), after, current)
 
 
 def with_architectures(plan: DeployPlan, *names: str) -> DeployPlan:
-    entries = tuple(replace(service, architectures=names) for service in plan.services)
-    return replace(plan, services=replace(plan.services, entries=entries))
+    entries = tuple(replace(service, architectures=names) for service in services_of(plan))
+    return replace(plan, application=application_plan(replace(services_of(plan), entries=entries)))
 
 
 def test_published_size_follows_a_resize_but_not_a_reboot() -> None:
-    published = make_plan().hosts_to_publish(None)
+    published = hosts_of(make_plan())
     w1 = published.hosts["w1"]
     assert (w1.architecture, w1.allocatable_mb) == ("arm64", allocatable_mb(24 * 1024, ["worker"]))
-    assert make_plan(w1_kb=24 * GIB - 9000).hosts_to_publish(published) == published
-    [change] = diff_hosts(published, make_plan(w1_kb=12 * GIB).hosts_to_publish(published))
+    assert hosts_of(make_plan(w1_kb=24 * GIB - 9000), published) == published
+    [change] = diff_hosts(published, hosts_of(make_plan(w1_kb=12 * GIB), published))
     assert f"{allocatable_mb(12 * 1024, ['worker'])} MiB" in change
 
 
 def test_service_that_fits_gets_no_note() -> None:
     keys = ("memory: 200M", "replicas: 5")
-    assert check_placement(make_plan(*keys, version=2), *deployed(make_plan(*keys))) == ()
+    assert check(make_plan(*keys, version=2), *deployed(make_plan(*keys))) == ()
 
 
 def test_refusal_has_the_line_and_the_numbers() -> None:
     with pytest.raises(InputError) as caught:
-        check_placement(make_plan("memory: 200G"), Published(), Workload())
+        check(make_plan("memory: 200G"), Published(), Workload())
     [problem] = caught.value.problems
     for part in ("services.yml:4", "204800 MiB", "w1", f"{allocatable_mb(24 * 1024, ['worker'])} MiB"):
         assert part in problem
@@ -79,17 +99,17 @@ def test_refusal_has_the_line_and_the_numbers() -> None:
 )
 def test_change_that_does_not_fit_is_refused(keys: tuple[str, ...]) -> None:
     with pytest.raises(InputError, match="does not fit"):
-        check_placement(make_plan(*keys), *deployed(make_plan("memory: 10G")))
+        check(make_plan(*keys), *deployed(make_plan("memory: 10G")))
 
 
 def test_service_must_fit_on_the_host_of_its_volume() -> None:
     with pytest.raises(InputError, match="all1"):
-        check_placement(make_plan("memory: 2G", "volumes: [d:/data]"), Published(), Workload(volume_hosts={"d": "all1"}))
+        check(make_plan("memory: 2G", "volumes: [d:/data]"), Published(), Workload(volume_hosts={"d": "all1"}))
 
 
 def test_stop_first_is_shown_in_every_form_of_the_plan() -> None:
     plan = make_plan("memory: 20G", version=2)
-    [note] = check_placement(plan, *deployed(make_plan("memory: 20G")))
+    [note] = check(plan, *deployed(make_plan("memory: 20G")))
     assert "stop-first" in note
     plan = replace(plan, placement_notes=(note,))
     assert f"  {note}" in set(plan_lines(plan, diffs=False)) & set(summary_lines(plan))
@@ -98,64 +118,67 @@ def test_stop_first_is_shown_in_every_form_of_the_plan() -> None:
 
 def test_outage_does_not_block_a_deploy() -> None:
     published, workload = deployed(make_plan())
-    failover, note = check_placement(make_plan("memory: 2G"), published, replace(workload, dead=frozenset({"w1"})))
+    failover, note = check(make_plan("memory: 2G"), published, replace(workload, dead=frozenset({"w1"})))
     assert "no failover" in failover
     assert "will wait" in note
-    assert check_placement(make_plan("memory: 200G"), Published(), None) == ()
+    assert check(make_plan("memory: 200G"), Published(), None) == ()
 
 
 def test_host_that_is_deployed_later_counts() -> None:
     plan = make_plan("memory: 2G")
-    [note] = check_placement(replace(plan, host_plans={"mw1": plan.host_plans["mw1"]}), Published(), Workload())
+    assert plan.hosts
+    only_mw1 = replace(plan.hosts, host_plans={"mw1": plan.hosts.host_plans["mw1"]})
+    [note] = check(replace(plan, hosts=only_mw1), Published(), Workload())
     assert "will wait" in note
 
 
 def test_existing_shortage_does_not_block_a_new_version() -> None:
     keys = ("memory: 10G", "replicas: 3")
-    assert any("will wait" in note for note in check_placement(make_plan(*keys, version=2), *deployed(make_plan(*keys))))
+    assert any("will wait" in note for note in check(make_plan(*keys, version=2), *deployed(make_plan(*keys))))
 
 
 @pytest.mark.parametrize("has_file", [True, False])
 def test_overcommitted_host_is_reported_but_not_refused(has_file: bool) -> None:
     plan = make_plan("memory: 20G", w1_kb=2 * GIB)
-    [note] = check_placement(plan if has_file else replace(plan, services=Services()), *deployed(make_plan("memory: 20G")))
+    [note] = check(plan if has_file else replace(plan, application=None), *deployed(make_plan("memory: 20G")))
     assert "w1" in note
     assert "20480 MiB" in note
 
 
 def test_architecture_can_remove_failover_or_every_worker() -> None:
-    assert check_placement(with_architectures(make_plan(), "amd64"), Published(), Workload()) == ()
-    [note] = check_placement(with_architectures(make_plan(), "arm64"), Published(), Workload())
+    assert check(with_architectures(make_plan(), "amd64"), Published(), Workload()) == ()
+    [note] = check(with_architectures(make_plan(), "arm64"), Published(), Workload())
     assert "no failover" in note
     with pytest.raises(InputError, match="armv7"):
-        check_placement(with_architectures(make_plan(), "armv7"), Published(), Workload())
+        check(with_architectures(make_plan(), "armv7"), Published(), Workload())
 
 
 def test_memory_that_removes_failover_is_pointed_out_once() -> None:
     plan = make_plan("memory: 1G", "replicas: 3")
     for before in (deployed(make_plan("memory: 128M", "replicas: 3")), (Published(), Workload())):
-        [note] = check_placement(plan, *before)
+        [note] = check(plan, *before)
         assert all(part in note for part in ("no failover", "1024 MiB", "w1"))
-    assert check_placement(plan, *deployed(plan)) == ()
+    assert check(plan, *deployed(plan)) == ()
 
 
 def test_outage_of_an_architecture_does_not_block_a_new_build() -> None:
     keys = ("memory: 400M", "replicas: 3")
     published, workload = deployed(with_architectures(make_plan(*keys), "amd64", "arm64"))
     plan = with_architectures(make_plan(*keys, "build: .", version=2), "amd64")
-    plan = replace(plan, facts={name: fact for name, fact in plan.facts.items() if name != "w1"}, host_plans={})
-    assert any("will wait" in note for note in check_placement(plan, published, replace(workload, dead=frozenset({"w1"}))))
+    facts = {name: fact for name, fact in plan.observed.facts.items() if name != "w1"}
+    plan = deploy_plan(cluster_plan(facts, {}), plan.application)
+    assert any("will wait" in note for note in check(plan, published, replace(workload, dead=frozenset({"w1"}))))
 
 
 @pytest.mark.parametrize(("w1_kb", "is_noted"), [(24 * GIB, False), (12 * GIB, True)])
 def test_update_whose_revert_would_not_fit_is_pointed_out(w1_kb: int, is_noted: bool) -> None:
-    notes = check_placement(make_plan("memory: 2G", w1_kb=w1_kb), *deployed(make_plan("memory: 20G")))
+    notes = check(make_plan("memory: 2G", w1_kb=w1_kb), *deployed(make_plan("memory: 20G")))
     assert any("revert" in note and "20480 MiB" in note for note in notes) == is_noted
 
 
 def test_new_or_lower_limit_on_services_without_memory_is_pointed_out() -> None:
     published, workload = deployed(make_plan())
-    assert check_placement(make_plan(), published, workload) == ()
+    assert check(make_plan(), published, workload) == ()
     for plan, before in ((make_plan(), replace(published, hosts=None)), (make_plan(w1_kb=GIB // 2), published)):
-        [note] = check_placement(plan, before, workload)
-        assert all(part in note for part in ("w1", "web", f"{plan.hosts_to_publish(None).hosts['w1'].allocatable_mb} MiB"))
+        [note] = check(plan, before, workload)
+        assert all(part in note for part in ("w1", "web", f"{hosts_of(plan).hosts['w1'].allocatable_mb} MiB"))

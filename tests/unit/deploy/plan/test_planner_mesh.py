@@ -13,10 +13,12 @@ from fabfile.artifacts import agents, binaries
 from fabfile.common.errors import HostError, InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
-from fabfile.config.model.service import Published, Services
+from fabfile.config.model.service import Published
 from fabfile.deploy.plan.checks import check_duplicate_names
 from fabfile.deploy.plan.diff import UnitAction
-from fabfile.deploy.plan.planner import DeployPlan, plan_deploy, plan_rollback
+from fabfile.deploy.plan.model import ClusterPlan, Observation
+from fabfile.deploy.plan.planner import plan_cluster
+from fabfile.deploy.plan.resolve import resolve_cluster, resolve_rollback
 from fabfile.deploy.plan.saved import manifest_input
 from fabfile.deploy.views import plan_json, plan_lines
 from fabfile.facts.identity import consul_address
@@ -37,6 +39,7 @@ from fabfile.workspace.vault.store import Vault
 from nexus_agents.protocol.timing import LAN
 from tests.support.refusals import refused
 from tests.support.samples.cluster import AGENTS, artifact, bare_facts, facts_for, make_cluster
+from tests.support.samples.plans import deploy_plan
 
 ROLES = {"m1": "manager worker", "w1": "worker", "w2": "worker", "a1": "worker", "m2": "manager"}
 OWN_ADDRESSES = {name: f"10.0.0.{n}" for n, name in enumerate(ROLES, 1)}
@@ -61,24 +64,17 @@ class Site:
         labeled = tuple(replace(host, labels=self.labels) for host in cluster.hosts)
         return replace(cluster, hosts=labeled, state=self.state, network_range=self.network_range, timing=self.timing)
 
-    def plan(self, hosts: str, only: str = "", down: Collection[str] = ()) -> DeployPlan:
+    def plan(self, hosts: str, only: str = "", down: Collection[str] = ()) -> ClusterPlan:
         """Plan a deploy of the inventory `hosts`. It selects `only`, or else all hosts that are not `down`."""
         cluster = self.cluster(hosts)
         facts = {name: self.facts[name] for name in hosts.split() if name not in down}
         selected = [cluster.host(name) for name in only.split() or facts]
         errors = tuple(HostError(name, "timed out") for name in down)
-        return plan_deploy(
-            cluster,
-            Services(),
-            selected,
-            facts,
-            errors,
-            print,
-            distances=self.distances,
-            published=self.published,
-        )
+        observed = Observation(facts, errors, self.published)
+        inputs = resolve_cluster(cluster, selected, observed, None, print)
+        return plan_cluster(cluster, selected, observed, inputs, self.distances)
 
-    def deploy(self, hosts: str, down: Collection[str] = ()) -> DeployPlan:
+    def deploy(self, hosts: str, down: Collection[str] = ()) -> ClusterPlan:
         plan = self.plan(hosts, down=down)
         for name, host_plan in plan.host_plans.items():
             self.install(name, host_plan.desired, plan.addresses[name].mesh)
@@ -91,9 +87,9 @@ class Site:
         before = self.facts[name]
         self.facts[name] = facts_for(manifest, addresses=addresses, previous=before.manifest if before.current else None)
 
-    def roll_back(self, hosts: str, name: str) -> DeployPlan:
+    def roll_back(self, hosts: str, name: str) -> ClusterPlan:
         cluster = self.cluster(hosts)
-        return plan_rollback(cluster, [cluster.host(name)], {n: self.facts[n] for n in hosts.split()}, ())
+        return resolve_rollback(cluster, [cluster.host(name)], {n: self.facts[n] for n in hosts.split()})
 
     def peers(self, name: str) -> Mapping[str, Peer]:
         return deployed_peers(self.facts[name]) or {}
@@ -106,7 +102,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
     return Site(tmp_path)
 
 
-def unit_actions(plan: DeployPlan, name: str) -> dict[str, UnitAction]:
+def unit_actions(plan: ClusterPlan, name: str) -> dict[str, UnitAction]:
     return {unit.name: unit.action for unit in plan.host_plans[name].units}
 
 
@@ -178,8 +174,8 @@ def test_missing_packages_are_in_the_plan(site: Site) -> None:
     site.deploy("m1 w1")
     site.facts["w1"] = replace(site.facts["w1"], lacks=frozenset({"wg", "wireguard"}))
     plan = site.plan("m1 w1")
-    assert plan_json(plan)["packages"] == {"w1": ["wireguard-tools", "wireguard-go"]}
-    assert "  + wireguard-tools wireguard-go on w1" in plan_lines(plan, diffs=False)
+    assert plan_json(deploy_plan(plan))["packages"] == {"w1": ["wireguard-tools", "wireguard-go"]}
+    assert "  + wireguard-tools wireguard-go on w1" in plan_lines(deploy_plan(plan), diffs=False)
     assert plan.changed_hosts == ["w1"]
     assert site.plan("m1 w1", only="m1").packages == {}
 
@@ -282,12 +278,12 @@ def test_measured_profile_reaches_every_host_and_needs_no_second_measurement(sit
     assert site.deploy("m1 w1").timing == LAN
     site.distances = (Distance(("m1", "w1"), 0.151),)
     plan = site.deploy("m1 w1")
-    assert any("lan → wan" in line and "151 ms" in line for line in plan_lines(plan, diffs=False))
+    assert any("lan → wan" in line and "151 ms" in line for line in plan_lines(deploy_plan(plan), diffs=False))
     assert all(p.restarts("consul.service") and p.restarts("nexus-worker.service") for p in plan.host_plans.values())
     assert plan.host_plans["m1"].restarts("nexus-orchestrator.service")
     site.distances = ()
     assert not site.plan("m1 w1").changed_hosts
-    assert plan_json(site.plan("m1 w1 w2", down=["m1"]))["timing"] == "wan"
+    assert plan_json(deploy_plan(site.plan("m1 w1 w2", down=["m1"])))["timing"] == "wan"
 
 
 def test_interrupted_change_of_profile_continues(site: Site) -> None:

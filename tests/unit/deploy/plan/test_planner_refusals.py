@@ -10,9 +10,10 @@ import pytest
 
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
-from fabfile.config.model.service import Published, Services
+from fabfile.config.model.service import Published
 from fabfile.deploy.plan import checks as plan_checks
-from fabfile.deploy.plan.planner import plan_deploy, plan_rollback
+from fabfile.deploy.plan.model import Observation
+from fabfile.deploy.plan.resolve import resolve_cluster, resolve_rollback
 from fabfile.facts.manifest import Manifest, text_file
 from fabfile.workspace.state import StateDirectory
 from fabfile.workspace.vault.store import Vault
@@ -31,7 +32,7 @@ def cluster(tmp_path: Path) -> Cluster:
 
 def roll_back(cluster: Cluster, name: str, current: Manifest, before: Manifest, **overrides: Any) -> None:
     facts = {name: facts_for(current, previous=before, addresses=(("eth0", ADDRESSES[name].bind),), **overrides)}
-    assert plan_rollback(cluster, [cluster.host(name)], facts, ()).has_changes
+    assert resolve_rollback(cluster, [cluster.host(name)], facts).has_changes
 
 
 def without_worker(cluster: Cluster) -> Cluster:
@@ -63,25 +64,18 @@ def test_rollback_refuses_to_downgrade_running_consul_server(cluster: Cluster) -
 def test_datacenter_rename_is_refused(cluster: Cluster) -> None:
     """This also applies if one manager already has the new name. That manager can be changed back."""
     renamed, secrets = replace(cluster, datacenter="dc2"), Vault(cluster.state).load()
-    facts = {host.name: facts_for(desired_manifest(host.name)) for host in cluster.hosts}
+    facts = {name: facts_for(desired_manifest(name), addresses=(("eth0", a.bind),)) for name, a in ADDRESSES.items()}
     for m1 in (facts["m1"], facts_for(desired_manifest("m1", context=replace(CONTEXT, cluster=renamed)))):
         facts["m1"] = m1
         with refused(Refusal.DATACENTER_CHANGED, naming=("dc1", "dc2")):
-            plan_deploy(renamed, Services(), renamed.hosts, facts, (), print)
+            resolve_cluster(renamed, renamed.hosts, Observation(facts), None, print)
         plan_checks.check_datacenter(cluster, facts.values())
     assert Vault(cluster.state).load() == secrets
 
 
 def test_removing_worker_role_from_volume_host_is_refused(cluster: Cluster) -> None:
     changed, facts = without_worker(cluster), {"mw1": facts_for(desired_manifest("mw1"))}
+    observed = Observation(facts, published=Published(volume_hosts={"db": "mw1", "x": "w1"}))
     with refused(Refusal.HOST_HAS_VOLUMES, naming="mw1") as caught:
-        plan_deploy(
-            changed,
-            Services(),
-            [changed.host("mw1")],
-            facts,
-            (),
-            print,
-            published=Published(volume_hosts={"db": "mw1", "x": "w1"}),
-        )
+        resolve_cluster(changed, [changed.host("mw1")], observed, None, print)
     assert caught.value.message.endswith(" db"), "the volume on the other worker is not listed"

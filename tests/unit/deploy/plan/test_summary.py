@@ -8,26 +8,27 @@ from typing import Any
 import pytest
 
 from fabfile.deploy.plan.diff import diff_host
-from fabfile.deploy.plan.planner import DeployPlan
+from fabfile.deploy.plan.model import ClusterPlan
 from fabfile.deploy.plan.summary import disruptions, host_summaries
 from fabfile.deploy.views import plan_lines, summary_lines
 from fabfile.facts.manifest import Manifest
 from fabfile.facts.model import Facts
 from fabfile.facts.paths import CONSUL_CONFIG_FILE
-from tests.support.samples.cluster import ADDRESSES, CLUSTER, CONTEXT, SECRETS, bare_facts, desired_manifest, facts_for
+from tests.support.samples.cluster import CLUSTER, CONTEXT, bare_facts, desired_manifest, facts_for
+from tests.support.samples.plans import cluster_plan, deploy_plan
 
 
 def manifest(**settings: Any) -> Manifest:
     return desired_manifest("w1", context=replace(CONTEXT, cluster=replace(CLUSTER, **settings)))
 
 
-def plan_for(facts: Facts, desired: Manifest | None = None) -> DeployPlan:
+def plan_for(facts: Facts, desired: Manifest | None = None) -> ClusterPlan:
     plans = {"w1": diff_host("w1", desired or manifest(), facts)}
-    return DeployPlan(CLUSTER, {"w1": facts}, (), ADDRESSES, plans, {}, SECRETS, frozenset(), False)
+    return cluster_plan({"w1": facts}, plans)
 
 
 def test_new_host_takes_one_line_and_announces_the_firewall() -> None:
-    plan = plan_for(bare_facts())
+    plan = deploy_plan(plan_for(bare_facts()))
     _, host, firewall = summary_lines(plan)
     assert host.startswith("  + w1  new worker at ")
     assert firewall == "  ! w1: the firewall closes all ports except 22/tcp, 8302/udp"
@@ -38,7 +39,7 @@ def test_new_host_takes_one_line_and_announces_the_firewall() -> None:
 def test_overwritten_file_is_named_and_plan_shows_its_diff(is_new: bool, text: str) -> None:
     facts = facts_for(manifest())
     edit = {CONSUL_CONFIG_FILE: replace(facts.files[CONSUL_CONFIG_FILE], sha256="0" * 64, content=b"mine\n")}
-    plan = plan_for(bare_facts(files=edit) if is_new else replace(facts, files={**facts.files, **edit}))
+    plan = deploy_plan(plan_for(bare_facts(files=edit) if is_new else replace(facts, files={**facts.files, **edit})))
     assert f"  ! w1: {text} {CONSUL_CONFIG_FILE}" in summary_lines(plan)
     assert "      -mine" in plan_lines(plan, diffs=True, verbose=False)
 
@@ -58,7 +59,7 @@ def test_hosts_with_equal_changes_share_a_line() -> None:
 
 
 def test_lost_role_names_removals_stops_and_closed_ports() -> None:
-    text = "\n".join(summary_lines(plan_for(facts_for(desired_manifest("lb1")))))
+    text = "\n".join(summary_lines(deploy_plan(plan_for(facts_for(desired_manifest("lb1"))))))
     for part in ("; remove ", "Caddyfile", "; stop caddy, nexus-balancer", "closes 80/tcp", "closes 443/tcp"):
         assert part in text
 

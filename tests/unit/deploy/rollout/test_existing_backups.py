@@ -15,9 +15,11 @@ from fabfile.volumes.repositories import RepositoryContents
 from fabfile.volumes.restore_plan import Backup
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import Failure, FailureReason, SnapshotInfo
+from nexus_agents.protocol.codec import to_data
 from tests.support.hosts.volume_hosts import can_mount, volume_hosts
 from tests.support.refusals import refused
-from tests.unit.config.test_backups import entry, services
+from tests.support.samples.plans import published_applications
+from tests.unit.config.test_backups import BOTH, entry, services
 
 
 def failing(reason: FailureReason) -> RepositoryContents:
@@ -65,5 +67,6 @@ def test_only_the_empty_disk_of_a_joining_worker_is_held(tmp_path: Path) -> None
             hosts.volume_dir(host, f"{name}/{content}").mkdir(parents=True)
             hosts.consul.put(keys.volume_key(name), {"host": host, "hold": None})
         users = services(**{name: entry(source=name) for name in volumes})
-        guard_joining_workers([hosts.fleet["m1"]], [hosts.fleet["w1"], hosts.fleet["w2"]], users, print)
+        hosts.consul.put(keys.BACKUP_POLICIES, to_data(published_applications(users, cluster=BOTH).backups))
+        guard_joining_workers([hosts.fleet["m1"]], [hosts.fleet["w1"], hosts.fleet["w2"]], print)
         assert [name for name in volumes if hosts.placement(name)["hold"]] == ["empty"]

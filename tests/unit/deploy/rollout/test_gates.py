@@ -16,7 +16,6 @@ from fabfile.common import polling
 from fabfile.common.errors import ApplyError
 from fabfile.config.model.cluster import Cluster, Host
 from fabfile.deploy.plan.diff import HostPlan, diff_host
-from fabfile.deploy.plan.planner import DeployPlan
 from fabfile.deploy.plan.waves import Wave
 from fabfile.deploy.rollout import execute, gates
 from fabfile.deploy.rollout.execute import _retire_orchestrator
@@ -24,7 +23,8 @@ from fabfile.deploy.rollout.gates import WaveGates
 from fabfile.ssh.consul_http import HttpResponse
 from fabfile.ssh.execute import CommandResult
 from fabfile.ssh.remote import HostTokens
-from tests.support.samples.cluster import SECRETS, active, bare_facts, desired_manifest, facts_for, make_cluster
+from tests.support.samples.cluster import active, bare_facts, desired_manifest, facts_for, make_cluster
+from tests.support.samples.plans import cluster_plan
 
 CLUSTER = make_cluster(m1="manager", m2="manager", m3="manager", w1="worker")
 LEADER, HEALTH, MEMBERS = "/v1/status/leader", "/v1/operator/autopilot/health", "/v1/agent/members"
@@ -100,7 +100,7 @@ def test_previously_partitioned_manager_does_not_fail_worker_gate() -> None:
     )
     facts = {h.name: bare_facts(units={"consul.service": active()}) for h in CLUSTER.hosts}
     plans: dict[str, HostPlan] = {"w1": diff_host("w1", desired_manifest("w1"), bare_facts())}
-    plan = DeployPlan(CLUSTER, facts, (), {}, plans, {}, SECRETS, frozenset(), False)
+    plan = cluster_plan(facts, plans, cluster=CLUSTER)
     messages: list[str] = []
     progress: Any = SimpleNamespace(step=print, notice=lambda name, text: messages.append(f"{name}: {text}"))
     WaveGates(fleet, plan, lambda _: None, progress).after(Wave("workers", ("w1",)))
@@ -122,7 +122,7 @@ def test_new_manager_gets_longer_timeout(monkeypatch: pytest.MonkeyPatch) -> Non
     fleet: Any = FakeFleet({n: server(n, responses) for n in ("m1", "m2", "m3")})
     facts = {h.name: bare_facts(units={"consul.service": active()}) for h in CLUSTER.hosts} | {"m2": bare_facts()}
     plans = {n: diff_host(n, desired_manifest("m1"), bare_facts()) for n in ("m2", "m3")}
-    plan = DeployPlan(CLUSTER, facts, (), {}, plans, {}, SECRETS, frozenset(), False)
+    plan = cluster_plan(facts, plans, cluster=CLUSTER)
     progress: Any = SimpleNamespace(step=print, notice=lambda *_: None)
     wave_gates = WaveGates(fleet, plan, lambda _: None, progress)
     wave_gates.after(Wave("manager", ("m2",)))
@@ -140,7 +140,7 @@ def test_acl_sync_includes_managers_deployed_before_election() -> None:
     fleet: Any = FakeFleet({n: FakeServer(n, {LEADER: (200, '""')}, five) for n in names})
     facts = {n: bare_facts(units={"consul.service": active()} if n == "m1" else {}) for n in names}
     plans = {n: diff_host(n, desired_manifest("m1"), bare_facts()) for n in names if n != "m1"}
-    plan = DeployPlan(five, facts, (), {}, plans, {}, SECRETS, frozenset(), False)
+    plan = cluster_plan(facts, plans, cluster=five)
     synced: list[list[str]] = []
     progress: Any = SimpleNamespace(step=print, notice=lambda *_: None)
     wave_gates = WaveGates(fleet, plan, lambda hosts: synced.append(list(hosts)), progress)
@@ -170,7 +170,7 @@ def test_acl_sync_is_deferred_until_first_leader_can_be_elected(
     fleet: Any = FakeFleet({n: server(n, {LEADER: (200, f'"{leader}"')}) for n in ("m1", "m2", "m3", "w1")})
     facts = {n: bare_facts(units={"consul.service": active()}) for n in ("m1", "m2")}
     plans = {new: diff_host(new, desired_manifest("m1"), bare_facts())}
-    plan = DeployPlan(CLUSTER, facts, (), {}, plans, {}, SECRETS, frozenset(("m1", "m2")), True)
+    plan = cluster_plan(facts, plans, cluster=CLUSTER, deployed_hosts=frozenset(("m1", "m2")), acl_stale=True)
     progress: Any = SimpleNamespace(step=print, notice=lambda *_: None)
     with suppress(InterruptedError):
         execute.AclSync(fleet, plan, progress).before_waves()
@@ -185,9 +185,7 @@ def test_gate_passes_before_first_election_with_missing_manager(running: tuple[s
     plans = {n: diff_host(n, desired_manifest("m1"), bare_facts()) for n in ("m1", "m2") if n not in running}
     messages: list[str] = []
     progress: Any = SimpleNamespace(step=print, notice=lambda name, text: messages.append(f"{name}: {text}"))
-    wave_gates = WaveGates(
-        fleet, DeployPlan(CLUSTER, facts, (), {}, plans, {}, SECRETS, frozenset(), False), lambda _: None, progress
-    )
+    wave_gates = WaveGates(fleet, cluster_plan(facts, plans, cluster=CLUSTER), lambda _: None, progress)
     wave_gates.after(Wave("manager", tuple(plans)))
     assert messages == ["m2: 2 of 3 managers: the cluster starts for the first time when all are deployed"]
 
@@ -213,7 +211,7 @@ def test_restart_that_loses_quorum_is_reported(voters: str, expected: list[str])
     messages: list[str] = []
     progress: Any = SimpleNamespace(step=print, notice=lambda _, text: messages.append(text))
     fleet: Any = FakeFleet({"m1": server("m1", responses)})
-    plan = DeployPlan(CLUSTER, {"m1": running}, (), {}, changed, {}, SECRETS, frozenset(), False)
+    plan = cluster_plan({"m1": running}, changed, cluster=CLUSTER)
     WaveGates(fleet, plan, lambda _: None, progress).before(Wave("manager", ("m1",)))
     assert messages == expected
 

@@ -4,17 +4,16 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from fabfile.common.errors import InputError, NexusError
 from fabfile.config.model.cluster import Host
-from fabfile.config.model.service import Services, desired_services
+from fabfile.config.model.service import Services
 from fabfile.deploy.uploads.build_sources import build_and_pack_sources
 from fabfile.deploy.uploads.sources import plan_source_uploads
 from fabfile.workspace.services_file import load_services_file
-from tests.support.samples.cluster import CLUSTER, as_published, bare_facts
+from tests.support.samples.cluster import CLUSTER, bare_facts
 
 WEB = "source: ./dist, command: ./serve"
 
@@ -31,10 +30,10 @@ class Project:
         (self.path / "dist/serve").write_text(text)
         (self.path / "dist/serve").chmod(0o755)
 
-    def build(self, fields: str = WEB, published: Any = None) -> Services:
+    def build(self, fields: str = WEB) -> Services:
         (self.path / "services.yml").write_text(f"services: {{web: {{{fields}}}}}\n")
         cluster = replace(CLUSTER, source=self.path / "hosts.yml", state=self.path / ".nexus/prod")
-        return build_and_pack_sources(cluster, load_services_file(cluster), self.messages.append, published)
+        return build_and_pack_sources(cluster, load_services_file(cluster), self.messages.append)
 
 
 @pytest.fixture
@@ -90,14 +89,6 @@ def test_container_source_must_contain_nested_mount_points(project: Project) -> 
     assert project.build(f"{fields}, volumes: ['data:/srv/app/data'], tmpfs: [/srv/application]")
 
 
-def test_published_source_is_reused_without_building(project: Project) -> None:
-    """`service.scale` during an outage must not ship unfinished local changes."""
-    published = as_published(project.build())
-    project.write("half")
-    services = project.build(WEB + ", build: ['false']", published)
-    assert desired_services(services).services["web"].source_sha256 == published.services["web"].source_sha256
-
-
 def test_source_is_uploaded_to_eligible_workers_that_lack_it(project: Project) -> None:
     services = project.build(WEB + ", labels: {disk: ssd}")
     sha256 = services.service("web").source_sha256
@@ -115,7 +106,6 @@ def test_source_is_uploaded_to_eligible_workers_that_lack_it(project: Project) -
 
 
 def test_static_files_go_to_balancers_and_source_to_workers(project: Project) -> None:
-    """A command that only scales reuses the published digests."""
     fields = f"{WEB}, static: dist, port: 1, domain: a.test"
     services = project.build(fields)
     web = services.service("web")
@@ -125,7 +115,6 @@ def test_static_files_go_to_balancers_and_source_to_workers(project: Project) ->
     by_host = {name: [(r.sha256, r.kind) for r in archives] for name, archives in uploads.items()}
     assert by_host == {"lb1": [(web.static_sha256, "static")], "w1": [(web.source_sha256, "source")]}
     project.write("half")
-    assert project.build(fields, as_published(services)).service("web").static_sha256 == web.static_sha256
     assert project.build(fields).service("web").static_sha256 != web.static_sha256
 
 

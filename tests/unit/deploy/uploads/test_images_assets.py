@@ -56,8 +56,7 @@ def test_assets_are_extracted_and_missing_image_is_skipped(tmp_path: Path, monke
         with Fleet(cluster) as fleet:
             for before in ("x:1", "x:gone"):
                 published = Published(services={"web": make_spec(image=before, assets="/a")})
-                monkeypatch.setattr(images, "fetch_published_services", lambda *_, published=published: published)
-                extract_assets(fleet, services, [worker], {}, progress)
+                extract_assets(fleet, services, [worker], published, progress)
     assert (tmp_path / "log").read_text().splitlines() == ["assets web x:1 /a", "assets web x:2 /a", "assets web x:2 /a"]
     expected = ("extracted the assets of web", "FAILED web: x:gone: manifest unknown; skipped")
     assert progress.lines == [f"{host.name} {line}" for line in expected]

@@ -38,13 +38,13 @@ class Project:
         for arch in BOTH:
             (path / arch).write_bytes(program(arch))
 
-    def build(self, *workers: str, fields: str = PER_ARCH, after: Services | None = None, rebuild: bool = True) -> Services:
+    def build(self, *workers: str, fields: str = PER_ARCH, after: Services | None = None) -> Services:
         (self.path / "services.yml").write_text(f"services: {{web: {{{fields}}}}}\n")
         cluster = replace(CLUSTER, source=self.path / "hosts.yml", state=self.path / ".nexus/prod")
         published, report = Published(services=desired_services(after).services) if after else None, self.messages.append
-        services = build_and_pack_sources(cluster, load_services_file(cluster), report, None if rebuild else published)
+        services = build_and_pack_sources(cluster, load_services_file(cluster), report)
         facts = {name: self.facts[name] for name in workers}
-        return build_source_variants(replace(cluster, hosts=self.hosts), services, facts, published, report, rebuild=rebuild)
+        return build_source_variants(replace(cluster, hosts=self.hosts), services, facts, published, report)
 
     def uploaded(self, services: Services) -> dict[str, bytes]:
         """Return the program that each worker would receive."""
@@ -75,26 +75,10 @@ def test_change_of_one_build_is_a_new_version(project: Project) -> None:
     assert project.build(*BOTH, after=first).service("web").revision != first.service("web").revision
 
 
-@pytest.mark.parametrize("rebuild", [True, False])
-def test_new_architecture_joins_the_running_version(project: Project, rebuild: bool) -> None:
+def test_new_architecture_joins_the_running_version(project: Project) -> None:
     first = project.build("amd64")
-    web = project.build(*BOTH, after=first, rebuild=rebuild).service("web")
+    web = project.build(*BOTH, after=first).service("web")
     assert (web.revision, web.architectures) == (first.service("web").revision, BOTH)
-
-
-@pytest.mark.parametrize(("content", "reason"), [(program("amd64", b"new"), "differ"), (program("arm64"), "be built")])
-def test_adding_a_host_never_releases_local_changes(project: Project, content: bytes, reason: str) -> None:
-    first = project.build("amd64")
-    (project.path / "amd64").write_bytes(content)
-    assert project.build(*BOTH, after=first, rebuild=False) == first
-    assert reason in project.messages[-1]
-
-
-def test_published_version_is_reused_without_a_build(project: Project) -> None:
-    first = project.build(*BOTH)
-    project.messages.clear()
-    assert project.build(*BOTH, after=first, rebuild=False) == first
-    assert project.messages == []
 
 
 def test_build_without_the_placeholder_runs_once_and_before_static_files_are_packed(project: Project) -> None:
@@ -121,4 +105,4 @@ def test_single_source_runs_only_where_its_program_can(project: Project, content
     fields = "source: dist, build: install -D serve dist/serve, command: ./serve"
     first = project.build(*BOTH, fields=fields)
     assert first.service("web").architectures == architectures
-    assert project.build(*BOTH, fields=fields, after=first, rebuild=False) == first
+    assert project.build(*BOTH, fields=fields, after=first) == first

@@ -1,0 +1,69 @@
+"""The `app.*` commands."""
+
+from __future__ import annotations
+
+from invoke.context import Context
+
+from ..common.formatting import format_bytes
+from ..config.model.application import ApplicationState, list_applications
+from ..console.command import command
+from ..console.inputs import load_inventory
+from ..console.output import confirm_by_name, print_json, print_message, print_table
+from ..consul_client.published_services import fetch_published_services
+from ..health.queries import fetch_services_health, manager_remotes
+from ..ssh.fleet import Fleet
+from ..state.operations import require_state_present
+from ..volumes.model import VolumeDirectory
+from . import operations
+from .model import COLUMNS, ApplicationSummary
+
+
+@command(name="list")
+def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
+    """List the cluster's applications, with their domains and deployed commits."""
+    with Fleet(load_inventory(inventory_)) as fleet:
+        require_state_present(fleet)
+        health = fetch_services_health(manager_remotes(fleet))
+        applications = list_applications(fetch_published_services(manager_remotes(fleet)))
+    summaries = [ApplicationSummary.of(application, health) for application in applications]
+    if json:
+        print_json([summary.json() for summary in summaries])
+    elif summaries:
+        print_table(COLUMNS, [summary.row() for summary in summaries])
+    else:
+        print_message("no application is deployed: inv deploy")
+
+
+@command(
+    positional=["name"],
+    help={"name": "the application, as in app.list", "volumes": "also delete its volumes; their backups are retained"},
+)
+def remove(
+    c: Context, name: str, volumes: bool = False, inventory_: str = "", yes: bool = False, debug: bool = False
+) -> None:
+    """Stop an application and remove its services and routes. Safe to re-run if interrupted."""
+    cluster = load_inventory(inventory_)
+    with Fleet(cluster) as fleet:
+        require_state_present(fleet)
+        removal = operations.plan_removal(fleet, name, delete_volumes=volumes)
+        if not (removal.application.service_names or removal.is_complete):
+            print_message(f"nothing changed: {name} is removed; to delete its volumes: inv app.remove {name} --volumes")
+            return
+        _show_removal(removal.application, removal.directories, is_complete=removal.is_complete)
+        confirm_by_name(f"Remove {name}{' and its data' * volumes} from cluster {cluster.name}?", name, yes)
+        operations.remove_application(fleet, removal)
+    remainder = "" if removal.is_complete else f"; to delete its volumes and secrets: inv app.remove {name} --volumes"
+    print_message(f"removed {name}{remainder}")
+
+
+def _show_removal(application: ApplicationState, directories: tuple[VolumeDirectory, ...], *, is_complete: bool) -> None:
+    data = [f"{d.name} on {d.host} ({format_bytes(d.size)})" for d in directories]
+    lines = {
+        "stop": sorted(application.service_names),
+        "withdraw": [route.domain + route.path for route in application.routes],
+        "delete" if is_complete else "retain": [*data, "its secrets"],
+        "backups": [f"no new ones of {volume}; the existing ones remain" for volume in application.policies],
+    }
+    for topic, items in lines.items():
+        if items:
+            print_message(f"  {topic:<9} {', '.join(items)}")

@@ -1,0 +1,170 @@
+"""One application's part of the published state.
+
+The agents read all specs from one key, all routes from another, and all backup policies from a third. A command compares
+and replaces only the part of the application that it names.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field, fields, replace
+
+from nexus_agents.protocol.backups import BackupPolicy
+from nexus_agents.protocol.routes import Route
+from nexus_agents.protocol.spec import ServiceSpec
+
+from .backups import backup_policies
+from .cluster import Cluster
+from .record import ApplicationRecord, ServiceSettings
+from .routes import MaintenancePage, ServiceRoute
+from .service import Published, Service, Services, UpdateOrder, VolumeBackup, desired_routes
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ApplicationState:
+    """What an application has published, or is about to publish. Without a spec, it is not deployed.
+
+    Attributes:
+        routes: Sorted by domain and path.
+        policies: The backup policies, by volume.
+        unreadable: Its services whose published spec is corrupt.
+    """
+
+    name: str
+    specs: Mapping[str, ServiceSpec] = field(default_factory=dict)
+    routes: tuple[Route, ...] = ()
+    policies: Mapping[str, BackupPolicy] = field(default_factory=dict)
+    record: ApplicationRecord | None = None
+    unreadable: tuple[str, ...] = ()
+
+    @property
+    def service_names(self) -> set[str]:
+        return {*self.specs, *self.unreadable}
+
+    @property
+    def volumes(self) -> tuple[str, ...]:
+        """The sorted names of the volumes that it mounts or has mounted."""
+        mounted = (mount.source for spec in self.specs.values() for mount in spec.volumes if mount.is_named)
+        return tuple(sorted({*mounted, *(self.record.volumes if self.record else ())}))
+
+    @property
+    def settings(self) -> Mapping[str, ServiceSettings]:
+        return self.record.settings if self.record else {}
+
+    def with_spec(self, spec: ServiceSpec) -> ApplicationState:
+        """Return the application with one of its specs replaced."""
+        return replace(self, specs={**self.specs, spec.name: spec})
+
+
+def application_in(published: Published, name: str) -> ApplicationState:
+    """Return an application's part of the published state, which is empty if it has none."""
+    policies = published.backups.volumes if published.backups else {}
+    return ApplicationState(
+        name=name,
+        specs={service: spec for service, spec in published.services.items() if spec.app == name},
+        routes=tuple(route for route in published.routes or () if route.app == name),
+        policies={volume: policy for volume, policy in policies.items() if policy.app == name},
+        record=published.records.get(name),
+        unreadable=tuple(service for service, app in published.unreadable.items() if app == name),
+    )
+
+
+def list_applications(published: Published) -> list[ApplicationState]:
+    """Return the applications that have services or a record, sorted by name."""
+    names = {*published.records, *published.unreadable.values(), *(spec.app for spec in published.services.values())}
+    return [application_in(published, name) for name in sorted(names)]
+
+
+def without_application(published: Published, name: str) -> Published:
+    """Return the specs and routes of the other applications."""
+    return replace(
+        published,
+        services={service: spec for service, spec in published.services.items() if spec.app != name},
+        routes=tuple(route for route in published.routes or () if route.app != name),
+        unreadable={service: app for service, app in published.unreadable.items() if app != name},
+    )
+
+
+def with_application(published: Published, application: ApplicationState) -> Published:
+    """Return the specs and routes once `application` has replaced its previous part."""
+    others = without_application(published, application.name)
+    routes = sorted((*(others.routes or ()), *application.routes), key=lambda route: (route.domain, route.path))
+    return replace(
+        others,
+        services={**others.services, **application.specs},
+        routes=tuple(routes),
+        unreadable={**others.unreadable, **dict.fromkeys(application.unreadable, application.name)},
+    )
+
+
+def desired_application(cluster: Cluster, services: Services, record: ApplicationRecord) -> ApplicationState:
+    """Return what a deploy of these services publishes. `record` gets their settings, and adds their volumes to its own."""
+    settings = {service.name: own for service in services if (own := _settings_of(service)) != ServiceSettings()}
+    application = ApplicationState(
+        name=services.app,
+        specs={service.name: service.spec() for service in services},
+        routes=desired_routes(services).routes,
+        policies=backup_policies(cluster, services),
+        record=record,
+    )
+    completed = replace(record, environment=services.environment, settings=settings, volumes=application.volumes)
+    return replace(application, record=completed)
+
+
+def _settings_of(service: Service) -> ServiceSettings:
+    disposable = {volume for volume, backup in service.volume_backups.items() if backup is None}
+    return ServiceSettings(
+        backup=service.backup,
+        restore=service.restore,
+        disposable=tuple(mount.target for mount in service.volumes if mount.source in disposable),
+        writers=service.volume_writers,
+        slo=service.slo,
+    )
+
+
+def diff_settings(before: ApplicationState, after: ApplicationState) -> Iterator[str]:
+    """Yield a line for each existing service whose `ServiceSettings` change: `~ db (settings); changed: restore`."""
+    for name in (name for name in after.specs if name in before.specs):
+        old, new = (application.settings.get(name, ServiceSettings()) for application in (before, after))
+        changed = (item.name for item in fields(old) if getattr(old, item.name) != getattr(new, item.name))
+        if keys := dict.fromkeys("volumes" if key in ("disposable", "writers") else key for key in changed):
+            yield f"~ {name} (settings); changed: {', '.join(keys)}"
+
+
+def deployed_services(published: Published) -> Services:
+    """Rebuild the services of all applications, for commands that inspect them. They cannot be built or published."""
+    applications = list_applications(published)
+    return Services(tuple(_rebuild_service(spec, app) for app in applications for spec in app.specs.values()))
+
+
+def _rebuild_service(spec: ServiceSpec, application: ApplicationState) -> Service:
+    settings = application.settings.get(spec.name, ServiceSettings())
+    routes = [route for route in application.routes if route.service == spec.name]
+    main = next((route for route in routes if route.port is None), None)
+    page = next((route.maintenance_page for route in routes), None)
+    backups: dict[str, VolumeBackup | None] = {m.source: None for m in spec.volumes if m.target in settings.disposable}
+    for volume, policy in application.policies.items():
+        if volume in spec.pinned_volumes:
+            backups[volume] = VolumeBackup(every=policy.every, keep=policy.keep, to=policy.destinations, live=policy.live)
+    return Service(
+        **{item.name: getattr(spec, item.name) for item in fields(Service) if item.init and hasattr(spec, item.name)},
+        update=UpdateOrder.STOP_FIRST if spec.exclusive else None if spec.in_place else UpdateOrder.START_FIRST,
+        route=_rebuild_route(main) if main else None,
+        routes=tuple(_rebuild_route(route) for route in routes if route is not main),
+        maintenance=None if page is None else MaintenancePage(page=page),
+        backup=settings.backup,
+        restore=settings.restore,
+        volume_backups=backups,
+        volume_writers=settings.writers,
+        slo=settings.slo,
+    )
+
+
+def _rebuild_route(route: Route) -> ServiceRoute:
+    values = {item.name: getattr(route, item.name) for item in fields(Route)}
+    return ServiceRoute(**values, basic_auth=dict.fromkeys(route.accounts, ""))
+
+
+def with_undeployed(deployed: Services, configured: Iterable[Service]) -> Services:
+    """Add a checkout's services. They take precedence, so that a volume can be restored before they are deployed."""
+    return Services(tuple({service.name: service for service in (*deployed, *configured)}.values()))

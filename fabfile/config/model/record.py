@@ -1,0 +1,86 @@
+"""The record that a deploy stores for an application. Only the operator's commands read it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+
+from nexus_agents.protocol.codec import OPTIONAL, StrEnum
+
+from .objective import Objective
+
+MAX_ANCESTORS = 100  # every deploy reads all records, so they must stay small
+
+
+class Ancestry(StrEnum):
+    """How a checkout relates to the deployed commit."""
+
+    CURRENT = "current"  # it contains that commit, or too little is known
+    BEHIND = "behind"
+    DIVERGED = "diverged"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Commit:
+    """A Git commit. IDs have 12 hex digits.
+
+    Attributes:
+        is_dirty: Whether tracked files had uncommitted changes.
+        ancestors: The newest ones first. With them, a checkout that has never fetched this commit knows that it is behind.
+        is_shallow: Whether the clone lacks part of the history.
+    """
+
+    id: str
+    is_dirty: bool = field(default=False, metadata=OPTIONAL)
+    ancestors: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
+    is_shallow: bool = field(default=False, metadata=OPTIONAL)
+
+    @property
+    def label(self) -> str:
+        """The ID, followed by `+` if there were uncommitted changes."""
+        return self.id + "+" * self.is_dirty
+
+    def following(self, deployed: Commit | None) -> Commit:
+        """Return the commit to record. In a shallow clone, the earlier deploys take the place of the missing history."""
+        if not (deployed and self.is_shallow):
+            return self
+        earlier = (deployed.id, *deployed.ancestors)
+        if self.id in earlier:
+            earlier = earlier[earlier.index(self.id) + 1 :]
+        return replace(self, ancestors=tuple(dict.fromkeys((*self.ancestors, *earlier)))[:MAX_ANCESTORS])
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServiceSettings:
+    """The keys of a service that no agent needs, so that volume commands and drills work without its checkout.
+
+    Attributes:
+        disposable: The targets of the volumes with `backup: false`. Unlike a volume's name, a target survives a rename.
+        writers: `writers`, by target.
+    """
+
+    backup: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
+    restore: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
+    disposable: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
+    writers: Mapping[str, tuple[str, ...]] = field(default_factory=dict, metadata=OPTIONAL)
+    slo: Objective | None = field(default=None, metadata=OPTIONAL)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ApplicationRecord:
+    """The last deploy of an application. After `app.remove`, it remains for as long as the application has volumes.
+
+    Attributes:
+        commit: None outside a Git repository.
+        at: When it was deployed, in Unix seconds.
+        operator: Who deployed it, as `user@machine`.
+        settings: By service. Those with only defaults are omitted.
+        volumes: The named volumes that it has or has had. No other application may mount them.
+    """
+
+    environment: str = field(default="", metadata=OPTIONAL)
+    commit: Commit | None = field(default=None, metadata=OPTIONAL)
+    at: int = 0
+    operator: str = ""
+    settings: Mapping[str, ServiceSettings] = field(default_factory=dict, metadata=OPTIONAL)
+    volumes: tuple[str, ...] = field(default=(), metadata=OPTIONAL)

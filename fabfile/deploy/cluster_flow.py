@@ -1,0 +1,166 @@
+"""The cluster flow: make the hosts match hosts.yml.
+
+It takes the applications from the cluster, never from a checkout, and it changes none of them.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from functools import partial
+
+from nexus_agents.protocol.network import DesiredHosts
+
+from ..common.errors import OutdatedPlanError
+from ..config.model.cluster import Host
+from ..console.output import print_message, print_warnings
+from ..consul_client.lock import Wait, cluster_lock
+from ..consul_client.published_backups import publish_repositories
+from ..consul_client.published_services import publish_hosts, read_published_hosts
+from ..consul_client.snapshots import take_safety_snapshot
+from ..facts.managers import demoted_managers
+from ..network.packages import require_available
+from ..network.timing import Distance
+from ..ssh.fleet import Fleet
+from ..ssh.remote import Remote
+from ..state.operations import ClusterVault, push_inventory, push_state
+from ..state.recovery import describe_recovery
+from .data_risks import refuse_unplanned_risks
+from .plan import observe
+from .plan.binaries import vulnerability_warnings
+from .plan.model import ClusterPlan, DeployPlan, Observation
+from .plan.planner import cluster_warnings, plan_cluster
+from .plan.resolve import resolve_cluster
+from .progress import ProgressListener
+from .rollout.execute import TimingChangedError, hosts_to_lock, roll_out, withdraw_former_balancers
+from .rollout.existing_backups import guard_joining_workers, refuse_earlier_cluster
+from .rollout.gates import has_leader
+from .rollout.network import connect_hosts
+from .supply import plan_published_supply, supply_hosts
+from .uploads.replication_plan import unavailable_warnings
+from .uploads.service_files import prune_service_files
+
+
+def prepare_cluster(
+    fleet: Fleet, observed: Observation, selected: Collection[Host], *, removed_host: str = "", except_app: str | None = None
+) -> ClusterPlan:
+    """Resolve, plan and check the changes to the selected hosts that are reachable. Changes no host.
+
+    Args:
+        removed_host: A host that is being removed and may still be listed as alive.
+        except_app: The application whose flow follows.
+
+    Raises:
+        NexusError: A precondition fails.
+    """
+    cluster, facts = fleet.cluster, observed.facts
+    selected = [host for host in selected if host.name in facts]
+    inputs = resolve_cluster(cluster, selected, observed, observe.fetch_acl_drift(fleet, facts), print_message)
+    plan = plan_cluster(cluster, selected, observed, inputs)
+    observe.refuse_orphans_and_duplicates(fleet, facts, selected)
+    require_available(fleet, plan.packages)
+    supply = plan_published_supply(fleet, selected, facts, observed.published, plan.secrets, except_app)
+    plan = replace(plan, supply=supply, starts_upgrade=observe.check_consul_upgrade(fleet, plan, print_message))
+    print_warnings(vulnerability_warnings(plan.binaries), cluster_warnings(plan))
+    print_warnings(unavailable_warnings(supply.replication.unavailable))
+    if plan.has_changes:
+        observe.refuse_unlisted_members(fleet, facts, print_message, removed_host)
+    return plan
+
+
+def apply_cluster(
+    fleet: Fleet, deploy: DeployPlan, plan: ClusterPlan, command: str, progress: ProgressListener
+) -> DesiredHosts | None:
+    """Apply a confirmed plan, the `hosts` of `deploy`, under the cluster lock. Safe to re-run if interrupted.
+
+    Returns:
+        The list of hosts if it is left to the application flow, to publish together with the services.
+
+    Raises:
+        OutdatedPlanError: Another command has changed the cluster since the plan. Nothing was changed.
+        NexusError: A step failed. Later steps are not started.
+    """
+    cluster = fleet.cluster
+    with cluster_lock(hosts_to_lock(fleet, plan), command, partial(progress.notice, "cluster"), wait=Wait.ALWAYS) as lock:
+        if not lock.is_first_since(plan.facts):
+            raise OutdatedPlanError("the cluster")
+        push_state(cluster, plan.secrets, [host for host in demoted_managers(cluster, plan.facts) if host in plan.selected])
+        if plan.starts_upgrade:
+            print_message(
+                f"saved the cluster state as snapshot {take_safety_snapshot(fleet, 'upgrade')} (inv snapshot.list)"
+            )
+        _change_hosts(fleet, plan, deploy.observed, command, progress)
+        if len(plan.host_plans) == len(cluster.hosts):
+            ClusterVault(cluster).release_subnets(cluster)
+        print_warnings(push_inventory(cluster, plan.selected))
+        if not plan.deployed_hosts:
+            progress.notice("cluster", describe_recovery(cluster))
+        # Try running managers first: a host may be reachable over SSH while its Consul is down.
+        servers = fleet.select(sorted(plan.reachable_managers(), key=lambda host: host not in plan.running_managers()))
+        if not (plan.host_changes or has_leader(servers, timeout=0)):
+            progress.notice("cluster", "the list of hosts was not checked, because Consul has no leader")
+            return None
+        _supply_published(fleet, servers, deploy, plan, progress)
+        return _publish(fleet, servers, deploy, plan, progress)
+
+
+def _change_hosts(fleet: Fleet, plan: ClusterPlan, observed: Observation, command: str, progress: ProgressListener) -> None:
+    """Roll out the network if it has new links, and then the hosts. Only a measured link leads to another plan."""
+    if plan.new_links and plan.running_managers():
+        plan = _plan_again(fleet, plan, observed, connect_hosts(fleet, plan, command, progress))
+    withdraw_former_balancers(fleet, plan, progress)
+    try:
+        roll_out(fleet, plan, command, progress)
+    except TimingChangedError as change:
+        plan = replace(_plan_again(fleet, plan, observed, change.distances), repeats_first_start=True)
+        roll_out(fleet, plan, command, progress)
+
+
+def _plan_again(fleet: Fleet, plan: ClusterPlan, observed: Observation, distances: tuple[Distance, ...]) -> ClusterPlan:
+    observed = Observation(*observe.probe_hosts(fleet, plan.selected), observed.published)
+    inputs = resolve_cluster(fleet.cluster, plan.selected, observed, plan.acl_drift or None, print_message)
+    return plan_cluster(fleet.cluster, plan.selected, observed, inputs, distances)
+
+
+def _supply_published(
+    fleet: Fleet, servers: Sequence[Remote], deploy: DeployPlan, plan: ClusterPlan, progress: ProgressListener
+) -> None:
+    """Supply the hosts before the primary learns of them. The applications may have been deployed since the plan."""
+    supply, published = plan.supply, observe.fetch_published(servers)
+    if published and published.services and published != deploy.observed.published:
+        facts, _ = observe.probe_hosts(fleet, plan.selected)
+        app = deploy.application.services.app if deploy.application else None
+        supply = plan_published_supply(fleet, plan.selected, facts, published, plan.secrets, app)
+        print_warnings(unavailable_warnings(supply.replication.unavailable))
+    supply_hosts(fleet, servers, supply, plan.secrets, progress)
+    if supply.files.has_files:
+        prune_service_files(fleet, servers, supply.files, published, plan.secrets, progress)
+
+
+def _publish(
+    fleet: Fleet, servers: Sequence[Remote], deploy: DeployPlan, plan: ClusterPlan, progress: ProgressListener
+) -> DesiredHosts | None:
+    """Publish the hosts and the backup repositories. The list is read again, because Consul may have been down."""
+    cluster, listed = fleet.cluster, read_published_hosts(servers)
+    hosts = plan.hosts_to_publish(listed)
+    if plan.backup_changes:
+        refuse_unplanned_risks(servers, deploy)
+    if cluster.backups and plan.host_changes:
+        workers = fleet.select(host for host in cluster.hosts_with_role("worker") if host.name in plan.facts)
+        guard_joining_workers(servers, workers, partial(progress.notice, "backups"))
+    is_deferred = bool(deploy.application and deploy.application.publishes and _changes_labels(listed, hosts))
+    if hosts != listed and not is_deferred:
+        publish_hosts(servers, hosts)
+    if plan.backup_changes:
+        if cluster.backups:
+            refuse_earlier_cluster(servers, plan.secrets)
+        for change in plan.backup_changes:
+            progress.step("backups", change)
+        publish_repositories(servers, cluster, round(time.time()))
+    return hosts if is_deferred else None
+
+
+def _changes_labels(before: DesiredHosts | None, after: DesiredHosts) -> bool:
+    known = before.hosts if before else {}
+    return any(name in known and known[name].labels != host.labels for name, host in after.hosts.items())

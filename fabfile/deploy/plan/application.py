@@ -1,0 +1,112 @@
+"""Plan the application flow: the changes that make one application match its services.yml."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from nexus_agents.protocol.rollouts import Rollout
+
+from ...common.errors import InputError, RefusedError
+from ...common.refusals import Refusal
+from ...config.model.application import (
+    ApplicationState,
+    application_in,
+    desired_application,
+    diff_settings,
+    list_applications,
+)
+from ...config.model.backups import diff_policies, with_volume_policies
+from ...config.model.cluster import Cluster
+from ...config.model.record import Ancestry, ApplicationRecord
+from ...config.model.secrets import Secrets
+from ...config.model.service import Published, Services
+from ...config.model.service_diff import diff_services
+from ...config.services import warnings
+from ...config.services.conflicts import find_conflicts
+from ...config.services.keys.certificates import find_expiring_certificates
+from ...facts.model import Facts
+from ...volumes.risks import DataRisk, RiskKind
+from ..uploads.model import rollback_warnings
+from . import checks
+from .model import ApplicationPlan, Supply
+
+
+def check_conflicts(services: Services, published: Published) -> None:
+    """Raise InputError if another application has a name, a domain, a port or data that these services need."""
+    file = services.source.name if services.source else ""
+    deployed = published.records.get(services.app)
+    if deployed and deployed.environment != services.environment:
+        kind = f"the environment {deployed.environment} of another application" if deployed.environment else "an application"
+        raise InputError([f"{file}: {services.app} is already the name of {kind}"], "choose another name; inv app.list")
+    owners = {volume: application.name for application in list_applications(published) for volume in application.volumes}
+    if errors := find_conflicts(services, published, owners):
+        raise InputError(
+            [error.render(file) for error in errors], "nothing was changed; inv app.list shows the applications"
+        )
+
+
+def check_application(cluster: Cluster, services: Services, facts: Mapping[str, Facts], published: Published) -> None:
+    """Check the preconditions that need no build. Raises InputError or RefusedError."""
+    check_conflicts(services, published)
+    checks.check_ssh_port_conflicts(cluster, services, facts)
+    repositories = published.backups.destinations if published.backups else ()
+    if any(any(service.volume_backups.values()) for service in services) and set(repositories) != set(cluster.backups):
+        message = f"the cluster's backup repositories differ from those in {cluster.source.name}"
+        raise RefusedError(Refusal.NOT_CONFIGURED, message, "deploy the hosts first: inv deploy --hosts all")
+
+
+def plan_application(
+    cluster: Cluster,
+    services: Services,
+    published: Published,
+    *,
+    facts: Mapping[str, Facts],
+    secrets: Secrets,
+    record: ApplicationRecord,
+    supply: Supply,
+) -> ApplicationPlan:
+    """Compare resolved services with what their application has published. `record` describes this deploy."""
+    before, after = application_in(published, services.app), desired_application(cluster, services, record)
+    policies = with_volume_policies(published.backups, after.name, after.policies, now=0)
+    return ApplicationPlan(
+        services=services,
+        facts=facts,
+        secrets=secrets,
+        before=before,
+        after=after,
+        changes=(*diff_services(published, services), *diff_settings(before, after)),
+        backup_changes=diff_policies(published.backups, policies),
+        supply=supply,
+        rollouts=_desired_rollouts(after, published),
+    )
+
+
+def _desired_rollouts(application: ApplicationState, published: Published) -> dict[str, Rollout]:
+    records = published.versions.rollouts if published.versions else {}
+    specs = application.specs
+    return {name: records[name] for name in specs if name in records and records[name].revision == specs[name].revision}
+
+
+def application_warnings(cluster: Cluster, plan: ApplicationPlan, published: Published, now: float) -> Iterator[str]:
+    """Yield the warnings about the services and the checkout. `now` is in Unix seconds."""
+    services = plan.services
+    yield from rollback_warnings(services)
+    yield from warnings.find_volume_owner_warnings(services, published)
+    yield from warnings.find_service_warnings(services, cluster)
+    yield from warnings.find_reported_volume_warnings(services, published)
+    yield from find_expiring_certificates(services, now)
+    if plan.publishes and plan.ancestry is Ancestry.DIVERGED:
+        yield f"this checkout does not contain {_describe_deploy(plan.before)}"
+
+
+def outdated_checkout_risks(plan: ApplicationPlan) -> tuple[DataRisk, ...]:
+    """Return a risk if the checkout is known to be older than the deployed commit."""
+    if plan.ancestry is not Ancestry.BEHIND:
+        return ()
+    message = f"this checkout is behind {_describe_deploy(plan.before)}, so the deploy undoes newer changes"
+    return (DataRisk(RiskKind.BEHIND, (plan.before.name,), message, "update the checkout: git pull"),)
+
+
+def _describe_deploy(application: ApplicationState) -> str:
+    record = application.record or ApplicationRecord()
+    return f"commit {record.commit.id if record.commit else '?'}, which {record.operator} deployed"

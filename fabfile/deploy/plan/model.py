@@ -1,0 +1,248 @@
+"""What a deploy has observed, and the plans of its two flows. Mappings are keyed by host name unless noted.
+
+`inv plan` prints a `DeployPlan`, and `inv deploy` applies the one that was confirmed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from nexus_agents.protocol.network import DesiredHosts
+from nexus_agents.protocol.rollouts import Rollout, RolloutState
+from nexus_agents.protocol.timing import TimingProfile
+
+from ...artifacts.model import Binaries
+from ...common.errors import HostError
+from ...config.model.application import ApplicationState
+from ...config.model.cluster import Cluster, Host
+from ...config.model.image import ImagePlan
+from ...config.model.record import Ancestry
+from ...config.model.secrets import Secrets
+from ...config.model.service import Published, Service, Services
+from ...facts.addresses import HostAddress
+from ...facts.managers import reachable_managers, running_managers, stopped_managers
+from ...facts.model import Facts
+from ...network.timing import Distance
+from ...volumes.risks import DataRisk
+from ..uploads.model import SourceUpload
+from ..uploads.replication_plan import ReplicationPlan
+from .diff import HostPlan
+from .hosts import desired_hosts
+from .service_files import ServiceFilesPlan
+from .waves import managers_joining_first
+
+
+@dataclass(frozen=True, slots=True)
+class Observation:
+    """The state of the cluster before a deploy.
+
+    Attributes:
+        facts: Those of the reachable hosts.
+        unreachable: The errors of the other hosts.
+        published: None if no manager can be queried.
+    """
+
+    facts: Mapping[str, Facts]
+    unreachable: tuple[HostError, ...] = ()
+    published: Published | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Supply:
+    """What the hosts lack to run certain versions of services.
+
+    Attributes:
+        docker_installs: The hosts on which Docker or a missing part of it is installed.
+        files: Secrets, project files, registry logins and certificates.
+        replication: Published images and sources, which come from other hosts.
+        images: The images that this deploy has resolved, and the hosts that get them.
+        sources: The sources that this deploy has packed.
+    """
+
+    docker_installs: tuple[str, ...] = ()
+    files: ServiceFilesPlan = field(default_factory=ServiceFilesPlan)
+    replication: ReplicationPlan = field(default_factory=ReplicationPlan)
+    images: ImagePlan = field(default_factory=ImagePlan)
+    sources: Mapping[str, tuple[SourceUpload, ...]] = field(default_factory=dict)
+
+    @property
+    def has_work(self) -> bool:
+        """Whether any host gets anything."""
+        return bool(self.docker_installs or self.sources) or any(
+            p.has_work for p in (self.files, self.replication, self.images)
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterPlan:
+    """The changes that make the hosts match hosts.yml.
+
+    Attributes:
+        host_plans: The plans of the selected hosts.
+        deployed_hosts: The reachable hosts that have been deployed before.
+        acl_stale: Whether Consul's policies and tokens differ from the desired ones.
+        acl_drift: Lines that describe how they differ, if Consul could be queried.
+        packages: The packages that each host needs for the cluster network.
+        new_links: The peers whose links each host tests before anything depends on them.
+        host_changes: Lines that describe how the hosts differ from the published list, if Consul could be queried.
+        backup_changes: Lines that describe how the repositories differ from the published ones.
+        supply: What the selected hosts lack to run the published applications.
+        starts_upgrade: Whether Consul's servers get a new version, which requires a snapshot first.
+        timing: The timing profile that the selected hosts get. None in a rollback.
+        deployed_timing: The profile that the cluster has, if any.
+        distances: The round trips that this deploy has measured so far, longest first.
+        repeats_first_start: Whether this deploy has only just started the managers, so there is no quorum to protect.
+    """
+
+    cluster: Cluster
+    facts: Mapping[str, Facts]
+    addresses: Mapping[str, HostAddress]
+    host_plans: Mapping[str, HostPlan]
+    secrets: Secrets
+    binaries: Binaries = field(default_factory=dict)
+    deployed_hosts: frozenset[str] = frozenset()
+    acl_stale: bool = False
+    acl_drift: tuple[str, ...] = ()
+    packages: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    new_links: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    host_changes: tuple[str, ...] = ()
+    backup_changes: tuple[str, ...] = ()
+    supply: Supply = field(default_factory=Supply)
+    starts_upgrade: bool = False
+    timing: TimingProfile | None = None
+    deployed_timing: TimingProfile | None = None
+    distances: tuple[Distance, ...] = ()
+    repeats_first_start: bool = False
+
+    @property
+    def selected(self) -> tuple[Host, ...]:
+        return tuple(map(self.cluster.host, self.host_plans))
+
+    @property
+    def changed_hosts(self) -> list[str]:
+        """The names of the hosts whose configuration or packages change."""
+        return [name for name, plan in self.host_plans.items() if not plan.is_empty or name in self.packages]
+
+    @property
+    def has_changes(self) -> bool:
+        return bool(self.changed_hosts or self.acl_stale or self.host_changes or self.backup_changes or self.supply.has_work)
+
+    def hosts_to_publish(self, published: DesiredHosts | None) -> DesiredHosts:
+        """Return the list of hosts that replaces `published` once this plan is applied."""
+        return desired_hosts(self.cluster, self.secrets, self.addresses, self.facts, published, self.host_plans)
+
+    def joining_first(self) -> tuple[str, ...]:
+        """Return the new managers that must become voters before the running ones restart."""
+        return managers_joining_first(self.cluster, self.facts, self.host_plans)
+
+    def reachable_managers(self) -> list[Host]:
+        """Return the managers that answered the probe."""
+        return reachable_managers(self.cluster, self.facts)
+
+    def running_managers(self) -> list[Host]:
+        """Return the managers on which Consul is running as a server."""
+        return [] if self.repeats_first_start else running_managers(self.cluster, self.facts)
+
+    def stopped_managers(self) -> list[Host]:
+        """Return the deployed managers on which Consul is not running."""
+        return stopped_managers(self.cluster, self.facts)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ApplicationPlan:
+    """The changes that make one application match its services.yml.
+
+    Attributes:
+        services: With their sources, images and secrets resolved.
+        facts: Those of the reachable hosts that are deployed by the time this plan is applied.
+        changes: Lines that describe how `after` differs from `before`.
+        backup_changes: Likewise for the backup policies.
+        rollouts: The unfinished and failed rollouts of the desired versions, by service.
+        failed_releases: The services whose release command has failed, and runs again.
+        ancestry: How the checkout relates to the deployed commit.
+    """
+
+    services: Services
+    facts: Mapping[str, Facts]
+    secrets: Secrets
+    before: ApplicationState
+    after: ApplicationState
+    changes: tuple[str, ...] = ()
+    backup_changes: tuple[str, ...] = ()
+    supply: Supply = field(default_factory=Supply)
+    rollouts: Mapping[str, Rollout] = field(default_factory=dict)
+    failed_releases: tuple[str, ...] = ()
+    ancestry: Ancestry = Ancestry.CURRENT
+
+    @property
+    def publishes(self) -> bool:
+        """Whether anything in Consul changes."""
+        return bool(self.changes or self.backup_changes)
+
+    @property
+    def has_changes(self) -> bool:
+        return self.publishes or self.supply.has_work
+
+    @property
+    def retries(self) -> dict[str, str]:
+        """The failed revisions that the deploy tries again, by service."""
+        return {name: record.revision for name, record in self.rollouts.items() if record.has_failed}
+
+    @property
+    def new_services(self) -> tuple[Service, ...]:
+        return tuple(service for service in self.services if service.name not in self.before.specs)
+
+    @property
+    def updated_services(self) -> frozenset[str]:
+        """The services with a new revision, and those whose rollout is retried or was left unfinished."""
+        known = self.before.specs
+        changed = (
+            name for name, spec in self.after.specs.items() if name in known and spec.revision != known[name].revision
+        )
+        resumed = (name for name, record in self.rollouts.items() if record.state is not RolloutState.MONITORING)
+        return frozenset((*changed, *resumed))
+
+
+@dataclass(frozen=True, slots=True)
+class DeployPlan:
+    """The plans of the flows that a command runs, and their combined effects.
+
+    Attributes:
+        hosts: None if the cluster flow does not run.
+        application: None if the application flow does not run.
+        record_changes: Lines that describe the effect on the public DNS records.
+        placement_notes: Lines that describe how memory and architectures restrict the services.
+        data_risks: The changes that the operator must accept by ID. The deploy publishes no others.
+    """
+
+    cluster: Cluster
+    observed: Observation
+    hosts: ClusterPlan | None = None
+    application: ApplicationPlan | None = None
+    record_changes: tuple[str, ...] = ()
+    placement_notes: tuple[str, ...] = ()
+    data_risks: tuple[DataRisk, ...] = ()
+
+    @property
+    def flows(self) -> tuple[ClusterPlan | ApplicationPlan, ...]:
+        return tuple(plan for plan in (self.hosts, self.application) if plan)
+
+    @property
+    def has_changes(self) -> bool:
+        """Whether a deploy would change anything. A retry is not a change."""
+        return any(plan.has_changes for plan in self.flows)
+
+    @property
+    def backup_changes(self) -> tuple[str, ...]:
+        return tuple(line for plan in self.flows for line in plan.backup_changes)
+
+    @property
+    def docker_installs(self) -> tuple[str, ...]:
+        return tuple(dict.fromkeys(name for plan in self.flows for name in plan.supply.docker_installs))
+
+    @property
+    def changed_hosts(self) -> list[str]:
+        """The names of the hosts whose configuration or packages change, in the order of hosts.yml."""
+        changed = {*(self.hosts.changed_hosts if self.hosts else ()), *self.docker_installs}
+        return [host.name for host in self.cluster.hosts if host.name in changed]

@@ -1,0 +1,142 @@
+"""Replace one application's part of the published state, in one transaction.
+
+The applications share the keys that the agents read. Each write is a compare-and-set, and is repeated if another
+application was published in between.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.codec import encode, to_data
+from nexus_agents.protocol.network import DesiredHosts
+from nexus_agents.protocol.routes import Route, RouteTable
+
+from ..common.errors import OutdatedPlanError, RefusedError
+from ..common.polling import Attempts
+from ..common.refusals import Refusal
+from ..config.model.application import ApplicationState, application_in, with_application
+from ..config.model.backups import with_volume_policies
+from ..config.model.service import Published, Services
+from ..config.services.parser import MAX_DESIRED_SERVICES_BYTES
+from ..consul_client.application_lock import ApplicationLock
+from ..consul_client.kv import Delete, KvConflictError, KvStore, Put, values_by_key
+from ..consul_client.published_services import PUBLISHED_PREFIXES, parse_published
+from ..ssh.fleet import Fleet
+from ..ssh.remote import Remote
+from .plan.application import check_conflicts
+from .retention import with_running_services
+from .rollout.new_managers import read_disk_states
+
+_PUBLISH_TIMEOUT = 30.0  # seconds for which other applications may keep getting in between
+_RETRY_INTERVAL = 0.05  # seconds
+_PREFIXES = (*PUBLISHED_PREFIXES, keys.ASSIGNMENTS)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ApplicationChange:
+    """A change to one application.
+
+    Attributes:
+        before: What the operator saw when confirming.
+        services: The services.yml that `after` comes from. It is checked again for conflicts with other applications.
+        hosts: Published in the same transaction, so that a label and the services that require it change together.
+        writes: Further operations of the transaction.
+    """
+
+    before: ApplicationState
+    after: ApplicationState
+    services: Services | None = None
+    hosts: DesiredHosts | None = None
+    writes: tuple[Put | Delete, ...] = ()
+
+
+def fetch_application(servers: Sequence[Remote], name: str) -> ApplicationState:
+    """Return what an application has published. Raises HostError if no server responds."""
+    return application_in(_parse(values_by_key(KvStore(servers).get_prefixes(_PREFIXES))), name)
+
+
+def is_same_deploy(first: ApplicationState, second: ApplicationState) -> bool:
+    """Return whether no command has changed the application in between. The cluster flow may redirect its policies."""
+    return replace(first, policies={}) == replace(second, policies={})
+
+
+def publish_application(fleet: Fleet, servers: Sequence[Remote], change: ApplicationChange, lock: ApplicationLock) -> None:
+    """Publish the change, and leave the other applications as they are.
+
+    Raises:
+        OutdatedPlanError: The application has changed since `before`. Nothing was published.
+        RefusedError: The result is too large.
+        InputError: Another application has taken a domain, a port or a name since the plan.
+        LockLostError: This process no longer holds `lock`.
+        HostError: No server accepted the transaction.
+    """
+    store, name, has_tried = KvStore(servers), change.after.name, False
+    for _ in Attempts(_PUBLISH_TIMEOUT, _RETRY_INTERVAL):
+        entries = store.get_prefixes(_PREFIXES)
+        values = values_by_key(entries)
+        published = _parse(values)
+        current = application_in(published, name)
+        if has_tried and is_same_deploy(current, change.after):  # only the response was lost
+            return None
+        lock.check()
+        if not is_same_deploy(current, change.before):
+            break
+        if change.services:
+            check_conflicts(change.services, published)
+        if published.unreadable and keys.ROUTES not in values:
+            published = replace(published, routes=_served_routes(fleet, published))
+        indexes = {entry.key: entry.index for entry in entries}
+        try:
+            return store.transact((lock.fence, *plan_writes(published, indexes, change, round(time.time()))))
+        except KvConflictError:
+            has_tried = True
+    raise OutdatedPlanError(f"the application {name}")
+
+
+def _parse(values: Mapping[str, bytes]) -> Published:
+    return with_running_services(parse_published(values), values)
+
+
+def _served_routes(fleet: Fleet, published: Published) -> tuple[Route, ...]:
+    """Return the routes that the load balancers still serve for services that new managers have no spec of."""
+    states = read_disk_states(fleet.select(fleet.cluster.hosts_with_role("loadbalancer"))).values()
+    routes = (route for state in states for route in state.routes if route.service in published.unreadable)
+    return tuple({(route.domain, route.path): route for route in routes}.values())
+
+
+def plan_writes(
+    published: Published, indexes: Mapping[str, int], change: ApplicationChange, now: float
+) -> Iterable[Put | Delete]:
+    """Return the operations that apply a change to `published`, whose keys have these indexes. `now` is in Unix seconds.
+
+    Raises:
+        RefusedError: All applications together would not fit in a transaction.
+    """
+    application, merged = change.after, with_application(published, change.after)
+    # The primary leaves the instances of an unreadable spec running, but would stop those of a missing one.
+    specs = {**{name: {"app": app} for name, app in merged.unreadable.items()}, **to_data(merged.services)}
+    values: dict[str, object] = {
+        keys.DESIRED_SERVICES: {"services": specs},
+        keys.ROUTES: RouteTable(routes=merged.routes or ()),
+    }
+    if (size := len(encode(values))) > MAX_DESIRED_SERVICES_BYTES and size > len(
+        encode([published.services, published.routes])
+    ):
+        raise RefusedError(
+            Refusal.NO_CAPACITY,
+            f"all applications would total {size >> 10} KiB; the limit is {MAX_DESIRED_SERVICES_BYTES >> 10} KiB",
+            "move large env values, arguments and pages into `files`, or remove an application: inv app.list",
+        )
+    if (policies := with_volume_policies(published.backups, application.name, application.policies, now)) and (
+        policies != published.backups or (published.backups and published.backups.rejected)
+    ):
+        values[keys.BACKUP_POLICIES] = policies
+    if change.hosts:
+        values[keys.DESIRED_HOSTS] = change.hosts
+    record_key = keys.APPLICATIONS + application.name
+    record = Put(record_key, application.record) if application.record else Delete(record_key)
+    return (*(Put(key, value, index=indexes.get(key, 0)) for key, value in values.items()), record, *change.writes)

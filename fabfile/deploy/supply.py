@@ -1,0 +1,85 @@
+"""Give the hosts what they need to run services: Docker, secrets and files, images and sources."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+
+from ..common.scripts import load_shell_script
+from ..config.model.cluster import Host
+from ..config.model.secrets import Secrets
+from ..config.model.service import Published
+from ..facts.model import Facts
+from ..facts.service_files import app_of_path
+from ..ssh.fleet import Fleet
+from ..ssh.remote import Remote
+from .plan import checks
+from .plan.model import Supply
+from .plan.service_files import plan_service_files
+from .progress import ProgressListener, run_with_progress
+from .uploads.images import upload_images
+from .uploads.replicate import plan_replication, replicate
+from .uploads.service_files import install_service_files
+from .uploads.sources import upload_sources
+
+DOCKER_INSTALL_TIMEOUT = 900.0  # seconds without output: a large package on a slow link, or waiting for apt's lock
+
+
+def plan_published_supply(
+    fleet: Fleet,
+    hosts: Collection[Host],
+    facts: Mapping[str, Facts],
+    published: Published | None,
+    secrets: Secrets,
+    except_app: str | None = None,
+) -> Supply:
+    """Plan how `hosts` get the running and rollback versions of all applications. Nothing is built or changed.
+
+    Args:
+        facts: Those of all reachable hosts, each of which may provide an image or a source.
+        except_app: An application whose own flow follows, and supplies the hosts.
+
+    Raises:
+        InputError: A host needs Docker, but it cannot be installed there.
+    """
+    if published is None:
+        return Supply()
+    others = replace(published, services={n: spec for n, spec in published.services.items() if spec.app != except_app})
+    docker_installs = checks.hosts_without_engine(others.services.values(), hosts, facts)
+    checks.check_docker_installable(docker_installs, facts)
+    files = plan_service_files(fleet.cluster, {host.name: facts[host.name] for host in hosts}, others, secrets)
+    present = {name: frozenset(p for p in paths if app_of_path(p) != except_app) for name, paths in files.present.items()}
+    return Supply(
+        docker_installs=docker_installs,
+        files=replace(files, present=present),
+        replication=plan_replication(fleet, others.needed or tuple(others.services.values()), hosts, facts, others),
+    )
+
+
+def supply_hosts(
+    fleet: Fleet, servers: Sequence[Remote], supply: Supply, secrets: Secrets, progress: ProgressListener
+) -> None:
+    """Install and upload what is planned. A published version that cannot be copied is only reported.
+
+    Raises:
+        NexusError: A host or a build failed. The other hosts keep what they have received.
+    """
+    if supply.docker_installs:
+        install_docker([fleet[name] for name in supply.docker_installs], progress)
+    install_service_files(fleet, servers, supply.files, secrets, progress)
+    replicate(fleet, supply.replication, progress)
+    if supply.images.has_work:
+        upload_images(fleet, supply.images, progress)
+    if supply.sources:
+        upload_sources(fleet, supply.sources, progress)
+
+
+def install_docker(remotes: Sequence[Remote], progress: ProgressListener) -> None:
+    """Install the missing Docker packages from each host's own repositories. Raises MultipleErrors if any host fails."""
+    progress.wave("container engine (Docker and its client)", [r.host.name for r in remotes])
+
+    def work(remote: Remote) -> str:
+        remote.run_script(load_shell_script("install-docker"), "", timeout=DOCKER_INSTALL_TIMEOUT)
+        return "installed"
+
+    run_with_progress(remotes, work, progress)

@@ -1,0 +1,102 @@
+"""Change the replicas, the maintenance page or the version of one deployed service, and nothing else.
+
+These changes start from what the cluster has published, so the state of the checkout does not matter.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from nexus_agents.protocol.routes import Route
+from nexus_agents.protocol.spec import Replicas, ServiceSpec
+
+from ..artifacts.project_paths import ProjectPaths
+from ..common.errors import InputError, OutdatedPlanError
+from ..common.formatting import quote_value
+from ..config.model.application import ApplicationState, application_in
+from ..config.model.cluster import Cluster
+from ..config.services.keys.files import maintenance_page_error
+from ..config.services.keys.replicas import MAX_REPLICAS
+from ..config.yaml.schema import did_you_mean
+from ..console.output import print_message
+from ..consul_client.application_lock import application_lock
+from ..consul_client.kv import Put
+from ..consul_client.published_services import fetch_published_services
+from ..deploy.publish import ApplicationChange, fetch_application, publish_application
+from ..health.queries import manager_remotes
+from ..ssh.fleet import Fleet
+from ..state.operations import require_state_present
+
+
+def fetch_owner(fleet: Fleet, service: str) -> ApplicationState:
+    """Return the application that has this service. Raises InputError if it is not deployed, or HostError."""
+    require_state_present(fleet)
+    published = fetch_published_services(manager_remotes(fleet))
+    if service not in published.services:
+        suggestion = did_you_mean(service, list(published.services))
+        message = "; ".join(filter(None, (f"{service}: service not found in the cluster", suggestion)))
+        raise InputError([message], "inv service.list; a new service needs inv deploy first")
+    return application_in(published, published.services[service].app)
+
+
+def with_replicas(spec: ServiceSpec, count: int) -> ServiceSpec:
+    """Return the spec with a fixed number of instances. Raises InputError if the service cannot have that many."""
+    if spec.is_job:
+        problem, hint = "is a job: it runs on a schedule and has no replicas", "to stop it, remove it from services.yml"
+    elif spec.is_static_site:
+        problem, hint = "is a static site, and has no instances", f"inv service.maintenance {spec.name} on"
+    elif spec.replicas.min != spec.replicas.max:
+        problem, hint = "is autoscaled", "change `replicas` in services.yml, then run inv deploy"
+    elif count > MAX_REPLICAS:
+        problem, hint = f"cannot have {count} replicas (0-{MAX_REPLICAS})", ""
+    elif count > 1 and spec.pinned_volumes:
+        problem = (
+            f"cannot have {count} replicas: they cannot share the volume {spec.pinned_volumes[0]}, which is on one host"
+        )
+        hint = "see docs/guides/volumes.md"
+    else:
+        return replace(spec, replicas=Replicas(min=count, max=count))
+    raise InputError([f"{spec.name} {problem}"], hint)
+
+
+def read_maintenance_page(cluster: Cluster, file: str) -> str:
+    """Return the HTML of a file in the project. Raises InputError if it is unreadable or cannot be served."""
+    try:
+        content = ProjectPaths(cluster.source.parent, cluster.state).read(file)
+    except OSError as error:
+        raise InputError([f"--page {quote_value(file)}: {error.strerror}"], "the path is relative to services.yml") from None
+    if problem := maintenance_page_error(content):
+        raise InputError([f"--page {quote_value(file)}: {problem}"])
+    return content.decode("utf-8-sig")
+
+
+def with_maintenance(application: ApplicationState, service: str, page: bool | str | None) -> ApplicationState:
+    """Set `Route.maintenance` on the service's routes. Raises InputError if it needs a page but has no route."""
+    if page and not _routes_of(application, service):
+        raise InputError([f"{service} has no domain: the load balancers serve the maintenance page"], "inv service.list")
+    routes = (replace(route, maintenance=page) if route.service == service else route for route in application.routes)
+    return replace(application, routes=tuple(routes))
+
+
+def publish_service(
+    fleet: Fleet, name: str, before: ApplicationState, after: ApplicationState, command: str, writes: tuple[Put, ...] = ()
+) -> None:
+    """Publish one service's spec and routes from `after`, once any deploy of its application has finished.
+
+    Raises:
+        OutdatedPlanError: The service is no longer as in `before`. Its application's other services may have changed.
+    """
+    servers = manager_remotes(fleet)
+    with application_lock(servers, before.name, command, print_message) as lock:
+        current = fetch_application(servers, before.name)
+        if (current.specs.get(name), _routes_of(current, name)) != (before.specs[name], _routes_of(before, name)):
+            raise OutdatedPlanError(f"the service {name}")
+        routes = (*(route for route in current.routes if route.service != name), *_routes_of(after, name))
+        changed = replace(
+            current.with_spec(after.specs[name]), routes=tuple(sorted(routes, key=lambda r: (r.domain, r.path)))
+        )
+        publish_application(fleet, servers, ApplicationChange(before=current, after=changed, writes=writes), lock)
+
+
+def _routes_of(application: ApplicationState, service: str) -> list[Route]:
+    return [route for route in application.routes if route.service == service]

@@ -1,0 +1,48 @@
+"""Deploy plans and published applications for the sample cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from fabfile.config.model.application import desired_application, with_application
+from fabfile.config.model.backups import with_repositories, with_volume_policies
+from fabfile.config.model.cluster import Cluster
+from fabfile.config.model.record import ApplicationRecord
+from fabfile.config.model.service import Published, Services
+from fabfile.deploy.plan.application import plan_application
+from fabfile.deploy.plan.diff import HostPlan
+from fabfile.deploy.plan.model import ApplicationPlan, ClusterPlan, DeployPlan, Observation, Supply
+from fabfile.facts.model import Facts
+from tests.support.samples.cluster import ADDRESSES, CLUSTER, SECRETS
+
+
+def cluster_plan(facts: Mapping[str, Facts], host_plans: Mapping[str, HostPlan], **fields: Any) -> ClusterPlan:
+    return replace(ClusterPlan(CLUSTER, facts, ADDRESSES, host_plans, SECRETS), **fields)
+
+
+def application_plan(services: Services, **fields: Any) -> ApplicationPlan:
+    """Return the plan of an application's first deploy. `fields` are set on the result."""
+    plan = plan_application(
+        CLUSTER, services, Published(), facts={}, secrets=SECRETS, record=ApplicationRecord(), supply=Supply()
+    )
+    return replace(plan, **fields)
+
+
+def deploy_plan(hosts: ClusterPlan | None = None, application: ApplicationPlan | None = None) -> DeployPlan:
+    return DeployPlan(hosts.cluster if hosts else CLUSTER, Observation(hosts.facts if hosts else {}), hosts, application)
+
+
+def published_applications(*applications: Services, cluster: Cluster = CLUSTER) -> Published:
+    """Return the specs, routes, records and backup policies after a deploy of each application."""
+    published = Published(backups=with_repositories(cluster, None, now=1))
+    for services in applications:
+        state = desired_application(cluster, services, ApplicationRecord())
+        assert state.record
+        published = replace(
+            with_application(published, state),
+            backups=with_volume_policies(published.backups, state.name, state.policies, now=1),
+            records={**published.records, state.name: state.record},
+        )
+    return published
