@@ -1,0 +1,214 @@
+"""Applications are deployed from their own repositories, and a command changes only what it names."""
+
+from __future__ import annotations
+
+import json
+import os
+import pty
+import shutil
+import subprocess
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from fabfile.artifacts.binaries import cache_dir
+from fabfile.chaos.runner.load import LoadGenerator, LoadTarget, fetch, make_tls_context
+from nexus_agents.protocol import keys
+from tests.e2e.support.lab import HOSTS, Lab, eventually, service_hosts, services
+from tests.e2e.support.repositories import ENTRY_POINTS, Repository
+from tests.e2e.support.workloads import is_serving
+
+_SERVE = "exec busybox httpd -f -p $PORT"
+
+
+def definition(app: str, **web: Any) -> dict[str, Any]:
+    """Return a services.yml. Every application has `web`, `db`, `data` and `TOKEN`, and `web` fails without its secret."""
+    serve = ["sh", "-c", f'test "$TOKEN" = {app}-token || test "$NEXUS_APP" != {app} && {_SERVE}']
+    site = {"source": "site", "command": serve, "port": 8080, "domain": f"{app}.lab.test", "secrets": ["TOKEN"]}
+    return {
+        "app": app,
+        "cluster": ENTRY_POINTS,
+        "services": {
+            "web": {**site, "replicas": 1, **web},
+            "db": {
+                "command": ["sh", "-c", f"cd /srv/data; echo $NEXUS_APP >>owner; {_SERVE}"],
+                "port": 8080,
+                "volumes": ["data:/srv/data"],
+                "labels": {"host": "w1"},
+            },
+        },
+        "environments": {"staging": {"web": {"domain": f"staging.{app}.lab.test"}}},
+    }
+
+
+def target(name: str) -> LoadTarget:
+    return LoadTarget("127.0.7.6", f"{name}.lab.test")
+
+
+def page(name: str) -> str:
+    eventually(lambda: is_serving(target(name)))
+    return fetch(target(name), make_tls_context(target(name)))[1].decode()
+
+
+def published(lab: Lab) -> dict[str, Any]:
+    return dict(json.loads(lab.consul("m1", f"kv get {keys.DESIRED_SERVICES}"))["services"])
+
+
+def generations(lab: Lab) -> dict[str, str]:
+    return {host: lab.run(host, "readlink /var/lib/nexus/current") for host in HOSTS}
+
+
+def listed(lab: Lab) -> dict[str, dict[str, Any]]:
+    return {app["name"]: app for app in json.loads(lab.inv("app.list", "--json").stdout)}
+
+
+def set_token(repository: Repository, value: str, *options: str) -> None:
+    (file := repository.home / "token").write_text(value)
+    repository.inv_ok("secrets.set", "TOKEN", "--file", str(file), *options)
+
+
+@pytest.fixture(scope="module")
+def projects(services_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Repository]]:
+    """Deploy shop and blog at the same time. No host's configuration and no service of the default application changes."""
+    lab, root = services_lab, tmp_path_factory.mktemp("projects")
+    before, repositories = (
+        (generations(lab), published(lab)),
+        {app: Repository.create(root / app) for app in ("shop", "blog")},
+    )
+
+    def deploy(app: str) -> None:
+        repositories[app].commit({"services.yml": definition(app), "site/index.html": f"{app} 1"})
+        set_token(repositories[app], f"{app}-token")
+        repositories[app].inv_ok("deploy", "--yes")
+
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(deploy, repositories))
+    assert (generations(lab), {name: published(lab)[name] for name in before[1]}) == before
+    yield repositories
+    for app in listed(lab).keys() - {"default"}:
+        lab.inv_ok("app.remove", app, "--volumes", "--yes")
+
+
+def test_applications_with_the_same_names_are_independent(projects: dict[str, Repository], services_lab: Lab) -> None:
+    lab, shop = services_lab, projects["shop"]
+    assert (page("shop"), page("blog")) == ("shop 1", "blog 1")
+    assert lab.run("w1", "cd /var/lib/nexus-volumes; cat shop_data/owner blog_data/owner").split() == ["shop", "blog"]
+    assert {name: app["not_ready"] for name, app in listed(lab).items()} == {"blog": [], "default": [], "shop": []}
+    assert listed(lab)["shop"]["commit"] == shop.git("rev-parse", "--short=12", "HEAD")
+    assert "nothing changed" in shop.inv_ok("deploy")
+    assert "nothing changed" in lab.deploy()
+
+
+def test_domain_of_another_application_is_refused(projects: dict[str, Repository], tmp_path: Path) -> None:
+    thief = projects["blog"].clone(tmp_path / "thief")
+    thief.commit({"services.yml": definition("blog", domain="shop.lab.test")})
+    assert "application shop" in thief.refusal("deploy", "--yes")
+
+
+def test_environment_has_its_own_secrets_data_and_domain(projects: dict[str, Repository], services_lab: Lab) -> None:
+    lab, shop = services_lab, projects["shop"]
+    assert "TOKEN" in shop.refusal("deploy", "--env", "staging", "--yes")
+    set_token(shop, "other", "--env", "staging")
+    shop.inv_ok("deploy", "--env", "staging", "--yes")
+    owner = "cat /var/lib/nexus-volumes/shop-staging_data/owner"
+    assert (page("staging.shop"), lab.run("w1", owner)) == (page("shop"), "shop-staging\n")
+
+    lab.inv_ok("app.remove", "shop-staging", "--yes")
+    assert not [name for name in services(lab) if name.startswith("shop-staging")]
+    assert (listed(lab)["shop-staging"]["services"], lab.run("w1", owner)) == ([], "shop-staging\n")
+    lab.inv_ok("app.remove", "shop-staging", "--volumes", "--yes")
+    assert ("shop-staging" in listed(lab), lab.run("w1", owner, check=False)) == (False, "")
+    assert "TOKEN" in shop.refusal("deploy", "--env", "staging", "--yes")
+
+
+def test_outdated_checkout_scales_one_service_and_deploys_only_on_request(
+    projects: dict[str, Repository], services_lab: Lab, tmp_path: Path
+) -> None:
+    lab, shop = services_lab, projects["shop"]
+    outdated, newer = shop.clone(tmp_path / "outdated"), definition("shop")
+    newer["services"]["extra"] = {"command": ["sleep", "infinity"]}
+    shop.commit({"services.yml": newer, "site/index.html": "shop 2"})
+    shop.clone(tmp_path / "ci", "--depth", "1").inv_ok("deploy", "--yes")
+    before = published(lab)
+
+    outdated.inv_ok("service.scale", "web", "2", "--yes")
+    before["shop_web"]["replicas"] |= {"min": 2, "max": 2}
+    assert (published(lab), len(service_hosts(lab, "shop_web")), page("shop")) == (before, 2, "shop 2")
+
+    assert "--accept-risk behind:shop" in outdated.refusal("deploy", "--yes")
+    assert published(lab) == before
+    outdated.inv_ok("deploy", "--yes", "--accept-risk", "behind:shop")
+    assert ("shop_extra" in services(lab), page("shop")) == (False, "shop 1")
+
+
+def test_change_made_during_the_prompt_is_shown_before_it_is_overwritten(
+    projects: dict[str, Repository], services_lab: Lab, tmp_path: Path
+) -> None:
+    lab, slow = services_lab, projects["blog"].clone(tmp_path / "slow")
+    slow.commit({"site/index.html": "blog 2"})
+    terminal, stdin = pty.openpty()
+    with (
+        (log := tmp_path / "log").open("w") as output,
+        subprocess.Popen(
+            lab.argv("deploy"), cwd=slow.directory, env=slow.env, stdin=stdin, stdout=output, stderr=output
+        ) as run,
+    ):
+        try:
+            eventually(lambda: log.read_text().count("[y/N]") == 1, describe=log.read_text)
+            lab.inv_ok("service.maintenance", "blog_web", "on", "--yes")
+            os.write(terminal, b"y\n")
+            eventually(lambda: log.read_text().count("[y/N]") == 2, describe=log.read_text)
+        finally:
+            os.write(terminal, b"n\nn\n")
+    os.close(terminal)
+    os.close(stdin)
+    assert (run.returncode, "maintenance removed" in log.read_text().partition("[y/N]")[2]) == (1, True), log.read_text()
+    lab.inv_ok("service.maintenance", "blog_web", "off", "--yes")
+    assert page("blog") == "blog 1"
+
+
+def test_deploys_of_one_application_queue_beside_a_broken_one(projects: dict[str, Repository], tmp_path: Path) -> None:
+    """The copies have no Git history, so neither is behind the other."""
+    broken = projects["shop"].clone(tmp_path / "broken")
+    document = definition("shop")
+    document["services"]["crash"] = {"command": ["false"]}
+    broken.commit({"services.yml": document})
+    copies = [projects["blog"].clone(tmp_path / name) for name in ("one", "two")]
+    for copy in copies:
+        shutil.rmtree(copy.directory / ".git")
+        (copy.directory / "site/index.html").write_text(copy.directory.name)
+    with LoadGenerator(target("blog"), rate=10) as load, ThreadPoolExecutor() as pool:
+        failure = pool.submit(broken.refusal, "deploy", "--yes")
+        outputs = list(pool.map(lambda copy: copy.inv_ok("deploy", "--yes"), copies))
+    assert "shop_crash" in failure.result()
+    assert any("waiting:" in output for output in outputs), outputs
+    assert (page("blog") in ("one", "two"), load.failed()) == (True, [])
+    broken.inv_ok("service.stop", "crash", "--yes")
+
+
+def test_new_worker_gets_the_running_version_without_a_checkout(
+    projects: dict[str, Repository], services_lab: Lab, tmp_path: Path
+) -> None:
+    """The hosts' repository has no state directory, and an invalid services.yml. The cache has no sources."""
+    lab, served = services_lab, page("blog")
+    set_token(projects["blog"], "not deployed yet")
+    for name in ("hosts.yml", "known_hosts"):
+        shutil.copy(lab.inventory.with_name(name), tmp_path)
+    (tmp_path / "services.yml").write_text("services: [")
+    (cache := tmp_path / "cache").mkdir()
+    for entry in cache_dir(os.environ).iterdir():
+        if entry.name != "sources":
+            (cache / entry.name).symlink_to(entry)
+    hosts, before = Lab(tmp_path / "hosts.yml"), published(lab)
+    try:
+        hosts.inv_ok("add-worker", "127.0.7.7", "--yes", timeout=400, env={"NEXUS_CACHE": str(cache)})
+    finally:
+        shutil.copy(hosts.inventory, lab.inventory)
+    assert published(lab) == before
+    projects["blog"].inv_ok("service.scale", "web", "4", "--yes")
+    assert "w3" in service_hosts(lab, "blog_web")
+    assert served in projects["blog"].inv_ok("service.exec", "web", "--host", "w3", "--", "cat", "/run/source/index.html")
+    lab.inv_ok("host.remove", "w3", "--yes", timeout=400)
