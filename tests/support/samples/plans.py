@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 from fabfile.config.model.application import desired_application, with_application
@@ -11,11 +13,17 @@ from fabfile.config.model.backups import with_repositories, with_volume_policies
 from fabfile.config.model.cluster import Cluster
 from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Published, Services
+from fabfile.config.services.parser import parse_services
 from fabfile.deploy.plan.application import plan_application
 from fabfile.deploy.plan.diff import HostPlan
 from fabfile.deploy.plan.model import ApplicationPlan, ClusterPlan, DeployPlan, Observation, Supply
 from fabfile.facts.model import Facts
 from tests.support.samples.cluster import ADDRESSES, CLUSTER, SECRETS
+
+
+def parse_application(app: str, **entries: Any) -> Services:
+    """Parse a services.yml with these services. An empty `app` is omitted."""
+    return parse_services(json.dumps({**({"app": app} if app else {}), "services": entries}), Path("services.yml"))
 
 
 def cluster_plan(facts: Mapping[str, Facts], host_plans: Mapping[str, HostPlan], **fields: Any) -> ClusterPlan:

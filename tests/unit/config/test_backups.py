@@ -22,6 +22,7 @@ from fabfile.workspace.vault.service_secrets import require_secrets, set_secret
 from fabfile.workspace.vault.store import Vault
 from nexus_agents.protocol.backups import BackupPolicies, BackupPolicy, S3Key
 from tests.support.samples.cluster import SECRETS
+from tests.support.samples.plans import parse_application, published_applications
 
 S3 = {"s3": "https://s3.example.org/bucket/", "access_key": "ID", "secret_key": "KEY"}
 POLICY = {"every": "10m", "keep": "30d"}
@@ -161,6 +162,18 @@ def test_plan_lines_and_start_times() -> None:
         "+ volume new: a short stop every 10m to nearby and offsite, retained for 30d",
     )
     assert [line[0] for line in diff_policies(first, with_repositories(cluster(), first, 2))] == ["-"] * 3
+
+
+def test_only_a_policy_without_to_follows_a_new_repository() -> None:
+    """The cluster flow has no services.yml, so it must give the result that each application's next deploy would."""
+    applications = parse_application("shop", db=entry()), parse_application("blog", db=entry(POLICY | {"to": "offsite"}))
+    after = with_repositories(BOTH, published_applications(*applications, cluster=cluster(offsite=S3)).backups, 2)
+    assert after
+    assert {volume: (policy.destinations, policy.since) for volume, policy in after.volumes.items()} == {
+        "shop_data": (("nearby", "offsite"), 2),
+        "blog_data": (("offsite",), 1),
+    }
+    assert [after_deploy(application, after, 3) for application in applications] == [after, after]
 
 
 def test_volumes_keep_their_policies_without_a_services_file() -> None:

@@ -17,7 +17,7 @@ from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from nexus_agents.protocol.volumes import VolumePlacement
-from tests.support.samples.plans import published_applications
+from tests.support.samples.plans import parse_application, published_applications
 from tests.unit.config.test_backups import BOTH, POLICY, S3, cluster, entry, services
 from tests.unit.importers.test_convert import import_services, parse_result
 
@@ -132,6 +132,16 @@ def test_repository_changes(backups: dict[str, Any], expected: str, desired: Ser
     if desired.source and not backups:
         desired = services(db=entry(False))  # a policy requires a repository
     assert list(risks(stored(services(db=entry())), desired, cluster(**backups))) == expected.split()
+
+
+@pytest.mark.parametrize("other", ["blog", ""])
+def test_other_applications_are_never_at_risk(other: str) -> None:
+    """Their services are not removed, their backups do not end, and their shared writes need no declaration here."""
+    shop = parse_application("shop", db=entry(), a=app(data(source="uploads", writers=["a", "b"])), b=app("uploads:/d"))
+    values = stored(shop)
+    assert not risks(values, parse_application(other))
+    assert not risks(values, parse_application(other, db=entry()))
+    assert set(risks(values, parse_application("shop"))) >= {"remove:shop_db", "remove:shop_a"}
 
 
 def test_label_that_moves_to_another_host_leaves_a_host_path() -> None:
