@@ -11,14 +11,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import encode, to_data
+from nexus_agents.protocol.codec import encode, to_data, try_decode
 from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.routes import Route, RouteTable
 
 from ..common.errors import OutdatedPlanError, RefusedError
 from ..common.polling import Attempts
 from ..common.refusals import Refusal
-from ..config.model.application import ApplicationState, application_in, with_application
+from ..config.model.application import ApplicationState, application_in, with_application, without_application
 from ..config.model.backups import with_volume_policies
 from ..config.model.service import Published, Services
 from ..config.services.parser import MAX_DESIRED_SERVICES_BYTES
@@ -87,8 +87,10 @@ def publish_application(fleet: Fleet, servers: Sequence[Remote], change: Applica
             break
         if change.services:
             check_conflicts(change.services, published)
-        if published.unreadable and keys.ROUTES not in values:
-            published = replace(published, routes=_served_routes(fleet, published))
+        table = try_decode(RouteTable, values.get(keys.ROUTES))
+        others = without_application(published, name)
+        if (table is None or table.rejected) and (others.services or others.unreadable):
+            published = with_served_routes(published, _read_served_routes(fleet))
         indexes = {entry.key: entry.index for entry in entries}
         try:
             return store.transact((lock.fence, *plan_writes(published, indexes, change, round(time.time()))))
@@ -101,11 +103,16 @@ def _parse(values: Mapping[str, bytes]) -> Published:
     return with_running_services(parse_published(values), values)
 
 
-def _served_routes(fleet: Fleet, published: Published) -> tuple[Route, ...]:
-    """Return the routes that the load balancers still serve for services that new managers have no spec of."""
-    states = read_disk_states(fleet.select(fleet.cluster.hosts_with_role("loadbalancer"))).values()
-    routes = (route for state in states for route in state.routes if route.service in published.unreadable)
-    return tuple({(route.domain, route.path): route for route in routes}.values())
+def _read_served_routes(fleet: Fleet) -> list[Route]:
+    states = read_disk_states(fleet.select(fleet.cluster.hosts_with_role("loadbalancer")))
+    return [route for state in states.values() for route in state.routes]
+
+
+def with_served_routes(published: Published, served: Iterable[Route]) -> Published:
+    """Complete a lost or corrupt route table from the load balancers, so that the other applications keep their routes."""
+    owners = {**published.unreadable, **{name: spec.app for name, spec in published.services.items()}}
+    routes = (*(route for route in served if owners.get(route.service) == route.app), *(published.routes or ()))
+    return replace(published, routes=tuple({(route.domain, route.path): route for route in routes}.values()))
 
 
 def plan_writes(
@@ -123,17 +130,15 @@ def plan_writes(
         keys.DESIRED_SERVICES: {"services": specs},
         keys.ROUTES: RouteTable(routes=merged.routes or ()),
     }
-    if (size := len(encode(values))) > MAX_DESIRED_SERVICES_BYTES and size > len(
-        encode([published.services, published.routes])
-    ):
+    size = len(encode(values))
+    if size > MAX_DESIRED_SERVICES_BYTES and size > len(encode([published.services, published.routes])):
         raise RefusedError(
             Refusal.NO_CAPACITY,
             f"all applications would total {size >> 10} KiB; the limit is {MAX_DESIRED_SERVICES_BYTES >> 10} KiB",
             "move large env values, arguments and pages into `files`, or remove an application: inv app.list",
         )
-    if (policies := with_volume_policies(published.backups, application.name, application.policies, now)) and (
-        policies != published.backups or (published.backups and published.backups.rejected)
-    ):
+    policies = with_volume_policies(published.backups, application.name, application.policies, now)
+    if published.backups and (policies != published.backups or published.backups.rejected):
         values[keys.BACKUP_POLICIES] = policies
     if change.hosts:
         values[keys.DESIRED_HOSTS] = change.hosts

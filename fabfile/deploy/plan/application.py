@@ -22,7 +22,7 @@ from ...config.model.secrets import Secrets
 from ...config.model.service import Published, Services
 from ...config.model.service_diff import diff_services
 from ...config.services import warnings
-from ...config.services.conflicts import find_conflicts
+from ...config.services.conflicts import find_conflicts, find_identity_conflict
 from ...config.services.keys.certificates import find_expiring_certificates
 from ...facts.model import Facts
 from ...volumes.risks import DataRisk, RiskKind
@@ -34,12 +34,10 @@ from .model import ApplicationPlan, Supply
 def check_conflicts(services: Services, published: Published) -> None:
     """Raise InputError if another application has a name, a domain, a port or data that these services need."""
     file = services.source.name if services.source else ""
-    deployed = published.records.get(services.app)
-    if deployed and deployed.environment != services.environment:
-        kind = f"the environment {deployed.environment} of another application" if deployed.environment else "an application"
-        raise InputError([f"{file}: {services.app} is already the name of {kind}"], "choose another name; inv app.list")
     owners = {volume: application.name for application in list_applications(published) for volume in application.volumes}
-    if errors := find_conflicts(services, published, owners):
+    record = published.records.get(services.app)
+    deployed = Services(app=services.app, environment=record.environment) if record else services
+    if errors := find_identity_conflict(services, deployed) or find_conflicts(services, published, owners):
         raise InputError(
             [error.render(file) for error in errors], "nothing was changed; inv app.list shows the applications"
         )

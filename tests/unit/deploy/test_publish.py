@@ -12,12 +12,12 @@ import pytest
 from fabfile.common.errors import InputError, LockLostError, OutdatedPlanError
 from fabfile.config.model.application import ApplicationState, desired_application
 from fabfile.config.model.record import ApplicationRecord
-from fabfile.config.model.service import Services
+from fabfile.config.model.service import Published, Services, desired_routes
 from fabfile.consul_client.application_lock import application_lock, destroy_session
 from fabfile.consul_client.kv import KvStore
 from fabfile.consul_client.published_backups import publish_repositories
 from fabfile.consul_client.published_services import fetch_published_services
-from fabfile.deploy.publish import ApplicationChange, fetch_application, publish_application
+from fabfile.deploy.publish import ApplicationChange, fetch_application, publish_application, with_served_routes
 from nexus_agents.protocol import keys
 from tests.support.consul.real_api import Api, real_consul
 from tests.support.lock_client import managers
@@ -135,3 +135,10 @@ def test_removal_leaves_the_other_applications_and_their_backup_policies(operato
         ["shop"],
         ["shop_data"],
     )
+
+
+def test_lost_routes_are_taken_from_the_load_balancers_only_for_known_services() -> None:
+    [shop], [gone] = (desired_routes(site(app)).routes for app in ("shop", "gone"))
+    published = Published(unreadable={"shop_web": "shop"}, routes=())
+    assert with_served_routes(published, [shop, gone, shop]).routes == (shop,)
+    assert with_served_routes(replace(published, routes=(shop,)), [replace(shop, timeout=1)]).routes == (shop,)
