@@ -60,6 +60,16 @@ def test_failed_undo_unit_does_not_block_arming(shell: str, directory: Path, pay
     assert run(shell, directory, "arm_firewall_undo") == "step arm the firewall undo timer (45 s)\n"
 
 
+def test_running_undo_is_waited_for_before_arming(shell: str, directory: Path, payload: None) -> None:
+    """The undo's unit is in use until the second query of its state."""
+    systemctl = """systemctl() {
+      [ "$*" = "is-active nexus-firewall-undo.service" ] || return 0
+      if [ -e $dir/seen ]; then rm -f $dir/failed; else : >$dir/seen; echo active; fi
+    }"""
+    (directory / "failed").touch()
+    assert run(shell, directory, f"{systemctl}; arm_firewall_undo") == "step arm the firewall undo timer (45 s)\n"
+
+
 def test_boot_reverts_unconfirmed_rules_unless_timer_is_active(shell: str, directory: Path, payload: None) -> None:
     """An operator who is locked out may reset the machine, which removes the timer."""
     run(shell, directory, "arm_firewall_undo")

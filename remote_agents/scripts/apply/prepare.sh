@@ -50,10 +50,14 @@ arm_firewall_undo() {
   if [ -f /etc/nexus/firewall.ufw ] || grep -q /etc/nexus/firewall.ufw "$dir/manifest"; then return 0; fi
   command -v nft >/dev/null 2>&1 ||
     fail "nftables is not installed; install the package, or set firewall: false in hosts.yml; nothing was changed"
+  systemctl stop nexus-firewall-undo.timer 2>/dev/null || :
+  # A dead client's timer fires at about the time at which its cluster lock expires, so its undo may be running now.
+  for _ in $(seq 100); do
+    case "$(systemctl is-active nexus-firewall-undo.service)" in active | *activating) sleep 0.2 ;; *) break ;; esac
+  done
   cp -p /etc/nexus/firewall.nft "$state/firewall.before" 2>/dev/null || : >"$state/firewall.before"
   nft list table inet nexus >"$state/firewall.ruleset" 2>/dev/null || : >"$state/firewall.ruleset"
   cp "$dir/firewall-undo.sh" "$state/firewall-undo.sh"
-  systemctl stop nexus-firewall-undo.timer 2>/dev/null || :
   rm -f "$state/firewall.undone"             # again, because the previous timer may have fired since
   systemctl reset-failed nexus-firewall-undo.service 2>/dev/null || :   # otherwise the unit name stays in use
   systemd-run --quiet --unit=nexus-firewall-undo --on-active=45 --timer-property=AccuracySec=100ms \

@@ -109,13 +109,15 @@ def test_frozen_deploy_loses_the_lock_to_a_waiting_one_and_stops(lab: Lab, chang
 
 
 def test_manager_with_a_full_disk_blocks_no_change_and_doctor_names_it(changed: Lab) -> None:
-    directories = "/var/lib/nexus /var/lib/nexus-snapshots /tmp"
-    fill = "cp -a $d /root/kept && mount -t tmpfs -o size=200m tmpfs $d && cp -a /root/kept/. $d; rm -r /root/kept"
-    changed.run("m1", f"for d in {directories}; do {fill}; dd if=/dev/zero of=$d/fill bs=4k 2>/dev/null; done; true")
+    directories = "/var/lib/nexus /var/lib/nexus-snapshots /var/lib/consul /tmp"
+    for_each = f"systemctl stop consul; for d in {directories}; do cp -a $d /root/kept && %s && cp -a /root/kept/. $d"
+    for_each += "; rm -r /root/kept; done; systemctl start consul"
+    changed.run("m1", for_each % "mount -t tmpfs -o size=200m tmpfs $d")
     try:
+        changed.run("m1", f"for d in {directories}; do dd if=/dev/zero of=$d/fill bs=4k 2>/dev/null; done; true")
         deployed, doctor = changed.inv(*DEPLOY_W1), changed.inv("doctor")
     finally:
-        changed.run("m1", f"umount -l {directories}")
+        changed.run("m1", f"for d in {directories}; do rm -f $d/fill; done; " + for_each % "umount -l $d")
     assert deployed.returncode == 0, deployed.stderr
     assert re.search(r"m1: /var/lib/nexus has 0 B of", doctor.stdout), doctor.stdout
 
