@@ -86,7 +86,6 @@ def build_rollback_spec(current: ServiceSpec, before: ServiceSpec) -> ServiceSpe
     """Return the spec that replaces the current version with the previous one. Repeating this changes nothing."""
     marker = current.rolled_back_from or RolledBackVersion(
         version=version_digest(current),
-        source_sha256=current.source_sha256,
         image=current.image,
         image_ids=current.image_ids,
     )

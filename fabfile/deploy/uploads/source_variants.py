@@ -73,8 +73,5 @@ def _build(service: Service, architectures: Collection[str], packer: SourcePacke
         raise NexusError(f"cannot build {service.name}: no host has a known architecture", "check the hosts: inv detect")
     name, all_builds = name_version(builds, known.items())
     # Never use a build's checksum: a worker of another architecture may have that name from a source without `{arch}`.
-    return _with_version(service, name if name in known else content_hash(builds), all_builds)
-
-
-def _with_version(service: Service, name: str, builds: Builds) -> Service:
-    return replace(service, source_sha256=name, variants={name: builds}, architectures=tuple(sorted(builds)))
+    name = name if name in known else content_hash(builds)
+    return replace(service, source_sha256=name, variants={name: all_builds}, architectures=tuple(sorted(all_builds)))

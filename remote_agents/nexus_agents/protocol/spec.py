@@ -161,7 +161,6 @@ class RolledBackVersion(Extensible):
     """The version that services.yml described when the operator rolled it back."""
 
     version: str
-    source_sha256: str = ""
     image: str | None = field(default=None, metadata=OPTIONAL)
     image_ids: Mapping[str, str] = field(default_factory=dict, metadata=OPTIONAL)
 

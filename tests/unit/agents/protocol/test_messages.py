@@ -33,7 +33,7 @@ PAST_RUN = {"due": 5, "host": None, "result": "missed", "reason": "x"}
 DRAINED = {"text": "t", "allow_downtime": False, "remaining": {"db": {"reason": "x", "stuck": True}}}
 SCHEDULE = next(spec["schedule"] for spec in EXAMPLE["desired"]["services"].values() if "schedule" in spec)
 STORED: list[tuple[Any, dict[str, Any]]] = [
-    (ServiceSpec, {**SPEC, "rolled_back_from": {"version": "v", "source_sha256": ""}, "unverified": True, "run_id": "5"}),
+    (ServiceSpec, {**SPEC, "rolled_back_from": {"version": "v"}, "unverified": True, "run_id": "5"}),
     (Route, {**EXAMPLE["routes"]["routes"][0], "maintenance": True, "static_sha256": "", "static_only": True}),
     (assignments.Assignment, {"epoch": 1, "services": {"web": SPEC}}),
     (assignments.ReleaseAssignment, {"epoch": 1, "releases": {"web": {"run_id": "1-5.0", "spec": SPEC}}}),
