@@ -19,6 +19,7 @@ from .plan.service_files import plan_service_files
 from .progress import ProgressListener, run_with_progress
 from .uploads.images import upload_images
 from .uploads.replicate import plan_replication, replicate
+from .uploads.replication_plan import unavailable_warnings
 from .uploads.service_files import install_service_files
 from .uploads.sources import upload_sources
 
@@ -67,7 +68,9 @@ def supply_hosts(
     if supply.docker_installs:
         install_docker([fleet[name] for name in supply.docker_installs], progress)
     install_service_files(fleet, servers, supply.files, secrets, progress)
-    replicate(fleet, supply.replication, progress)
+    if (unavailable := replicate(fleet, supply.replication, progress)) != supply.replication.unavailable:
+        for warning in unavailable_warnings(unavailable):
+            progress.notice("cluster", f"warning: {warning}")
     if supply.images.has_work:
         upload_images(fleet, supply.images, progress)
     if supply.sources:

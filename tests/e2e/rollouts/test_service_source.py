@@ -193,15 +193,13 @@ def test_broken_versions_are_pruned_and_do_not_displace_the_working_one(programs
         programs.lab.deploy()
 
 
-def test_scale_uploads_missing_source_of_the_active_version(programs: Programs) -> None:
-    """Scaling must use the running version, not what the source directory contains by now."""
+def test_worker_gets_the_source_for_a_rollback_from_its_peers(programs: Programs) -> None:
     [host, *_] = (h for h in WORKERS if h not in service_hosts(programs.lab, "static"))
     programs.lab.run(host, f"rm -rf {RELEASES}/static")
     for version in programs.releases(service_hosts(programs.lab, "static")[0]):  # as if another operator had deployed it
         (cache_dir(os.environ) / "sources/manifests" / version).unlink(missing_ok=True)
     (cache_dir(os.environ) / "sources/objects" / hashlib.sha256(programs.page().encode()).hexdigest()).unlink()
     active = programs.page()
-    programs.set_page("unfinished")
-    programs.lab.inv_ok("service.scale", "static", "3", "--yes")
-    eventually(lambda: len(service_hosts(programs.lab, "static")) == 3)
-    assert programs.responses("static") == {active}
+    programs.set_page("next")
+    programs.lab.deploy()
+    assert programs.pages(host) == {active, "next"}

@@ -22,9 +22,12 @@ from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import Host
 from fabfile.config.model.service import Published
 from fabfile.config.model.versions import ServiceVersions
+from fabfile.deploy.plan.model import Supply
+from fabfile.deploy.progress_views import ConsoleProgress
+from fabfile.deploy.supply import supply_hosts
 from fabfile.deploy.uploads.downloads import download_image, download_source
 from fabfile.deploy.uploads.model import SourceUpload, parse_local_image
-from fabfile.deploy.uploads.replicate import plan_replication, replicate
+from fabfile.deploy.uploads.replicate import plan_replication
 from fabfile.deploy.uploads.replication_plan import (
     Reason,
     ReplicationPlan,
@@ -39,9 +42,8 @@ from fabfile.ssh.remote import Remote
 from nexus_agents.protocol.source_manifest import FILE, Entry, encode_manifest
 from nexus_agents.protocol.spec import ServiceSpec
 from tests.support.messages import make_spec
-from tests.support.samples.cluster import CLUSTER, bare_facts
+from tests.support.samples.cluster import CLUSTER, SECRETS, bare_facts
 from tests.support.source_host import SourceHost
-from tests.unit.deploy.uploads.test_resolve_images import NullProgress
 
 WORKERS = tuple(Host(name, name, ("worker",)) for name in ("w1", "w2", "w3"))
 LAYER = b"the content of a layer"
@@ -107,7 +109,7 @@ def _replace_with_link(path: Path) -> None:
     ],
 )
 def test_forged_source_is_replaced_by_another_origin_and_blocks_no_other_application(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, forge: Callable[[Path], object]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], forge: Callable[[Path], object]
 ) -> None:
     monkeypatch.setenv("NEXUS_CACHE", str(tmp_path / "empty"))
     fleet = LocalFleet({host.name: LocalHost(tmp_path / host.name, host) for host in WORKERS})
@@ -124,8 +126,8 @@ def test_forged_source_is_replaced_by_another_origin_and_blocks_no_other_applica
         forge(fleet["w1"].versions / source.path)
     facts = {name: bare_facts(source_archives=frozenset(stored.get(name, ()))) for name in fleet}
     plan = plan_replication(cast(Fleet, fleet), specs, WORKERS[2:], facts, published(*specs))
-    [missing] = replicate(cast(Fleet, fleet), plan, NullProgress())
-    assert (missing.app, missing.host, missing.reason) == ("blog", "w3", Reason.COPY_FAILED)
+    supply_hosts(cast(Fleet, fleet), [], Supply(replication=plan), SECRETS, ConsoleProgress())
+    assert capsys.readouterr().err.endswith("again: blog\n")
     assert [path.read_text() for path in fleet["w3"].versions.glob("*/*/-main")] == ["shop"]
     assert (fleet["w3"].versions / "shop_web/.app").read_text() == "shop\n"
 
