@@ -18,6 +18,7 @@ from nexus_agents.protocol.network import DesiredHosts
 from ..common.errors import OutdatedPlanError
 from ..common.operator_name import operator_name
 from ..config.model.application import desired_application
+from ..config.model.handover import plan_handover
 from ..config.model.record import Ancestry, ApplicationRecord
 from ..config.model.secrets import Secrets
 from ..config.model.service import Published, Services
@@ -36,6 +37,7 @@ from ..workspace.state import StateDirectory
 from ..workspace.vault.store import Vault
 from .data_risks import refuse_unplanned_risks
 from .desired.services import with_secret_digests
+from .handover import finish_handover
 from .plan import checks
 from .plan.application import application_warnings, check_application, plan_application
 from .plan.model import ApplicationPlan, DeployPlan, Supply
@@ -146,9 +148,10 @@ def apply_application(
                 store_service_files(servers, plan.supply.files, plan.secrets)
                 if plan.publishes:
                     refuse_unplanned_risks(servers, deploy)
-                    _publish(fleet, servers, plan, hosts, lock, progress)
+                    plan = _publish(fleet, servers, plan, hosts, lock, progress)
         _retry_failures(servers, plan)
         try:
+            finish_handover(fleet, servers, plan, lock)
             _wait(fleet, plan, awaited)
         except Exit:  # a failed version leaves files behind too
             _prune(fleet, servers, plan, progress)
@@ -183,8 +186,12 @@ def _publish(
     hosts: DesiredHosts | None,
     lock: ApplicationLock,
     progress: ConsoleProgress,
-) -> None:
-    """Make sure that no service starts without its data or assets, and publish the application."""
+) -> ApplicationPlan:
+    """Make sure that no service starts without its data or assets, and publish the application or its interim state.
+
+    Returns:
+        The plan with the images that could only be resolved once Docker was installed.
+    """
     cluster, services, installed = fleet.cluster, plan.services, plan.supply.docker_installs
     workers = [host for host in cluster.hosts_with_role("worker") if host.name in plan.facts]
     require_no_orphaned_workers(servers, fleet.select(workers))
@@ -199,10 +206,13 @@ def _publish(
             progress.step(subject, change)
     services = resolve_after_docker_install(fleet, services, plan.facts, installed, partial(progress.notice, "services"))
     after = desired_application(cluster, services, plan.after.record or ApplicationRecord())
-    save_previous_versions(servers, services)
+    handover = plan_handover(plan.before, after) if plan.handover.interim else plan.handover
+    first = handover.interim or after
+    save_previous_versions(servers, first.specs)
     publish_application(
-        fleet, servers, ApplicationChange(before=plan.before, after=after, services=services, hosts=hosts), lock
+        fleet, servers, ApplicationChange(before=plan.before, after=first, services=services, hosts=hosts), lock
     )
+    return replace(plan, services=services, after=after, handover=handover)
 
 
 def _record_commit(servers: Sequence[Remote], plan: ApplicationPlan) -> None:

@@ -35,7 +35,7 @@ from .plan.application import outdated_checkout_risks
 from .plan.dns import diff_records, route_domains
 from .plan.model import ApplicationPlan, ClusterPlan, DeployPlan, Observation
 from .plan.observe import fetch_adoptions, fetch_workload, observe_cluster
-from .plan.placement import check_placement
+from .plan.placement import check_placement, fit_handover
 from .plan.planner import published_after
 from .plan.resolve import check_identity
 from .progress_views import ConsoleProgress, create_progress
@@ -145,7 +145,9 @@ def _with_effects(fleet: Fleet, plan: DeployPlan, read_only: bool) -> DeployPlan
         outdated = outdated_checkout_risks(application) if application else ()
         plan = replace(plan, data_risks=(*fetch_deploy_risks(servers, plan), *outdated))
     if read_only or (hosts and hosts.host_changes) or (application and (application.changes or application.retries)):
-        plan = replace(plan, placement_notes=check_placement(plan, after, fetch_workload(servers, plan.observed)))
+        workload = fetch_workload(servers, plan.observed)
+        plan = replace(plan, placement_notes=check_placement(plan, after, workload))
+        plan = replace(plan, application=application and fit_handover(application, after, workload))
     if application and (read_only or application.publishes):
         print_warnings(find_backup_warnings(application.services, cluster, before.volume_hosts))
     adoptions = fetch_adoptions(servers, cluster, after) if plan.changed_hosts and plan.observed.published else ()

@@ -13,7 +13,6 @@ from ..common.errors import InputError, NexusError, RefusedError, parsing_host_d
 from ..common.refusals import Refusal
 from ..config.model.application import ApplicationState, application_in
 from ..config.model.cluster import Cluster
-from ..config.model.service import Services
 from ..config.model.versions import (
     build_rollback_spec,
     changed_version_keys,
@@ -55,12 +54,11 @@ class ServiceRollback:
     is_running: bool
 
 
-def save_previous_versions(servers: Iterable[Remote], services: Services) -> None:
-    """Save each published version that these services are about to replace. Does nothing once they are published.
+def save_previous_versions(servers: Iterable[Remote], specs: Mapping[str, ServiceSpec]) -> None:
+    """Save each published version that these specs are about to replace. Does nothing once they are published.
 
     A version that is not healthy is not saved, so after two bad versions in a row a rollback returns to the last good one.
     """
-    specs = {service.name: service.spec() for service in services}
 
     def save(consul: Consul) -> bool:
         store = KvStore(consul)

@@ -142,6 +142,7 @@ def service_lines(plan: DeployPlan) -> Iterator[str]:
     """Yield a line for each service change, and for each failed version that is tried again."""
     if application := plan.application:
         yield from application.changes
+        yield from (move.description for move in application.handover.moves)
         for name, revision in application.retries.items():
             yield f"> {name} (the deploy retries the {application.rollouts[name].state} version {revision})"
 

@@ -1,8 +1,8 @@
 """Plan how routes move between the services of an application without an outage.
 
-If a route gets another service, as in a rename, a deploy publishes twice. First it adds the new services, but keeps the old
-routes and services. It publishes the rest once the new services are healthy. The agents know nothing of this, so a deploy
-that fails or is interrupted leaves the old service serving, and the next one plans the same handover.
+If a route gets another service, as in a rename, a deploy publishes in steps. First it adds the new services, but keeps the
+old routes and services. It publishes the rest once the new services are healthy. The agents know nothing of this, so a
+deploy that fails or is interrupted leaves the old service serving, and the next one plans the same handover.
 """
 
 from __future__ import annotations
@@ -14,17 +14,10 @@ from nexus_agents.protocol.applications import short_name
 from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import PortProtocol, ServiceSpec
 
+from .application import ApplicationState
 from .service import writes_data
 
 Specs = Mapping[str, ServiceSpec]
-
-
-@dataclass(frozen=True, slots=True)
-class Publication:
-    """The specs and routes of one application."""
-
-    specs: Specs
-    routes: Sequence[Route]
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,12 +35,16 @@ class RouteMove:
     obstacle: str = ""
 
     @property
+    def url(self) -> str:
+        return self.route.domain + self.route.path
+
+    @property
     def description(self) -> str:
         """The line for the plan."""
-        url, receivers = self.route.domain + self.route.path, ", ".join(self.receivers)
+        receivers = ", ".join(self.receivers)
         if self.obstacle:
-            return f"{url} is down until {receivers} is healthy: {self.obstacle}"
-        return f"{url} switches to {receivers} once that is healthy"
+            return f"! {self.url} is down until {receivers} is healthy: {self.obstacle}"
+        return f"> {self.url} switches to {receivers} once that is healthy"
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,24 +52,29 @@ class Handover:
     """The moves of a deploy. `interim` is what to publish first, or None if one publication is enough."""
 
     moves: tuple[RouteMove, ...] = ()
-    interim: Publication | None = None
+    interim: ApplicationState | None = None
+
+    @property
+    def gradual_moves(self) -> list[RouteMove]:
+        """The moves that wait for their receivers."""
+        return [move for move in self.moves if not move.obstacle]
 
     @property
     def receivers(self) -> set[str]:
-        """The services to wait for between the two publications."""
-        return {name for move in self.moves if not move.obstacle for name in move.receivers}
+        """The services to wait for before the routes switch."""
+        return {name for move in self.gradual_moves for name in move.receivers}
 
     def without_overlap(self, obstacle: str) -> Handover:
         """Return the handover that moves all routes at once."""
         return Handover(tuple(replace(move, obstacle=move.obstacle or obstacle) for move in self.moves))
 
 
-def plan_handover(published: Publication, desired: Publication) -> Handover:
+def plan_handover(published: ApplicationState, desired: ApplicationState) -> Handover:
     """Find the routes that change their service, and what to publish until the new services are healthy."""
     obstacles = {name: _find_obstacle(spec, published.specs, desired.specs) for name, spec in published.specs.items()}
     moves = tuple(move for route in desired.routes if (move := _find_move(route, published, obstacles)))
-    handover, gradual = Handover(moves), [move for move in moves if not move.obstacle]
-    if not gradual:
+    handover = Handover(moves)
+    if not (gradual := handover.gradual_moves):
         return handover
     postponed = [move.route for move in gradual]
     immediate = [route for route in desired.routes if route not in postponed]
@@ -90,18 +92,37 @@ def plan_handover(published: Publication, desired: Publication) -> Handover:
     routes = sorted((*immediate, *retained), key=lambda route: (route.domain, route.path))
     specs = {name: _interim_spec(spec, published.specs, old.values(), retained) for name, spec in desired.specs.items()}
     specs |= old
-    return Handover(moves, Publication(specs, [route for route in routes if route.service in specs]))
+    return Handover(moves, _interim_state(published, desired, specs, routes))
 
 
-def _find_move(route: Route, published: Publication, obstacles: Mapping[str, str]) -> RouteMove | None:
-    """Return the move if other services handle the route's requests now. A static site needs no time to start."""
-    needed = _targets(route) - ({route.service} if route.static_only else set())
+def _interim_state(
+    published: ApplicationState, desired: ApplicationState, specs: Specs, routes: Sequence[Route]
+) -> ApplicationState:
+    """Return the desired application with these specs and routes. The old services keep their backups and settings."""
+    mounted = {volume for spec in specs.values() for volume in spec.pinned_volumes}
+    mounted -= {volume for spec in desired.specs.values() for volume in spec.pinned_volumes}
+    settings = {name: own for name, own in {**published.settings, **desired.settings}.items() if name in specs}
+    return replace(
+        desired,
+        specs=specs,
+        routes=tuple(route for route in routes if route.service in specs),
+        policies={**{name: p for name, p in published.policies.items() if name in mounted}, **desired.policies},
+        record=desired.record and replace(desired.record, settings=settings),
+    )
+
+
+def _find_move(route: Route, published: ApplicationState, obstacles: Mapping[str, str]) -> RouteMove | None:
+    """Return the move if other services handle the route's requests now."""
     for domain in route.domains:
         candidates = [old for old in published.routes if domain in old.domains and old.service in published.specs]
         enclosing = [old for old in candidates if _contains(old.path, route.path)]
         previous = max(enclosing, key=lambda old: len(old.path), default=None)
         # An added restriction must not wait, so a route whose only change is a new `forward_auth` does not.
-        if previous and (receivers := needed - _targets(previous)) and (replaced := _targets(previous) - _targets(route)):
+        if (
+            previous
+            and (receivers := _targets(route) - _targets(previous))
+            and (replaced := _targets(previous) - _targets(route))
+        ):
             obstacle = next(filter(None, map(obstacles.get, sorted(replaced))), "")
             return RouteMove(route, previous, tuple(sorted(receivers)), obstacle)
     return None

@@ -17,6 +17,7 @@ from ...config.model.application import (
 )
 from ...config.model.backups import diff_policies, with_volume_policies
 from ...config.model.cluster import Cluster
+from ...config.model.handover import plan_handover
 from ...config.model.record import Ancestry, ApplicationRecord
 from ...config.model.secrets import Secrets
 from ...config.model.service import Published, Services
@@ -75,6 +76,7 @@ def plan_application(
         changes=(*diff_services(published, services), *diff_settings(before, after)),
         backup_changes=diff_policies(published.backups, policies),
         supply=supply,
+        handover=plan_handover(before, after),
         rollouts=_desired_rollouts(after, published),
     )
 

@@ -16,6 +16,7 @@ from ...artifacts.model import Binaries
 from ...common.errors import HostError
 from ...config.model.application import ApplicationState
 from ...config.model.cluster import Cluster, Host
+from ...config.model.handover import Handover
 from ...config.model.image import ImagePlan
 from ...config.model.record import Ancestry
 from ...config.model.secrets import Secrets
@@ -161,6 +162,7 @@ class ApplicationPlan:
         rollouts: The unfinished and failed rollouts of the desired versions, by service.
         failed_releases: The services whose release command has failed, and runs again.
         ancestry: How the checkout relates to the deployed commit.
+        handover: The routes that move to another service.
     """
 
     services: Services
@@ -174,6 +176,7 @@ class ApplicationPlan:
     rollouts: Mapping[str, Rollout] = field(default_factory=dict)
     failed_releases: tuple[str, ...] = ()
     ancestry: Ancestry = Ancestry.CURRENT
+    handover: Handover = field(default_factory=Handover)
 
     @property
     def publishes(self) -> bool:

@@ -11,10 +11,11 @@ from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.errors import InputError, ValidationError
+from ...config.model.application import with_application
 from ...config.model.service import Published, Service, Services
 from ...health.capacity import Workload, added_shortages, describe_memory_owners, shortage_hint
 from .hosts import desired_hosts
-from .model import DeployPlan
+from .model import ApplicationPlan, DeployPlan
 
 
 def check_placement(plan: DeployPlan, after: Published, current: Workload | None) -> tuple[str, ...]:
@@ -51,6 +52,17 @@ def check_placement(plan: DeployPlan, after: Published, current: Workload | None
         notes += (f"{host}: {text}" for host, text in settled.overcommitted().items())
         notes += (*_revert_notes(current, settled), *_limit_notes(published, planned))
     return tuple(f"! {note}" for note in notes)
+
+
+def fit_handover(plan: ApplicationPlan, after: Published, current: Workload | None) -> ApplicationPlan:
+    """Move the routes at once if the old and the new services do not fit together. Arguments are as above."""
+    if current is None or plan.handover.interim is None:
+        return plan
+    final = replace(current, hosts=after.hosts.hosts if after.hosts else {}, specs=after.services)
+    interim = replace(final, specs=with_application(after, plan.handover.interim).services)
+    if not added_shortages(final.forecast().shortages, interim.forecast().shortages):
+        return plan
+    return replace(plan, handover=plan.handover.without_overlap("the old and the new service do not fit together"))
 
 
 def _refuse_added_shortages(plan: DeployPlan, services: Services, planned: Workload) -> None:

@@ -89,8 +89,8 @@ class Project:
     def set_secret(self, value: str) -> None:
         set_secret(self.lab, "SECRET", value)
 
-    def rollout_state(self) -> RolloutState | None:
-        request = ("GET", f"kv/{keys.rollout_key('web')}?raw", "")
+    def rollout_state(self, name: str = "web") -> RolloutState | None:
+        request = ("GET", f"kv/{keys.rollout_key(name)}?raw", "")
         rollout = try_decode(Rollout, consul_request(self.lab, HOST, self.lab.secrets()["management"], request)[1])
         return rollout.state if rollout else None
 
@@ -211,6 +211,29 @@ def test_version_that_fails_after_the_switch_is_reverted_with_its_secret(project
             project.set_secret(good.split()[1])
     assert any(response.body.startswith("broken") for response in load.responses)
     assert {(response.method, response.error) for response in load.failed()} <= {("POST", "status 502")}
+
+
+def test_renamed_service_takes_its_route_only_when_it_is_healthy(project: Project) -> None:
+    """First with a broken version, then with an interrupted deploy."""
+    lab, before = project.lab, project.only_pid()
+    project.good["site"] = project.good.pop("web")
+    try:
+        with MixedLoad(target("web")) as load:
+            project.write("site", env={"VERSION": "broken", "FAILURE": "import"})
+            failed = lab.inv("service.deploy", "--yes")
+            assert (failed.returncode, versioned_server.MISSING_MODULE in failed.stderr) == (1, True), failed.stderr
+            assert project.only_pid() == before
+            project.write("site", env={"VERSION": "renamed", "START_DELAY": "3"})
+            with lab.start_inv("service.deploy", "--yes") as command:
+                eventually(lambda: project.rollout_state("site") is not None)
+                os.killpg(command.pid, signal.SIGINT)
+            slow = load.post("/slow/12")
+            project.deploy("site", env={"VERSION": "renamed", "START_DELAY": "3"})
+            wait_until_serving(load, "renamed")
+            eventually(lambda: not running_instances(lab, "web", (HOST,)))
+        assert (load.failed(), slow.result().body.startswith("renamed")) == ([], False)
+    finally:
+        project.good["web"] = project.good.pop("site")
 
 
 def test_revert_does_not_need_the_operator(project: Project) -> None:

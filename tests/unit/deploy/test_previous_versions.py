@@ -90,7 +90,7 @@ class FakeConsul(Consul):
     def deploy(self, *services: Service, status: str = "passing") -> None:
         """Publish the services and run them with the given health check status."""
         configured = Services(services, Path("/ops/services.yml"))
-        save_previous_versions([self], configured)  # type: ignore[list-item]
+        save_previous_versions([self], {s.name: s.spec() for s in configured})  # type: ignore[list-item]
         for key, value in {
             keys.DESIRED_SERVICES: desired_services(configured),
             keys.ROUTES: desired_routes(configured),

@@ -6,22 +6,23 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.config.model.handover import Handover, Publication, plan_handover
-from fabfile.config.model.service import desired_routes, desired_services
+from fabfile.config.model.application import ApplicationState
+from fabfile.config.model.handover import Handover, plan_handover
+from fabfile.config.model.service import desired_routes
 from fabfile.config.services.parser import parse_services
 
 AUTH = "forward_auth: {service: %s, uri: /check}"
 
 
-def publication(**entries: str) -> Publication:
+def publication(**entries: str) -> ApplicationState:
     """Each entry has a service's keys besides its image and port."""
     program = {name: "" if "static" in keys else "image: app, port: 8000," for name, keys in entries.items()}
     text = "app: shop\nservices:\n" + "".join(f"  {name}: {{{program[name]} {keys}}}\n" for name, keys in entries.items())
     services = parse_services(text, Path("services.yml"))
-    return Publication(desired_services(services).services, desired_routes(services).routes)
+    return ApplicationState(name="shop", specs={s.name: s.spec() for s in services}, routes=desired_routes(services).routes)
 
 
-def plan(published: Publication, desired: Publication) -> tuple[Handover, Publication]:
+def plan(published: ApplicationState, desired: ApplicationState) -> tuple[Handover, ApplicationState]:
     """Also check that a deploy can resume from the interim state, and that the previous file can be deployed again."""
     handover = plan_handover(published, desired)
     assert handover.interim
@@ -30,7 +31,7 @@ def plan(published: Publication, desired: Publication) -> tuple[Handover, Public
     return handover, handover.interim
 
 
-def owners(interim: Publication) -> dict[str, str]:
+def owners(interim: ApplicationState) -> dict[str, str]:
     pairs = [(domain + route.path, route.service[5:]) for route in interim.routes for domain in route.domains]
     assert len(pairs) == len(dict(pairs))
     return dict(pairs)
@@ -72,9 +73,10 @@ def test_renamed_service_keeps_its_route_and_what_it_calls() -> None:
             {"a.test/": "web", "a.test/admin": "admin"},
         ),
         ({"web": "static: dist, domain: a.test"}, {"api": "domain: a.test"}, {"a.test/": "web"}),
+        ({"web": "domain: a.test"}, {"api": "static: dist, domain: a.test"}, {"a.test/": "web"}),
         ({"web": "domain: '*'"}, {"api": "domain: '*'"}, {"*/": "web"}),
     ],
-    ids=["existing", "path", "alias", "merge", "nested", "static", "catch-all"],
+    ids=["existing", "path", "alias", "merge", "nested", "from-static", "to-static", "catch-all"],
 )
 def test_owner_keeps_its_routes_and_its_version(old: dict[str, str], new: dict[str, str], expected: dict[str, str]) -> None:
     handover, interim = plan(publication(**old), publication(**new))
@@ -111,13 +113,11 @@ def test_services_that_cannot_overlap_switch_at_once(keys: str) -> None:
 def test_removed_job_and_replaced_volume_writer_do_not_stay() -> None:
     old = publication(web="domain: a.test", db="volumes: ['data:/data']")
     job = parse_services("app: shop\nservices: {job: {image: app, schedule: '@daily'}}", Path("services.yml"))
-    old = Publication({**old.specs, **desired_services(job).services}, old.routes)
+    old = old.with_spec(job.service("shop_job").spec())
     interim = plan(old, publication(site="domain: a.test", pg="volumes: ['data:/data']"))[1]
     assert interim.specs.keys() == {"shop_web", "shop_site", "shop_pg"}
 
 
-@pytest.mark.parametrize(
-    "new", [{"site": "static: dist, domain: a.test"}, {"site": "domain: b.test"}, {"web": "domain: a.test, path: /new"}]
-)
+@pytest.mark.parametrize("new", [{"site": "domain: b.test"}, {"web": "domain: a.test, path: /new"}])
 def test_other_changes_need_one_publication(new: dict[str, str]) -> None:
     assert plan_handover(publication(web="domain: a.test"), publication(**new)) == Handover()

@@ -9,12 +9,13 @@ import pytest
 
 from fabfile.common.errors import InputError
 from fabfile.config.model.application import with_application
+from fabfile.config.model.handover import plan_handover
 from fabfile.config.model.service import Published, Services
 from fabfile.config.services.parser import parse_services
 from fabfile.deploy.plan.diff import diff_host
 from fabfile.deploy.plan.hosts import diff_hosts
 from fabfile.deploy.plan.model import DeployPlan
-from fabfile.deploy.plan.placement import check_placement
+from fabfile.deploy.plan.placement import check_placement, fit_handover
 from fabfile.deploy.plan.planner import published_after
 from fabfile.deploy.views import plan_json, plan_lines, summary_lines
 from fabfile.facts.manifest import Manifest
@@ -182,3 +183,19 @@ def test_new_or_lower_limit_on_services_without_memory_is_pointed_out() -> None:
     for plan, before in ((make_plan(), replace(published, hosts=None)), (make_plan(w1_kb=GIB // 2), published)):
         [note] = check(plan, before, workload)
         assert all(part in note for part in ("w1", "web", f"{hosts_of(plan).hosts['w1'].allocatable_mb} MiB"))
+
+
+@pytest.mark.parametrize(("memory", "overlaps"), [("2G", True), ("16G", False)])
+def test_renamed_service_overlaps_only_if_both_fit(memory: str, overlaps: bool) -> None:
+    """Otherwise the new service would wait forever for the memory of the old one."""
+    keys = ("port: 8000", "domain: a.test", f"memory: {memory}")
+    old = make_plan(*keys)
+    published, workload = deployed(old)
+    new = application_plan(
+        parse_services("\n    ".join(("services:\n  site:", "image: web:1", *keys)), Path("services.yml"))
+    )
+    assert old.application
+    new = replace(new, handover=plan_handover(old.application.after, new.after))
+    fitted = fit_handover(new, with_application(published, new.after), workload)
+    assert (fitted.handover.interim is not None) == overlaps
+    assert any("is down until site" in line for line in summary_lines(deploy_plan(None, fitted))) != overlaps
