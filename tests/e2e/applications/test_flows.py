@@ -102,6 +102,29 @@ def test_applications_with_the_same_names_are_independent(projects: dict[str, Re
     assert "nothing changed" in lab.deploy()
 
 
+def test_commands_take_short_names_and_show_the_application(projects: dict[str, Repository], services_lab: Lab) -> None:
+    lab, shop = services_lab, projects["shop"]
+
+    def records(*arguments: str) -> list[dict[str, Any]]:
+        return [json.loads(line) for line in shop.inv(*arguments, "--json").stdout.splitlines()]
+
+    for name, app in (("web", "shop"), ("blog_web", "blog"), ("default_hello", "default")):
+        assert [s["app"] for s in json.loads(shop.inv("service.list", "--name", name, "--json").stdout)] == [app]
+    assert "did you mean default_hello?" in shop.refusal("service.restart", "hello", "--yes")
+    assert "shop_web" in lab.inv("logs", "web").stderr
+    assert "shop_data is on w1 already" in shop.inv_ok("volume.move", "data", "w1", "--yes")
+    assert "shop" in {line["app"] for line in records("logs", "web")}
+    assert {event["app"] for event in records("events") if event.get("service") == "blog_db"} == {"blog"}
+    series = ("nexus_service_up{", "nexus_balancer_requests_total{")
+
+    def labeled() -> set[str]:
+        page("shop")
+        lines = [line for line in lab.inv("metrics").stdout.splitlines() if 'service="shop_web",app="shop"' in line]
+        return {name for name in series for line in lines if line.startswith(name)}
+
+    eventually(lambda: labeled() == set(series))
+
+
 def test_domain_of_another_application_is_refused(projects: dict[str, Repository], tmp_path: Path) -> None:
     thief = projects["blog"].clone(tmp_path / "thief")
     thief.commit({"services.yml": definition("blog", domain="shop.lab.test")})
