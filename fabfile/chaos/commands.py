@@ -23,7 +23,7 @@ from ..console.output import confirm, print_errors, print_json, print_message, s
 from ..console.terminal import create_console
 from ..lab.power import find_power_switch, is_lab_node
 from ..ssh.fleet import Fleet
-from ..volumes.commands import open_context, resolve_volume_argument
+from ..volumes.commands import load_volume, open_context
 from . import operations, restore_drill, store, views
 from .faults.catalog import ALL_FAULTS, get_fault
 from .faults.guarantees import GUARANTEES
@@ -243,18 +243,18 @@ def restore_volume(
     The copy has no network, and is deleted afterwards. The running service and its data are not touched.
     """
     views.check_junit_path(junit)
-    name = resolve_volume_argument(inventory_, name, env)
-    with open_context(inventory_, f"chaos.restore-volume {name}", name) as context:
-        plan, cluster = restore_drill.prepare(context, name, host=host, destination=from_), context.fleet.cluster.name
+    cluster, name = load_volume(inventory_, name, env)
+    with open_context(cluster, f"chaos.restore-volume {name}", name) as context:
+        plan = restore_drill.prepare(context, name, host=host, destination=from_)
         if dry_run and json:
             print_json(plan.json())
         else:
             views.show_rows(plan.rows(), stderr=not dry_run)
         if dry_run:
             return
-        confirm(f"Run this drill on {cluster}?", yes)
+        confirm(f"Run this drill on {cluster.name}?", yes)
         result = restore_drill.run(context, plan)
-    record = restore_drill.to_record(plan, result, cluster)
+    record = restore_drill.to_record(plan, result, cluster.name)
     if json:
         print_json(restore_drill.result_json(plan, result, record))
     else:

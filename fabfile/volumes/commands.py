@@ -18,6 +18,7 @@ from nexus_agents.protocol.backups import CONSUL, SnapshotKind
 from ..common.errors import InputError, NexusError
 from ..common.formatting import format_bytes, format_local_time, format_seconds
 from ..config.model.application import with_undeployed
+from ..config.model.cluster import Cluster
 from ..config.model.service import Services
 from ..console.command import command
 from ..console.inputs import load_inventory
@@ -55,11 +56,8 @@ _FROM_HELP = "use only this entry of `backups` in hosts.yml (default: all)"
 
 
 @contextmanager
-def open_context(inventory: str, command_line: str, name: str = "", read_only: bool = False) -> Iterator[VolumeContext]:
+def open_context(cluster: Cluster, command_line: str, name: str = "", read_only: bool = False) -> Iterator[VolumeContext]:
     """Connect to the hosts and survey one volume, or all volumes if `name` is empty."""
-    if name:
-        check_volume_name(name)
-    cluster = load_inventory(inventory, warn=bool(name))
     try:
         configured = load_services_file(cluster)
     except InputError as error:  # the volume may belong to another application, and may be needed urgently
@@ -71,10 +69,11 @@ def open_context(inventory: str, command_line: str, name: str = "", read_only: b
         yield VolumeContext(fleet, servers, survey, command_line, print_message, services)
 
 
-def resolve_volume_argument(inventory: str, name: str, env: str) -> str:
-    """Return the cluster-wide name of a volume that a command line names. Raises InputError if it is invalid."""
+def load_volume(inventory: str, name: str, env: str) -> tuple[Cluster, str]:
+    """Return the cluster, and the cluster-wide name of a volume. Raises InputError if `name` is invalid."""
     check_volume_name(name)
-    return resolve_volume(load_inventory(inventory, warn=False), name, env)
+    cluster = load_inventory(inventory)
+    return cluster, resolve_volume(cluster, name, env)
 
 
 def _wait_for_services(context: VolumeContext, name: str, stopped_at: float | None) -> None:
@@ -101,7 +100,7 @@ def _downtime_note(services: Sequence[str]) -> str:
 @command(name="list")
 def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
     """List volumes with their host, size, services and state, their last good backup and last proven restore."""
-    with open_context(inventory_, "volume.list") as context:
+    with open_context(load_inventory(inventory_, warn=False), "volume.list") as context:
         states = list_volume_states(context.survey)
         health = fetch_backup_health(context.servers) if context.fleet.cluster.backups else None
     scheduled = health.volumes if health else {}
@@ -142,8 +141,8 @@ def move(
     c: Context, name: str, host: str, env: str = "", inventory_: str = "", yes: bool = False, debug: bool = False
 ) -> None:
     """Move a volume and its services to another host, retaining the old copy. If interrupted, re-run it or move it back."""
-    name = resolve_volume_argument(inventory_, name, env)
-    with open_context(inventory_, f"volume.move {name} {host}", name) as context:
+    cluster, name = load_volume(inventory_, name, env)
+    with open_context(cluster, f"volume.move {name} {host}", name) as context:
         placements = plan_move(context.survey, context.fleet.cluster, name, host)
         placements = [
             _confirm_and_adopt(context, placement, host, yes) if context.survey.can_adopt(placement, host) else placement
@@ -174,9 +173,10 @@ def rename(
 ) -> None:
     """Rename a volume, copy its backups and restart its services. Edit services.yml before or after. Safe to re-run."""
     check_names(old, new)
-    old, new = (resolve_volume_argument(inventory_, name, env) for name in (old, new))
+    cluster, old = load_volume(inventory_, old, env)
+    new = resolve_volume(cluster, new, env)
     check_names(old, new)  # the application's prefix can make them equal, or too long
-    with open_context(inventory_, f"volume.rename {old} {new}") as context:
+    with open_context(cluster, f"volume.rename {old} {new}") as context:
         if (plan := prepare_rename(context, old, new)) is None:
             print_message(f"nothing to rename: {old} does not exist, and {new} is on {context.survey.placements[new].host}")
             return
@@ -244,8 +244,8 @@ def backup(
     if file:
         _reject_with_file({"--to": to, "--json": json and file == STDIO}, file)
         check_backup_target(file)
-    name = resolve_volume_argument(inventory_, name, env)
-    with open_context(inventory_, f"volume.backup {name}", name, read_only=live and bool(file)) as context:
+    cluster, name = load_volume(inventory_, name, env)
+    with open_context(cluster, f"volume.backup {name}", name, read_only=live and bool(file)) as context:
         if file:
             result = _back_up_to_file(context, name, file, live=live, files=files, yes=yes)
         else:
@@ -333,8 +333,8 @@ def backups(
     debug: bool = False,
 ) -> None:
     """List a volume's backups in the repositories, newest last. Also works for a volume that has been removed."""
-    name = resolve_volume_argument(inventory_, name, env)
-    with open_context(inventory_, f"volume.backups {name}", name, read_only=True) as context:
+    cluster, name = load_volume(inventory_, name, env)
+    with open_context(cluster, f"volume.backups {name}", name, read_only=True) as context:
         listing = list_backups(context, load_keyring(context.fleet.cluster), name, from_)
     shown = listing.backups if all_ else listing.backups[-_LISTED_BACKUPS:]
     if json:
@@ -380,8 +380,8 @@ def restore(
     if file:
         _reject_with_file({"--at": at, "--from": from_, "--partial": partial}, file)
         size, kind = verify_backup(file)
-    name = resolve_volume_argument(inventory_, name, env)
-    with open_context(inventory_, f"volume.restore {name}", name) as context:
+    cluster, name = load_volume(inventory_, name, env)
+    with open_context(cluster, f"volume.restore {name}", name) as context:
         if file:
             with open_backup_for_reading(file) as content:
                 result = _run_restore(context, prepare_restore(context, name, kind, host=host, size=size), yes, content)
@@ -394,7 +394,7 @@ def restore(
 
 def restore_from_repository(inventory: str, name: str, *, host: str = "", yes: bool = False) -> None:
     """Run `volume.restore NAME` as a step of another command, which must not hold the cluster lock."""
-    with open_context(inventory, f"volume.restore {name}", name) as context:
+    with open_context(load_inventory(inventory), f"volume.restore {name}", name) as context:
         _run_restore(context, prepare_from_repository(context, name, host=host), yes)
 
 
@@ -448,8 +448,8 @@ def check(
     """Read all data of a volume's backups, and list the open findings. The primary also reads it in rotation."""
     if repair and accept:
         raise InputError(["--repair cannot be combined with --accept"], "repair first, then accept what remains")
-    name = name if name == CONSUL else resolve_volume_argument(inventory_, name, env)
-    with open_context(inventory_, f"volume.check {name}", "" if name == CONSUL else name) as context:
+    cluster, name = (load_inventory(inventory_), name) if name == CONSUL else load_volume(inventory_, name, env)
+    with open_context(cluster, f"volume.check {name}", "" if name == CONSUL else name) as context:
         destinations, errors = integrity.maintained_destinations(context, name, from_), {}
         if accept:
             integrity.accept(context, integrity.fetch_review(context, name, destinations), yes=yes)
@@ -478,8 +478,8 @@ def remove(
     c: Context, name: str, host: str = "", env: str = "", inventory_: str = "", yes: bool = False, debug: bool = False
 ) -> None:
     """Permanently delete a volume or an old copy. Fails if a service uses it."""
-    name = resolve_volume_argument(inventory_, name, env)
-    with open_context(inventory_, f"volume.remove {name}", name) as context:
+    cluster, name = load_volume(inventory_, name, env)
+    with open_context(cluster, f"volume.remove {name}", name) as context:
         directory, placement = plan_removal(context.survey, name, host)
         changed = f", last changed {format_local_time(directory.changed, '%Y-%m-%d %H:%M')}" if directory.changed else ""
         question = (
@@ -510,8 +510,8 @@ def download(
     if json and file == STDIO:
         raise InputError(["--json cannot be combined with FILE (-)"], "specify a file")
     check_backup_target(file)
-    name = resolve_volume_argument(inventory_, name, env)
-    with open_context(inventory_, f"volume.download {name}", name, read_only=True) as context:
+    cluster, name = load_volume(inventory_, name, env)
+    with open_context(cluster, f"volume.download {name}", name, read_only=True) as context:
         saved = download_backup(context, name, file, at=at, destination=from_)
     if file != STDIO:
         reader = "gzip -dc" if saved.snapshot.kind is SnapshotKind.DUMP else "tar -tzf"
@@ -528,8 +528,8 @@ def key(
     c: Context, name: str, from_: str = "", env: str = "", inventory_: str = "", json: bool = False, debug: bool = False
 ) -> None:
     """Print the secret shell variables with which restic opens a volume's backups. Needs no running host."""
-    name = resolve_volume_argument(inventory_, name, env)
-    variables = restic_environment(load_inventory(inventory_), name, from_)
+    cluster, name = load_volume(inventory_, name, env)
+    variables = restic_environment(cluster, name, from_)
     if json:
         print_json(variables)
     else:
