@@ -134,7 +134,8 @@ def _supply_published(
         supply = plan_published_supply(fleet, plan.selected, facts, published, plan.secrets, app)
         print_warnings(unavailable_warnings(supply.replication.unavailable))
     supply_hosts(fleet, servers, supply, plan.secrets, progress)
-    if supply.files.has_files:
+    # New managers have no services until a snapshot is restored, but the workers still run them.
+    if supply.files.has_files and published and published.services:
         prune_service_files(fleet, servers, supply.files, published, plan.secrets, progress)
 
 

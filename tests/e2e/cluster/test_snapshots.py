@@ -10,6 +10,7 @@ from pathlib import Path
 from pyrage import decrypt, x25519
 
 from fabfile.consul_client.snapshot_format import parse_snapshot
+from fabfile.state.model import STATE_FILE
 from nexus_agents.protocol import keys
 from tests.e2e.support.cluster_state import processes
 from tests.e2e.support.lab import MANAGERS, Lab, eventually, wipe
@@ -71,7 +72,8 @@ def test_manager_snapshots_are_encrypted_once_age_is_installed(services_lab: Lab
         assert lab.run("m2", f"sha256sum <{name}").split()[0] == hashlib.sha256(file.read_bytes()).hexdigest()
     assert hashlib.sha256(decrypt((tmp_path / "older").read_bytes(), [identity])).hexdigest() == digest
     assert parse_snapshot(decrypt((tmp_path / "newer").read_bytes(), [identity])).read_json(keys.DESIRED_SERVICES)
-    assert lab.run("m2", "grep -rlsa AGE-SECRET-KEY /etc /var/lib/nexus*/ --exclude-dir=store", check=False) == ""
+    with_key = lab.run("m2", "grep -rlsa AGE-SECRET-KEY /etc /var/lib/nexus*/ --exclude-dir=store", check=False)
+    assert with_key.split() == [STATE_FILE]
 
 
 def test_killed_restore_can_be_rerun(services_lab: Lab, tmp_path: Path) -> None:
@@ -100,6 +102,12 @@ def test_cluster_recovers_from_loss_of_all_managers(services_lab: Lab, tmp_path:
     first_deploy = lab.inv("deploy", "--hosts", "all", "--yes", timeout=300)
     assert first_deploy.returncode == 1, first_deploy.stderr
     assert "have no record of the services on" in first_deploy.stderr
+    # The new managers do not know which secrets are in use, so a deploy that changes a host must not prune them.
+    secrets_file = "/etc/nexus/services/shop/web.secrets-0123456789abcdef"
+    lab.run("w1", f"install -D -m 600 /dev/null {secrets_file}")
+    lab.run("m1", "rm /usr/local/lib/nexus/snapshot.sh")
+    assert "have no record of the services on" in lab.inv("deploy", "--yes").stderr
+    lab.run("w1", f"rm {secrets_file} && rmdir /etc/nexus/services/shop")
     assert service_addresses(lab) == {}
     assert running <= processes(lab)
     lab.inv_ok("snapshot.restore", str(file), "--yes", timeout=300)
