@@ -9,10 +9,11 @@ from collections.abc import Callable
 import pytest
 
 from fabfile.chaos.runner.load import LoadTarget
+from fabfile.state.model import STATE_FILE
 from fabfile.workspace.vault import pki
 from tests.e2e.balancer.test_keep_alive import KeepAliveClients
 from tests.e2e.support.instances import instance, instances
-from tests.e2e.support.lab import Lab, eventually, service_hosts
+from tests.e2e.support.lab import MANAGERS, Lab, eventually, service_hosts
 from tests.e2e.support.workloads import python_command, set_secret, set_services
 from tests.support.caddy.server import Response, basic_auth, send_request
 
@@ -200,13 +201,13 @@ def test_sticky_sessions_stay_on_their_h2c_instance(site_lab: Lab) -> None:
 
 
 def test_tls_key_and_password_are_not_exposed_on_hosts(site_lab: Lab) -> None:
-    """Only Caddy can read the key, the password is stored only as a hash, and a second plan has no changes."""
+    """Only Caddy can read the key, only the managers have the password, and a second plan has no changes."""
     path = "/etc/nexus/certificates/default/site.lab.test.secret-*"
     assert site_lab.run("lb1", f"stat -c '%a %U %G' {path}") == "440 root caddy\n"
     assert site_lab.run("lb1", f"setpriv --reuid=nobody --clear-groups cat {path} && echo read", check=False) == ""
     for host in ("lb1", *service_hosts(site_lab, "site")):
         search = f"grep -rlF '{PASSWORD}' /etc /run /var/lib/caddy /var/lib/nexus* 2>/dev/null"
-        assert site_lab.run(host, search, check=False) == ""
+        assert site_lab.run(host, search, check=False).split() == [STATE_FILE] * (host in MANAGERS)
     assert site_lab.inv("plan").returncode == 0
 
 

@@ -204,6 +204,7 @@ def test_missed_slo_fails_the_drill_and_the_score(steady_lab: Lab) -> None:
     try:
         for p99, code, state in (("1ms", 1, "failed"), ("30s", 0, "proven")):
             file.write_text(before.replace("    replicas: 2\n", f"    replicas: 2\n    slo: {{p99: {p99}}}\n"))
+            steady_lab.inv_ok("service.deploy", "--yes")  # a drill reads the deployed objective
             record = run_drill(steady_lab, "kill-service", *target, code=code)
             assert ("p99" in record["message"]) == bool(code), record["message"]
             [fault] = json.loads(steady_lab.inv("chaos.report", "--score", "--drill", "kill-service", "--json").stdout)[
@@ -212,6 +213,7 @@ def test_missed_slo_fails_the_drill_and_the_score(steady_lab: Lab) -> None:
             assert fault["state"] == state
     finally:
         file.write_text(before)
+        steady_lab.inv_ok("service.deploy", "--yes")
 
 
 def test_gameday_prints_results_and_writes_a_report(steady_lab: Lab) -> None:

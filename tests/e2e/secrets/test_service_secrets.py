@@ -12,10 +12,11 @@ from pathlib import Path
 import pytest
 
 from fabfile.lab import demo_services
+from fabfile.state.model import STATE_FILE
 from tests.e2e.support.backups import set_secret
 from tests.e2e.support.cluster_state import fingerprint
 from tests.e2e.support.instances import http_get, instance, instances
-from tests.e2e.support.lab import HOSTS, Lab, eventually, service_hosts, service_lines
+from tests.e2e.support.lab import HOSTS, MANAGERS, Lab, eventually, service_hosts, service_lines
 from tests.e2e.support.security_checks import assert_no_secrets
 
 WORKERS = ("m1", "w1", "w2")
@@ -174,7 +175,8 @@ def test_unprivileged_user_finds_no_secret_on_disk(consumers: SecretServices) ->
         assert consumers.files_with_secrets(host, "nobody") == ""
         assert lab.run(host, "runuser -u nobody -- ls /etc/nexus/services /run/nexus-worker 2>/dev/null", check=False) == ""
     for host in set(HOSTS) - set(WORKERS):
-        assert consumers.files_with_secrets(host) == "", f"{host} has a secret value but is not a worker"
+        assert consumers.files_with_secrets(host).split() == [STATE_FILE] * (host in MANAGERS), f"{host} is not a worker"
+        assert consumers.files_with_secrets(host, "nobody") == ""
     keeper = instance(lab, "boxkeeper")
     inspected = lab.run(keeper.host, f"docker inspect {keeper.container}")
     assert_no_secrets(inspected, consumers.key.split(), "docker inspect, for a secret that is only mounted as a file")

@@ -49,15 +49,18 @@ def test_no_command_applies_a_renamed_volume(cluster: Lab) -> None:
     configure(cluster, db=store(source="other"))
     assert cluster.data_risks() == ["detach:db:data", "backup-off:data"]
     assert "volume.rename data other" in cluster.inv("plan").stdout
-    for command in (
-        "deploy",
-        "deploy --accept-risk backup-off:data",
-        "service.deploy",
-        "service.scale db 1",
-        "secrets.rotate gossip",
-        "host.remove w1",
-    ):
+    for command in ("deploy", "deploy --accept-risk backup-off:data", "service.deploy"):
         assert_refused(cluster, "detach:db:data", *command.split())
+    before = published(cluster)
+    for command in ("service.scale db 1", "secrets.rotate gossip"):  # they do not apply services.yml
+        cluster.inv_ok(*command.split(), "--yes")
+        assert published(cluster) == before
+
+
+def test_no_command_applies_a_moved_repository(cluster: Lab) -> None:
+    configure(cluster, path="/srv/moved", db=store())
+    for command in ("deploy", "secrets.rotate gossip", "host.remove w1"):
+        assert_refused(cluster, "repository:nearby", *command.split())
 
 
 def test_second_writer_must_be_declared_and_its_removal_accepted(cluster: Lab, tmp_path: Path) -> None:
@@ -82,7 +85,7 @@ def test_saved_plan_does_not_accept_shorter_retention(cluster: Lab, tmp_path: Pa
 
 def test_rollbacks_are_checked(cluster: Lab) -> None:
     configure(cluster, path="/srv/moved", db=store(target="/srv/new"))
-    cluster.inv_ok("service.deploy", "--yes", "--accept-risk", "detach:db:data,repository:nearby")
+    cluster.inv_ok("deploy", "--yes", "--accept-risk", "detach:db:data,repository:nearby")
     assert_refused(cluster, "backup-host:m1", "rollback", "--hosts", "m1")
     assert_refused(cluster, "detach:db:data", "service.rollback", "db")
     cluster.inv_ok("service.rollback", "db", "--yes", "--accept-risk", "detach:db:data")
