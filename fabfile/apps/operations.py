@@ -23,7 +23,7 @@ from ..health.queries import manager_remotes
 from ..ssh.fleet import Fleet
 from ..volumes import checks as volume_checks
 from ..volumes.model import VolumeDirectory
-from ..volumes.operations import VolumeContext, remove_volume
+from ..volumes.operations import VolumeContext, VolumeUsers, remove_volume, wait_until_unused
 from ..volumes.store import survey_volumes
 from ..workspace.vault.service_secrets import remove_app_secrets
 
@@ -83,12 +83,17 @@ def remove_application(fleet: Fleet, removal: Removal) -> None:
     apply_application(fleet, deploy, deploy.application, command, request.progress)
     if removal.is_complete:
         for directory in removal.directories:
-            _delete_volume(fleet, directory, command)
+            _delete_volume(fleet, before, directory, command)
         _forget(fleet, before, command)
 
 
-def _delete_volume(fleet: Fleet, directory: VolumeDirectory, command: str) -> None:
+def _delete_volume(fleet: Fleet, application: ApplicationState, directory: VolumeDirectory, command: str) -> None:
     survey, servers = survey_volumes(fleet, Services(), directory.name)
+    if directory.host in survey.free:  # an instance may take long to stop after the primary has withdrawn it
+        seconds = max((spec.stop_timeout + spec.drain_timeout for spec in application.specs.values()), default=0)
+        wait_until_unused(
+            fleet[directory.host], directory.name, VolumeUsers(list(application.specs), seconds), print_message
+        )
     context = VolumeContext(fleet, servers, survey, f"{command} --volumes", print_message, Services())
     remove_volume(context, *volume_checks.plan_removal(survey, directory.name, directory.host))
     print_message(f"{directory.name}: deleted from {directory.host}")

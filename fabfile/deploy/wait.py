@@ -97,7 +97,8 @@ def wait_for_services(
         is_ready = _stays_ready(fleet, observer) or converge()
     postponed = [s for s in observer.services if s.postponed_reason and (s.name in updated or not allow_postponed)]
     if is_ready and not (observer.failed or observer.crashes.crashed or postponed):
-        print_message("All services are ready.")
+        if desired:
+            print_message("All services are ready.")
         return
     for service in observer.services:
         if record := observer.failed.get(service.name):

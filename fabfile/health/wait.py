@@ -113,7 +113,7 @@ def wait_until_converged(
         text = _summarize_progress(services)
         if pending and waited > _ROUTING_NOTICE_DELAY:
             text = f"waiting for {pending}"
-        if text != reported:
+        if text and text != reported:
             (progress or report)(text)
             reported = text
         for line in notices.update(services, time.monotonic()):

@@ -17,6 +17,7 @@ import pytest
 from fabfile.artifacts.binaries import cache_dir
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget, fetch, make_tls_context
 from nexus_agents.protocol import keys
+from tests.e2e.support.cluster_state import fingerprint
 from tests.e2e.support.lab import HOSTS, Lab, eventually, service_hosts, services
 from tests.e2e.support.repositories import ENTRY_POINTS, Repository
 from tests.e2e.support.workloads import is_serving
@@ -227,7 +228,15 @@ def test_new_worker_gets_the_running_version_without_a_checkout(
             (cache / entry.name).symlink_to(entry)
     hosts, before = Lab(tmp_path / "hosts.yml"), published(lab)
     try:
-        hosts.inv_ok("add-worker", "127.0.7.7", "--yes", timeout=400, env={"NEXUS_CACHE": str(cache)})
+        hosts.inv_ok(
+            "add-worker",
+            "127.0.7.7",
+            "--yes",
+            "--fingerprint",
+            fingerprint(lab, "spare"),
+            timeout=400,
+            env={"NEXUS_CACHE": str(cache)},
+        )
     finally:
         shutil.copy(hosts.inventory, lab.inventory)
     assert published(lab) == before
