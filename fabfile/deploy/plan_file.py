@@ -134,6 +134,7 @@ def _cluster_steps(plan: DeployPlan) -> Iterator[str]:
         yield from (f"{name}: + image {image.name}" for image, names in supply.images.uploads for name in names)
         yield from (f"+ image {image.description}" for image in supply.images.from_workers)
         yield from supply.replication.lines
+        yield from (f"{name}: + {file.label}" for name, files in supply.files.missing.items() for file in files)
     yield from (f"services: {line}" for line in (plan.application.changes if plan.application else ()))
     yield from (f"backups: {line}" for line in plan.backup_changes)
     yield from (f"data risk: {risk.message}" for risk in plan.data_risks)

@@ -56,7 +56,7 @@ class ServiceSecrets:
 
     Attributes:
         key: The hexadecimal key for digests of secret values. Without it, a value cannot be guessed from its digest.
-        changes: A counter that increases with each change. Workers report theirs, which reveals an outdated vault.
+        changes: A counter that increases with each change.
         values: The secrets of all applications, by `scoped_secret_name`. Use `for_app` to look up a service's secrets.
     """
 

@@ -250,7 +250,7 @@ class ServiceSpec(Extensible):
     secret_paths: Mapping[str, str] = field(default_factory=dict, metadata=OPTIONAL)  # additional path -> secret name
     # Variable -> alternating literal text and secret names. The suffix `:url` percent-encodes a secret.
     secret_env: Mapping[str, tuple[str, ...]] = field(default_factory=dict, metadata=OPTIONAL)
-    secrets_digest: str = field(default="", metadata=OPTIONAL)  # keyed hash of the secrets' values
+    secrets_digest: str = field(default="", metadata=OPTIONAL)  # of the salted file with the secrets' values
     files: tuple[FileMount, ...] = field(default=(), metadata=OPTIONAL)
     assets: str | None = field(default=None, metadata=OPTIONAL)  # image directory whose files all versions share
     source_sha256: str = field(default="", metadata=OPTIONAL)

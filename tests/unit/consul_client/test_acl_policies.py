@@ -429,3 +429,10 @@ def test_policy_hash_matches_consuls() -> None:
     assert acl_policies.rules_from_hash(desired, {"Name": "p1", "Hash": acl_policies.policy_hash(policy)}) == policy.rules
     assert acl_policies.rules_from_hash(desired, {"Name": "p1", "Hash": "other"}) is None
     assert acl_policies.rules_from_hash(desired, {"Name": "p2", "Hash": acl_policies.policy_hash(policy)}) is None
+
+
+@pytest.mark.parametrize("kind", ["agent", "orchestrator", "worker", "router", "balancer", "alerts", "records", "metrics"])
+def test_no_agent_can_read_the_stored_service_files(kind: str) -> None:
+    for name in (f"{kind}/m1", f"{kind}/w1", "backup/w1", "backup-manager/m1"):
+        assert all(prefix.startswith(keys.ROOT) for prefix in rules(name).get("key_prefix", ()))
+    assert not keys.SERVICE_FILES.startswith(keys.ROOT)
