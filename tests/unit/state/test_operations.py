@@ -7,10 +7,13 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from threading import Event
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 
+from fabfile.apps import operations as apps
 from fabfile.common.refusals import Refusal
+from fabfile.config.model.application import ApplicationState
 from fabfile.config.model.cluster import Cluster
 from fabfile.ssh.fleet import Fleet, shared_remote
 from fabfile.ssh.remote import Remote
@@ -213,3 +216,16 @@ def test_export_restores_lost_managers_but_never_rewinds_running_ones(site: Site
     store(ann, "NEW_BUCKET_KEY")
     site.deploy(ann)
     assert names(site.operator("bo")) == {"NEW_BUCKET_KEY"}
+
+
+def test_removed_application_loses_its_secrets_on_the_managers(
+    site: Site, ann: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    set_secret(ann, "DB", "value", 1, "shop", vault=ClusterVault(ann))
+    for name in ("application_lock", "KvStore"):
+        monkeypatch.setattr(apps, name, MagicMock())
+    monkeypatch.setattr(apps, "fetch_application", lambda _, name: ApplicationState(name=name))
+    apps._forget(Fleet(ann), ApplicationState(name="shop"), "app.remove shop")
+    bo = site.operator("bo")
+    pull_state(bo)
+    assert not load_service_secrets(bo, "shop").values
