@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 
 from nexus_agents.protocol.rollouts import Rollout
 
@@ -65,7 +66,9 @@ def plan_application(
     supply: Supply,
 ) -> ApplicationPlan:
     """Compare resolved services with what their application has published. `record` describes this deploy."""
-    before, after = application_in(published, services.app), desired_application(cluster, services, record)
+    before = application_in(published, services.app)
+    # After `volume.rename`, only the specs have the new name.
+    after = desired_application(cluster, services, replace(record, volumes=before.volumes))
     policies = with_volume_policies(published.backups, after.name, after.policies, now=0)
     return ApplicationPlan(
         services=services,
