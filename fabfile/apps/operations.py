@@ -54,15 +54,21 @@ def plan_removal(fleet: Fleet, name: str, *, delete_volumes: bool) -> Removal:
     if name not in applications:
         message = "; ".join(filter(None, (f"{quote_value(name)}: application not found", did_you_mean(name, applications))))
         raise InputError([message], "inv app.list")
-    if not (volumes := applications[name].volumes):
+    # A rename may have given one of its former names to another application's volume.
+    others = {volume for app in applications.values() if app.name != name for volume in app.volumes}
+    mounted = {mount.source for spec in applications[name].specs.values() for mount in spec.volumes}
+    if not (volumes := set(applications[name].volumes) - (others - mounted)):
         return Removal(applications[name], (), is_complete=True)
     survey, _ = survey_volumes(fleet, Services())
     found = {(d.name, d.host): d for d in survey.directories if d.name in volumes}
-    for placement in (survey.placements[volume] for volume in volumes if volume in survey.placements):
+    for placement in (survey.placements[volume] for volume in sorted(volumes) if volume in survey.placements):
         found.setdefault((placement.name, placement.host), VolumeDirectory(placement.name, placement.host))
-        if delete_volumes and placement.host in survey.unreachable:
-            message = f"{placement.host}, which has {placement.name}, is unreachable; nothing was changed"
-            raise RefusedError(Refusal.HOST_UNREACHABLE, message, "recover it, or omit --volumes")
+    for host in (host.name for host in fleet.cluster.hosts_with_role("worker") if host.name in survey.unreachable):
+        for volume in sorted(volumes - survey.placements.keys()):  # with `replicas: all`, each worker has a directory
+            found[volume, host] = VolumeDirectory(volume, host)
+    if delete_volumes and (lost := next((d for d in found.values() if d.host in survey.unreachable), None)):
+        message = f"{lost.host}, which may have {lost.name}, is unreachable; nothing was changed"
+        raise RefusedError(Refusal.HOST_UNREACHABLE, message, "recover it, or omit --volumes")
     return Removal(applications[name], tuple(found.values()), is_complete=delete_volumes or not found)
 
 

@@ -3,11 +3,18 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from unittest.mock import Mock
 
+import pytest
+
+from fabfile.apps import operations
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.record import ApplicationRecord
-from fabfile.config.model.service import Services
+from fabfile.config.model.service import Published, Services
 from fabfile.deploy.plan.application import plan_application
 from fabfile.deploy.plan.model import Supply
+from fabfile.volumes.model import VolumeDirectory, VolumeSurvey
+from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, SECRETS
 from tests.support.samples.plans import parse_application, published_applications
 
@@ -20,3 +27,24 @@ def test_renamed_volume_still_belongs_to_the_removed_application() -> None:
         CLUSTER, Services(app="shop"), published, facts={}, secrets=SECRETS, record=record, supply=Supply()
     )
     assert "shop_new" in plan.after.volumes
+
+
+def observe(monkeypatch: pytest.MonkeyPatch, survey: VolumeSurvey, **volumes: str) -> Mock:
+    """Return a fleet whose cluster has these removed applications, each with one volume."""
+    published = Published(records={app: ApplicationRecord(volumes=(volume,)) for app, volume in volumes.items()})
+    monkeypatch.setattr(operations, "fetch_published_services", lambda _: published)
+    monkeypatch.setattr(operations, "survey_volumes", lambda *_: (survey, []))
+    return Mock(cluster=CLUSTER)
+
+
+def test_unreachable_worker_may_have_a_volume_without_a_placement(monkeypatch: pytest.MonkeyPatch) -> None:
+    fleet = observe(monkeypatch, VolumeSurvey(unreachable={"w1": "timed out"}), shop="shop_data")
+    assert not operations.plan_removal(fleet, "shop", delete_volumes=False).is_complete
+    with refused(Refusal.HOST_UNREACHABLE, naming="w1"):
+        operations.plan_removal(fleet, "shop", delete_volumes=True)
+
+
+def test_volume_that_another_application_claims_is_not_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
+    survey = VolumeSurvey(directories=(VolumeDirectory("shop_data", "w1"),))
+    fleet = observe(monkeypatch, survey, shop="shop_data", default="shop_data")
+    assert operations.plan_removal(fleet, "shop", delete_volumes=True).directories == ()
