@@ -50,7 +50,11 @@ def check_application(cluster: Cluster, services: Services, facts: Mapping[str, 
     check_conflicts(services, published)
     checks.check_ssh_port_conflicts(cluster, services, facts)
     repositories = published.backups.destinations if published.backups else ()
-    if any(any(service.volume_backups.values()) for service in services) and set(repositories) != set(cluster.backups):
+    # New managers publish the repositories once they know that there is no earlier cluster to restore. Any application
+    # that came first would disable that check, and the ones that keep the restored volumes from starting empty.
+    is_first = cluster.backups and not (published.backups or list_applications(published))
+    has_backups = any(any(service.volume_backups.values()) for service in services)
+    if is_first or (has_backups and set(repositories) != set(cluster.backups)):
         message = f"the cluster's backup repositories differ from those in {cluster.source.name}"
         raise RefusedError(Refusal.NOT_CONFIGURED, message, "deploy the hosts first: inv deploy --hosts all")
 
