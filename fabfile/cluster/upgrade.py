@@ -51,7 +51,9 @@ def run_upgrade(
     yes: bool,
 ) -> None:
     """Deploy the new version. hosts.yml is updated on confirmation, so any later deploy completes an interrupted upgrade."""
-    upgraded = cluster.with_binary(program, desired)
+    upgraded = replace(
+        cluster.with_binary(program, desired), text=with_binary(cluster.text, cluster.source, program, desired)
+    )
     request = build_request(upgraded, DeployRequest(command=f"upgrade {program} {desired.version}", hosts=hosts, yes=yes))
     with Fleet(upgraded) as fleet:
         plan = prepare_deploy(fleet, request)

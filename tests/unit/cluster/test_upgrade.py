@@ -35,7 +35,7 @@ def upgrade(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, **steps: Mock) ->
     """Upgrade a cluster whose hosts already have the version. `steps` replace those of the deploy."""
 
     def prepare(fleet: Any, _: Any) -> DeployPlan:
-        assert fleet.cluster.consul == BinarySource("1.22.7")
+        assert (fleet.cluster.consul, fleet.cluster.text) == (BinarySource("1.22.7"), HOSTS_WITH_VERSION)
         return deploy_plan(cluster_plan({}, {}, cluster=fleet.cluster))
 
     for name, step in {"prepare_deploy": prepare, **steps}.items():
