@@ -10,6 +10,7 @@ from ..artifacts import binaries
 from ..artifacts.model import ConfigurableProgram
 from ..config.model.cluster import BinarySource, Cluster, Host
 from ..console.output import print_message
+from ..deploy.data_risks import refuse_outdated_hosts
 from ..deploy.operations import DeployRequest, apply_deploy, build_request, confirm_deploy, prepare_deploy
 from ..deploy.plan.compatibility import check_consul_version_change
 from ..deploy.plan.observe import probe_hosts
@@ -51,6 +52,7 @@ def run_upgrade(
     yes: bool,
 ) -> None:
     """Deploy the new version. hosts.yml is updated on confirmation, so any later deploy completes an interrupted upgrade."""
+    refuse_outdated_hosts(cluster)
     upgraded = replace(
         cluster.with_binary(program, desired), text=with_binary(cluster.text, cluster.source, program, desired)
     )

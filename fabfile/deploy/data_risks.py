@@ -19,6 +19,7 @@ from ..console.output import prompt_for_name
 from ..facts import paths
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
+from ..state.operations import is_hosts_file_behind
 from ..volumes.risks import (
     STATE_PREFIXES,
     DataRisk,
@@ -29,6 +30,7 @@ from ..volumes.risks import (
     with_cluster,
     with_services,
 )
+from ..workspace.hosts_file import HOSTS_FILE
 from .plan.diff import HostPlan
 from .plan.model import DeployPlan
 from .retention import read_key_trees
@@ -57,7 +59,20 @@ def _after_deploy(plan: DeployPlan, current: DataState) -> DataState:
 
 def fetch_deploy_risks(servers: Iterable[Remote], plan: DeployPlan) -> tuple[DataRisk, ...]:
     """Return the risks for a plan. A deploy must be able to start Consul, so an unreadable cluster counts as empty."""
-    return _fetch_risks(servers, partial(_after_deploy, plan), assume_empty=True)
+    outdated = _outdated_hosts_risks(plan.cluster) if plan.hosts and plan.hosts.has_changes else ()
+    return (*_fetch_risks(servers, partial(_after_deploy, plan), assume_empty=True), *outdated)
+
+
+def _outdated_hosts_risks(cluster: Cluster) -> tuple[DataRisk, ...]:
+    message = f"a newer {cluster.source.name} has been deployed, and this checkout would undo its changes"
+    risk = DataRisk(RiskKind.BEHIND, (HOSTS_FILE,), message, "update the checkout: git pull")
+    return (risk,) if is_hosts_file_behind(cluster) else ()
+
+
+def refuse_outdated_hosts(cluster: Cluster) -> None:
+    """Raise RefusedError if a newer hosts.yml has been deployed. Call it before a command edits that file."""
+    if risks := _outdated_hosts_risks(cluster):
+        raise _refusal(risks, f"nothing was changed; {risks[0].hint}")
 
 
 def fetch_spec_risks(servers: Iterable[Remote], spec: ServiceSpec, services: Services) -> tuple[DataRisk, ...]:
@@ -93,6 +108,7 @@ def refuse_pending_risks(fleet: Fleet, leaving: str = "") -> None:
 
     The host `leaving` may be dead, so it is queried last.
     """
+    refuse_outdated_hosts(fleet.cluster)
     managers = sorted(fleet.cluster.hosts_with_role("manager"), key=lambda host: host.name == leaving)
     try:
         risks = _fetch_risks(fleet.select(managers), partial(with_cluster, cluster=fleet.cluster))

@@ -185,7 +185,7 @@ def apply_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> None
         with progress.running():
             unpublished = apply_cluster(fleet, plan, plan.hosts, request.command, progress)
     elif plan.hosts:
-        print_warnings(push_inventory(plan.cluster, plan.hosts.selected))
+        print_warnings(push_inventory(plan.cluster, plan.hosts.selected, unless_behind=True))
     if application := plan.application:
         apply_application(fleet, plan, application, request.command, progress, hosts=unpublished, awaited=request.awaited)
         if plan.has_changes:

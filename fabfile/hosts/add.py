@@ -14,6 +14,7 @@ from ..config.model.cluster import Cluster, Host
 from ..console.inputs import load_inventory, require_hosts_file
 from ..console.output import print_message
 from ..consul_client.api import Consul, member_liveness, query_first_server
+from ..deploy.data_risks import refuse_outdated_hosts
 from ..deploy.file_edits import revert_on_failure
 from ..deploy.operations import DeployRequest, apply_deploy, build_request, confirm_deploy, prepare_deploy
 from ..deploy.plan.model import DeployPlan
@@ -87,6 +88,7 @@ def add_to_cluster(new: NewHost, inventory: str, *, fingerprint: str, yes: bool,
     new = new.with_split_address()
     require_hosts_file(inventory)
     cluster = load_inventory(inventory, warn=False)  # the second load, with the new host, prints the warnings
+    refuse_outdated_hosts(cluster)
     if host := new.find_existing(cluster):
         _check_matches_existing(new, host, cluster.source.name)
         print_message(f"{host.name} ({host.ssh}) is already in {cluster.source.name}; running the remaining steps")

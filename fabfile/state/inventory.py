@@ -1,17 +1,22 @@
-"""Describe the inventory for the cluster's state, from which `discovery` reads it."""
+"""Describe the inventory for the cluster's state, from which `discovery` reads it, and detect an outdated hosts.yml."""
 
 from __future__ import annotations
 
 from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
+from ..common.atomic_write import write_atomically
 from ..common.errors import HostError
 from ..config.model.cluster import Cluster
 from ..ssh.connect import iter_hops, new_connection
 from ..ssh.host_keys.known_hosts import AUTHORITY_MARKER, known_hosts_files, load_pinned_keys
-from .model import DeployedInventory, Endpoint
+from ..workspace.git import blob_id, read_file_history
+from .model import MAX_ANCESTORS, DeployedInventory, Endpoint
+
+_MATCHED_FILE = "matched-inventory"  # in the state directory: the ID of the last deployed text that the checkout has had
 
 
 def describe_inventory(cluster: Cluster) -> DeployedInventory:
@@ -23,6 +28,35 @@ def describe_inventory(cluster: Cluster) -> DeployedInventory:
             endpoints[host.name] = Endpoint(hostname=connection.host, port=connection.port, user=connection.user)
             lines.update(line for hop in iter_hops(connection) for line in _known_hosts_lines(cluster, hop))
     return DeployedInventory(text=cluster.text, endpoints=endpoints, host_keys=tuple(sorted(lines)))
+
+
+def as_successor(new: DeployedInventory, old: DeployedInventory | None) -> DeployedInventory:
+    """Return `new` with the history of the inventory that it replaces."""
+    earlier = dict.fromkeys((*old.earlier, blob_id(old.text)) if old else ())
+    return replace(new, earlier=tuple(text_id for text_id in earlier if text_id != blob_id(new.text))[-MAX_ANCESTORS:])
+
+
+def record_match(cluster: Cluster, deployed: DeployedInventory | None) -> None:
+    """Note that the checkout has the deployed hosts.yml, if it does. Its later edits are then not mistaken for old ones."""
+    if deployed and deployed.text == cluster.text and _read_match(cluster) != blob_id(deployed.text):
+        write_atomically(cluster.state / _MATCHED_FILE, blob_id(deployed.text).encode())
+
+
+def _read_match(cluster: Cluster) -> str:
+    with suppress(OSError, ValueError):
+        return (cluster.state / _MATCHED_FILE).read_text()
+    return ""
+
+
+def is_behind(cluster: Cluster, deployed: DeployedInventory | None) -> bool:
+    """Return whether hosts.yml, or its committed version, has been superseded by a text that the checkout never had.
+
+    Commits cannot show this: a command such as `add-worker` deploys its edit before anyone has committed it.
+    """
+    if deployed is None or deployed.text == cluster.text or _read_match(cluster) == blob_id(deployed.text):
+        return False
+    history = read_file_history(cluster.source)
+    return blob_id(deployed.text) not in history and not {blob_id(cluster.text), *history[:1]}.isdisjoint(deployed.earlier)
 
 
 def _known_hosts_lines(cluster: Cluster, connection: Any) -> Iterator[str]:

@@ -36,11 +36,13 @@ class DeployedInventory:
         text: The content of hosts.yml.
         endpoints: The SSH servers by host name.
         host_keys: The known_hosts lines of the hosts and their jump hosts.
+        earlier: The Git blob IDs of the texts that were deployed before, oldest first.
     """
 
     text: str
     endpoints: Mapping[str, Endpoint]
     host_keys: tuple[str, ...]
+    earlier: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -25,7 +25,7 @@ from ..workspace.state import StateDirectory
 from ..workspace.vault.store import Vault
 from .cache import DEPLOY_FILES, HISTORY_FILES, cache_state, read_cached_state, read_local_records, read_local_secrets
 from .copies import Copy, CopyChangedError, CopyReader, delete_copy, write_copy
-from .inventory import describe_inventory
+from .inventory import as_successor, describe_inventory, is_behind, record_match
 from .model import NO_VERSION, STATE_FILE, ClusterState, has_same_keys, majority, newest_version
 
 _WRITE_ATTEMPTS = 8
@@ -92,9 +92,16 @@ def pull_state(cluster: Cluster) -> list[str]:
         return []
     if backup := cache_state(cluster.state, survey.newest):
         warnings.append(f"the cluster's secrets replaced those on this machine, which are saved in {display_path(backup)}")
+    record_match(cluster, survey.newest.inventory)
     if shortage := _describe_shortage(survey.copies, survey.newest.managers):
         warnings.append(f"the cluster's state may be outdated: {shortage}")
     return warnings
+
+
+def is_hosts_file_behind(cluster: Cluster) -> bool:
+    """Return whether a newer hosts.yml has been deployed, perhaps while this command waited for a lock."""
+    state = _survey(cluster).newest
+    return state is not None and is_behind(cluster, state.inventory)
 
 
 def require_current_state(cluster: Cluster) -> None:
@@ -234,11 +241,14 @@ def push_state(cluster: Cluster, planned: Secrets, demoted: Collection[Host] = (
         delete_copy(shared_remote(cluster, host))
 
 
-def push_inventory(cluster: Cluster, deployed: Collection[Host]) -> list[str]:
+def push_inventory(cluster: Cluster, deployed: Collection[Host], *, unless_behind: bool = False) -> list[str]:
     """Store hosts.yml, the host keys, addresses and versions, and give new managers their copy. Returns warnings.
 
     Call this once the hosts in `deployed` match hosts.yml, even if nothing has changed. A failure is only a warning, because
     the deploy may be the repair of a cluster without a majority.
+
+    Args:
+        unless_behind: Keep a newer hosts.yml, because the operator has confirmed no change to the hosts.
     """
     if not cluster.has_hosts_file:
         return []
@@ -246,11 +256,14 @@ def push_inventory(cluster: Cluster, deployed: Collection[Host]) -> list[str]:
     inventory = describe_inventory(cluster)
 
     def change(current: ClusterState) -> ClusterState:
+        if unless_behind and is_behind(cluster, current.inventory):
+            return current
         managers = tuple(sorted({*_remaining_managers(current, cluster), *joined}))
-        return _with_records(replace(current, managers=managers, inventory=inventory), cluster, DEPLOY_FILES)
+        changed = replace(current, managers=managers, inventory=as_successor(inventory, current.inventory))
+        return _with_records(changed, cluster, DEPLOY_FILES)
 
     try:
-        _commit(cluster, change, adds_copies=True)
+        record_match(cluster, _commit(cluster, change, adds_copies=True).inventory)
     except RefusedError as error:
         return [f"{cluster.source.name} is not stored in the cluster until the next deploy: {error.first_line}"]
     return []

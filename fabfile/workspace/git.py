@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 import subprocess
 from pathlib import Path
@@ -36,6 +37,19 @@ def compare_commits(directory: Path, local: Commit | None, deployed: Commit | No
     if local.id in deployed.ancestors or _is_ancestor(directory, local.id, deployed.id):
         return Ancestry.BEHIND
     return Ancestry.CURRENT if local.is_shallow or _is_ancestor(directory, deployed.id, local.id) else Ancestry.DIVERGED
+
+
+def blob_id(text: str) -> str:
+    """Return the ID that Git gives a file with this content."""
+    content = text.encode(errors="replace")
+    return hashlib.sha1(b"blob %d\0%s" % (len(content), content), usedforsecurity=False).hexdigest()
+
+
+def read_file_history(file: Path) -> list[str]:
+    """Return the `blob_id` of each version of a file in the history of HEAD, newest first. Empty without Git."""
+    options = ("-m", "--raw", "--no-abbrev", "--format=", "--no-show-signature")
+    log = _run_git(file.parent, "log", *options, "HEAD", "--", file.name)
+    return [line.split()[3] for line in log.stdout.splitlines() if line.startswith(":")] if log else []
 
 
 def _is_ancestor(directory: Path, older: str, newer: str) -> bool:

@@ -45,7 +45,7 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
         "fetch_consul_versions": fake.versions,
         "take_safety_snapshot": Mock(side_effect=HostError("m1", "no snapshot")),
         "_change_hosts": fake.change_hosts,
-        "push_inventory": lambda *_: (),
+        "push_inventory": lambda *_, **__: (),
         "has_leader": lambda *_, **__: False,
         "fetch_deploy_risks": lambda *_: (),
         "fetch_workload": lambda *_: None,

@@ -1,0 +1,60 @@
+"""Test that an outdated hosts.yml cannot undo another operator's deploy unnoticed."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from fabfile.common.refusals import Refusal
+from fabfile.config.model.cluster import Cluster
+from fabfile.deploy.data_risks import fetch_deploy_risks, refuse_outdated_hosts
+from fabfile.state.operations import is_hosts_file_behind, pull_state, push_inventory
+from tests.support.refusals import refused
+from tests.support.samples.plans import cluster_plan, deploy_plan
+from tests.unit.state.conftest import Site
+from tests.unit.workspace.test_git import git
+
+OLD, NEW, EDITED = "", "domain: new.test\n", "domain: edited.test\n"
+
+
+@pytest.fixture(autouse=True)
+def _two_deploys(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("fabfile.workspace.git._GIT_TIMEOUT", 60)
+    for settings in (OLD, NEW):
+        site.deploy(site.operator("ann", settings=settings))
+
+
+def commit(cluster: Cluster) -> None:
+    project = cluster.source.parent
+    project.mkdir(exist_ok=True)
+    cluster.source.write_text(cluster.text)
+    for arguments in (("init", "-q"), ("add", "hosts.yml"), ("commit", "-qm", "Change")):
+        git(project, *arguments)
+
+
+def test_superseded_file_is_a_risk_and_does_not_replace_the_stored_one(site: Site) -> None:
+    bo, before = site.operator("bo", settings=OLD), site.versions()
+    pull_state(bo)
+    with refused(Refusal.DATA_AT_RISK, naming="behind:hosts.yml"):
+        refuse_outdated_hosts(bo)
+    plan = cluster_plan({}, {}, cluster=bo)
+    assert not fetch_deploy_risks([], deploy_plan(plan))
+    assert [r.id for r in fetch_deploy_risks([], deploy_plan(replace(plan, host_changes=("- w2",))))] == ["behind:hosts.yml"]
+    push_inventory(bo, bo.hosts, unless_behind=True)
+    assert site.versions() == before
+
+
+def test_checkout_that_had_the_deployed_file_may_return_to_an_earlier_one(site: Site) -> None:
+    pull_state(site.operator("bo", settings=NEW))
+    assert not any(is_hosts_file_behind(site.operator(name, settings=OLD)) for name in ("ann", "bo"))
+
+
+def test_edit_is_behind_until_the_history_has_the_deployed_file(site: Site) -> None:
+    edited = site.operator("bo", settings=EDITED)
+    assert not is_hosts_file_behind(edited), "without Git, nothing is known"
+    commit(site.operator("bo", settings=OLD))
+    assert is_hosts_file_behind(edited)
+    for settings in (NEW, OLD):  # a pull, and a revert
+        commit(site.operator("bo", settings=settings))
+        assert not is_hosts_file_behind(edited)
