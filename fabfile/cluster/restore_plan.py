@@ -19,6 +19,7 @@ from dataclasses import dataclass, field, replace
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment, ReleaseAssignment, ReleaseRecord, ReleaseState
+from nexus_agents.protocol.backups import BackupPolicies
 from nexus_agents.protocol.codec import encode, try_decode, try_from_data
 from nexus_agents.protocol.jobs import JobState
 from nexus_agents.protocol.keys import DESIRED_SERVICES, EVENTS, REPORTS, ROOT
@@ -109,7 +110,7 @@ def merge_keys(current: KeyValues, old: KeyValues, hosts: HostDiskStates) -> dic
             _release_command_state(after.get(key)),
         ):
             after[key] = value
-    after |= _restored_reverts(current, old)
+    after |= _restored_reverts(current, old) | _restored_policies(current, old)
     running = {name: _valid_specs(host.services) for name, host in hosts.items() if host.services is not None}
     ahead = [name for name in running if hosts[name].epoch > assignment_epoch(current, name)]
     for name in ahead:
@@ -138,6 +139,16 @@ def _restored_reverts(current: KeyValues, old: KeyValues) -> dict[str, bytes]:
         if record and record.state is RolloutState.REVERTED and record.revision == spec.revision != revisions.get(name):
             records[key] = old[key]
     return records
+
+
+def _restored_policies(current: KeyValues, old: KeyValues) -> dict[str, bytes]:
+    """Return the backup policies with those of the volumes that come back, which would otherwise have no backups."""
+    present, saved = (try_decode(BackupPolicies, values.get(keys.BACKUP_POLICIES)) for values in (current, old))
+    if not (present and saved):
+        return {}
+    mounted = {volume.source for spec in desired_services(current).values() for volume in spec.volumes}
+    returning = {name: policy for name, policy in saved.volumes.items() if name not in {*mounted, *present.volumes}}
+    return {keys.BACKUP_POLICIES: encode(replace(present, volumes={**present.volumes, **returning}))} if returning else {}
 
 
 def _running_specs(values: KeyValues) -> Specs:

@@ -16,6 +16,8 @@ from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import encode, from_data, to_data
 from nexus_agents.protocol.spec import VolumeMount
 from tests.support.messages import make_route, make_spec
+from tests.support.samples.plans import parse_application, published_applications
+from tests.unit.config.test_backups import BOTH, entry
 
 ASSIGNMENT_KEY = keys.assignment_key("w1")
 VOLUME_KEY = keys.volume_key("data")
@@ -248,3 +250,12 @@ def test_workers_are_orphaned_if_consul_has_no_state() -> None:
 def test_service_files_of_the_snapshot_and_of_the_running_versions_are_kept() -> None:
     current, old = {"nexus-files/shop/new/0": b"1"}, {"nexus-files/shop/old/0": b"2"}
     assert merge_keys(current, old, {}).items() >= (current | old).items()
+
+
+def test_restored_application_gets_its_backup_policies_back() -> None:
+    def stored(*apps: str) -> dict[str, bytes]:
+        published = published_applications(*(parse_application(app, db=entry()) for app in apps), cluster=BOTH)
+        return encoded({keys.DESIRED_SERVICES: {"services": published.services}, keys.BACKUP_POLICIES: published.backups})
+
+    for current in (stored("blog"), stored()):
+        assert {*merged(current, stored("blog", "shop"))[keys.BACKUP_POLICIES]["volumes"]} == {"blog_data", "shop_data"}
