@@ -60,7 +60,7 @@ def install(shell: str, directory: Path, **programs: str) -> subprocess.Complete
         path = directory / "bin" / name.replace("_", "-")
         path.write_text(f"#!/bin/sh\n{body}\n")
         path.chmod(0o755)
-    for name in ("grep", "cp", "mv", "rm", "sed", "mktemp", "tar", "cat", "mkdir"):
+    for name in ("grep", "cp", "mv", "rm", "sed", "mktemp", "tar", "cat", "mkdir", "flock"):
         (directory / "bin" / name).symlink_to(str(shutil.which(name)))
     path = script_file("install-docker", directory, directory / "bin", alone=True)
     return subprocess.run(
@@ -244,3 +244,9 @@ def test_install_fails_if_apparmor_parser_is_unavailable(shell: str, tmp_path: P
     result = install(shell, tmp_path, dockerd=":", **({"apt_get": apt(tmp_path)} if has_apt else {}))
     assert result.returncode == 1
     assert "apparmor_parser" in result.stderr
+
+
+def test_other_installations_wait(shell: str, tmp_path: Path) -> None:
+    other = f"flock -n -E 75 {client(tmp_path).parent} grep -q . /dev/null; echo flock $? >>{tmp_path}/log"
+    assert install(shell, tmp_path, apt_get=apt(tmp_path), systemctl=other).returncode == 0
+    assert "flock 75" in logged_calls(tmp_path)

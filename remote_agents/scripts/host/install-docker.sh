@@ -98,6 +98,9 @@ main() {
   root=$1
   state=$root/var/lib/nexus
   client=$root/usr/bin/docker # the path that the units call
+  # Two applications may be deployed at once. The second must not mistake a half-installed engine for a broken one.
+  exec 9<"$root/usr/bin"
+  flock 9
   if has dockerd && [ -x "$client" ]; then
     lacks_apparmor_parser || return 0
     has apt-get || fail "AppArmor is enabled, so Docker needs apparmor_parser: install it, then deploy again"
