@@ -90,7 +90,8 @@ MANUAL_RECOVERY_FAULTS = (
         default_target="all:manager",
         role="manager",
         injected_by="wipe",
-        commands_before=(("snapshot.save", "{file}"),),
+        # The plan fails unless the checkout matches the cluster, so the deploys release nothing new.
+        commands_before=(("plan", "--hosts", "all", "--brief"), ("snapshot.save", "{file}")),
         # The first deploy exits with 1: the new managers do not know any services yet, and do not stop any.
         commands=(
             ("-deploy", "--hosts", "all", "--yes"),

@@ -11,7 +11,9 @@ from pathlib import Path
 from ...common.errors import NexusError, RefusedError
 from ...common.formatting import sanitize
 from ...common.refusals import Refusal
+from ...console.inputs import require_hosts_file
 from ...consul_client.ownership import read_ownership
+from ...deploy.data_risks import refuse_pending_risks
 from ...health.ownership import owner_duties
 from ...ssh import sudo
 from ...ssh.fleet import Fleet
@@ -40,6 +42,9 @@ class OperatorCommands:
 
     def run_before_fault(self) -> None:
         """Run the commands that precede the fault. Raises RefusedError if one fails."""
+        if self.run.plan.fault.injected_by == "wipe":  # the repair applies hosts.yml, and must not be refused then
+            require_hosts_file(str(self.run.cluster.source))
+            refuse_pending_risks(self.fleet)
         if any(command[0] == "takeover" for command in self.run.plan.fault.commands) and owner_duties(self.fleet.cluster):
             ownership = read_ownership(self.fleet.select(self.fleet.cluster.hosts_with_role("manager")))
             if not ownership.is_owner:

@@ -55,6 +55,7 @@ def test_plan_lists_every_operator_command() -> None:
     drill_plan = plan_drill(ALL_FAULTS["lose-all-managers"], DrillRequest("", force=force), SNAPSHOT)
     lines = [(name, text) for name, text in plan_lines(drill_plan) if text.startswith("inv ")]
     assert lines == [
+        ("first", "inv plan --hosts all --brief"),
         ("first", "inv snapshot.save FILE"),
         ("runs", "inv deploy --hosts all --yes"),
         ("runs", "inv snapshot.restore FILE --yes"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -12,6 +13,8 @@ import pytest
 from fabfile.chaos.runner.operator_commands import OperatorCommands
 from fabfile.chaos.runner.state import DrillRun
 from fabfile.common.errors import NexusError
+from fabfile.common.refusals import Refusal
+from tests.support.refusals import refused as is_refused
 from tests.support.samples.drill_cluster import CLUSTER, plan
 
 FAKE_INV = "import sys; print('inv', *sys.argv[1:3]); sys.exit({})"
@@ -50,3 +53,11 @@ def test_clean_up_removes_snapshot_only_if_no_fault_was_injected(tmp_path: Path,
         commands.run.fault_at_s = 1.0  # the recovery now depends on the snapshot
         commands.clean_up()
     assert commands.file.exists() != refused
+
+
+def test_manager_is_not_wiped_from_a_project_that_cannot_repair_it(tmp_path: Path) -> None:
+    (tmp_path / "services.yml").write_text("app: shop\ncluster: [198.18.0.1]\nservices: {}\n")
+    cluster = replace(CLUSTER, source=tmp_path / "hosts.yml")
+    run = DrillRun(cluster, plan("lose-manager-for-good", "m3"), lambda *_: None, started_at=0.0)
+    with is_refused(Refusal.NOT_CONFIGURED):
+        replace(make_commands(tmp_path), run=run).run_before_fault()
