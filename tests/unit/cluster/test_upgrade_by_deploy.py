@@ -104,8 +104,9 @@ def test_service_deploy_reports_success_only_after_the_wait(
 ) -> None:
     fake_cluster.prepare_application.return_value = replace(plan_unchanged_services(), changes=("~ web",))
     fake_cluster.wait.side_effect = Exit(code=code) if code else None
-    for step in ("_require_current", "store_service_files", "refuse_unplanned_risks", "_publish"):
+    for step in ("_require_current", "store_service_files", "refuse_unplanned_risks"):
         monkeypatch.setattr(application_flow, step, Mock())
+    monkeypatch.setattr(application_flow, "_publish", lambda _, __, plan, *___: plan)
     result, _, stderr = run_cli("service.deploy", "--yes")
     assert (result, stderr.count("deployed: ")) == (code, 0 if code else 1)
 
