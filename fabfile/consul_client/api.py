@@ -140,11 +140,13 @@ class Consul(BaseConsul):  # type: ignore[misc]
 def query_first_server(servers: Iterable[Remote], query: Callable[[Consul], T | None]) -> T:
     """Run `query` on each server in turn, and return the first result that is not None.
 
+    Connected servers come first. Otherwise, while the first one is powered off, each query would wait for its timeout.
+
     Raises:
         HostError: No server returned a result. The message has one line per failed server.
     """
     errors: list[HostError] = []
-    for remote in servers:
+    for remote in sorted(servers, key=lambda remote: bool(remote.is_disconnected)):
         try:
             with parsing_host_data(remote.host.name, "Consul's state"):
                 result = query(Consul(remote))

@@ -17,6 +17,7 @@ class LocalManager:
     def __init__(self, cluster: Cluster, port: int) -> None:
         self.cluster, self._port, self.host, self.is_disconnected = cluster, port, cluster.host("m1"), False
         self.token, self.http, self.journal, self.closed, self.down = "master", self, list[str](), 0, False
+        self.is_disconnected = False
         self.responsive = threading.Event()
         self.responsive.set()
 

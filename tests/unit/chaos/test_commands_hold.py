@@ -27,7 +27,10 @@ class FakeFleet(types.SimpleNamespace):
 
     def select(self, hosts: Any) -> list[Any]:
         clock = types.SimpleNamespace(stdout=b"60\n")
-        return [types.SimpleNamespace(host=h, token="", http=self.api, run=lambda *_, **__: clock) for h in hosts]
+        return [
+            types.SimpleNamespace(host=h, token="", is_disconnected=False, http=self.api, run=lambda *_, **__: clock)
+            for h in hosts
+        ]
 
 
 @pytest.fixture

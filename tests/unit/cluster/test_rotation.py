@@ -33,6 +33,8 @@ class FakeServer:
         self.tokens = {"bootstrap": "Bootstrap Token", "custom": "created manually"}
         self.management, self.overrides = "bootstrap", dict[str, Any]()
 
+    is_disconnected = False
+
     @property
     def http(self) -> FakeServer:
         return self

@@ -47,6 +47,8 @@ class FakeServer:
             for g in DESIRED.tokens
         ]
 
+    is_disconnected = False
+
     @property
     def http(self) -> FakeServer:
         return self

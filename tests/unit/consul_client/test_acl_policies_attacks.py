@@ -55,7 +55,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealConsul]:
 def client(server: RealConsul, token: str = MANAGEMENT, port: int | None = None) -> Consul:
     api = Api(server)
     api.port = port or api.port
-    remote: Any = SimpleNamespace(host=SimpleNamespace(name="m1"), http=api, token=token)
+    remote: Any = SimpleNamespace(host=SimpleNamespace(name="m1"), is_disconnected=False, http=api, token=token)
     return Consul(remote)
 
 

@@ -17,7 +17,9 @@ from fabfile.ssh.remote import Remote
 
 def fake_remote(name: str, status: int, body: bytes) -> Remote:
     response = SimpleNamespace(status=status, headers={"X-Consul-Index": "7"}, body=body)
-    fake = SimpleNamespace(host=SimpleNamespace(name=name), token=None, http=SimpleNamespace(request=lambda *_: response))
+    fake = SimpleNamespace(
+        host=SimpleNamespace(name=name), token=None, is_disconnected=False, http=SimpleNamespace(request=lambda *_: response)
+    )
     return cast(Remote, fake)
 
 
@@ -82,8 +84,16 @@ def test_kv_reads_use_consistent_mode() -> None:
         status = 200 if "txn" in path else 404
         return SimpleNamespace(status=status, headers={"X-Consul-Index": "7"}, body=b'{"Results": []}')
 
-    host: Any = SimpleNamespace(host=SimpleNamespace(name="m1"), token=None, http=SimpleNamespace(request=request))
+    host: Any = SimpleNamespace(
+        host=SimpleNamespace(name="m1"), token=None, is_disconnected=False, http=SimpleNamespace(request=request)
+    )
     Consul(host).kv.get("x")
     KvStore([host]).get_prefixes(["x"])
     read_published_services([host])
     assert ["consistent" in path for path in paths] == [True] * 3
+
+
+def test_connected_server_is_queried_before_one_that_may_be_down() -> None:
+    down: Any = fake_remote("m1", 200, b"")
+    down.is_disconnected = True
+    assert query_first_server([down, fake_remote("m2", 200, b"")], lambda consul: consul.host) == "m2"

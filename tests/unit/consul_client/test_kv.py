@@ -21,7 +21,9 @@ MESSAGE = PromotionRequest(host="m1")
 
 
 def remote(name: str, request: Mock) -> Any:
-    return SimpleNamespace(host=SimpleNamespace(name=name), token="root", http=SimpleNamespace(request=request))
+    return SimpleNamespace(
+        host=SimpleNamespace(name=name), token="root", is_disconnected=False, http=SimpleNamespace(request=request)
+    )
 
 
 def responding(status: int, body: bytes) -> Any:

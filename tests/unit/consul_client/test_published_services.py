@@ -195,7 +195,7 @@ def read(values: dict[str, Any], status: int = 200) -> Published | None:
     results = [{"KV": to_api(entry(key, value))} for key, value in values.items()]
     responses = [HttpResponse(status, HEADERS, encode({"Results": results or None}))]
     http = SimpleNamespace(request=lambda *_: responses.pop())
-    server: Any = SimpleNamespace(host=SimpleNamespace(name="m1"), token=None, http=http)
+    server: Any = SimpleNamespace(host=SimpleNamespace(name="m1"), token=None, is_disconnected=False, http=http)
     return read_published_services([server])
 
 

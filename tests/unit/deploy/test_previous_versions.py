@@ -52,7 +52,7 @@ NEW = replace(OLD, env={"A": "2"})
 class FakeConsul(Consul):
     """A client and remote that stores indexed values itself, and has check-and-set transactions."""
 
-    host = "m1"
+    host, is_disconnected = "m1", False
 
     def __init__(self) -> None:
         self.values: dict[str, tuple[int, bytes]] = {}

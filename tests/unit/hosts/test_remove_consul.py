@@ -61,6 +61,8 @@ class Server:
             argv = [str(self.program), "agent", "-config-file", str(self._directory / "consul.json")]
             self.process = subprocess.Popen(argv, stdout=log, stderr=log)
 
+    is_disconnected = False
+
     @property
     def http(self) -> Server:
         return self

@@ -36,7 +36,10 @@ class FakeFleet(types.SimpleNamespace):
 
     def select(self, hosts: Any) -> list[Any]:
         clock = types.SimpleNamespace(stdout=f"{time.time():.0f}\n".encode())
-        return [types.SimpleNamespace(host=h, token="", http=self.api, run=lambda *_, **__: clock) for h in hosts]
+        return [
+            types.SimpleNamespace(host=h, token="", is_disconnected=False, http=self.api, run=lambda *_, **__: clock)
+            for h in hosts
+        ]
 
 
 @pytest.fixture

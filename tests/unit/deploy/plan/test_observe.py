@@ -23,7 +23,7 @@ class FakeFleet:
 
     def __init__(self, code: int = 200) -> None:
         self.cluster, self.requests, self._code = CLUSTER, list[str](), code
-        self.http, self.token, self.host = self, None, CLUSTER.host("m1")
+        self.http, self.token, self.host, self.is_disconnected = self, None, CLUSTER.host("m1"), False
 
     def select(self, _: Iterable[Host]) -> list[Any]:
         return [self]

@@ -38,6 +38,8 @@ class FakeServer:
         self.host, self.token, self._responses = cluster.host(name), None, responses
         self.tokens = HostTokens(self.host)
 
+    is_disconnected = False
+
     @property
     def http(self) -> FakeServer:
         return self

@@ -76,7 +76,7 @@ class Fleet(dict[str, DirectoryHost]):
     def __init__(self, directory: Path, api: Api) -> None:
         super().__init__({host.name: DirectoryHost(host, directory / host.name) for host in HOSTS})
         self.cluster = replace(CLUSTER, hosts=HOSTS, registries={"r.test": RegistryLogin("me", "DB")})
-        self.servers: Any = [SimpleNamespace(host=HOSTS[0], token="", http=api)]
+        self.servers: Any = [SimpleNamespace(host=HOSTS[0], token="", is_disconnected=False, http=api)]
         self.published, self.progress = Published(), Mock()
         KvStore(self.servers).delete_prefix(keys.SERVICE_FILES)
 

@@ -44,6 +44,8 @@ class FakeRemote:
     def __init__(self, host: Host, calls: list[str], unhealthy: set[str], broken: set[str]) -> None:
         self.host, self.token, self._calls, self._unhealthy, self._broken = host, None, calls, unhealthy, broken
 
+    is_disconnected = False
+
     @property
     def http(self) -> FakeRemote:
         return self

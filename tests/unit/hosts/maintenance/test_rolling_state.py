@@ -32,6 +32,8 @@ class Manager:
     def __init__(self, consul: RealConsul, program: Path) -> None:
         self._consul, self._program = consul, program
 
+    is_disconnected = False
+
     @property
     def http(self) -> Manager:
         return self
