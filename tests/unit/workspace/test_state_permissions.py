@@ -99,6 +99,6 @@ def test_commands_restrict_permissions_when_loading_hosts(
     Path("hosts.yml").write_text("cluster: prod\nhosts: {m1: {ssh: 192.0.2.1, roles: [manager]}}\n")
     (state_directory / SECRETS_FILE).chmod(0o644)
     with pytest.raises(Exit):
-        secrets.export(Context(), "hosts.yml")
+        secrets.export(Context(), "prod.age", passphrase_file="missing")
     assert capsys.readouterr().err.startswith(f"warning: .nexus/prod/{SECRETS_FILE} was accessible to other users (0644)")
     assert file_mode(state_directory / SECRETS_FILE) == 0o600
