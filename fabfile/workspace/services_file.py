@@ -98,14 +98,13 @@ def _default_file_errors(hosts: Path) -> list[InputError]:
     return []
 
 
-def set_replicas(path: Path, name: str, count: int, environment: str = "") -> FileEdit:
+def set_replicas(path: Path, name: str, count: int) -> FileEdit:
     """Set the replica count of the service with this short name. `editing.undo_edit` restores the previous value.
 
     Raises:
         InputError: The file is invalid before or after the edit, the service is not found, or the edit would affect other
-            lines or an environment. Nothing is written.
+            lines. Nothing is written.
     """
-    _refuse_environment(path, environment, f"{name}: {{replicas: {count}}}")
 
     def change(old: str) -> tuple[str, UndoCheck]:
         before = parse_services_text(old, path)
@@ -124,15 +123,6 @@ def set_replicas(path: Path, name: str, count: int, environment: str = "") -> Fi
         )
 
     return edit_file(path, SERVICES_FILE_HINT, change)
-
-
-def _refuse_environment(path: Path, environment: str, override: str) -> None:
-    """Refuse to edit overrides, because those of a pattern apply to other environments too."""
-    if environment:
-        raise InputError(
-            [f"{path.name}: this command does not edit the overrides of an environment"],
-            f"set {{{override}}} under environments, then run inv deploy --env {environment}",
-        )
 
 
 def _service(services: Services, name: str) -> Service:
@@ -204,7 +194,7 @@ def _write_replicas(body: str, name: str, count: int, location: str) -> str:
     return set_scalar(body, service, "replicas", str(count))
 
 
-def set_maintenance(path: Path, name: str, on: bool, page: str = "", environment: str = "") -> FileEdit:
+def set_maintenance(path: Path, name: str, on: bool, page: str = "") -> FileEdit:
     """Set a service's `maintenance` key to `true`, `false` or a page. `editing.undo_edit` restores the previous value.
 
     Args:
@@ -212,9 +202,8 @@ def set_maintenance(path: Path, name: str, on: bool, page: str = "", environment
 
     Raises:
         InputError: The file is invalid before or after the edit, the service is not found, or the edit would affect other
-            lines or an environment. Nothing is written.
+            lines. Nothing is written.
     """
-    _refuse_environment(path, environment, f"{name}: {{maintenance: {json.dumps(page or on)}}}")
 
     def change(old: str) -> tuple[str, UndoCheck]:
         before = parse_services_text(old, path)

@@ -17,7 +17,6 @@ from .keys.network import SHARED_NETWORK_PREFIX
 from .keys.ports import host_ports, ports_overlap
 from .keys.volumes import find_redirectable_mounts, writable_directories
 
-CONFLICT_HINT = "change it here or in the other application; see docs/guides/applications.md"
 _MANAGED_DATA = re.compile(
     rf"(?:{VOLUMES_DIRECTORY}/(?P<volume>[^/]+)|/var/lib(?:/private)?/nexus-svc-(?P<service>[^/.]+)).*"
 )

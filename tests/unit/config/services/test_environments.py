@@ -10,7 +10,6 @@ from fabfile.common.errors import InputError
 from fabfile.config.model.service import Published, Services, desired_routes, desired_services
 from fabfile.config.services.conflicts import find_conflicts
 from fabfile.config.services.parser import parse_application, parse_services
-from fabfile.workspace.services_file import set_maintenance, set_replicas
 
 SOURCE = Path("services.yml")
 VARIABLES = {"DATABASE_URL": "postgres://db.example.org/shop", "API_TOKEN": "t", "LEVEL": "info"}
@@ -152,13 +151,3 @@ def test_dropping_a_restricted_route_must_be_explicit() -> None:
 def test_errors_name_the_override(override: str, environment: str, error: str) -> None:
     with pytest.raises(InputError, match=error):
         parse(with_override("{image: x, replicas: 2, env: {A: 1}}", override), environment)
-
-
-def test_edits_never_change_the_original_for_an_environment(tmp_path: Path) -> None:
-    path = tmp_path / "services.yml"
-    path.write_text(text := with_override("{image: x, port: 80, domain: a.example}"))
-    with pytest.raises(InputError, match="does not edit the overrides"):
-        set_replicas(path, "web", 2, environment="staging")
-    with pytest.raises(InputError, match="does not edit the overrides"):
-        set_maintenance(path, "web", on=True, environment="staging")
-    assert path.read_text() == text
