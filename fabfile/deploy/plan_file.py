@@ -112,7 +112,7 @@ def outline_plan(plan: DeployPlan) -> saved.PlanOutline:
     host_plans = plan.hosts.host_plans if plan.hosts else {}
     files = [path for path in (plan.hosts and plan.cluster.source, services.source) if path]
     inputs = {
-        **saved.secret_inputs(plan.flows[0].secrets),
+        **saved.secret_inputs(plan.flows[0].secrets, services.app),
         **{path.name: file_sha256(path) for path in files},
         **{f"the spec of {service.name}": encode(service.spec()).decode() for service in services},
         **{f"the desired state of {name}": saved.manifest_input(part.desired) for name, part in host_plans.items()},

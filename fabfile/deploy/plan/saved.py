@@ -13,8 +13,10 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
+from nexus_agents.protocol.applications import DEFAULT_APP
+
 from ...common.strict_json import JsonError, parse_json_object
-from ...config.model.secrets import Secrets
+from ...config.model.secrets import Secrets, scoped_secret_name
 from ...facts.manifest import Manifest
 from ...facts.paths import MESH_PEERS_FILE
 from .diff import HostPlan, UnitAction
@@ -87,16 +89,20 @@ def _digest(secrets: Secrets, label: str, value: str) -> str:
     return hmac.new(key, json.dumps([label, value]).encode(), hashlib.sha256).hexdigest()[:32]
 
 
-def secret_inputs(secrets: Secrets) -> dict[str, str]:
-    """Return the plan inputs that come from the vault.
+def secret_inputs(secrets: Secrets, app: str) -> dict[str, str]:
+    """Return the plan inputs that come from the vault: the secrets of the cluster and of the application `app`.
 
     Per-host certificates and tokens are excluded, because every run that lacks them for a new host generates its own.
     """
-    values = secrets.services.values if secrets.services else {}
+    values = {
+        scoped_secret_name(owner, name): value
+        for owner in (DEFAULT_APP, app)
+        for name, value in secrets.app_values(owner).items()
+    }
     cluster_secrets = f"{secrets.serial} {secrets.gossip} {secrets.authority.cert}"
     return {
         CLUSTER_SECRETS_INPUT: cluster_secrets,
-        **{f"the secret {name}": secret.value for name, secret in values.items()},
+        **{f"the secret {name}": value for name, value in values.items()},
     }
 
 

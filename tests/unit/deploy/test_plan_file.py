@@ -25,6 +25,7 @@ from fabfile.deploy import plan_file
 from fabfile.deploy.operations import DeployRequest
 from fabfile.deploy.plan.diff import diff_host
 from fabfile.deploy.plan.model import DeployPlan
+from fabfile.deploy.plan.saved import secret_inputs
 from fabfile.deploy.progress_views import JsonProgress
 from fabfile.facts.manifest import Manifest, text_file
 from fabfile.facts.model import Facts
@@ -217,3 +218,9 @@ def test_example_workflow_deploys_with_pinned_code_and_one_secret(tmp_path: Path
     run(install["run"], REPOSITORY=str(tmp_path / "origin"), COMMIT=pinned)
     assert run(deploy["run"], SSH_KEY="key") == "pinned deploy --yes\nkey\nhost\n"
     assert (tmp_path / ".ssh/id_ed25519").stat().st_mode & 0o077 == 0
+
+
+def test_secrets_of_other_applications_are_not_inputs() -> None:
+    values = dict.fromkeys(("PULL", "shop/DB", "blog/DB"), ServiceSecret("x", 1, 1))
+    inputs = secret_inputs(replace(SECRETS, services=ServiceSecrets("ab", 1, values)), "shop")
+    assert [name for name in inputs if name.startswith("the secret ")] == ["the secret PULL", "the secret shop/DB"]
