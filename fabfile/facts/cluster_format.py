@@ -13,7 +13,7 @@ from ..common.refusals import Refusal
 from ..config.model.cluster import Host
 
 # Increase it when existing clusters would be misread. Identity files without a number have format 0.
-CLUSTER_FORMAT = 1
+CLUSTER_FORMAT = 2
 _CARRY_OVER_STEPS = """carry the data over (docs/guides/carry-over.md)
 with the version that deployed the cluster:
   1. inv volume.backup NAME FILE, for each volume
