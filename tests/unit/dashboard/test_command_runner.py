@@ -40,18 +40,17 @@ def prompting_runner(call: str) -> CommandRunner:
 
 
 def test_command_prompts_and_declining_changes_nothing(tmp_path: Path) -> None:
-    (tmp_path / "hosts.yml").write_text("cluster: c\nhosts: {m1: {ssh: 192.0.2.1, roles: [manager, worker]}}\n")
-    (tmp_path / "services.yml").write_text("services: {web: {command: run, port: 8080}}\n")
+    (tmp_path / "hosts.yml").write_text("cluster: c\nhosts: {m1: {ssh: 127.0.0.1, port: 1, roles: [manager]}}\n")
     runner = CommandRunner(INV, "inv", ["--inventory", str(tmp_path / "hosts.yml")], lambda: None)
-    runner.start(["service.stop", "web"])
-    assert "Stop web on all hosts of c? [y/N] " in wait_for_run(runner, lambda run: run.question).output
+    runner.start(["secrets.rotate", "gossip"])
+    assert "Rotate the gossip of cluster c on all hosts? [y/N] " in wait_for_run(runner, lambda run: run.question).output
     with refused(Refusal.ALREADY_RUNNING):
-        runner.start(["service.stop", "web"])
+        runner.start(["secrets.rotate", "gossip"])
     runner.answer(2, "n")  # from a page that shows another run
     assert wait_for_run(runner, lambda run: run.question).number == 1
     runner.answer(1, "n")
     finished = wait_for_run(runner, lambda run: run.code is not None)
-    assert (finished.command, finished.code, finished.question) == ("inv service.stop web", 1, None)
+    assert (finished.command, finished.code, finished.question) == ("inv secrets.rotate gossip", 1, None)
     assert "not confirmed; nothing was changed" in finished.output
 
 
