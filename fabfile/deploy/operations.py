@@ -33,6 +33,7 @@ from .cluster_flow import apply_cluster, prepare_cluster
 from .data_risks import accept_risks, describe_accepted, fetch_deploy_risks
 from .plan.application import outdated_checkout_risks
 from .plan.dns import diff_records, route_domains
+from .plan.hosts import with_published_roles
 from .plan.model import ApplicationPlan, ClusterPlan, DeployPlan, Observation
 from .plan.observe import fetch_adoptions, fetch_workload, observe_cluster
 from .plan.placement import check_placement, fit_handover
@@ -73,13 +74,16 @@ def run_deploy(cluster: Cluster, request: DeployRequest) -> None:
     """Plan, confirm and apply a deploy. If another command gets in between, plan again and show that plan."""
     request = build_request(cluster, request)
     with Fleet(cluster) as fleet:
+        plan = prepare_deploy(fleet, request)
         while True:
-            plan = prepare_deploy(fleet, request)
             confirm_deploy(fleet, plan, request)
             try:
                 return apply_deploy(fleet, plan, request)
             except OutdatedPlanError as error:
                 print_message(f"{error.message}; planning again")
+            plan = prepare_deploy(fleet, request)
+            if request.accepted_risks:  # those that have been applied in the meantime are no longer risks
+                request = replace(request, accepted_risks={*request.accepted_risks} & {risk.id for risk in plan.data_risks})
 
 
 def build_request(cluster: Cluster, request: DeployRequest) -> DeployRequest:
@@ -131,6 +135,7 @@ def _prepare_application(
         raise RefusedError(
             Refusal.UNLISTED_MEMBER, message, "update the checkout, or deploy the hosts: inv deploy --hosts all"
         )
+    fleet.cluster = with_published_roles(cluster, published.hosts)
     return prepare_application(fleet, services, facts, published, secrets)
 
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
+from dataclasses import replace
 
 from nexus_agents.protocol.capacity import allocatable_mb
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 
-from ...config.model.cluster import Cluster, Host
+from ...config.model.cluster import ROLES, Cluster, Host
 from ...config.model.network import host_address
 from ...config.model.secrets import Secrets
 from ...facts.addresses import UNSPECIFIED, HostAddress, public_addresses
@@ -70,6 +71,19 @@ def _allocatable_mb(host: Host, facts: Facts, known: ClusterHost | None) -> int:
     measured = allocatable_mb(total, host.roles)
     published = known.allocatable_mb if known and known.roles == host.roles else None
     return published if published and abs(published - measured) <= total * _MEMORY_TOLERANCE else measured
+
+
+def with_published_roles(cluster: Cluster, published: DesiredHosts) -> Cluster:
+    """Return the inventory with the roles and labels that the primary uses, whatever hosts.yml has now.
+
+    They decide which hosts get a service's secrets and images.
+    """
+
+    def as_published(host: Host) -> Host:
+        known = published.hosts[host.name]
+        return replace(host, roles=tuple(role for role in ROLES if role in known.roles), labels=known.labels)
+
+    return replace(cluster, hosts=tuple(as_published(h) if h.name in published.hosts else h for h in cluster.hosts))
 
 
 def diff_hosts(published: DesiredHosts | None, desired: DesiredHosts) -> tuple[str, ...]:

@@ -13,7 +13,7 @@ from fabfile.config.model.handover import plan_handover
 from fabfile.config.model.service import Published, Services
 from fabfile.config.services.parser import parse_services
 from fabfile.deploy.plan.diff import diff_host
-from fabfile.deploy.plan.hosts import diff_hosts
+from fabfile.deploy.plan.hosts import desired_hosts, diff_hosts, with_published_roles
 from fabfile.deploy.plan.model import DeployPlan
 from fabfile.deploy.plan.placement import check_placement, fit_handover
 from fabfile.deploy.plan.planner import published_after
@@ -22,7 +22,7 @@ from fabfile.facts.manifest import Manifest
 from fabfile.health.capacity import Workload
 from nexus_agents.protocol.capacity import allocatable_mb
 from nexus_agents.protocol.network import DesiredHosts
-from tests.support.samples.cluster import CLUSTER, as_published, bare_facts
+from tests.support.samples.cluster import ADDRESSES, CLUSTER, SECRETS, as_published, bare_facts
 from tests.support.samples.plans import application_plan, cluster_plan, deploy_plan
 from tests.support.samples.workloads import running
 
@@ -199,3 +199,10 @@ def test_renamed_service_overlaps_only_if_both_fit(memory: str, overlaps: bool) 
     fitted = fit_handover(new, with_application(published, new.after), workload)
     assert (fitted.handover.interim is not None) == overlaps
     assert any("is down until site" in line for line in summary_lines(deploy_plan(None, fitted))) != overlaps
+
+
+def test_application_flow_ignores_roles_and_labels_that_are_not_deployed() -> None:
+    """Otherwise a host would get the secrets of services that it may not run."""
+    published = desired_hosts(CLUSTER, SECRETS, ADDRESSES, {}, None)
+    edited = tuple(replace(host, roles=("worker",), labels={"zone": "c"}) for host in CLUSTER.hosts)
+    assert with_published_roles(replace(CLUSTER, hosts=edited), published) == CLUSTER
