@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
@@ -22,13 +23,13 @@ from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import BinarySource, Cluster
 from fabfile.lab.compose import SPARE
 from tests.bench.change import django_site, peers, report
-from tests.bench.change.report import Run, SiteResult
+from tests.bench.change.report import NEIGHBORS, NOMAD, NeighborResult, Run, SiteResult
 from tests.bench.harness import machine, tools
 from tests.bench.harness.measure import Progress, run
 from tests.bench.harness.targets import Target
 from tests.bench.harness.wipe import wipe
 from tests.bench.lab.project import check_exit_code
-from tests.bench.network.density import NOMAD, SPARE_NODE, find_nomad, run_on_node, write_spare_inventory
+from tests.bench.network.density import SPARE_NODE, find_nomad, run_on_node, write_spare_inventory
 from tests.support import versioned_server, websocket_service
 from tests.support.caddy.binaries import caddy_binary
 from tests.support.mixed_load import MixedLoad, Response
@@ -36,6 +37,7 @@ from tests.support.mixed_load import MixedLoad, Response
 COMPOSE = "Docker Compose"
 _WORK = tools.WORK / "change"
 _SITE = _WORK / "site"
+_NEIGHBOR_RUNS = 9  # before and after; the expected difference is small
 _COUNTER_TABLE = "inet bench_change"
 
 
@@ -86,6 +88,8 @@ def measure(cluster: Cluster, runs: int, deploys: int, progress: Progress) -> li
                 progress(f"bench.change: {name}")
                 with deployer as deploy:
                     results[name] = SiteBench(_SITE, deploy, _target("site", port), uploaded).measure(runs, progress)
+            progress(f"bench.change: {NEIGHBORS} other applications")
+            neighbors = _measure_neighbors(services(f"v{deploys}", with_site=True))
             open_for = time.monotonic() - opened_at if websocket.echoes("open") else None
     finally:
         progress("bench.change: wiping the spare node")
@@ -93,7 +97,12 @@ def measure(cluster: Cluster, runs: int, deploys: int, progress: Progress) -> li
     nomad_version = subprocess.run([nomad, "version"], capture_output=True, text=True, check=True).stdout.splitlines()[0]
     head = f"{machine.size()}. Caddy {caddy_version}. {nomad_version}. Changes per tool: {runs}."
     site = f"Site: {django_site.describe(_SITE)}.\n"
-    return [f"{head}\n{site}", report.site_table(results), report.goals(results, deploys, series, open_for), report.NOTES]
+    return [
+        f"{head}\n{site}",
+        report.site_table(results),
+        report.goals(results, deploys, series, open_for, neighbors),
+        report.NOTES,
+    ]
 
 
 def _prepare_project(lab: Cluster, caddy_version: str, progress: Progress) -> Target:
@@ -111,10 +120,30 @@ def _prepare_project(lab: Cluster, caddy_version: str, progress: Progress) -> Ta
     return write_spare_inventory(with_caddy, _WORK, "change", ("manager", "worker", "loadbalancer"))
 
 
-def _deploy(text: str, check: tools.Check = check_exit_code, command: str = "service.deploy") -> float:
-    """Deploy `text` as services.yml, and return the command's seconds."""
-    (_WORK / "services.yml").write_text(text)
-    return run(tools.inv(command, (command, "--yes"), _WORK / "hosts.yml", check, _WORK / "state"), _WORK).wall
+def _deploy(
+    text: str, check: tools.Check = check_exit_code, command: str = "service.deploy", project: Path = _WORK
+) -> float:
+    """Deploy `text` as the project's services.yml, and return the command's seconds."""
+    (project / "services.yml").write_text(text)
+    return run(tools.inv(command, (command, "--yes"), project / "hosts.yml", check, project / "state"), project).wall
+
+
+def _deploy_neighbor(number: int) -> None:
+    project = _WORK / "neighbors" / str(number)
+    shutil.rmtree(project, ignore_errors=True)
+    project.mkdir(parents=True)
+    shutil.copy(_WORK / "hosts.yml", project)
+    web = {"command": ["/bin/busybox", "httpd", "-f", "-p", "8080"], "port": 8080, "domain": f"app{number}.lab.test"}
+    _deploy(json.dumps({"app": f"app{number}", "services": {"web": web}}), project=project)
+
+
+def _measure_neighbors(text: str) -> NeighborResult:
+    django_site.set_version(_SITE, secrets.token_hex(4))  # the last version was the broken one
+    _deploy(text)
+    alone = [_deploy(text) for _ in range(_NEIGHBOR_RUNS)]
+    with MixedLoad(_target("site")) as load, ThreadPoolExecutor(3) as pool:
+        list(pool.map(_deploy_neighbor, range(NEIGHBORS)))
+    return NeighborResult(alone, [_deploy(text) for _ in range(_NEIGHBOR_RUNS)], load.responses)
 
 
 @contextmanager

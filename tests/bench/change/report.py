@@ -12,6 +12,8 @@ from tests.bench.harness.tools import NEXUS
 from tests.support.mixed_load import Response
 
 SLOW_SECONDS = 20  # of the request that is in flight during each deploy of the series
+NEIGHBORS = 30  # other applications
+NOMAD = "Nomad"
 NOTES = f"""\
 - All tools deploy one instance to the same lab node over SSH. The load is 20 requests per second without retries: GET and
   POST, each on kept and on new connections. Times are medians (min–max) from the start of the command.
@@ -22,6 +24,7 @@ NOTES = f"""\
   after its command.
 - Nexus Ops: `inv service.deploy` with `source`, behind its load balancer with TLS. After the switch, the command watches
   the new version for 5 s.
+- Finally, {NEIGHBORS} other applications with one service each are deployed, three at a time, while the site is under load.
 - Docker Compose: `up --build -d` with `DOCKER_HOST=ssh://…`, the packages in a cached layer, and no proxy. It stops the old
   container first and does not wait for the new one.
 - Nomad: `raw_exec` with one canary, `auto_promote` and `auto_revert`, tuned for speed, behind a Caddy that a template
@@ -69,6 +72,15 @@ class SiteResult:
     broken: Run
 
 
+@dataclass(frozen=True, slots=True)
+class NeighborResult:
+    """The seconds of deploys without a change, before and after other applications were added, and the load in between."""
+
+    alone: Sequence[float]
+    beside: Sequence[float]
+    responses: Sequence[Response]
+
+
 def failures(responses: Sequence[Response]) -> str:
     """Format the number of failed requests: `2 of 1,300`."""
     return f"{_count_failed(responses):,} of {len(responses):,}"
@@ -95,13 +107,20 @@ def _site_column(result: SiteResult) -> dict[str, str]:
     }
 
 
-def goals(results: Mapping[str, SiteResult], deploys: int, series: Sequence[Response], websocket: float | None) -> str:
+def goals(
+    results: Mapping[str, SiteResult],
+    deploys: int,
+    series: Sequence[Response],
+    websocket: float | None,
+    neighbors: NeighborResult,
+) -> str:
     """Render the goals of Nexus Ops. `websocket` is the number of seconds that it stayed open, or None if it was closed."""
-    own = results[NEXUS]
+    own, nomad = results[NEXUS], results[NOMAD]
     loads = {
         f"in a series of {deploys} deploys": series,
         "during the one-line changes": [response for run in own.changed for response in run.responses],
         "when the new version fails to start": own.broken.responses,
+        f"while {NEIGHBORS} other applications are deployed": neighbors.responses,
     }
     lines = [
         f"- {'MISSED' if _count_failed(responses) else 'met'}: no failed request {when}: {failures(responses)}\n"
@@ -109,12 +128,19 @@ def goals(results: Mapping[str, SiteResult], deploys: int, series: Sequence[Resp
     ]
     verdict, state = ("MISSED", "closed") if websocket is None else ("met", f"open after {websocket:.0f} s")
     lines.append(f"- {verdict}: a WebSocket to another service stays open: {state}\n")
-    for name, limit, values in (
-        ("one-line change, seconds without start-up", 3, [run.overhead for run in own.changed]),
-        ("one-line change, MB uploaded", 1, [run.uploaded / 1e6 for run in own.changed]),
-        ("no change, seconds", 1.5, [run.seconds for run in own.unchanged]),
+    serving, nomad_serving = (median(run.serving_after for run in result.changed) for result in (own, nomad))
+    unchanged, nomad_unchanged = (median(run.seconds for run in result.unchanged) for result in (own, nomad))
+    for name, limit, value in (
+        ("one-line change, MB uploaded", 1, median(run.uploaded / 1e6 for run in own.changed)),
+        ("one-line change until it serves, relative to Nomad", 1, serving / nomad_serving),
+        ("no change, relative to Nomad", 2, unchanged / nomad_unchanged),
+        (
+            f"no change beside {NEIGHBORS} applications, relative to alone",
+            1.2,
+            median(neighbors.beside) / median(neighbors.alone),
+        ),
     ):
-        lines.append(goal_line(f"{name} (at most {limit})", limit, median(values), more_is_better=False))
+        lines.append(goal_line(f"{name} (at most {limit})", limit, value, more_is_better=False))
     return "".join(lines)
 
 

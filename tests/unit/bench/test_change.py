@@ -37,8 +37,10 @@ def test_report_shows_an_outage_and_missed_goals() -> None:
     good = run_with("old 1", "new 1")
     results = {NEXUS: SiteResult(changed=[good], unchanged=[good], broken=run_with("new 1", ""))}
     assert report.site_table(results).splitlines()[-1].endswith("| down |")
-    verdicts = [line.split()[1] for line in report.goals(results, 20, good.responses, None).splitlines()]
-    assert verdicts == ["met:", "met:", "MISSED:", "MISSED:", "met:", "met:", "MISSED:"]
+    results[report.NOMAD] = SiteResult(changed=[run_with("new 1")], unchanged=[good], broken=good)
+    neighbors = report.NeighborResult(alone=[1.0], beside=[1.3], responses=good.responses)
+    verdicts = [line.split()[1] for line in report.goals(results, 20, good.responses, None, neighbors).splitlines()]
+    assert verdicts == ["met:", "met:", "MISSED:", "met:", "MISSED:", "met:", "MISSED:", "met:", "MISSED:"]
 
 
 @pytest.fixture
