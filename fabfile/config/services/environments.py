@@ -15,6 +15,8 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from fnmatch import fnmatchcase
+from functools import reduce
+from operator import getitem
 from typing import Any
 
 from voluptuous import Schema
@@ -44,7 +46,8 @@ _NEVER_INHERITED = frozenset(("domain", "routes", "redirect", "tls", "maintenanc
 _RESTRICTIONS = frozenset(("allow_from", "basic_auth", "forward_auth"))
 _SYSTEM_FILE = re.compile(r"/etc/(localtime|timezone|ssl/certs(/.*)?)|/usr/share/(zoneinfo|fonts|ca-certificates)(/.*)?")
 _SENSITIVE_VARIABLE = re.compile(r"PASS|PWD|SECRET|TOKEN|KEY|CREDENTIAL|DSN|HOST|BUCKET", re.IGNORECASE)
-_OPERATOR_VARIABLE = re.compile(rf"\$\{{(?!{NAME_VARIABLE}\b|GIT_COMMIT\b)")
+_OPERATOR_VARIABLE = re.compile(rf"\$\{{(?!{NAME_VARIABLE}\b|GIT_COMMIT\b|secret:\w)(\w+)")
+_KEYS_HIDDEN_FROM_INSTANCES = ("image", "release_image", "labels")
 
 Overrides = Mapping[str, Mapping[str, Any] | None]  # by service; None removes it
 
@@ -248,10 +251,16 @@ def isolate(
 
 
 def _is_overridden(path: KeyPath, override: Mapping[str, Any]) -> bool:
-    if path[0] != "env":
-        return path[0] in override
-    env = override.get("env") or ()
-    return any(str(entry).partition("=")[0] == path[1] for entry in env)
+    value: Any = override
+    for key in path:
+        if isinstance(value, list) and isinstance(key, str):  # [NAME=value, NAME]
+            value = dict.fromkeys(str(entry).partition("=")[0] for entry in value)
+        if not isinstance(value, dict):
+            return True
+        if key not in value:
+            return False
+        value = value[key]
+    return True
 
 
 def _find_shared_resources(
@@ -276,8 +285,17 @@ def _find_shared_resources(
             yield ("files", n), f"{file.source} looks like a secret of the original", f"files: [FILE:{file.target}, …]"
     if tree.value["services"][service.name].get("env_file"):
         yield ("env_file",), "may have the original's credentials", "env_file: FILE"
-    for name, value in service.env.items():
-        written = tree.spellings.get(("services", service.name, "env", name), "")
-        is_from_operator = written == name or _OPERATOR_VARIABLE.search(written)
-        if is_from_operator and (_SENSITIVE_VARIABLE.search(name) or "://" in value):
-            yield ("env", name), "may be a credential or an address of the original", f"env: {{{name}: VALUE}}"
+    for path, written in tree.spellings.items():
+        if path[:2] == ("services", service.name) and _may_be_credential(path, written, tree):
+            keys = [key for key in path[2:] if isinstance(key, str)]
+            example = ": {".join(keys) + ": VALUE" + "}" * (len(keys) - 1)
+            yield path[2:], "may be a credential or an address of the original", example
+
+
+def _may_be_credential(path: KeyPath, written: str, tree: YamlDocument) -> bool:
+    """Return whether a service's value comes from the operator's variables, and looks like a credential or an address."""
+    names = [written] if written == path[-1] else _OPERATOR_VARIABLE.findall(written.replace("$$", ""))
+    if not names or path[2] in _KEYS_HIDDEN_FROM_INSTANCES:
+        return False
+    value = reduce(getitem, path, tree.value)
+    return "://" in str(value) or any(map(_SENSITIVE_VARIABLE.search, (*names, str(path[-1]))))

@@ -108,6 +108,11 @@ def test_exact_name_wins_over_the_longest_pattern() -> None:
         ("files: [.env:/app/.env]", "files: null"),
         ("env: {DB: '${DATABASE_URL}', A: 1}", "env: [DB=db]"),
         ("env: [API_TOKEN]", "env: {API_TOKEN: '${secret:API_TOKEN}'}"),
+        ("env: {STRIPE: '${API_TOKEN}'}", "env: {STRIPE: test}"),
+        ("env: {DB: '${DATABASE_URL}?password=${secret:DB}'}", "env: null"),
+        ("command: 'serve --password ${API_TOKEN}'", "command: serve"),
+        ("release: [migrate, '${DATABASE_URL}']", "release: [migrate]"),
+        ("build: {args: [API_TOKEN]}", "build: {args: [API_TOKEN]}"),
     ],
 )
 def test_access_to_the_originals_data_requires_an_override(setting: str, override: str) -> None:
@@ -115,6 +120,11 @@ def test_access_to_the_originals_data_requires_an_override(setting: str, overrid
     with pytest.raises(InputError, match=rf"yml:3: .* set {{web: {{{setting.partition(':')[0]}: "):
         parse(with_override(service, "{env: {OTHER: 1}}"))
     assert parse(with_override(service, f"{{{override}}}"))
+
+
+def test_values_without_the_originals_credentials_are_inherited() -> None:
+    env = "env: {PASSWORD: '${secret:DB}', URL: 'postgres://app:${secret:DB}@db/${NEXUS_ENV}', LEVEL: '${LEVEL}'}"
+    assert parse(with_override(f"{{image: '${{HOST:-a.example}}/x', command: [sh, -c, 'run $${{PASSWORD}}'], {env}}}"))
 
 
 def test_command_does_not_inherit_its_account() -> None:
