@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from nexus_agents.protocol import keys
 from nexus_agents.protocol.applications import DEFAULT_APP, qualified_name, short_name
-from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 
-from ..common.errors import HostError, InputError, MultipleErrors
+from ..common.errors import InputError
 from ..common.formatting import join_truncated, quote_value
+from ..config.model.application import list_applications
 from ..config.model.cluster import Cluster
-from ..consul_client.kv import KvStore
+from ..config.model.service import Published
+from ..consul_client.published_services import read_published_services
 from ..ssh.fleet import Fleet
 from ..workspace.services_file import load_application
 
@@ -29,7 +29,7 @@ class NameScope:
     """The names of one kind, services or volumes, as seen from an application's project.
 
     Attributes:
-        owners: The application of each existing name. The value is empty for a volume that no service uses.
+        owners: The application of each existing name. The value is empty for a volume that no application claims.
         is_environment: Whether `--env` was given, which excludes all other applications.
     """
 
@@ -101,7 +101,7 @@ def resolve_service(cluster: Cluster, name: str, env: str = "") -> str:
 
 def fetch_service_scope(cluster: Cluster, env: str = "") -> NameScope:
     """Return the deployed services as seen from the project. There are none if no manager responds."""
-    app, (specs, _) = project_app(cluster, env), _fetch_names(cluster)
+    app, specs = project_app(cluster, env), _fetch_published(cluster).services
     return NameScope(app, {name: spec.app for name, spec in specs.items()}, bool(env))
 
 
@@ -109,17 +109,13 @@ def resolve_volume(cluster: Cluster, name: str, env: str = "") -> str:
     """Like `resolve_service`, for a volume. It need not exist, because its backups outlive it."""
     if (app := project_app(cluster, env)) == DEFAULT_APP:
         return name
-    specs, placed = _fetch_names(cluster)
-    used = {mount.source: spec.app for spec in specs.values() for mount in spec.volumes if mount.is_named}
-    return NameScope(app, dict.fromkeys(placed, "") | used, bool(env)).resolve(name)
+    published = _fetch_published(cluster)
+    retained = {volume: owner.name for owner in list_applications(published) for volume in owner.volumes}
+    used = {mount.source: spec.app for spec in published.services.values() for mount in spec.volumes if mount.is_named}
+    return NameScope(app, dict.fromkeys(published.volume_hosts, "") | retained | used, bool(env)).resolve(name)
 
 
-def _fetch_names(cluster: Cluster) -> tuple[Mapping[str, ServiceSpec], list[str]]:
-    """Return the published specs and the names of the placed volumes."""
+def _fetch_published(cluster: Cluster) -> Published:
+    """Return an empty state if no manager responds, because logs, exec and live backups work without one."""
     with Fleet(cluster, cluster.hosts_with_role("manager")) as managers:
-        store = KvStore(managers, stale=True)
-        try:
-            desired, placed = store.read(keys.DESIRED_SERVICES, DesiredServices), store.list_keys(keys.VOLUMES)
-        except (HostError, MultipleErrors):  # logs, exec and live backups work without a manager
-            return {}, []
-    return desired.services if desired else {}, [key.removeprefix(keys.VOLUMES) for key in placed]
+        return read_published_services(managers, stale=True) or Published()

@@ -8,6 +8,9 @@ from pathlib import Path
 import pytest
 
 from fabfile.common.errors import InputError
+from fabfile.config.model.record import ApplicationRecord
+from fabfile.config.model.service import Published
+from fabfile.console import names
 from fabfile.console.names import NameScope, project_app, spell_name
 from tests.support.samples.cluster import CLUSTER
 
@@ -57,6 +60,18 @@ def test_plain_name_that_looks_qualified_is_not_taken_from_the_default_applicati
     with pytest.raises(InputError, match="shop_cache belongs to the application default") as caught:
         NameScope("shop", OWNERS).resolve("cache")
     assert "default_shop_cache" in caught.value.hint
+
+
+def test_retained_volume_stays_with_its_application(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    retained = ("pg_data", "shop_cache")
+    records = {"default": ApplicationRecord(volumes=retained)}
+    published = Published(volume_hosts=dict.fromkeys(retained, "w1"), records=records)
+    monkeypatch.setattr(names, "read_published_services", lambda *_, **__: published)
+    (tmp_path / "services.yml").write_text("app: shop")
+    cluster = replace(CLUSTER, source=tmp_path / "hosts.yml")
+    assert names.resolve_volume(cluster, "pg_data") == "shop_pg_data"
+    with pytest.raises(InputError, match="belongs to the application default"):
+        names.resolve_volume(cluster, "cache")
 
 
 def test_miss_suggests_names_that_work_in_this_project() -> None:
