@@ -33,8 +33,8 @@ def find_conflicts(services: Services, published: Published, volume_owners: Mapp
     """
     others = [spec for spec in published.services.values() if spec.app != services.app]
     # A service whose spec is unreadable still serves its routes.
-    routes = [(route, route.app) for route in published.routes or () if route.app != services.app]
-    all_routes = (*(route for route, _ in routes), *(route for service in services for route in service.all_routes))
+    routes = [route for route in published.routes or () if route.app != services.app]
+    all_routes = (*routes, *(route for service in services for route in service.all_routes))
     complete = {domain for route in all_routes if route.path == "/" for domain in route.domains}
     volumes = {volume: app for volume, app in volume_owners.items() if app != services.app}
     volumes |= {volume.source: spec.app for spec in others for volume in spec.volumes if volume.is_named}
@@ -45,6 +45,7 @@ def find_conflicts(services: Services, published: Published, volume_owners: Mapp
             *_domain_conflicts(service, routes, complete),
             *_port_conflicts(service, others),
             *_path_conflicts(service, others, volumes),
+            *_account_conflicts(service, others),
         ):
             errors.setdefault((service.name, path), service.error_at(path, message))
     return list(errors.values())
@@ -73,18 +74,18 @@ def _name_conflicts(service: Service, others: Sequence[ServiceSpec], volumes: Ma
             yield ("volumes", n), f"{volume.source} is a volume of the application {volumes[volume.source]}"
 
 
-def _domain_conflicts(service: Service, routes: Sequence[tuple[Route, str]], complete: Set[str]) -> _Problems:
+def _domain_conflicts(service: Service, routes: Sequence[Route], complete: Set[str]) -> _Problems:
     """Find shared domains. A domain has one owner for all its paths, because they share cookies and the certificate.
 
     Args:
-        routes: The routes of other applications, each with its application.
+        routes: The routes of other applications.
         complete: The domains that have a route for `/`. The domain `*` gets the remaining paths of the others.
     """
     keys: list[KeyPath] = [("domain",)] if service.route else []
     keys += [("routes", n, "domain") for n in range(len(service.routes))]
     for key, route in zip(keys, service.all_routes, strict=True):
         for domain in route.domains:
-            for theirs, app in ((name, app) for other, app in routes for name in other.domains):
+            for theirs, app in ((name, other.app) for other in routes for name in other.domains):
                 if domain == theirs:
                     yield key, f"{domain} belongs to the application {app}, with all its paths"
                 elif _matches_wildcard(domain, theirs) or _matches_wildcard(theirs, domain):
@@ -104,6 +105,14 @@ def _port_conflicts(service: Service, others: Sequence[ServiceSpec]) -> _Problem
         for other in others:
             if any(ports_overlap(port, theirs) for _, theirs in host_ports(other)):
                 yield (key,), f"port {port.host}/{port.protocol} of the hosts is used by the application {other.app}"
+
+
+def _account_conflicts(service: Service, others: Sequence[ServiceSpec]) -> _Problems:
+    """Find commands with the same account on the hosts. Root is exempt, because it can read everything anyway."""
+    accounts = {spec.user.partition(":")[0]: spec.app for spec in others if spec.user and spec.image is None}
+    user = (service.user or "").partition(":")[0]
+    if service.image is None and user in accounts and user != "root":
+        yield ("user",), f"the application {accounts[user]} runs as {user} too, so each could read the other's secrets"
 
 
 def _path_conflicts(service: Service, others: Sequence[ServiceSpec], volumes: Mapping[str, str]) -> _Problems:

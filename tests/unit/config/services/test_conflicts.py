@@ -102,3 +102,13 @@ def test_environment_cannot_replace_an_application_with_the_same_name() -> None:
     assert find_identity_conflict(staging, staging) == []
     assert "the environment staging of shop" in find_identity_conflict(separate, staging)[0].message
     assert find_identity_conflict(staging, separate)[0].line == 1
+
+
+def test_commands_of_two_applications_cannot_share_an_account() -> None:
+    def command(app: str, user: str) -> Services:
+        return parse_services(f"app: {app}\nservices: {{web: {{command: x, user: '{user}'}}}}", Path("services.yml"))
+
+    [error] = conflicts(command("blog", "deploy:www-data"), command("shop", "deploy"))
+    assert "services.web.user: the application shop" in error
+    assert conflicts(command("blog", "blog"), command("shop", "deploy")) == []
+    assert conflicts(parse("blog", "user: deploy"), command("shop", "deploy")) == []
