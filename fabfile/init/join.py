@@ -11,6 +11,7 @@ from nexus_agents.protocol.applications import DEFAULT_APP
 
 from ..common.errors import InputError, RefusedError
 from ..common.refusals import Refusal
+from ..config.model.application import list_applications
 from ..config.model.cluster import Cluster, Host
 from ..config.model.service import Published
 from ..config.services.keys.application import validate_app_name
@@ -59,14 +60,14 @@ def add_application(request: Request, cluster: Cluster, application: Application
 
 
 def _choose_name(name: str, cluster: Cluster) -> str:
-    """Return `name` if it is valid and unused. Deploying under a used name would replace that application."""
+    """Return `name` if it is valid and unused. A removed application keeps its name while it has volumes and secrets."""
     try:
         validate_app_name(name)
     except Invalid as error:
         raise InputError([f"{name} {error.msg}"], "name the application with --name") from None
     with Fleet(cluster) as fleet:
         published = read_published_services(manager_remotes(fleet), stale=True) or Published()
-    if any(spec.app == name for spec in published.services.values()):
+    if any(application.name == name for application in list_applications(published)):
         message = f"the cluster {cluster.name} already has an application named {name}"
         raise RefusedError(Refusal.OTHER_CLUSTER, message, "choose another name with --name")
     return name
