@@ -21,6 +21,7 @@ from invoke.tasks import task
 
 from ..common.errors import NexusError
 from ..common.paths import display_path
+from . import output
 from .audit_hooks import audited_command, record_failure
 from .options import Command, convert_options
 from .output import print_error_json, print_errors, print_json, print_message
@@ -55,8 +56,12 @@ def command(json_lines: bool = False, **task_options: Any) -> Callable[[Callable
         @functools.wraps(function)
         def wrapper(*args: Any, **kwargs: Any) -> Any:
             gc.freeze()  # imported modules never become garbage: collections skip them
-            with sanitized_output(), audited_command():
-                return _run_task(lambda: validate_and_run(*args, **kwargs), kwargs, json_lines)
+            output.environment = kwargs.get("env") or ""
+            try:
+                with sanitized_output(), audited_command():
+                    return _run_task(lambda: validate_and_run(*args, **kwargs), kwargs, json_lines)
+            finally:
+                output.environment = ""
 
         def validate_and_run(*args: Any, **kwargs: Any) -> Any:
             with raise_on_termination(), verbose_output(bool(kwargs.get("verbose"))):

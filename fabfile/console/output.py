@@ -25,9 +25,14 @@ from .terminal import create_console
 program_name = "inv"  # cli.program sets this to "nexus" in an installed copy
 # A command or a group must follow, because a host, a service or the operator's own build tool can also be named `inv`.
 _SUGGESTED_COMMAND = re.compile(
-    r"(?<![\w./-])(\./)?inv (?=(--help|--list|add-worker|alerts|audit|bench|chaos|consul|dashboard|demo|deploy|destroy"
+    r"(?<![\w./-])(\./)?inv (?=(--help|--list|add-worker|alerts|app|audit|bench|chaos|consul|dashboard|demo|deploy|destroy"
     r"|detect|docs|doctor|events|host|init|lab|logs|metrics|outdated|pause|plan|promote|resume|rollback|secrets|service"
     r"|snapshot|status|takeover|test|trust|ui|unlock|upgrade|verify|volume)(?![\w-]))"
+)
+environment = ""  # the running command's --env
+# Without --env, these would act on the application itself, which is usually production.
+_APPLICATION_COMMAND = re.compile(
+    r"(?<![\w.-])inv (deploy|plan|secrets\.list|service\.(deploy|maintenance|rollback|scale))(?![\w-])(?!.* --(env|hosts) )"
 )
 _MAX_WORD_WIDTH = 50  # characters; longer words wrap inside their table cell
 
@@ -40,8 +45,11 @@ def print_message(text: str) -> None:
 def substitute_program_name(text: str, name: str = "") -> str:
     """Replace `inv` and `./inv` in suggested commands with `name`, by default the running program's name.
 
-    An installed program runs outside the checkout, so the path of a documentation page also becomes a command.
+    An installed program runs outside the checkout, so the path of a documentation page also becomes a command. The
+    commands that change an application also get the running command's `--env`.
     """
+    if environment:
+        text = _APPLICATION_COMMAND.sub(lambda command: f"{command[0]} --env {environment}", text)
     name = name or program_name
     return text if name == "inv" else cite_by_command(_SUGGESTED_COMMAND.sub(f"{name} ", text), name)
 

@@ -132,7 +132,7 @@ def plan_service_rollback(consul: Consul, name: str) -> ServiceRollback:
             raise RefusedError(
                 Refusal.ROLLBACK_UNSUPPORTED,
                 f"only secret values of {name} have changed, and a rollback keeps the current ones",
-                "inv secrets.set NAME, then inv service.deploy",
+                "set the previous values again, then run inv service.deploy",
             )
         if reason := find_rollback_blocker(current, previous):
             raise RefusedError(

@@ -226,7 +226,7 @@ def list_(c: Context, env: str = "", inventory_: str = "", json: bool = False, d
         }
         print_table(["secret", "set", "services"], [[n, at, ", ".join(project.users(n)) or "-"] for n, at in times.items()])
     else:
-        print_message("no service secrets are set; add one with inv secrets.set NAME")
+        print_message(f"no service secrets are set; add one with inv secrets.set NAME{env and f' --env {env}'}")
 
 
 @command(positional=["name"], help={"name": "name of the secret"})
@@ -273,7 +273,7 @@ def _read_secret_value(name: str, file: str) -> str:
         reason, hint = explain_read_error(Path(file), error)
         raise InputError([f"{place}: {reason}"], hint) from None
     except ValueError as error:
-        raise InputError([f"{place}: {error}"], f"inv secrets.set {name} <FILE") from None
+        raise InputError([f"{place}: {error}"], "pass the value on stdin, or with --file FILE") from None
 
 
 def _read_limited(source: BinaryIO) -> bytes:

@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from invoke.context import Context
+from invoke.exceptions import Exit
 
 from fabfile.cli.namespace import namespace
+from fabfile.common.errors import InputError
+from fabfile.console.command import command
 from fabfile.console.output import substitute_program_name
 
 
@@ -20,3 +24,26 @@ def test_every_command_is_recognized() -> None:
 )
 def test_names_and_other_commands_are_unchanged(text: str) -> None:
     assert substitute_program_name(text, "nexus") == text
+
+
+@pytest.mark.parametrize(
+    ("hint", "expected"),
+    [
+        ("fix it, then run inv service.deploy", "fix it, then run inv service.deploy --env pr-1"),
+        ("inv plan; inv deploy.", "inv plan --env pr-1; inv deploy --env pr-1."),
+        ("inv deploy plan.bin --env pr-1", "inv deploy plan.bin --env pr-1"),
+        ("inv deploy --hosts all", "inv deploy --hosts all"),
+        ("inv status", "inv status"),
+    ],
+)
+def test_hint_never_leads_from_an_environment_to_the_original(
+    hint: str, expected: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    @command()
+    def fail(c: Context, env: str = "") -> None:
+        raise InputError(["failed"], hint)
+
+    with pytest.raises(Exit):
+        fail(Context(), env="pr-1")
+    assert capsys.readouterr().err.endswith(f"hint: {expected}\n")
+    assert substitute_program_name(hint) == hint
