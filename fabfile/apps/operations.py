@@ -26,7 +26,7 @@ from ..volumes import checks as volume_checks
 from ..volumes.model import VolumeDirectory
 from ..volumes.operations import VolumeContext, VolumeUsers, remove_volume, wait_until_unused
 from ..volumes.store import survey_volumes
-from ..workspace.vault.service_secrets import remove_app_secrets
+from ..workspace.vault.service_secrets import load_service_secrets, remove_app_secrets
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +52,8 @@ def plan_removal(fleet: Fleet, name: str, *, delete_volumes: bool) -> Removal:
     """
     applications = {app.name: app for app in list_applications(fetch_published_services(manager_remotes(fleet)))}
     if name not in applications:
+        if delete_volumes and load_service_secrets(fleet.cluster, name).values:  # its first deploy failed, or never ran
+            return Removal(ApplicationState(name=name), (), is_complete=True)
         message = "; ".join(filter(None, (f"{quote_value(name)}: application not found", did_you_mean(name, applications))))
         raise InputError([message], "inv app.list")
     # A rename may have given one of its former names to another application's volume.
@@ -81,6 +83,9 @@ def remove_application(fleet: Fleet, removal: Removal) -> None:
     """
     before = removal.application
     command = f"app.remove {before.name}"
+    if not (before.record or before.service_names):
+        _forget(fleet, before, command)
+        return
     services = Services(app=before.name, environment=before.record.environment if before.record else "")
     request = DeployRequest(command=command, services=services)
     deploy = prepare_deploy(fleet, request)

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
 from fabfile.apps import operations
+from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Published, Services
 from fabfile.deploy.plan.application import plan_application
 from fabfile.deploy.plan.model import Supply
 from fabfile.volumes.model import VolumeDirectory, VolumeSurvey
+from fabfile.workspace.vault.service_secrets import set_secret
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, SECRETS
 from tests.support.samples.plans import parse_application, published_applications
@@ -48,3 +51,13 @@ def test_volume_that_another_application_claims_is_not_deleted(monkeypatch: pyte
     survey = VolumeSurvey(directories=(VolumeDirectory("shop_data", "w1"),))
     fleet = observe(monkeypatch, survey, shop="shop_data", default="shop_data")
     assert operations.plan_removal(fleet, "shop", delete_volumes=True).directories == ()
+
+
+def test_secrets_of_an_undeployed_preview_can_be_removed(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    fleet = observe(monkeypatch, VolumeSurvey())
+    fleet.cluster = replace(CLUSTER, state=tmp_path / "state")
+    set_secret(fleet.cluster, "PASSWORD", "x", 1, "shop-pr-1")
+    assert operations.plan_removal(fleet, "shop-pr-1", delete_volumes=True).is_complete
+    for name, delete_volumes in (("shop-pr-1", False), ("shop-pr-2", True)):
+        with pytest.raises(InputError, match="application not found"):
+            operations.plan_removal(fleet, name, delete_volumes=delete_volumes)
