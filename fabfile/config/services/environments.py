@@ -6,13 +6,13 @@ private networks. For the other settings there are two steps:
 - Before validation, `apply_environment` drops what the services can run without, and merges the overrides.
 - After validation, `isolate` leaves shared networks, and refuses what can be neither inherited nor dropped.
 
-A key in an override is always used as written.
+A key in an override is used as written, but `isolate` treats a YAML alias of the original's keys as inherited.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 from fnmatch import fnmatchcase
 from functools import reduce
@@ -139,7 +139,18 @@ def apply_environment(tree: YamlDocument, environment: str, source: str) -> tupl
         if (inherited := _inherited_keys(name, service, override)) is not None:
             merged[name] = merger.merge(inherited, override, path, origin)
     value = {key: item for key, item in tree.value.items() if key != "environments"} | {"services": merged}
-    return replace(tree, value=value, lines=merger.lines, spellings=merger.spellings), overrides
+    start = tree.line(("environments",))  # lines identify nothing if the whole file is on this one
+    original = {(line, path[-1]) for path, line in tree.lines.items() if path[:1] == ("services",) and line != start}
+    own = _without_aliased(overrides, ("environments", key), tree, original)
+    return replace(tree, value=value, lines=merger.lines, spellings=merger.spellings), own
+
+
+def _without_aliased(value: Any, path: KeyPath, tree: YamlDocument, original: Set[tuple[int, str | int]]) -> Any:
+    """Drop the keys that a YAML alias takes from the original, which has these (line, key). They count as inherited."""
+    if not isinstance(value, dict):
+        return value
+    own = (key for key in value if (tree.line((*path, key)), key) not in original)
+    return {key: _without_aliased(value[key], (*path, key), tree, original) for key in own}
 
 
 def _inherited_keys(name: str, service: Mapping[str, Any], override: Mapping[str, Any]) -> dict[str, Any] | None:

@@ -127,6 +127,19 @@ def test_values_without_the_originals_credentials_are_inherited() -> None:
     assert parse(with_override(f"{{image: '${{HOST:-a.example}}/x', command: [sh, -c, 'run $${{PASSWORD}}'], {env}}}"))
 
 
+@pytest.mark.parametrize(
+    "override", ["{env: {<<: *env, MODE: test}}", "{<<: *web, replicas: 1}", "null\n    seed: {image: x, env: *env}"]
+)
+def test_alias_of_the_original_is_not_an_override(override: str) -> None:
+    with pytest.raises(InputError, match=r"env\.DB: may be a credential"):
+        parse(with_override("&web {image: x, env: &env {DB: '${DATABASE_URL}'}}", override))
+
+
+def test_environments_can_share_their_overrides() -> None:
+    service = "{image: x, env: {DB: '${DATABASE_URL}'}}"
+    assert parse(with_override(service, "&own {env: {DB: '${DATABASE_URL}'}}\n  test: {web: *own}"), "test")
+
+
 def test_command_does_not_inherit_its_account() -> None:
     with pytest.raises(InputError, match=r"services\.web\.user: the original runs as deploy too"):
         parse(with_override("{command: x, user: deploy}"))
