@@ -89,8 +89,8 @@ class Project:
     def set_secret(self, value: str) -> None:
         set_secret(self.lab, "SECRET", value)
 
-    def rollout_state(self, name: str = "web") -> RolloutState | None:
-        request = ("GET", f"kv/{keys.rollout_key(name)}?raw", "")
+    def rollout_state(self) -> RolloutState | None:
+        request = ("GET", f"kv/{keys.rollout_key('web')}?raw", "")
         rollout = try_decode(Rollout, consul_request(self.lab, HOST, self.lab.secrets()["management"], request)[1])
         return rollout.state if rollout else None
 
@@ -216,6 +216,7 @@ def test_version_that_fails_after_the_switch_is_reverted_with_its_secret(project
 def test_renamed_service_takes_its_route_only_when_it_is_healthy(project: Project) -> None:
     """First with a broken version, then with an interrupted deploy."""
     lab, before = project.lab, project.only_pid()
+    desired = ("GET", f"kv/{keys.DESIRED_SERVICES}?raw", "")
     project.good["site"] = project.good.pop("web")
     try:
         with MixedLoad(target("web")) as load:
@@ -225,8 +226,10 @@ def test_renamed_service_takes_its_route_only_when_it_is_healthy(project: Projec
             assert project.only_pid() == before
             project.write("site", env={"VERSION": "renamed", "START_DELAY": "3"})
             with lab.start_inv("service.deploy", "--yes") as command:
-                eventually(lambda: project.rollout_state("site") is not None)
-                os.killpg(command.pid, signal.SIGINT)
+                try:
+                    eventually(lambda: "renamed" in str(consul_request(lab, HOST, lab.secrets()["management"], desired)[1]))
+                finally:
+                    os.killpg(command.pid, signal.SIGINT)
             slow = load.post("/slow/12")
             project.deploy("site", env={"VERSION": "renamed", "START_DELAY": "3"})
             wait_until_serving(load, "renamed")
