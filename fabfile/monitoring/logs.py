@@ -5,12 +5,15 @@ from __future__ import annotations
 import json
 import sys
 import time
+from collections.abc import Mapping
 from dataclasses import replace
 from datetime import datetime, timezone
 
 from invoke.context import Context
 from invoke.exceptions import Exit
 from rich.text import Text
+
+from nexus_agents.protocol import keys
 
 from ..common.errors import HostError, InputError
 from ..common.formatting import format_local_time, quote_value
@@ -157,7 +160,9 @@ def _show_logs(
     selected = select_hosts(cluster, hosts)
     services = [resolve_service(cluster, name, env) for name in services]
     query = replace(query, units=[*(unit for name in services for unit in service_units(name)), *units] or _CLUSTER_UNITS)
-    view = LogView(max(len(host.name) for host in selected), as_json, follow)
+    view = LogView(
+        max(len(host.name) for host in selected), as_json, follow, fetch_service_scope(cluster).owners if as_json else {}
+    )
     with Fleet(cluster, selected) as fleet:
         started = time.monotonic()
         result = read_journals(fleet, query)
@@ -234,16 +239,20 @@ class LogView:
     Args:
         width: The length of the longest host name.
         flush: Flush after each line, for following a log.
+        apps: The application of each deployed service, because systemd's own lines about a unit do not name it.
     """
 
-    def __init__(self, width: int, as_json: bool, flush: bool) -> None:
+    def __init__(self, width: int, as_json: bool, flush: bool, apps: Mapping[str, str]) -> None:
+        self._apps = apps
         self._format, self._as_json, self._flush = LogFormat(width), as_json, flush
         self._terminal = create_console() if sys.stdout.isatty() and not as_json else None
 
     def show(self, line: JournalLine) -> None:
         if self._as_json:
             at = datetime.fromtimestamp(line.at, timezone.utc).isoformat(timespec="microseconds")
-            fields = {"at": at, "host": line.host, "app": line.app, "unit": line.unit, "message": line.message}
+            _, _, instance = line.unit.partition(_SERVICE_UNIT_PREFIX)
+            app = line.app or self._apps.get(keys.service_of(instance))
+            fields = {"at": at, "host": line.host, "app": app, "unit": line.unit, "message": line.message}
             print(json.dumps({**fields, "priority": PRIORITIES[line.priority]}), flush=self._flush)
             return
         for prefix, text in self._format.rows(line):

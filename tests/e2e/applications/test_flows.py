@@ -114,7 +114,7 @@ def test_commands_take_short_names_and_show_the_application(projects: dict[str, 
     assert "did you mean default_hello?" in shop.refusal("service.restart", "hello", "--yes")
     assert "shop_web" in lab.inv("logs", "web").stderr
     assert "shop_data is on w1 already" in shop.inv_ok("volume.move", "data", "w1", "--yes")
-    assert "shop" in {line["app"] for line in records("logs", "web")}
+    assert {line["app"] for line in records("logs", "web")} == {"shop"}
     assert {event["app"] for event in records("events") if event.get("service") == "blog_db"} == {"blog"}
     series = ("nexus_service_up{", "nexus_balancer_requests_total{")
 
