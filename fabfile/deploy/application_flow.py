@@ -244,5 +244,5 @@ def _wait(fleet: Fleet, plan: ApplicationPlan, awaited: Collection[str]) -> None
 
 def _prune(fleet: Fleet, servers: Sequence[Remote], plan: ApplicationPlan, progress: ConsoleProgress) -> None:
     prune_unused(fleet, plan.facts, plan.after.name, progress, plan.supply.sources)
-    if plan.supply.files.has_files:
+    if plan.supply.files.has_files or plan.changes:  # Consul may store files that no host has
         prune_service_files(fleet, servers, plan.supply.files, fetch_published(servers), plan.secrets, progress)
