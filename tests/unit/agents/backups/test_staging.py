@@ -143,6 +143,11 @@ def test_the_copy_can_write_to_nothing_of_production(source: str, read_only: boo
     assert mounts == [*expected, (".staging-data.0", False)]
 
 
+def test_the_copy_of_an_applications_service_resolves_its_short_names() -> None:
+    copy = isolated.isolated_spec(make_spec("shop_db", app="shop", image="pg", aliases=("sql",)), (), "w1")
+    assert copy.options.extra_hosts == ("db:127.0.0.1", "db-w1:127.0.0.1", "sql:127.0.0.1")
+
+
 def render(spec: ServiceSpec) -> str:
     copy = isolated.isolated_spec(spec, isolated.isolated_mounts(spec, "data"), "w1")
     text = isolated.render_copy_unit(copy, "db.copy-data", "w1")
