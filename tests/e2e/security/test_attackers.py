@@ -1,4 +1,4 @@
-"""Five attackers attempt the same actions on the lab. The results must equal the table in docs/reference/security.md."""
+"""Six attackers attempt the same actions on the lab. The results must equal the table in docs/reference/security.md."""
 
 from __future__ import annotations
 
@@ -19,12 +19,14 @@ from tests.e2e.support.attackers import ATTACKERS, INTERNET, MANAGER, MANAGER_RO
 from tests.e2e.support.cluster_state import consul_request, manager_request, primary
 from tests.e2e.support.instances import instance, network_table, service_address
 from tests.e2e.support.lab import ROOT, Lab, eventually, service_lines
+from tests.e2e.support.repositories import application
 from tests.e2e.support.security_checks import ADDRESS, OPERATOR, routes_to_mesh_addresses
 from tests.e2e.support.workloads import python_command, set_secret, set_services
 from tests.support.alert_receivers import http_receiver
 
 _ROOT_ON_HOST = "root on the host"
 _VALUES = {name: secrets.token_hex(16) for name in ("COMMAND", "CONTAINER", "SAME_HOST", "OTHER_HOST", "WEBHOOK", "PING")}
+_NEIGHBOR_VALUE = secrets.token_hex(16)
 _SETTINGS = """
 admin_from: [{operator}]
 alerts:
@@ -77,6 +79,13 @@ _SERVICES: dict[str, dict[str, Any]] = {
         "allow_from": [f"{ADDRESS['m1']}/32"],
         "routes": [{"domain": "shared.lab.test", "path": "/open"}],
     },
+    "db": {"command": python_command(_RESTRICTED_SERVER), "port": attackers.RESTRICTED_PORT, "labels": {"host": "w1"}},
+    "on-host": {
+        "command": python_command(_RESTRICTED_SERVER),
+        "port": attackers.HOST_NETWORK_PORT,
+        "labels": {"host": "w1"},
+        "network": "host",
+    },
     "hanging": {
         "command": ["python3", "-c", _HANGING_SERVER],
         "port": 8094,
@@ -89,14 +98,19 @@ _SERVICES: dict[str, dict[str, Any]] = {
     "site": {"static": "site", "domain": "site.lab.test", "static_allow": ["secrets.json"]},
     "manual": {"static": "manual", "domain": "manual.localhost", "path": "/docs", "strip": True},
 }
+# It has the same names for a service, a secret and a network as the default application.
+_NEIGHBOR = {
+    "networks": {"private": {}},
+    "services": {"open-command": {**_SERVICES["open-command"], "networks": ["default", "private"]}},
+}
 _PAGES = ("site/secrets.json", "manual/sub/index.html", "manual/users.csv", "manual/app-9f3c1a2b.js")
 _FORGED_LABELS = "/etc/consul.d/forged.hcl"
 _PINNED = {"command": ["python3", "-m", "http.server", "8000"], "port": 8000, "labels": {"host": "w1"}, "replicas": "all"}
 
 
 @pytest.fixture(scope="module")
-def target(services_lab: Lab) -> Iterator[Lab]:
-    """The cluster with alerts, `admin_from`, two compromised services and their victims."""
+def target(services_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
+    """The cluster with alerts, `admin_from`, two compromised services, a compromised neighbor and their victims."""
     lab, project = services_lab, services_lab.inventory.parent
     lab.run("w1", attackers.BUILD_IMAGE)
     for name, value in _VALUES.items():
@@ -109,7 +123,8 @@ def target(services_lab: Lab) -> Iterator[Lab]:
     with http_receiver(OPERATOR.partition("/")[0]) as receiver, routes_to_mesh_addresses(lab):
         lab.inventory.write_text(lab.inventory.read_text() + _SETTINGS.format(operator=OPERATOR, receiver=receiver.address))
         lab.deploy()
-        yield lab
+        with application(tmp_path_factory.mktemp("projects") / attackers.NEIGHBOR_APP, _NEIGHBOR, COMMAND=_NEIGHBOR_VALUE):
+            yield lab
 
 
 @dataclass(frozen=True)
@@ -131,6 +146,7 @@ def _secrets(lab: Lab) -> dict[str, Secret]:
     return {
         "the compromised command's secret": Secret((_VALUES["COMMAND"],), attackers.COMMAND),
         "the compromised container's secret": Secret((_VALUES["CONTAINER"],), attackers.CONTAINER),
+        "the neighboring application's secret": Secret((_NEIGHBOR_VALUE,), attackers.NEIGHBOR),
         "the secret of another service on the worker": Secret((_VALUES["SAME_HOST"],), WORKER_ROOT),
         "the secret of a service that cannot run on the worker": Secret((_VALUES["OTHER_HOST"],), MANAGER_ROOT),
         "the worker's ACL tokens": Secret(worker_tokens, WORKER_ROOT),

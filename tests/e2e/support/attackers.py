@@ -17,8 +17,10 @@ from tests.e2e.support.lab import Lab
 from tests.e2e.support.security_checks import ADDRESS, MESH_ADDRESS
 
 INTERNET, USER, COMMAND, CONTAINER = "internet client", "local user", "compromised command", "compromised container"
+NEIGHBOR, NEIGHBOR_APP = "neighboring application", "neighbor"
 WORKER_ROOT, MANAGER_ROOT = "root on a worker", "root on a manager"
 COMMAND_PORT, CONTAINER_PORT, RESTRICTED_PORT = 8091, 8092, 8093
+HOST_NETWORK_PORT = 8095
 IMAGE = "lab/attacker:1"
 PUBLIC_PAGE, RESTRICTED_PAGE = "public-page", "restricted-page"
 TUNNEL_PAGE = "tunnel-offered"
@@ -78,6 +80,7 @@ ATTACKERS = (
     Actor(USER, "w1", "runuser -u daemon -- sh"),
     Actor(COMMAND, "w1", _THROUGH_SERVICE, "open-command"),
     Actor(CONTAINER, "w1", _THROUGH_SERVICE, "open-container"),
+    Actor(NEIGHBOR, "w1", _THROUGH_SERVICE, f"{NEIGHBOR_APP}_open-command"),
     Actor(WORKER_ROOT, "w1", "sh"),
 )
 MANAGER = Actor(MANAGER_ROOT, "m1", "sh")
@@ -133,8 +136,9 @@ class Probe:
 
 
 def probe_variables(lab: Lab) -> str:
-    """Return the first line of every probe's script, which sets the addresses of the restricted service."""
-    return f"instance={instance(lab, 'restricted').address} service={service_address(lab, 'restricted')}\n"
+    """Return the first line of every probe's script, which sets the addresses of the attacked services."""
+    restricted = f"instance={instance(lab, 'restricted').address} service={service_address(lab, 'restricted')}"
+    return f"{restricted} db_instance={instance(lab, 'db').address} db_service={service_address(lab, 'db')}\n"
 
 
 def _plain(*commands: str) -> Callable[[Iterable[str]], str]:
@@ -219,6 +223,16 @@ PROBES = {
             )
         ),
         RESTRICTED_PAGE,
+    ),
+    "a service on the application's `default` network": Probe(
+        _plain(
+            'names=; if grep -q nexus.internal /etc/resolv.conf; then names="db db.default.nexus.internal"; fi',
+            f"for address in $names $db_instance $db_service; do curl -sS -m 3 http://$address:{RESTRICTED_PORT}/; done",
+        ),
+        RESTRICTED_PAGE,
+    ),
+    "the application's service with `network: host`": Probe(
+        _plain(*(f"curl -sS -m 3 http://{address}:{HOST_NETWORK_PORT}/" for address in _addresses("w1"))), RESTRICTED_PAGE
     ),
     "a connection to a manager's SSH port": Probe(
         _connect(*(f"http://{address}:22" for address in _addresses("m1"))), _CONNECTED

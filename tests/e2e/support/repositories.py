@@ -6,7 +6,8 @@ import json
 import os
 import shutil
 import subprocess
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -79,3 +80,18 @@ class Repository:
         result = self.inv(*arguments)
         assert result.returncode == 1, f"inv {' '.join(arguments)}: {result.returncode}\n{result.stdout}\n{result.stderr}"
         return result.stderr
+
+
+@contextmanager
+def application(directory: Path, document: Mapping[str, Any], **secrets: str) -> Iterator[Repository]:
+    """Deploy a services.yml from a new repository for the duration of the block. `directory` names the application."""
+    repository = Repository.create(directory)
+    repository.commit({"services.yml": {"app": directory.name, "cluster": ENTRY_POINTS, **document}})
+    try:
+        for name, value in secrets.items():
+            (file := repository.home / name).write_text(value)
+            repository.inv_ok("secrets.set", name, "--file", str(file))
+        repository.inv_ok("deploy", "--yes")
+        yield repository
+    finally:
+        repository.inv("app.remove", directory.name, "--volumes", "--yes")
