@@ -117,7 +117,10 @@ class SummaryProgress(ConsoleProgress):
             except BaseException:
                 self._show_unfinished_wave()
                 raise
-            self._finish_wave()
+            else:
+                self._finish_wave()
+            finally:
+                self._wave = _WaveState()  # the other flow may follow
 
     def wave(self, title: str, hosts: Collection[str]) -> None:
         self._finish_wave()

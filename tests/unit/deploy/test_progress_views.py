@@ -71,3 +71,12 @@ def test_build_output_is_shown_only_after_a_failure(tmp_path: Path, capfd: pytes
 def test_build_does_not_wait_for_its_daemon(tmp_path: Path) -> None:
     _run_build(["sh", "-c", "(while [ ! -e stop ]; do sleep 0.1; done) &"], tmp_path, print)
     (tmp_path / "stop").touch()
+
+
+def test_wave_of_the_cluster_flow_is_not_repeated_by_the_application_flow(capsys: pytest.CaptureFixture[str]) -> None:
+    progress = create_progress()
+    for title in ("first start", "service sources"):
+        with progress.running():
+            progress.wave(title, ["w1"])
+            progress.done("w1", "")
+    assert capsys.readouterr().err.count("✓ first start") == 1
