@@ -40,5 +40,5 @@ services:
         <<<"requirepass $(</run/secrets/REDIS_PASSWORD)"
     port: 6379
     check: {tcp: true, interval: 1s, timeout: 1s}
-    volumes: [visits:/srv/redis]
+    volumes: [{source: visits, target: /srv/redis, backup: false}]
     secret_files: [REDIS_PASSWORD]

@@ -28,7 +28,7 @@ def summary_lines(plan: DeployPlan) -> Iterator[str]:
     hosts = _cluster_summary(plan.hosts, engine_lines(plan)) if plan.hosts else engine_lines(plan)
     sections = {
         f"cluster {plan.cluster.name}": hosts,
-        "sources and images": [*source_archive_lines(plan), *image_lines(plan), *_replication_lines(plan)],
+        "uploads": [*source_archive_lines(plan), *image_lines(plan), *_replication_lines(plan), *_file_lines(plan)],
         **_application_sections(plan),
     }
     for title, lines in sections.items():
@@ -60,7 +60,6 @@ def _acl_lines(plan: ClusterPlan) -> list[str]:
 def _application_sections(plan: DeployPlan) -> dict[str, Sequence[str]]:
     app = plan.application.after.name if plan.application else DEFAULT_APP
     return {
-        "secrets and files": _file_lines(plan),
         "services" if app == DEFAULT_APP else f"services of {app}": list(service_lines(plan)),
         "placement": plan.placement_notes,
         "backups": plan.backup_changes,
@@ -80,6 +79,7 @@ def plan_lines(plan: DeployPlan, diffs: bool, verbose: bool = True) -> Iterator[
         "service sources": list(source_archive_lines(plan)),
         "images": list(image_lines(plan)) if plan.has_changes else [],
         "published versions": _replication_lines(plan),
+        "secrets and files": _file_lines(plan),
         **_application_sections(plan),
     }
     for title, lines in sections.items():

@@ -81,7 +81,8 @@ def pin_tags(
         if service.pull == "always" and pin != deployed and not docker_installs:
             summary.append(f"{service.name}: {resolver.describe(pin, workers)}")
         else:
-            notes.setdefault((resolver.describe(pin, workers), service.pull != "always"), []).append(service.name)
+            is_kept = service.pull != "always" and deployed is not None
+            notes.setdefault((resolver.describe(pin, workers), is_kept), []).append(service.name)
     for (text, _), names in notes.items():
         report(f"{join_truncated(names, 3)}: {text}")
     if any(needs_hint for _, needs_hint in notes):

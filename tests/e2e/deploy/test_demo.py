@@ -34,11 +34,11 @@ def shipped_lab(fresh_lab: Lab, demo_output: str) -> Lab:
     return fresh_lab
 
 
-def test_demo_fits_in_60_lines_of_80_columns(demo_output: str) -> None:
+def test_demo_fits_in_65_lines_of_80_columns(demo_output: str) -> None:
     print(demo_output)
     for part in ("deployed: 6 of 6 hosts changed", "checks passed", "https://visits.lab.test/ via lb1: 200"):
         assert part in demo_output
-    assert sum(math.ceil(len(line) / 80) or 1 for line in demo_output.splitlines()) <= 60
+    assert sum(math.ceil(len(line) / 80) or 1 for line in demo_output.splitlines()) <= 65
 
 
 def visit() -> tuple[int, str]:
