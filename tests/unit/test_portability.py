@@ -49,6 +49,7 @@ REVIEWED = {
     "ssh/host_keys/known_hosts.py": ["subprocess.run"],  # ssh-keygen
     "ssh/openssh.py": ["subprocess.Popen"],  # ssh -G
     "ssh/sudo.py": ["os.memfd_create"],  # falls back to an unnamed file
+    "state/recovery.py": ["subprocess.run"],  # restic, which the operator installs
     "workspace/git.py": ["subprocess.run"],
 }
 

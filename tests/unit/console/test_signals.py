@@ -18,30 +18,27 @@ from fabfile.common.resources import RESOURCES_DIR
 from fabfile.console import signals
 from fabfile.console.signals import TerminationInterrupt, defer_signals, raise_on_termination
 
-SERVICES = "services:\n  web: {command: run, port: 8080, replicas: 1}\n"
+HOSTS = "cluster: c\nhosts:\n  m1: {ssh: 127.0.0.1, port: 1, roles: [manager, worker]}\n"
 
 
 @pytest.fixture
-def directory(tmp_path: Path) -> Iterator[Path]:
-    """A project with one host, whose SSH port accepts connections and never responds."""
+def port() -> Iterator[int]:
+    """An SSH port that accepts connections and never responds."""
     with socket.create_server(("127.0.0.1", 0), backlog=50) as listener:
-        host = f"{{ssh: 127.0.0.1, port: {listener.getsockname()[1]}, roles: [manager, worker]}}"
-        (tmp_path / "hosts.yml").write_text(f"cluster: c\nhosts:\n  m1: {host}\n")
-        (tmp_path / "services.yml").write_text(SERVICES)
-        yield tmp_path
+        yield listener.getsockname()[1]
 
 
-def start_command(
-    directory: Path, file: str, *args: str, program: Sequence[str] = ("-m", "fabfile.cli.start")
+def start_add_worker(
+    directory: Path, port: int, program: Sequence[str] = ("-m", "fabfile.cli.start")
 ) -> subprocess.Popen[bytes]:
-    """Start a command, and return its process once it has changed `file`."""
+    """Start `add-worker` in a new project, and return its process once it has changed hosts.yml."""
     env = {k: v for k, v in os.environ.items() if not k.startswith("NEXUS_")}
     env |= {"PYTHONPATH": str(RESOURCES_DIR), "HOME": str(directory)}
-    before = (directory / file).read_text()
-    argv = [sys.executable, *program, *args]
+    (directory / "hosts.yml").write_text(HOSTS)
+    argv = [sys.executable, *program, "add-worker", "localhost", "--port", str(port)]
     process = subprocess.Popen(argv, cwd=directory, env=env, stderr=subprocess.PIPE)
     deadline = time.monotonic() + 60
-    while (directory / file).read_text() == before:
+    while (directory / "hosts.yml").read_text() == HOSTS:
         assert process.poll() is None
         assert time.monotonic() < deadline
         time.sleep(0.01)
@@ -55,33 +52,24 @@ def alternative_status(number: signal.Signals) -> int:
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGINT])
-@pytest.mark.parametrize(
-    ("file", "args"),
-    [
-        ("services.yml", ("service.scale", "web", "3", "--yes")),
-        ("hosts.yml", ("add-worker", "localhost", "--port", "{port}")),
-    ],
-)
-def test_signal_restores_the_edited_file(directory: Path, number: signal.Signals, file: str, args: tuple[str, ...]) -> None:
-    with socket.create_server(("127.0.0.1", 0), backlog=50) as other:
-        old = (directory / file).read_bytes()
-        process = start_command(directory, file, *(arg.format(port=other.getsockname()[1]) for arg in args))
-        process.send_signal(number)
-        stderr = process.communicate(timeout=60)[1].decode()
-    assert (directory / file).read_bytes() == old
+def test_signal_restores_the_edited_file(tmp_path: Path, port: int, number: signal.Signals) -> None:
+    process = start_add_worker(tmp_path, port)
+    process.send_signal(number)
+    stderr = process.communicate(timeout=60)[1].decode()
+    assert (tmp_path / "hosts.yml").read_text() == HOSTS
     assert process.returncode in (128 + number, alternative_status(number))
-    assert f"{file} was restored\n" in stderr
+    assert "hosts.yml was restored\n" in stderr
     assert "Traceback" not in stderr
 
 
-def test_file_is_restored_when_stderr_is_closed(directory: Path) -> None:
-    process = start_command(directory, "services.yml", "service.scale", "web", "3", "--yes")
+def test_file_is_restored_when_stderr_is_closed(tmp_path: Path, port: int) -> None:
+    process = start_add_worker(tmp_path, port)
     assert process.stderr
     process.stderr.close()
     process.send_signal(signal.SIGHUP)
     process.send_signal(signal.SIGHUP)
     assert process.wait(60) in (128 + signal.SIGHUP, 128 + signal.SIGPIPE)
-    assert (directory / "services.yml").read_text() == SERVICES
+    assert (tmp_path / "hosts.yml").read_text() == HOSTS
 
 
 def test_signal_raises_once_and_handlers_are_restored() -> None:
@@ -159,16 +147,14 @@ start.main()
 @pytest.mark.parametrize(
     "step", ["_revert", "undo_edit", "print_message"], ids=["before-undo", "during-undo", "before-report"]
 )
-def test_repeated_ctrl_c_does_not_interrupt_the_cleanup(directory: Path, step: str) -> None:
-    process = start_command(
-        directory, "services.yml", "service.scale", "web", "3", "--yes", program=("-c", PRESS_AGAIN, step)
-    )
+def test_repeated_ctrl_c_does_not_interrupt_the_cleanup(tmp_path: Path, port: int, step: str) -> None:
+    process = start_add_worker(tmp_path, port, program=("-c", PRESS_AGAIN, step))
     process.send_signal(signal.SIGINT)
     stderr = process.communicate(timeout=60)[1].decode()
     assert "pressed again" in stderr
-    assert (directory / "services.yml").read_text() == SERVICES
+    assert (tmp_path / "hosts.yml").read_text() == HOSTS
     assert process.returncode in (130, -signal.SIGINT)
-    assert "services.yml was restored" in stderr
+    assert "hosts.yml was restored" in stderr
     assert "Traceback" not in stderr
 
 

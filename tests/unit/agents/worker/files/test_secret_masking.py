@@ -18,8 +18,9 @@ from nexus_agents.worker.health.failure_reason import MAX_REASON_LENGTH, explain
 @pytest.fixture(autouse=True)
 def secrets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(secret_masking, "RUNTIME_DIR", str(tmp_path))
-    files = staging.InstanceFiles("d", {"DB": "hunter 2/@x"}, {"KEY": "{\n  first\n  second\n}\n"})
-    staging.install(files, "web", str(tmp_path))
+    variables, files = {"DB": "hunter 2/@x"}, {"KEY": "{\n  first\n  second\n}\n"}
+    values = json.dumps({"values": variables | files}).encode()
+    staging.install(staging.InstanceFiles(values, variables, files), "web", str(tmp_path))
 
 
 @pytest.mark.parametrize(

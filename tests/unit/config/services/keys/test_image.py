@@ -13,9 +13,9 @@ from fabfile.config.services import parser
 
 
 def parse(entry: str, name: str = "web", **environment: str) -> Service:
-    return parser.parse_services(
-        f"services: {{{name}: {{{entry}}}}}", Path("services.yml"), environment=environment
-    ).entries[0]
+    return parser.parse_services(f"services: {{{name}: {{{entry}}}}}", Path("services.yml"), variables=environment).entries[
+        0
+    ]
 
 
 def parse_errors(entry: str) -> list[str]:
