@@ -85,8 +85,8 @@ def wait_for_services(
     Raises:
         Exit: With code 1 on timeout, if a version failed, or if a ready instance crashed, even if it is ready again.
     """
-    desired, observer = {s.name for s in services}, _Observer(names, new, updated)
     changed = [s for s in services if names is None or s.name in names]
+    desired, observer = {s.name for s in changed}, _Observer(names, new, updated)
     seconds = health_wait.SERVICE_READY_TIMEOUT + startup_allowance(changed, len(fleet.cluster.hosts_with_role("worker")))
     seconds += max((s.drain_timeout for s in changed if s.name in updated), default=0)  # stop-first drains before it starts
 
@@ -97,7 +97,7 @@ def wait_for_services(
         is_ready = _stays_ready(fleet, observer) or converge()
     postponed = [s for s in observer.services if s.postponed_reason and (s.name in updated or not allow_postponed)]
     if is_ready and not (observer.failed or observer.crashes.crashed or postponed):
-        if desired:
+        if len(services):
             print_message("All services are ready.")
         return
     for service in observer.services:

@@ -51,6 +51,13 @@ def wait(
     wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), SERVICES, names, [s for s in SERVICES if s.name == new])
 
 
+def test_wait_ignores_a_service_that_another_command_removes(monkeypatch: pytest.MonkeyPatch) -> None:
+    only_web = ServicesHealth((ServiceHealth("web", 1, (web(),)),))
+    monkeypatch.setattr(health_wait, "fetch_services_health", Mock(side_effect=[only_web] * 5))
+    monkeypatch.setattr(health_wait, "POLL_INTERVAL", 0)
+    wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), SERVICES, {"web"})
+
+
 @pytest.mark.parametrize(
     "readings",
     [[web(), web(1), web(1)], [web(4, current=False), web(1)], [web(2), web(1), web(2)]],
