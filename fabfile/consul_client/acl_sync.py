@@ -75,12 +75,13 @@ def find_unknown_credentials(server: Remote, secrets: Secrets) -> tuple[UnknownC
 
 def _fetch_changes(server: Remote, desired: acl_policies.DesiredAcls) -> tuple[acl_policies.AclChanges, set[str]]:
     """Return the changes to apply, and the accessor IDs of all existing tokens."""
-    listed = [p for p in _request(server, "GET", "/v1/acl/policies") if p["Name"].startswith("nexus-")]
+    # A leader that has just started may not have applied its whole log yet. A consistent read waits for that.
+    listed = [p for p in _request(server, "GET", "/v1/acl/policies?consistent") if p["Name"].startswith("nexus-")]
     # The list omits the rules. Most can be inferred from their hash; the rest are fetched individually.
     unknown = [p for p in listed if acl_policies.rules_from_hash(desired, p) is None]
     policies = [{**p, "Rules": acl_policies.rules_from_hash(desired, p)} for p in listed if p not in unknown]
     policies += _request_all(server, [("GET", f"/v1/acl/policy/{p['ID']}", None) for p in unknown])
-    tokens = _request(server, "GET", "/v1/acl/tokens")
+    tokens = _request(server, "GET", "/v1/acl/tokens?consistent")
     return acl_policies.plan_acl_changes(desired, policies, tokens), {t["AccessorID"] for t in tokens}
 
 
