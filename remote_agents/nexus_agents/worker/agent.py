@@ -14,7 +14,7 @@ from typing import Any
 from ..common.atomic_files import write_atomically
 from ..common.consul import Consul, decode_entry
 from ..common.notify import log, notify, ping_watchdog
-from ..common.runtime import Event, Thread, now, on_stop_signal, sleep, wall_time
+from ..common.runtime import Event, Lock, Thread, now, on_stop_signal, sleep, wall_time
 from ..common.stats import StatsExporter
 from ..common.watch import Watch
 from ..protocol import keys
@@ -111,6 +111,7 @@ class WorkerAgent:
         self._backup_stops = BackupStops(self._runtime_dir)
         self._releases = ReleaseRunner(consul, self._host, self._changed, self._start_blocker)
         self._job_runs = JobRunner(Path(settings["state"]) / "jobs.json", self._start_job_run, self._start_blocker)
+        self._assignments_lock = Lock()
         self._assignments_confirmed = False  # whether Consul has sent assignments since the agent started
         self._stopping = False
         service_stats = ServiceStats(self._reporter.last_report, lambda: self._assignments, self._checks.duration)
@@ -125,7 +126,10 @@ class WorkerAgent:
         self._volumes.start()
         self._releases.start()
         self._stats_exporter.start()
-        Watch(self._consul, f"/v1/kv/{keys.assignment_key(self._host)}", self._on_assignments).start()
+        # Any server may answer the first watch, which therefore continues through an election. But that server may have
+        # stopped replicating, for example because its disk is full, so the second watch asks the leader.
+        for stale in (True, False):
+            Watch(self._consul, f"/v1/kv/{keys.assignment_key(self._host)}", self._on_assignments, stale).start()
         notify("READY=1")
         while not self._stopping:
             ping_watchdog(self._consul.connection_status.status())
@@ -164,16 +168,19 @@ class WorkerAgent:
         self._changed.set()
 
     def _on_assignments(self, entries: Any) -> None:
-        """Accept new assignments. A missing, empty or corrupt value is ignored.
-
-        Stale values are ignored too. An older epoch comes from a former primary. An older index in the same epoch comes
-        from a partitioned or lagging manager, because any Consul server may answer the watch.
-        """
+        """Accept the value of an assignment watch, unless it is missing, empty or corrupt."""
         value = decode_entry(entries[0]) if entries else None
         data = {**value, "index": int(entries[0]["ModifyIndex"])} if isinstance(value, dict) else None
-        assignments = try_from_data(StoredAssignment, data)
-        if assignments is None:
-            return
+        if assignments := try_from_data(StoredAssignment, data):
+            with self._assignments_lock:
+                self._accept_assignments(assignments, data)
+
+    def _accept_assignments(self, assignments: StoredAssignment, data: Any) -> None:
+        """Store and apply assignments, unless they are stale. `data` is their encoded form.
+
+        An older epoch comes from a former primary. An older index in the same epoch comes from a partitioned or lagging
+        manager, or from the slower of the two watches.
+        """
         last = self._assignments or StoredAssignment(epoch=0, services={})
         if assignments.epoch < last.epoch:
             log(f"rejected assignments of epoch {assignments.epoch}: already at epoch {last.epoch}")

@@ -13,6 +13,7 @@ import pytest
 
 from tests.e2e.support.interruptions import APPLY_RUNS, apply_blocked, wait_until_idle
 from tests.e2e.support.lab import Lab
+from tests.e2e.support.repositories import application
 from tests.e2e.support.security_checks import with_metrics_from
 
 DEPLOY_W1 = ("deploy", "--hosts", "w1", "--yes")
@@ -108,7 +109,7 @@ def test_frozen_deploy_loses_the_lock_to_a_waiting_one_and_stops(lab: Lab, chang
     assert checksums(lab, "w1") == before
 
 
-def test_manager_with_a_full_disk_blocks_no_change_and_doctor_names_it(changed: Lab) -> None:
+def test_manager_with_a_full_disk_blocks_no_change_and_doctor_names_it(changed: Lab, tmp_path: Path) -> None:
     directories = "/var/lib/nexus /var/lib/nexus-snapshots /var/lib/consul /tmp"
     for_each = f"systemctl stop consul; for d in {directories}; do cp -a $d /root/kept && %s && cp -a /root/kept/. $d"
     for_each += "; rm -r /root/kept; done; systemctl start consul"
@@ -116,6 +117,9 @@ def test_manager_with_a_full_disk_blocks_no_change_and_doctor_names_it(changed: 
     try:
         changed.run("m1", f"for d in {directories}; do dd if=/dev/zero of=$d/fill bs=4k 2>/dev/null; done; true")
         deployed, doctor = changed.inv(*DEPLOY_W1), changed.inv("doctor")
+        # The workers must get their assignments even if they ask m1, which no longer replicates.
+        with application(tmp_path / "idle", {"services": {"idle": {"command": ["sleep", "infinity"], "replicas": "all"}}}):
+            pass
     finally:
         changed.run("m1", f"for d in {directories}; do rm -f $d/fill; done; " + for_each % "umount -l $d")
     assert deployed.returncode == 0, deployed.stderr
