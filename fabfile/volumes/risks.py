@@ -40,6 +40,7 @@ class RiskKind(StrEnum):
     BACKUP_HOST = "backup-host"
     REPOSITORY = "repository"
     BEHIND = "behind"  # the checkout is older than the deployed commit
+    UNRELATED = "unrelated"  # the checkout shares no history with the deployed commit
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,11 +21,14 @@ def read_commit(directory: Path, files: tuple[str, ...] = (".",)) -> Commit | No
     head, *ancestors = (line[:_ID_LENGTH] for line in history.stdout.split())
     diff = _run_git(directory, "diff", "--quiet", "--no-ext-diff", "--no-textconv", "HEAD", "--", *files)
     shallow = _run_git(directory, "rev-parse", "--is-shallow-repository")
+    is_shallow = shallow is not None and shallow.stdout.strip() == "true"
+    roots = None if is_shallow else _run_git(directory, "rev-list", "--first-parent", "--max-parents=0", "HEAD", "--")
     return Commit(
         id=head,
         is_dirty=diff is not None and diff.returncode == 1,
         ancestors=tuple(ancestors),
-        is_shallow=shallow is not None and shallow.stdout.strip() == "true",
+        is_shallow=is_shallow,
+        root=roots.stdout[:_ID_LENGTH] if roots else "",
     )
 
 
@@ -36,7 +39,9 @@ def compare_commits(directory: Path, local: Commit | None, deployed: Commit | No
         return Ancestry.CURRENT
     if local.id in deployed.ancestors or _is_ancestor(directory, local.id, deployed.id):
         return Ancestry.BEHIND
-    return Ancestry.CURRENT if local.is_shallow or _is_ancestor(directory, deployed.id, local.id) else Ancestry.DIVERGED
+    if local.is_shallow or _is_ancestor(directory, deployed.id, local.id):
+        return Ancestry.CURRENT
+    return Ancestry.UNRELATED if local.root and deployed.root not in ("", local.root) else Ancestry.DIVERGED
 
 
 def blob_id(text: str) -> str:

@@ -18,6 +18,7 @@ class Ancestry(StrEnum):
     CURRENT = "current"  # it contains that commit, or too little is known
     BEHIND = "behind"
     DIVERGED = "diverged"
+    UNRELATED = "unrelated"  # they share no history
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -28,12 +29,14 @@ class Commit:
         is_dirty: Whether tracked files had uncommitted changes.
         ancestors: The newest ones first. With them, a checkout that has never fetched this commit knows that it is behind.
         is_shallow: Whether the clone lacks part of the history.
+        root: The first commit, which identifies the repository. Empty if it is not known.
     """
 
     id: str
     is_dirty: bool = field(default=False, metadata=OPTIONAL)
     ancestors: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
     is_shallow: bool = field(default=False, metadata=OPTIONAL)
+    root: str = field(default="", metadata=OPTIONAL)
 
     @property
     def label(self) -> str:
@@ -47,7 +50,7 @@ class Commit:
         earlier = (deployed.id, *deployed.ancestors)
         if self.id in earlier:
             earlier = earlier[earlier.index(self.id) + 1 :]
-        return replace(self, ancestors=tuple(dict.fromkeys((*self.ancestors, *earlier)))[:MAX_ANCESTORS])
+        return replace(self, ancestors=tuple(dict.fromkeys((*self.ancestors, *earlier)))[:MAX_ANCESTORS], root=deployed.root)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -107,7 +107,10 @@ def application_warnings(cluster: Cluster, plan: ApplicationPlan, published: Pub
 
 
 def outdated_checkout_risks(plan: ApplicationPlan) -> tuple[DataRisk, ...]:
-    """Return a risk if the checkout is known to be older than the deployed commit."""
+    """Return a risk if the checkout is known to be older than the deployed commit, or to be another repository."""
+    if plan.ancestry is Ancestry.UNRELATED:
+        message = f"this checkout shares no history with {_describe_deploy(plan.before)}, and would take over its data"
+        return (DataRisk(RiskKind.UNRELATED, (plan.before.name,), message, "give this application another name: app: NAME"),)
     if plan.ancestry is not Ancestry.BEHIND:
         return ()
     message = f"this checkout is behind {_describe_deploy(plan.before)}, so the deploy undoes newer changes"

@@ -61,9 +61,9 @@ def test_commit_is_marked_if_a_listed_file_is_modified(tmp_path: Path) -> None:
     git(tmp_path, "commit", "-qm", "a")
     (tmp_path / "other").write_text("b")
     head = git(tmp_path, "rev-parse", "--short=12", "HEAD")
-    assert read_commit(tmp_path, ("hosts.yml", "services.yml")) == Commit(id=head)
+    assert read_commit(tmp_path, ("hosts.yml", "services.yml")) == Commit(id=head, root=head)
     (tmp_path / "hosts.yml").write_text("b")
-    assert read_commit(tmp_path, ("hosts.yml", "services.yml")) == Commit(id=head, is_dirty=True)
+    assert read_commit(tmp_path, ("hosts.yml", "services.yml")) == Commit(id=head, is_dirty=True, root=head)
 
 
 def test_checkout_is_behind_whether_or_not_it_has_fetched(origin: Path) -> None:
@@ -83,6 +83,14 @@ def test_checkout_with_other_commits_has_diverged(origin: Path) -> None:
     assert compare(other, deployed) is Ancestry.DIVERGED
     git(other, "fetch", "-q")
     assert compare(other, deployed) is Ancestry.DIVERGED
+
+
+def test_another_repository_is_unrelated(origin: Path) -> None:
+    other, deployed = clone(origin, "other"), head_of(origin)
+    git(other, "checkout", "-q", "--orphan", "other")
+    commit(other, "c")
+    assert compare(other, deployed) is Ancestry.UNRELATED
+    assert compare(other, head_of(clone(origin, "ci", "--depth=1")).following(deployed)) is Ancestry.UNRELATED
 
 
 def test_shallow_clones_know_the_order_of_earlier_deploys(origin: Path) -> None:
