@@ -9,8 +9,8 @@ from ..config.model.application import ApplicationState
 from ..config.model.record import ApplicationRecord
 from ..health.services import ServicesHealth
 
-COLUMNS = ("application", "ready", "domains", "commit", "deployed", "by")
-_MAX_LISTED_DOMAINS = 2
+COLUMNS = ("application", "services", "domains", "commit", "deployed")
+_MAX_LISTED_DOMAINS = 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +38,6 @@ class ApplicationSummary:
             join_truncated(self.domains, _MAX_LISTED_DOMAINS),
             record.commit.label if record.commit else "",
             format_local_time(record.at, "%Y-%m-%d %H:%M") if record.at else "",
-            record.operator,
         )
         return [sanitize_line(cell) or "-" for cell in cells]
 
