@@ -142,11 +142,11 @@ def _check_secrets_export(diagnostics: Diagnostics) -> Iterator[Issue]:
     history = diagnostics.maintenance
     if diagnostics.health.cluster.has_bucket:
         if not (history.has_recovery_key or history.exported_at == 0):
-            yield Issue((), {"what": "the recovery key has never been saved", "option": " --recovery-key"})
+            yield Issue((), {"what": "the recovery key has never been saved"}, hint="inv secrets.export FILE --recovery-key")
     elif history.exported_at is None or history.export_outdated:
         state = "have never been exported" if history.exported_at is None else "have changed since the last export"
         what = f"the cluster's secrets {state}, and there is no backup bucket"
-        yield Issue((), {"what": what, "option": ""}, since=history.exported_at)
+        yield Issue((), {"what": what}, since=history.exported_at, hint="inv secrets.export FILE")
 
 
 def _check_config_errors(diagnostics: Diagnostics) -> Iterator[Issue]:
@@ -172,7 +172,7 @@ RISK_CHECKS: tuple[Check[Diagnostics], ...] = (
         "the recovery key has been saved or, without a backup bucket, the cluster's secrets have been exported",
         Severity.RISK,
         "{what}: nothing else recovers from the loss of all managers",
-        "inv secrets.export FILE{option}",
+        "keep the file offline",
         _check_secrets_export,
     ),
     Check(
