@@ -39,7 +39,7 @@ from .data_risks import refuse_unplanned_risks
 from .desired.services import with_secret_digests
 from .handover import finish_handover
 from .plan import checks
-from .plan.application import application_warnings, check_application, plan_application
+from .plan.application import application_warnings, check_application, outdated_checkout_risks, plan_application
 from .plan.model import ApplicationPlan, DeployPlan, Supply
 from .plan.observe import fetch_published
 from .plan.service_files import plan_service_files
@@ -218,7 +218,7 @@ def _publish(
 def _record_commit(servers: Sequence[Remote], plan: ApplicationPlan) -> None:
     """Record a newer commit that changes nothing in the application, so that older checkouts know that they are behind."""
     before, after = plan.before.record, plan.after.record
-    if before and after and after.commit and after.commit != before.commit and plan.ancestry is not Ancestry.BEHIND:
+    if before and after and after.commit and after.commit != before.commit and not outdated_checkout_risks(plan):
         store = KvStore(servers)
         entry = store.get(keys.APPLICATIONS + plan.after.name)
         if entry.try_decode(ApplicationRecord) == before:
