@@ -29,22 +29,22 @@ read_copy() {
 write_copy() {
   mkdir -p "$state/sealed"
   chmod 0700 "$state"
-  chmod 0755 "$state/sealed"
   new=$file.new.$$
-  trap 'rm -f "$new" "$new".*' EXIT
+  sealed=$state/sealed/new.$$   # inherits the directory's group, which the backup agent's unit sets
+  trap 'rm -f "$new" "$new.in" "$sealed"' EXIT
   trap 'exit 129' HUP INT TERM PIPE
   if ! { cat >"$new.in" && [ "$(wc -c <"$new.in")" -eq "$2" ] &&
-    head -n 2 "$new.in" >"$new" && tail -n +3 "$new.in" >"$new.sealed"; }; then
+    head -n 2 "$new.in" >"$new" && tail -n +3 "$new.in" >"$sealed"; }; then
     echo "the cluster's state was not written completely: check the free space in $state" >&2
     exit 3
   fi
-  chmod 0644 "$new.sealed"
-  sync "$new" "$new.sealed"
+  chmod 0640 "$sealed"
+  sync "$new" "$sealed"
   exec 9<"$state"   # a lock on the directory needs no disk space
   flock 9
   [ "$(version_of "$(head -n 1 "$file" 2>/dev/null || :)")" = "$1" ] || exit 4
   mv "$new" "$file"
-  mv "$new.sealed" "$state/sealed/cluster-state"
+  mv "$sealed" "$state/sealed/cluster-state"
   sync "$state" "$state/sealed"
 }
 
@@ -54,7 +54,7 @@ main() {
   case "$2" in
     read) read_copy "$3" ;;
     write) write_copy "$3" "$4" ;;
-    delete) rm -f "$file" "$file".* "$state/sealed/cluster-state" ;;
+    delete) rm -f "$file" "$file".* "$state"/sealed/* ;;
     *) exit 64 ;;
   esac
 }
