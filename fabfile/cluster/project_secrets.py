@@ -8,17 +8,25 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 
+from nexus_agents.protocol import keys
 from nexus_agents.protocol.applications import DEFAULT_APP
 
-from ..common.errors import InputError
+from ..common.errors import HostError, InputError
 from ..config.inventory.alerts import alert_secret_names
 from ..config.inventory.dns import dns_secret_names
 from ..config.inventory.registries import inventory_uses_of_secret
 from ..config.model.cluster import Cluster
+from ..config.model.record import ApplicationRecord
 from ..config.model.secrets import ServiceSecret
+from ..config.model.service import Services
+from ..config.services.conflicts import find_identity_conflict
 from ..config.services.keys.secrets import services_by_secret
+from ..consul_client.kv import KvStore
+from ..health.queries import manager_remotes
+from ..ssh.fleet import Fleet
 from ..workspace.editing import read_config_text
 from ..workspace.services_file import SERVICES_FILE, SERVICES_FILE_HINT, load_application, load_services_file
 from ..workspace.vault.service_secrets import load_service_secrets
@@ -74,9 +82,10 @@ class ProjectSecrets:
 
 
 def load_project_secrets(cluster: Cluster, environment: str) -> ProjectSecrets:
-    """Read the project and the vault. Raises InputError only if the application or the environment cannot be determined."""
+    """Read the project and the vault. Raises InputError only if the application or the environment is not valid."""
     directory = cluster.source.parent
     application = load_application(directory, environment)
+    _require_own_name(cluster, application.name, environment)
     try:
         services, invalid_text = services_by_secret(load_services_file(cluster, environment)), ""
     except InputError:
@@ -90,6 +99,17 @@ def load_project_secrets(cluster: Cluster, environment: str) -> ProjectSecrets:
         settings={name: inventory_uses_of_secret(cluster, name) for name in settings},
         invalid_text=invalid_text,
     )
+
+
+def _require_own_name(cluster: Cluster, app: str, environment: str) -> None:
+    """Raise InputError if the name is another application's, as `shop --env api` is that of a deployed `shop-api`."""
+    if "-" not in app:
+        return
+    with Fleet(cluster) as fleet, suppress(HostError):  # secrets can be set before the first deploy, and without Consul
+        record = KvStore(manager_remotes(fleet)).read(keys.APPLICATIONS + app, ApplicationRecord)
+        deployed = Services(app=app, environment=record.environment if record else environment)
+        if errors := find_identity_conflict(Services(app=app, environment=environment), deployed):
+            raise InputError([error.render(SERVICES_FILE) for error in errors], "inv app.list shows the applications")
 
 
 def _inventory_secret_names(cluster: Cluster) -> set[str]:

@@ -132,13 +132,18 @@ def test_domain_of_another_application_is_refused(projects: dict[str, Repository
     assert "application shop" in thief.refusal("deploy", "--yes")
 
 
-def test_environment_has_its_own_secrets_data_and_domain(projects: dict[str, Repository], services_lab: Lab) -> None:
+def test_environment_has_its_own_secrets_data_and_domain(
+    projects: dict[str, Repository], services_lab: Lab, tmp_path: Path
+) -> None:
     lab, shop = services_lab, projects["shop"]
     assert "TOKEN" in shop.refusal("deploy", "--env", "staging", "--yes")
     set_token(shop, "other", "--env", "staging")
     shop.inv_ok("deploy", "--env", "staging", "--yes")
     owner = "cat /var/lib/nexus-volumes/shop-staging_data/owner"
     assert (page("staging.shop"), lab.run("w1", owner)) == (page("shop"), "shop-staging\n")
+    namesake = shop.clone(tmp_path / "namesake")
+    namesake.commit({"services.yml": {"app": "shop-staging", "cluster": ENTRY_POINTS, "services": {}}})
+    assert "the environment staging of shop" in namesake.refusal("secrets.unset", "TOKEN")
 
     lab.inv_ok("app.remove", "shop-staging", "--yes")
     assert not [name for name in services(lab) if name.startswith("shop-staging")]
