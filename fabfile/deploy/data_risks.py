@@ -19,6 +19,8 @@ from ..console.output import prompt_for_name
 from ..facts import paths
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
+from ..state.cache import read_cached_state
+from ..state.inventory import find_undeployed_edits
 from ..state.operations import is_hosts_file_behind
 from ..volumes.risks import (
     STATE_PREFIXES,
@@ -75,6 +77,16 @@ def refuse_outdated_hosts(cluster: Cluster) -> None:
         raise _refusal(risks, f"nothing was changed; {risks[0].hint}")
 
 
+def refuse_undeployed_edits(cluster: Cluster, except_host: str = "") -> None:
+    """Raise RefusedError unless hosts.yml is the deployed one. Call it before applying that file without showing a plan."""
+    refuse_outdated_hosts(cluster)
+    state = read_cached_state(cluster.state)
+    edits = find_undeployed_edits(cluster, state.inventory) if state and state.inventory else ()
+    if names := ", ".join(name for name in edits if name != except_host):
+        message = f"{cluster.source.name} has changes that are not deployed, and this command would apply them: {names}"
+        raise RefusedError(Refusal.UNDEPLOYED_EDITS, message, "undo them, or deploy them first: inv deploy")
+
+
 def fetch_spec_risks(servers: Iterable[Remote], spec: ServiceSpec, services: Services) -> tuple[DataRisk, ...]:
     """Return the risks of publishing another spec of one service. Raises RefusedError if no server responds."""
     writers = services.declared_writers()
@@ -108,13 +120,13 @@ def refuse_pending_risks(fleet: Fleet, leaving: str = "") -> None:
 
     The host `leaving` may be dead, so it is queried last.
     """
-    refuse_outdated_hosts(fleet.cluster)
     managers = sorted(fleet.cluster.hosts_with_role("manager"), key=lambda host: host.name == leaving)
     try:
         risks = _fetch_risks(fleet.select(managers), partial(with_cluster, cluster=fleet.cluster))
     except RefusedError:  # no manager responds, and the deploy checks again
-        return
+        risks = ()
     accept_risks(risks, None, yes=True)
+    refuse_undeployed_edits(fleet.cluster, leaving)
 
 
 def host_rollback_risks(plans: Iterable[HostPlan]) -> Iterator[DataRisk]:

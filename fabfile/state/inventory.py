@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import os
 from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import fields, replace
+from pathlib import Path
 from typing import Any
 
 from ..common.atomic_write import write_atomically
-from ..common.errors import HostError
+from ..common.errors import HostError, InputError
 from ..config.model.cluster import Cluster
 from ..ssh.connect import iter_hops, new_connection
 from ..ssh.host_keys.known_hosts import AUTHORITY_MARKER, known_hosts_files, load_pinned_keys
 from ..workspace.git import blob_id, read_file_history
+from ..workspace.hosts_file import load_hosts_text
 from .model import MAX_ANCESTORS, DeployedInventory, Endpoint
 
 _MATCHED_FILE = "matched-inventory"  # in the state directory: the ID of the last deployed text that the checkout has had
@@ -57,6 +60,25 @@ def is_behind(cluster: Cluster, deployed: DeployedInventory | None) -> bool:
         return False
     history = read_file_history(cluster.source)
     return blob_id(deployed.text) not in history and not {blob_id(cluster.text), *history[:1]}.isdisjoint(deployed.earlier)
+
+
+def find_undeployed_edits(cluster: Cluster, deployed: DeployedInventory) -> list[str]:
+    """Return the names of the settings and hosts in which hosts.yml differs from the deployed one.
+
+    How an operator logs in over SSH is no difference. If the deployed text is invalid here, the file's name is returned.
+    """
+    if deployed.text == cluster.text:
+        return []
+    try:
+        old = load_hosts_text(deployed.text, cluster.source, os.environ, Path.cwd())[0]
+    except InputError:
+        return [cluster.source.name]
+    settings = (item.name for item in fields(Cluster) if item.compare and item.name not in ("hosts", "ssh", "state"))
+    before, after = ({h.name: replace(h, user=None, key=None, gateway=None) for h in c.hosts} for c in (old, cluster))
+    return [
+        *(name for name in settings if getattr(old, name) != getattr(cluster, name)),
+        *(name for name in {**before, **after} if before.get(name) != after.get(name)),
+    ]
 
 
 def _known_hosts_lines(cluster: Cluster, connection: Any) -> Iterator[str]:

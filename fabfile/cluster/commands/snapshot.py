@@ -31,7 +31,7 @@ from ...consul_client.ownership import cluster_fingerprint, read_ownership, writ
 from ...consul_client.published_services import read_published_services
 from ...consul_client.snapshot_format import Snapshot, parse_snapshot
 from ...consul_client.snapshots import SavedSnapshot
-from ...deploy.data_risks import accept_risks, describe_accepted, fetch_restore_risks
+from ...deploy.data_risks import accept_risks, describe_accepted, fetch_restore_risks, refuse_undeployed_edits
 from ...deploy.plan.observe import fetch_published
 from ...deploy.progress_views import create_progress
 from ...deploy.supply import plan_published_supply, supply_hosts
@@ -197,6 +197,7 @@ def restore(
     require_hosts_file(inventory_)
     cluster = load_inventory(inventory_)
     require_current_state(cluster)  # with outdated secrets, the ACL sync would delete newer hosts' tokens
+    refuse_undeployed_edits(cluster)
     with _connect_managers(cluster) as (fleet, managers, secrets):
         old = None
         if snapshot != NO_SNAPSHOT:

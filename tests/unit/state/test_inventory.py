@@ -8,7 +8,7 @@ import pytest
 
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
-from fabfile.deploy.data_risks import fetch_deploy_risks, refuse_outdated_hosts
+from fabfile.deploy.data_risks import fetch_deploy_risks, refuse_outdated_hosts, refuse_undeployed_edits
 from fabfile.state.operations import is_hosts_file_behind, pull_state, push_inventory
 from tests.support.refusals import refused
 from tests.support.samples.plans import cluster_plan, deploy_plan
@@ -58,3 +58,15 @@ def test_edit_is_behind_until_the_history_has_the_deployed_file(site: Site) -> N
     for settings in (NEW, OLD):  # a pull, and a revert
         commit(site.operator("bo", settings=settings))
         assert not is_hosts_file_behind(edited)
+
+
+def test_command_without_a_plan_refuses_to_apply_an_edit(site: Site) -> None:
+    commented, edited = (site.operator("bo", settings=text) for text in (f"{NEW}# a comment\n", EDITED))
+    pull_state(commented)
+    refuse_undeployed_edits(commented)
+    with refused(Refusal.UNDEPLOYED_EDITS, naming="domain"):
+        refuse_undeployed_edits(edited)
+    smaller = replace(commented, hosts=commented.hosts[:-1])
+    refuse_undeployed_edits(smaller, except_host=commented.hosts[-1].name)
+    with refused(Refusal.UNDEPLOYED_EDITS, naming=commented.hosts[-1].name):
+        refuse_undeployed_edits(smaller)
