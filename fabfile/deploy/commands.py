@@ -20,6 +20,8 @@ from ..facts.diagnostics import ClockOffset
 from ..facts.model import Facts
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.queries import measure_clock_offset
+from ..state.cache import read_cached_state
+from ..state.inventory import find_undeployed_edits
 from . import plan_file
 from .data_risks import accept_risks, describe_accepted, host_rollback_risks
 from .operations import DeployRequest, apply_deploy, build_request, confirm_deploy, prepare_deploy, run_deploy
@@ -131,15 +133,19 @@ def _load_request(inventory: str, selector: str, environment: str) -> tuple[Clus
     """Request the cluster flow if the project has a hosts.yml, and the application flow if it has a services.yml.
 
     An environment, which may be a pull request's preview, never changes hosts unless `--hosts` selects them.
+    Without `--hosts` or a change to hosts.yml, a host that is down does not block the application.
     """
     if selector:
         require_hosts_file(inventory)
     cluster, services = load_with_services(inventory, environment)
+    state = read_cached_state(cluster.state)
+    skips_unreachable = not selector and state and state.inventory and not find_undeployed_edits(cluster, state.inventory)
     selector = selector or ("all" if cluster.has_hosts_file and not environment else "")
     return cluster, DeployRequest(
         command=f"deploy{f' --hosts {selector}' if selector else ''}{f' --env {environment}' if environment else ''}",
         hosts=select_hosts(cluster, selector) if selector else None,
         services=services if services.source else None,
+        required_hosts=() if skips_unreachable else None,
     )
 
 

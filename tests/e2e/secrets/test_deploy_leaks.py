@@ -100,7 +100,7 @@ def observed(fresh_lab: Lab) -> Observations:
             outputs[" ".join(args)] = result.stdout + result.stderr
         lab.run("w1", "echo '# drift' >>/etc/systemd/system/consul.service; mv /usr/bin/sha256sum /usr/bin/sha256sum.away")
         try:
-            result = lab.inv("deploy", "--yes", "--debug", new_interpreter=True)
+            result = lab.inv("deploy", "--hosts", "all", "--yes", "--debug", new_interpreter=True)
         finally:
             lab.run("w1", "mv /usr/bin/sha256sum.away /usr/bin/sha256sum")
         outputs["deploy --debug"] = result.stdout + result.stderr
