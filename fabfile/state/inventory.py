@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from base64 import b64encode
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from dataclasses import fields, replace
 from pathlib import Path
@@ -33,10 +33,21 @@ def describe_inventory(cluster: Cluster) -> DeployedInventory:
     return DeployedInventory(text=cluster.text, endpoints=endpoints, host_keys=tuple(sorted(lines)))
 
 
-def as_successor(new: DeployedInventory, old: DeployedInventory | None) -> DeployedInventory:
-    """Return `new` with the history of the inventory that it replaces."""
-    earlier = dict.fromkeys((*old.earlier, blob_id(old.text)) if old else ())
-    return replace(new, earlier=tuple(text_id for text_id in earlier if text_id != blob_id(new.text))[-MAX_ANCESTORS:])
+def as_successor(new: DeployedInventory, old: DeployedInventory | None, reached: Collection[str]) -> DeployedInventory:
+    """Return `new` with the history of the inventory that it replaces.
+
+    Only the hosts in `reached` have confirmed this machine's address and keys for them. The others keep the stored ones.
+    """
+    if old is None:
+        return new
+    kept = {name: old.endpoints[name] for name in new.endpoints if name in old.endpoints and name not in reached}
+    names = {_known_hosts_name(endpoint.hostname, endpoint.port) for endpoint in kept.values()}
+    keys = {line for line in new.host_keys if names.isdisjoint(line.split())}
+    keys |= {line for line in old.host_keys if not names.isdisjoint(line.split())}
+    earlier = (text_id for text_id in dict.fromkeys((*old.earlier, blob_id(old.text))) if text_id != blob_id(new.text))
+    return replace(
+        new, endpoints={**new.endpoints, **kept}, host_keys=tuple(sorted(keys)), earlier=tuple(earlier)[-MAX_ANCESTORS:]
+    )
 
 
 def record_match(cluster: Cluster, deployed: DeployedInventory | None) -> None:
@@ -81,9 +92,13 @@ def find_undeployed_edits(cluster: Cluster, deployed: DeployedInventory) -> list
     ]
 
 
+def _known_hosts_name(hostname: str, port: int) -> str:
+    return hostname if port == 22 else f"[{hostname}]:{port}"
+
+
 def _known_hosts_lines(cluster: Cluster, connection: Any) -> Iterator[str]:
     pinned = load_pinned_keys(connection, known_hosts_files(cluster.ssh.known_hosts, connection))
-    name = connection.host if connection.port == 22 else f"[{connection.host}]:{connection.port}"
+    name = _known_hosts_name(connection.host, connection.port)
     revoked = {blob for blob, _ in pinned.revoked}
     keys = [("", blob) for _, blob in pinned.keys or pinned.portless_keys]
     for marker, blob in (*keys, *((f"{AUTHORITY_MARKER} ", blob) for blob in pinned.authorities)):

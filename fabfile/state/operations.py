@@ -259,7 +259,8 @@ def push_inventory(cluster: Cluster, deployed: Collection[Host], *, unless_behin
         if unless_behind and is_behind(cluster, current.inventory):
             return current
         managers = tuple(sorted({*_remaining_managers(current, cluster), *joined}))
-        changed = replace(current, managers=managers, inventory=as_successor(inventory, current.inventory))
+        successor = as_successor(inventory, current.inventory, [host.name for host in deployed])
+        changed = replace(current, managers=managers, inventory=successor)
         return _with_records(changed, cluster, DEPLOY_FILES)
 
     try:

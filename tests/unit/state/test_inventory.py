@@ -9,6 +9,8 @@ import pytest
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
 from fabfile.deploy.data_risks import fetch_deploy_risks, refuse_outdated_hosts, refuse_undeployed_edits
+from fabfile.state.inventory import as_successor
+from fabfile.state.model import DeployedInventory, Endpoint
 from fabfile.state.operations import is_hosts_file_behind, pull_state, push_inventory
 from tests.support.refusals import refused
 from tests.support.samples.plans import cluster_plan, deploy_plan
@@ -70,3 +72,13 @@ def test_command_without_a_plan_refuses_to_apply_an_edit(site: Site) -> None:
     refuse_undeployed_edits(smaller, except_host=commented.hosts[-1].name)
     with refused(Refusal.UNDEPLOYED_EDITS, naming=commented.hosts[-1].name):
         refuse_undeployed_edits(smaller)
+
+
+def test_hosts_that_a_deploy_did_not_reach_keep_their_address_and_keys() -> None:
+    def inventory(w2: str, *keys: str) -> DeployedInventory:
+        endpoints = {"m1": Endpoint(hostname="a", port=22, user="ops"), "w2": Endpoint(hostname=w2, port=2222, user="ops")}
+        return DeployedInventory(text="", endpoints=endpoints, host_keys=keys)
+
+    stored = inventory("b", "[b]:2222 ssh-ed25519 B", "a ssh-ed25519 OLD")
+    successor = as_successor(inventory("unknown-alias", "a ssh-ed25519 NEW"), stored, ["m1"])
+    assert successor == inventory("b", "[b]:2222 ssh-ed25519 B", "a ssh-ed25519 NEW")
