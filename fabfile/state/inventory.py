@@ -19,7 +19,8 @@ from ..workspace.git import blob_id, read_file_history
 from ..workspace.hosts_file import load_hosts_text
 from .model import MAX_ANCESTORS, DeployedInventory, Endpoint
 
-_MATCHED_FILE = "matched-inventory"  # in the state directory: the ID of the last deployed text that the checkout has had
+# In the state directory: the ID of the last deployed text that the checkout has had, and of its committed version then.
+_MATCHED_FILE = "matched-inventory"
 
 
 def describe_inventory(cluster: Cluster) -> DeployedInventory:
@@ -52,14 +53,15 @@ def as_successor(new: DeployedInventory, old: DeployedInventory | None, reached:
 
 def record_match(cluster: Cluster, deployed: DeployedInventory | None) -> None:
     """Note that the checkout has the deployed hosts.yml, if it does. Its later edits are then not mistaken for old ones."""
-    if deployed and deployed.text == cluster.text and _read_match(cluster) != blob_id(deployed.text):
-        write_atomically(cluster.state / _MATCHED_FILE, blob_id(deployed.text).encode())
+    if deployed and deployed.text == cluster.text and _read_match(cluster)[0] != blob_id(deployed.text):
+        ids = (blob_id(deployed.text), *read_file_history(cluster.source)[:1])
+        write_atomically(cluster.state / _MATCHED_FILE, " ".join(ids).encode())
 
 
-def _read_match(cluster: Cluster) -> str:
+def _read_match(cluster: Cluster) -> tuple[str, str]:
     with suppress(OSError, ValueError):
-        return (cluster.state / _MATCHED_FILE).read_text()
-    return ""
+        return (cluster.state / _MATCHED_FILE).read_text().partition(" ")[::2]
+    return "", ""
 
 
 def is_behind(cluster: Cluster, deployed: DeployedInventory | None) -> bool:
@@ -67,9 +69,12 @@ def is_behind(cluster: Cluster, deployed: DeployedInventory | None) -> bool:
 
     Commits cannot show this: a command such as `add-worker` deploys its edit before anyone has committed it.
     """
-    if deployed is None or deployed.text == cluster.text or _read_match(cluster) == blob_id(deployed.text):
+    if deployed is None or deployed.text == cluster.text:
         return False
-    history = read_file_history(cluster.source)
+    history, (matched, committed) = read_file_history(cluster.source), _read_match(cluster)
+    has_older_commit = committed and history and committed not in history
+    if matched == blob_id(deployed.text) and not has_older_commit:
+        return False
     return blob_id(deployed.text) not in history and not {blob_id(cluster.text), *history[:1]}.isdisjoint(deployed.earlier)
 
 

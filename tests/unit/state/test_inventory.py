@@ -82,3 +82,13 @@ def test_hosts_that_a_deploy_did_not_reach_keep_their_address_and_keys() -> None
     stored = inventory("b", "[b]:2222 ssh-ed25519 B", "a ssh-ed25519 OLD")
     successor = as_successor(inventory("unknown-alias", "a ssh-ed25519 NEW"), stored, ["m1"])
     assert successor == inventory("b", "[b]:2222 ssh-ed25519 B", "a ssh-ed25519 NEW")
+
+
+def test_checkout_that_returns_to_an_older_commit_is_behind(site: Site) -> None:
+    old, new = (site.operator("bo", settings=settings) for settings in (OLD, NEW))
+    commit(old)
+    commit(new)
+    pull_state(new)
+    assert not is_hosts_file_behind(old), "an edit"
+    git(old.source.parent, "checkout", "-q", "HEAD~1")
+    assert is_hosts_file_behind(old)
