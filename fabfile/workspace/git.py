@@ -22,6 +22,9 @@ def read_commit(directory: Path, files: tuple[str, ...] = (".",)) -> Commit | No
     diff = _run_git(directory, "diff", "--quiet", "--no-ext-diff", "--no-textconv", "HEAD", "--", *files)
     shallow = _run_git(directory, "rev-parse", "--is-shallow-repository")
     is_shallow = shallow is not None and shallow.stdout.strip() == "true"
+    if is_shallow and (raw := _run_git(directory, "cat-file", "commit", "HEAD")):  # it names the missing parents
+        parents = re.findall(rf"^parent (\w{{{_ID_LENGTH}}})", raw.stdout.partition("\n\n")[0], re.MULTILINE)
+        ancestors = list(dict.fromkeys((*parents, *ancestors)))[:MAX_ANCESTORS]
     roots = None if is_shallow else _run_git(directory, "rev-list", "--first-parent", "--max-parents=0", "HEAD", "--")
     return Commit(
         id=head,
@@ -67,7 +70,13 @@ def _run_git(directory: Path, *args: str) -> subprocess.CompletedProcess[str] | 
     argv = ["git", "-C", str(directory), "-c", "core.fsmonitor=false", *args]
     try:
         return subprocess.run(
-            argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=_GIT_TIMEOUT, check=False
+            argv,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            errors="replace",
+            timeout=_GIT_TIMEOUT,
+            check=False,
         )
     except (OSError, ValueError, subprocess.SubprocessError):
         return None

@@ -107,6 +107,13 @@ def test_shallow_clones_know_the_order_of_earlier_deploys(origin: Path) -> None:
     assert head_of(origin).following(reverted) == head_of(origin)
 
 
+def test_shallow_clone_of_the_previous_commit_is_behind(origin: Path) -> None:
+    """CI may finish the job of the newer commit first."""
+    slow = clone(origin, "slow", "--depth=1")
+    commit(origin, "c")
+    assert compare(slow, head_of(clone(origin, "fast", "--depth=1"))) is Ancestry.BEHIND
+
+
 def test_nothing_is_known_without_git(origin: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     deployed = head_of(origin)
     assert compare(origin, None) is Ancestry.CURRENT
