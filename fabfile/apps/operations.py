@@ -10,7 +10,7 @@ from ..common.errors import InputError, OutdatedPlanError, RefusedError
 from ..common.formatting import quote_value
 from ..common.refusals import Refusal
 from ..config.model.application import ApplicationState, list_applications
-from ..config.model.service import Services
+from ..config.model.service import Services, writes_data
 from ..config.yaml.schema import did_you_mean
 from ..console.output import print_message
 from ..consul_client.application_lock import application_lock
@@ -58,9 +58,11 @@ def plan_removal(fleet: Fleet, name: str, *, delete_volumes: bool) -> Removal:
         raise InputError([message], "inv app.list")
     # A rename may have given one of its former names to another application's volume.
     others = {volume for app in applications.values() if app.name != name for volume in app.volumes}
-    mounted = {mount.source for spec in applications[name].specs.values() for mount in spec.volumes}
-    if not (volumes := set(applications[name].volumes) - (others - mounted)):
-        return Removal(applications[name], (), is_complete=True)
+    mounts = [mount for spec in applications[name].specs.values() for mount in spec.volumes]
+    # Data in a host path is never deleted. Once the services are gone, it is unknown whether they had any.
+    may_have_paths = not applications[name].specs or any(writes_data(mount) and not mount.is_named for mount in mounts)
+    if not (volumes := set(applications[name].volumes) - (others - {mount.source for mount in mounts})):
+        return Removal(applications[name], (), is_complete=delete_volumes or not may_have_paths)
     survey, _ = survey_volumes(fleet, Services())
     found = {(d.name, d.host): d for d in survey.directories if d.name in volumes}
     for placement in (survey.placements[volume] for volume in sorted(volumes) if volume in survey.placements):
@@ -71,7 +73,7 @@ def plan_removal(fleet: Fleet, name: str, *, delete_volumes: bool) -> Removal:
     if delete_volumes and (lost := next((d for d in found.values() if d.host in survey.unreachable), None)):
         message = f"{lost.host}, which may have {lost.name}, is unreachable; nothing was changed"
         raise RefusedError(Refusal.HOST_UNREACHABLE, message, "recover it, or omit --volumes")
-    return Removal(applications[name], tuple(found.values()), is_complete=delete_volumes or not found)
+    return Removal(applications[name], tuple(found.values()), is_complete=delete_volumes or not (found or may_have_paths))
 
 
 def remove_application(fleet: Fleet, removal: Removal) -> None:
