@@ -57,7 +57,7 @@ class Refusal(Enum):
     # Membership
     ALREADY_MEMBER = auto()
     NOTHING_TO_REPLACE = auto()
-    UNDEPLOYED_EDITS = auto()  # alive in Consul, but missing from hosts.yml
+    UNDEPLOYED_EDITS = auto()
     UNLISTED_MEMBER = auto()  # alive in Consul, but missing from hosts.yml
     UNLISTED_PRIMARY = auto()
     PRIMARY_DEMOTED = auto()

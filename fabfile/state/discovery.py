@@ -15,6 +15,7 @@ from voluptuous import Invalid
 
 from ..common.atomic_write import write_atomically
 from ..common.errors import InputError, MultipleErrors, RefusedError
+from ..common.paths import display_path
 from ..common.refusals import Refusal
 from ..config.inventory.ssh import split_gateway, validate_ssh_destination
 from ..config.model.cluster import BinarySource, Cluster, Host, SshDefaults
@@ -38,18 +39,27 @@ def find_entry_points(path: str | None, env: Mapping[str, str], cwd: Path) -> Cl
     """Return a cluster of only the listed managers, named by their addresses, or None if a hosts.yml applies.
 
     Raises:
-        InputError: The nearest services.yml has no hosts.yml next to it, and its `app` or `cluster` is invalid.
+        InputError: The nearest services.yml has no hosts.yml next to it, and its `app` or `cluster` is invalid. Or it
+            lacks `cluster`, and is inside another project.
     """
     is_configured = path or env.get("NEXUS_HOSTS")
+    nested: Path | None = None
     for source in [find_hosts_file(path, env, cwd)] if is_configured else (d / HOSTS_FILE for d in (cwd, *cwd.parents)):
-        if source.name != HOSTS_FILE or os.path.lexists(source):
+        has_hosts_file = source.name != HOSTS_FILE or os.path.lexists(source)
+        addresses = [] if has_hosts_file else [split_gateway(entry) for entry in load_application(source.parent).cluster]
+        if nested and (has_hosts_file or addresses):  # the command would change the outer project's application
+            problem = f"{display_path(nested)}: has no `cluster`, and no {HOSTS_FILE} next to it"
+            raise InputError([problem], f"add `app` and `cluster` to it, or run the command in {source.parent}")
+        if has_hosts_file:
             break
-        if addresses := [split_gateway(address) for address in load_application(source.parent).cluster]:
+        if addresses:
             hosts = tuple(
                 Host(f"{ssh}:{port}" if port else ssh, ssh, ("manager",), port, user) for user, ssh, port in addresses
             )
             ssh = SshDefaults(fallback_known_hosts=(source.with_name(KNOWN_HOSTS_FILE),))
             return Cluster("", hosts, source, Path(os.devnull), "", ssh=ssh, has_hosts_file=False)
+        if os.path.lexists(source.with_name(SERVICES_FILE)):
+            nested = source.with_name(SERVICES_FILE)
     return None
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.common.errors import MultipleErrors
+from fabfile.common.errors import InputError, MultipleErrors
 from fabfile.common.refusals import Refusal
 from fabfile.console.inputs import load_inventory
 from fabfile.state.operations import push_inventory
@@ -40,6 +40,12 @@ def test_inventory_comes_from_any_listed_manager_without_local_paths(site: Site,
     assert load_inventory(str(cluster.source)) == cluster  # as the dashboard and drills run commands
     site.down = {"m1", "m2"}
     with pytest.raises(MultipleErrors):
+        load_inventory("")
+
+
+def test_nested_project_without_a_cluster_does_not_act_on_the_outer_one(project: Path) -> None:
+    (project / "src/services.yml").write_text("app: blog\nservices: {}\n")
+    with pytest.raises(InputError, match="has no `cluster`"):
         load_inventory("")
 
 
