@@ -145,18 +145,19 @@ def apply_application(
             _require_current(fleet, servers, deploy, plan)
             with progress.running():
                 supply_hosts(fleet, servers, plan.supply, plan.secrets, progress)
+                lock.check()
                 store_service_files(servers, plan.supply.files, plan.secrets)
                 if plan.publishes:
                     refuse_unplanned_risks(servers, deploy)
                     plan = _publish(fleet, servers, plan, hosts, lock, progress)
-        _retry_failures(servers, plan)
+        _retry_failures(servers, plan, lock)
         try:
             finish_handover(fleet, servers, plan, lock)
             _wait(fleet, plan, awaited)
         except Exit:  # a failed version leaves files behind too
-            _prune(fleet, servers, plan, progress)
+            _prune(fleet, servers, plan, lock, progress)
             raise
-        _prune(fleet, servers, plan, progress)
+        _prune(fleet, servers, plan, lock, progress)
 
 
 def _servers(fleet: Fleet, plan: ApplicationPlan) -> list[Remote]:
@@ -225,7 +226,9 @@ def _record_commit(servers: Sequence[Remote], plan: ApplicationPlan) -> None:
             store.put(entry.key, after, index=entry.index)
 
 
-def _retry_failures(servers: Sequence[Remote], plan: ApplicationPlan) -> None:
+def _retry_failures(servers: Sequence[Remote], plan: ApplicationPlan, lock: ApplicationLock) -> None:
+    if plan.retries or plan.failed_releases:
+        lock.check()
     if plan.retries:
         print_message(f"{', '.join(plan.retries)}: retrying the version that failed")
         retry_rollouts(servers, plan.retries)
@@ -242,7 +245,10 @@ def _wait(fleet: Fleet, plan: ApplicationPlan, awaited: Collection[str]) -> None
         StateDirectory(fleet.cluster.state).save_verified_at(time.time())  # log lines until now belong to the deploy
 
 
-def _prune(fleet: Fleet, servers: Sequence[Remote], plan: ApplicationPlan, progress: ConsoleProgress) -> None:
+def _prune(
+    fleet: Fleet, servers: Sequence[Remote], plan: ApplicationPlan, lock: ApplicationLock, progress: ConsoleProgress
+) -> None:
+    lock.check()  # the lock's next holder may have uploaded files that it has not published yet
     prune_unused(fleet, plan.facts, plan.after.name, progress, plan.supply.sources)
     if plan.supply.files.has_files or plan.changes:  # Consul may store files that no host has
         prune_service_files(fleet, servers, plan.supply.files, fetch_published(servers), plan.secrets, progress)
