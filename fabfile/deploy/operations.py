@@ -18,6 +18,7 @@ from ..config.model.application import with_application
 from ..config.model.cluster import Cluster, Host
 from ..config.model.service import Published, Services
 from ..config.services.warnings import find_backup_warnings
+from ..console.inputs import load_inventory
 from ..console.output import confirm, print_message, print_warnings
 from ..facts.identity import read_identities
 from ..facts.managers import running_managers
@@ -73,17 +74,20 @@ class DeployRequest:
 def run_deploy(cluster: Cluster, request: DeployRequest) -> None:
     """Plan, confirm and apply a deploy. If another command gets in between, plan again and show that plan."""
     request = build_request(cluster, request)
-    with Fleet(cluster) as fleet:
-        plan = prepare_deploy(fleet, request)
-        while True:
-            confirm_deploy(fleet, plan, request)
-            try:
+    accepted: Collection[str] | None = None
+    while True:
+        try:
+            with Fleet(cluster) as fleet:
+                plan = prepare_deploy(fleet, request)
+                if accepted:  # those that have been applied in the meantime are no longer risks
+                    request = replace(request, accepted_risks={*accepted} & {risk.id for risk in plan.data_risks})
+                accepted = request.accepted_risks
+                confirm_deploy(fleet, plan, request)
                 return apply_deploy(fleet, plan, request)
-            except OutdatedPlanError as error:
-                print_message(f"{error.message}; planning again")
-            plan = prepare_deploy(fleet, request)
-            if request.accepted_risks:  # those that have been applied in the meantime are no longer risks
-                request = replace(request, accepted_risks={*request.accepted_risks} & {risk.id for risk in plan.data_risks})
+        except OutdatedPlanError as error:
+            print_message(f"{error.message}; planning again")
+        if not cluster.has_hosts_file:
+            cluster = load_inventory(str(cluster.source))
 
 
 def build_request(cluster: Cluster, request: DeployRequest) -> DeployRequest:
@@ -131,6 +135,8 @@ def _prepare_application(
         hint = "inv status" if facts else "deploy its hosts first: inv deploy --hosts all"
         raise RefusedError(Refusal.NO_LEADER, f"cannot deploy {services.app} to cluster {cluster.name}: {problem}", hint)
     if unlisted := sorted(published.hosts.hosts.keys() - {host.name for host in cluster.hosts}):
+        if not cluster.has_hosts_file and load_inventory(str(cluster.source)).hosts != cluster.hosts:
+            raise OutdatedPlanError("the hosts")  # they were added while this command waited for the cluster lock
         message = f"the cluster has hosts that {cluster.source.name} does not list: {', '.join(unlisted)}"
         raise RefusedError(
             Refusal.UNLISTED_MEMBER, message, "update the checkout, or deploy the hosts: inv deploy --hosts all"
