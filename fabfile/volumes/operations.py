@@ -13,6 +13,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 
 from ..common.errors import HostError, NexusError, RefusedError, parsing_host_data
 from ..common.formatting import format_file_timestamp
@@ -66,9 +67,19 @@ class VolumeContext:
     def placements(self) -> PlacementStore:
         return PlacementStore(self.servers)
 
-    def locked(self) -> AbstractContextManager[lock.ClusterLock]:
-        """Hold the cluster lock. Never wait, because the deploy that holds a lock may start using the volume."""
-        return lock.cluster_lock(self.servers, self.command, self.report, wait=lock.Wait.NEVER)
+    @contextmanager
+    def locked(self, name: str) -> Iterator[lock.ClusterLock]:
+        """Hold the cluster lock, after any running application deploys.
+
+        Raises:
+            RefusedError: Another service has started to use the volume `name` since the survey.
+        """
+        with lock.cluster_lock(self.servers, self.command, self.report) as holder:
+            desired = self.kv_store.read(keys.DESIRED_SERVICES, DesiredServices)
+            if _mounted_by(desired.services.values() if desired else (), name) - _mounted_by(self.survey.specs, name):
+                problem = f"{name}: another process has changed its services"
+                raise RefusedError(Refusal.CONCURRENT_CHANGE, problem, "run the same command again")
+            yield holder
 
     @contextmanager
     def quiesce(self, placement: Placement) -> Iterator[tuple[Placement, str]]:
@@ -77,7 +88,7 @@ class VolumeContext:
         A host that is dead or no longer in hosts.yml is not contacted.
         """
         with (
-            self.locked() as holder,
+            self.locked(placement.name) as holder,
             self.hold(placement, holder, wait=placement.host in self.survey.free) as held,
         ):
             yield held, holder.id
@@ -90,6 +101,10 @@ class VolumeContext:
 
     def users(self, name: str) -> VolumeUsers:
         return VolumeUsers(self.survey.services(name), self.survey.stop_timeout(name))
+
+
+def _mounted_by(specs: Iterable[ServiceSpec], volume: str) -> set[str]:
+    return {spec.name for spec in specs if any(mount.source == volume for mount in spec.volumes)}
 
 
 def require_safe_layout(context: VolumeContext, name: str, host: str, change: VolumeChange) -> None:
@@ -146,7 +161,7 @@ def move_volume(context: VolumeContext, placement: Placement, host: str) -> None
 def adopt_volume(context: VolumeContext, placement: Placement, host: str) -> Placement:
     """Place the volume on a host that already has its data. Raises RefusedError if another copy is in use."""
     others = [d.host for d in context.survey.directories if d.name == placement.name and d.host != host]
-    with context.locked():
+    with context.locked(placement.name):
         for other in others:
             if usage := find_volume_users(context.fleet[other], placement.name, context.survey.services(placement.name)):
                 raise RefusedError(
@@ -160,7 +175,7 @@ def adopt_volume(context: VolumeContext, placement: Placement, host: str) -> Pla
 def clean_up_interrupted(context: VolumeContext, placement: Placement) -> bool:
     """Clean up after an interrupted command, leaving the volume on its recorded host. Return whether that was needed."""
     stale_hosts = [d.host for d in context.survey.directories if d.name == placement.name and d.host != placement.host]
-    with context.locked():
+    with context.locked(placement.name):
         held = (
             context.placements.write(placement, placement.host, None)
             if not placement.index
@@ -178,7 +193,7 @@ def clean_up_interrupted(context: VolumeContext, placement: Placement) -> bool:
 def remove_volume(context: VolumeContext, directory: VolumeDirectory, placement: Placement | None) -> None:
     """Delete the directory, and the placement if one is given. Raises RefusedError if the volume is still in use."""
     if placement and directory.host not in context.survey.free:  # the host has been removed from the cluster
-        with context.locked():
+        with context.locked(directory.name):
             context.placements.delete_data_markers(directory.name)
             context.placements.delete(placement)
         return
@@ -189,7 +204,7 @@ def remove_volume(context: VolumeContext, directory: VolumeDirectory, placement:
             Refusal.VOLUME_IN_USE, f"{directory.name} is in use on {directory.host}: {usage}", "inv volume.list"
         )
     if placement is None:
-        with context.locked():
+        with context.locked(directory.name):
             run_volume_script(remote, "drop", directory.name)
             context.placements.delete_data_markers(directory.name, directory.host)
         return

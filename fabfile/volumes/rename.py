@@ -56,7 +56,7 @@ def renaming(context: VolumeContext, plan: Rename) -> Iterator[float | None]:
         HostError: A step failed. The same command resumes.
     """
     old, stopped_at = plan.source.name, None
-    with context.locked():
+    with context.locked(old):
         # The operator confirmed without the lock.
         survey = replace(context.survey, placements=context.placements.all())
         current = plan_rename(survey, _read_records(context, old, plan.new), old=old, new=plan.new, command=context.command)

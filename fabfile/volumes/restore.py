@@ -151,7 +151,7 @@ def restore_volume(context: VolumeContext, restore: Restore, content: Iterable[b
         HostError: A step failed. The volume has either all of its previous data or all of the backup.
     """
     name, target = restore.placement.name, context.fleet[restore.host]
-    with context.locked() as holder:
+    with context.locked(name) as holder:
         # The operator confirmed without the lock, and staging can take hours.
         if (context.placements.get(name) or Placement(name, "")).index != restore.placement.index:
             message = f"{name}: another process has changed its placement"
