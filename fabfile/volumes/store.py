@@ -15,6 +15,7 @@ from nexus_agents.protocol import keys
 from ..common.errors import HostError, MultipleErrors, RefusedError, parsing_host_data
 from ..common.formatting import sanitize_line
 from ..common.refusals import Refusal
+from ..config.model.application import deployed_services, with_undeployed
 from ..config.model.service import Published, Services
 from ..consul_client.api import member_liveness, query_first_server
 from ..consul_client.kv import KvStore
@@ -96,7 +97,9 @@ def survey_volumes(
         published = None
     if published is None and not read_only:
         raise HostError("cluster", "no manager reports the running services", "inv status; volume.backup --live needs none")
-    specs = (*(published or Published()).services.values(), *(service.spec() for service in services))
+    deployed = deployed_services(published or Published())
+    undeployed = (service for service in with_undeployed(deployed, services) if service not in deployed)
+    specs = (*(published or Published()).services.values(), *(service.spec() for service in undeployed))
 
     def list_directories(remote: Remote) -> tuple[int, list[VolumeDirectory]]:
         lines = run_volume_script(remote, "list", *(colocated_volumes(specs, name) if name else ()), repeat=True)

@@ -166,5 +166,17 @@ def _rebuild_route(route: Route) -> ServiceRoute:
 
 
 def with_undeployed(deployed: Services, configured: Iterable[Service]) -> Services:
-    """Add a checkout's services. They take precedence, so that a volume can be restored before they are deployed."""
-    return Services(tuple({service.name: service for service in (*deployed, *configured)}.values()))
+    """Add the services of a checkout that are needed to restore a volume before they are deployed.
+
+    A deployed service is replaced only by one with a new volume or a first `restore`, because the checkout may be outdated.
+    """
+    services = {service.name: service for service in deployed}
+    mounted = {mount.source for service in deployed for mount in service.volumes}
+    for service in configured:
+        old, has_new_volume = (
+            services.get(service.name),
+            any(m.is_named and m.source not in mounted for m in service.volumes),
+        )
+        if old is None or has_new_volume or (service.restore and not old.restore):
+            services[service.name] = service
+    return Services(tuple(services.values()))
