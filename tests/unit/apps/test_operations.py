@@ -61,3 +61,10 @@ def test_secrets_of_an_undeployed_preview_can_be_removed(monkeypatch: pytest.Mon
     for name, delete_volumes in (("shop-pr-1", False), ("shop-pr-2", True)):
         with pytest.raises(InputError, match="application not found"):
             operations.plan_removal(fleet, name, delete_volumes=delete_volumes)
+
+
+@pytest.mark.parametrize(("mount", "is_complete"), [("/srv/db:/data", False), ("/etc/ssl:/etc/ssl:ro", True)])
+def test_data_in_a_host_path_keeps_the_secrets(monkeypatch: pytest.MonkeyPatch, mount: str, is_complete: bool) -> None:
+    published = published_applications(parse_application("shop", db={"image": "db:1", "volumes": [mount]}))
+    monkeypatch.setattr(operations, "fetch_published_services", lambda _: published)
+    assert operations.plan_removal(Mock(cluster=CLUSTER), "shop", delete_volumes=False).is_complete is is_complete
