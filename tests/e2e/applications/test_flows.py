@@ -243,7 +243,8 @@ def test_new_worker_gets_the_running_version_without_a_checkout(
             env={"NEXUS_CACHE": str(cache)},
         )
     finally:
-        shutil.copy(hosts.inventory, lab.inventory)
+        for name in ("hosts.yml", "known_hosts"):
+            shutil.copy(tmp_path / name, lab.inventory.with_name(name))
     assert published(lab) == before
     projects["blog"].inv_ok("service.scale", "web", "4", "--yes")
     assert "w3" in service_hosts(lab, "blog_web")
