@@ -24,14 +24,9 @@ VERSION_PREFIXES = (keys.ASSIGNMENTS, keys.ROLLOUTS, keys.PREVIOUS_VERSIONS, key
 
 
 def needed_specs(servers: Iterable[Remote]) -> tuple[ServiceSpec, ...] | None:
-    """Return one spec per needed version, or None if they are unknown."""
-    versions = read_service_versions(servers)
+    """Read one spec per needed version. Returns None if they are unknown; nothing may be removed then."""
+    versions = parse_service_versions(read_key_trees(servers, (keys.DESIRED_SERVICES, *VERSION_PREFIXES)) or {})
     return versions.specs if versions else None
-
-
-def read_service_versions(servers: Iterable[Remote]) -> ServiceVersions | None:
-    """Read the needed versions in one transaction. Returns None if they are unknown; nothing may be removed then."""
-    return parse_service_versions(read_key_trees(servers, (keys.DESIRED_SERVICES, *VERSION_PREFIXES)) or {})
 
 
 def read_key_trees(servers: Iterable[Remote], prefixes: Iterable[str]) -> dict[str, bytes] | None:

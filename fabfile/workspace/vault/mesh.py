@@ -46,9 +46,3 @@ def add_missing_nodes(nodes: Mapping[str, MeshNode], cluster: Cluster) -> dict[s
 def without_keys(nodes: Mapping[str, MeshNode], is_revoked: Callable[[str], bool]) -> dict[str, MeshNode]:
     """Remove the keys of the hosts whose name satisfies `is_revoked`. Their subnets stay reserved."""
     return {name: MeshNode(node.subnet) if is_revoked(name) else node for name, node in nodes.items()}
-
-
-def without_duplicate_subnets(nodes: Mapping[str, MeshNode], shared: Mapping[str, MeshNode]) -> dict[str, MeshNode]:
-    """Drop the nodes whose subnet belongs to another host in `shared`, after two operators each added a host."""
-    owners = {node.subnet: name for name, node in shared.items() if nodes.get(name) == node}
-    return {name: node for name, node in nodes.items() if owners.get(node.subnet, name) == name}

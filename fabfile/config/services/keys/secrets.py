@@ -9,7 +9,7 @@ The load balancers use secrets too: basic authentication passwords and TLS priva
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from voluptuous import Invalid, MultipleInvalid, Schema
@@ -262,13 +262,10 @@ def _unset_secret_message(name: str) -> str:
     return f"the secret {quote_value(name)} is not set"
 
 
-def services_by_secret(services: Services, names: Collection[str] = ()) -> dict[str, tuple[str, ...]]:
-    """Return the services that use each secret, sorted by secret name.
-
-    The result has every secret that a service refers to, whether or not it is set, and the additional `names`.
-    """
+def services_by_secret(services: Services) -> dict[str, tuple[str, ...]]:
+    """Return the services that use each secret, whether or not it is set, sorted by secret name."""
     used = {name for service in services for name in all_secret_names(service)}
-    return {n: tuple(s.short_name for s in services if n in all_secret_names(s)) for n in sorted({*names, *used})}
+    return {n: tuple(s.short_name for s in services if n in all_secret_names(s)) for n in sorted(used)}
 
 
 SECRET_KEYS = (

@@ -83,6 +83,6 @@ def test_multiline_secret_is_refused_as_variable() -> None:
     check_service_secrets(parse_web(secret_files=["KEY"]), make_secrets(KEY="a\nb"))
 
 
-def test_services_by_secret_includes_unused_and_unset_secrets() -> None:
+def test_services_by_secret_includes_unset_secrets() -> None:
     services = parse_web(secrets={"X": "DB"}, secret_files=["KEY"])
-    assert services_by_secret(services, ["DB", "OLD"]) == {"DB": ("web",), "KEY": ("web",), "OLD": ()}
+    assert services_by_secret(services) == {"DB": ("web",), "KEY": ("web",)}
