@@ -201,7 +201,7 @@ def _publish(
         guard_existing_backups(servers, plan.after.policies, plan.secrets, partial(progress.notice, "backups"))
     with_docker = [host for host in workers if plan.facts[host.name].docker == "ready" or host.name in installed]
     if any(spec.assets for spec in plan.after.specs.values()):
-        extract_assets(fleet, services, with_docker, fetch_published(servers), progress)
+        extract_assets(fleet, services, with_docker, fetch_published(servers) or Published(), progress)
     for subject, changes in (("services", plan.changes), ("backups", plan.backup_changes)):
         for change in changes:
             progress.step(subject, change)

@@ -43,12 +43,11 @@ _ROUTE_KEYS = {
 }
 
 
-def diff_services(published: Published | None, services: Services) -> tuple[str, ...]:
+def diff_services(published: Published, services: Services) -> tuple[str, ...]:
     """Return one line per change that publishing would make: `+ web`, `~ api (new version)`, `- old`.
 
-    `published` is None if the state of the cluster is unknown. The other applications in it are ignored.
+    The other applications in `published` are ignored.
     """
-    published = published or Published()
     deployed = application_in(published, services.app)
     before, after = deployed.specs, desired_services(services).services
     changed = {name for name, spec in after.items() if name not in before or before[name].revision != spec.revision}

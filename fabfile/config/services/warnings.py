@@ -102,9 +102,8 @@ def find_anonymous_volume_warnings(services: Services, declared: Mapping[str, It
     return tuple(warnings)
 
 
-def find_reported_volume_warnings(services: Services, published: Published | None) -> tuple[str, ...]:
+def find_reported_volume_warnings(services: Services, published: Published) -> tuple[str, ...]:
     """Return anonymous volume warnings for the images that are already deployed, based on the workers' reports."""
-    published = published or Published()
     deployed, reported = published.services, published.anonymous_volumes
     unchanged = {s.name for s in services if s.image and s.name in deployed and deployed[s.name].image == s.image}
     return find_anonymous_volume_warnings(services, {name: reported[name] for name in unchanged & reported.keys()})
@@ -302,11 +301,11 @@ def _limit_warnings(service: Service) -> KeyWarnings:
         )
 
 
-def find_volume_owner_warnings(services: Services, published: Published | None) -> Iterator[str]:
+def find_volume_owner_warnings(services: Services, published: Published) -> Iterator[str]:
     """Warn about each named volume that gets a new writing user, because a deploy never changes file ownership."""
     source = services.source.name if services.source else "services.yml"
     previous_writers: dict[str, set[str]] = {}
-    for deployed in (published or Published()).services.values():
+    for deployed in published.services.values():
         for volume in _writable_volumes(deployed):
             previous_writers.setdefault(volume, set()).add(_effective_user(deployed))
     for service in services:

@@ -176,7 +176,7 @@ def _run_images_script(remote: Remote, verb: str, *args: str) -> list[str]:
 
 
 def extract_assets(
-    fleet: Fleet, services: Services, hosts: Collection[Host], published: Published | None, progress: ProgressListener
+    fleet: Fleet, services: Services, hosts: Collection[Host], published: Published, progress: ProgressListener
 ) -> None:
     """Extract the assets of new versions on all eligible workers before those versions are published.
 

@@ -110,12 +110,11 @@ def with_source_digests(
     )
 
 
-def with_rolled_back_versions(services: Services, published: Published | None) -> Services:
+def with_rolled_back_versions(services: Services, published: Published) -> Services:
     """Keep each rolled-back service at its previous version while services.yml still specifies the reverted one."""
-    specs = _published_specs(published)
 
     def apply_rollback(service: Service) -> Service:
-        spec = specs.get(service.name)
+        spec = published.services.get(service.name)
         reverted = spec.rolled_back_from if spec else None
         return (
             replace(service, rollback_spec=spec)
@@ -169,10 +168,10 @@ def has_unneeded_sources(
 
 
 def missing_sources(
-    services: Services, host: Host, existing: frozenset[str], published: Published | None
+    services: Services, host: Host, existing: frozenset[str], published: Published
 ) -> tuple[SourceUpload, ...]:
     """Return the desired sources and static files that the host may need and lacks. `existing` has the paths that it has."""
-    needed, published = [], published or Published()
+    needed = []
     for service in services:
         current, spec = published.services.get(service.name), service.spec()
         desired = sources_of([replace(spec, static_sha256=service.static_sha256 or "")])
@@ -181,10 +180,6 @@ def missing_sources(
             if host.has_role("loadbalancer") if source.kind == "static" else can_run_on(spec, host, published.volume_hosts):
                 needed.append(replace(source, active_sha256=active.get(source.kind, "")))
     return tuple(upload for upload in needed if upload.path not in existing)
-
-
-def _published_specs(published: Published | None) -> Mapping[str, ServiceSpec]:
-    return published.services if published else {}
 
 
 def parse_local_image(reference: str, inspected: Any, app: str = DEFAULT_APP) -> LocalImage:
@@ -269,11 +264,10 @@ def _release_image_key(service: Service) -> str:
 
 
 def eligible_hosts(
-    spec: ServiceSpec, hosts: Iterable[Host], facts: Mapping[str, Facts], published: Published | None
+    spec: ServiceSpec, hosts: Iterable[Host], facts: Mapping[str, Facts], published: Published
 ) -> tuple[str, ...]:
     """Return the reachable hosts that can run the service. `published` provides the volume placements."""
-    placements = (published or Published()).volume_hosts
-    return tuple(host.name for host in hosts if host.name in facts and can_run_on(spec, host, placements))
+    return tuple(host.name for host in hosts if host.name in facts and can_run_on(spec, host, published.volume_hosts))
 
 
 def check_image_arch(image: LocalImage, service: Service, architectures: Collection[str]) -> None:
@@ -322,7 +316,7 @@ class ImageAssets:
 
 
 def assets_to_extract(
-    services: Services, hosts: Collection[Host], published: Published | None
+    services: Services, hosts: Collection[Host], published: Published
 ) -> dict[str, tuple[ImageAssets, ...]]:
     """Return the assets to extract on each host, for the services whose version is about to change.
 
@@ -330,7 +324,6 @@ def assets_to_extract(
     has loaded one of their pages yet.
     """
     by_host: dict[str, tuple[ImageAssets, ...]] = {}
-    published = published or Published()
     for service in services:
         spec = service.spec()
         current, directory = published.services.get(service.name), spec.assets

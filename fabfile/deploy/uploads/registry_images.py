@@ -36,7 +36,7 @@ def with_registry_architectures(
     fleet: Fleet,
     services: Services,
     facts: Mapping[str, Facts],
-    published: Published | None,
+    published: Published,
     report: Reporter,
     docker_installs: Collection[str] = (),
 ) -> Services:
@@ -47,7 +47,6 @@ def with_registry_architectures(
     Args:
         docker_installs: The hosts that have received Docker since the probe.
     """
-    published = published or Published()
     specs = (*(published.needed or ()), *published.services.values(), *services)
     pulled = {image for s in services for image in images_of(s) if not image.startswith(f"{LOCAL_IMAGE_REGISTRY}/")}
     known = {image: builds for spec in specs for image, builds in spec.variants.items() if image in pulled}

@@ -56,7 +56,7 @@ def plan_replication(
     specs: Collection[ServiceSpec],
     hosts: Collection[Host],
     facts: Mapping[str, Facts],
-    published: Published | None,
+    published: Published,
 ) -> ReplicationPlan:
     """Plan how `hosts` get these published versions. Changes no host.
 
@@ -64,18 +64,17 @@ def plan_replication(
         hosts: The hosts to supply. Those without `facts` are skipped, and those without Docker lack every image.
         facts: Those of all reachable hosts, each of which is a possible origin.
     """
-    published = published or Published()
     return _plan(fleet, list_needs(specs, fleet.cluster.hosts, facts, published, published.services), hosts, facts)
 
 
 def plan_earlier_versions(
-    fleet: Fleet, services: Services, hosts: Collection[Host], facts: Mapping[str, Facts], published: Published | None
+    fleet: Fleet, services: Services, hosts: Collection[Host], facts: Mapping[str, Facts], published: Published
 ) -> ReplicationPlan:
     """Like `plan_replication`, for the published versions of services that are being deployed.
 
     Their new labels select the hosts. The images and sources that the deploy itself uploads are omitted.
     """
-    published, store = published or Published(), SourceStore(cache_dir(os.environ))
+    store = SourceStore(cache_dir(os.environ))
     desired = {service.name: service.spec() for service in services}
     images = {image for service in services for image in images_of(service)}
     sources = {source.path for source in sources_of(desired.values())}

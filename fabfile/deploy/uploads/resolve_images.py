@@ -28,7 +28,7 @@ def resolve_service_images(
     services: Services,
     selected: Collection[Host],
     facts: Mapping[str, Facts],
-    published: Published | None,
+    published: Published,
     report: Reporter,
 ) -> tuple[Services, ImagePlan]:
     """Build local images and pin the tags of the others. Changes no host.
@@ -57,8 +57,8 @@ def resolve_after_docker_install(
     """
     if not docker_installs:
         return services
-    services, _ = pin_tags(fleet, services, facts, None, report, docker_installs)
-    return with_registry_architectures(fleet, services, facts, None, report, docker_installs)
+    services, _ = pin_tags(fleet, services, facts, Published(), report, docker_installs)
+    return with_registry_architectures(fleet, services, facts, Published(), report, docker_installs)
 
 
 def _resolve_local_images(
@@ -66,7 +66,7 @@ def _resolve_local_images(
     services: Services,
     selected: Collection[Host],
     facts: Mapping[str, Facts],
-    published: Published | None,
+    published: Published,
     report: Reporter,
 ) -> tuple[Services, ImagePlan]:
     local = model.services_with_local_images(services)
@@ -80,7 +80,7 @@ def _resolve_local_images(
 
     def architectures(service: Service) -> Collection[str]:
         """Without a reachable worker, keep the published architectures, so that the version stays the same."""
-        current = (published or Published()).services.get(service.name.partition(".")[0], service)
+        current = published.services.get(service.name.partition(".")[0], service)
         return {arch for name in workers(service.spec()) if (arch := facts[name].arch)} or current.architectures
 
     directory = (services.source or cluster.source).parent
@@ -114,7 +114,7 @@ def _plan_transfers(
     builder: ImageBuilder,
     required: Mapping[str, Collection[str]],
     facts: Mapping[str, Facts],
-    published: Published | None,
+    published: Published,
 ) -> ImagePlan:
     """Decide where each host gets the images that it lacks. `required` has the image names of each host."""
     missing = find_missing_images(fleet, required, facts)

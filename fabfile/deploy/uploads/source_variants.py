@@ -24,7 +24,7 @@ def build_source_variants(
     cluster: Cluster,
     services: Services,
     facts: Mapping[str, Facts],
-    published: Published | None,
+    published: Published,
     report: Reporter,
 ) -> Services:
     """Return the services with the version, builds and architectures of each such source.
@@ -39,7 +39,6 @@ def build_source_variants(
     if services.source is None:
         return services
     packer, entries = SourcePacker(cluster, services.source, report), list(services)
-    published = published or Published()
     known = published_variants(published)
     for index, service in enumerate(entries):
         if not service.has_source_variants:

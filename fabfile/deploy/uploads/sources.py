@@ -41,7 +41,7 @@ _UPLOAD_LIMIT = CommandLimits(idle_timeout=1800, total_timeout=7200, max_output_
 
 
 def plan_source_uploads(
-    services: Services, hosts: Collection[Host], facts: Mapping[str, Facts], published: Published | None
+    services: Services, hosts: Collection[Host], facts: Mapping[str, Facts], published: Published
 ) -> dict[str, tuple[SourceUpload, ...]]:
     """Return the sources to upload to each host from the local cache.
 

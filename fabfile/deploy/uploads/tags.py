@@ -48,7 +48,7 @@ def pin_tags(
     fleet: Fleet,
     services: Services,
     facts: Mapping[str, Facts],
-    published: Published | None,
+    published: Published,
     report: Reporter,
     docker_installs: Collection[str] = (),
 ) -> tuple[Services, tuple[str, ...]]:
@@ -73,7 +73,7 @@ def pin_tags(
             entries.append(service)
             continue
         workers += [name for name in hosts if name in docker_installs]
-        deployed = _deployed_pin(service, (published or Published()).services)
+        deployed = _deployed_pin(service, published.services)
         pin = resolver.resolve(service, deployed, workers)
         entries.append(replace(service, image=pin.image, image_ids=pin.ids))
         if not (workers or deployed):

@@ -20,9 +20,8 @@ Builds = Mapping[str, str]  # architecture -> the ID of its build, which ends in
 Variants = Mapping[str, Builds]  # by the name that the builds have on the workers
 
 
-def published_variants(published: Published | None) -> dict[str, Builds]:
+def published_variants(published: Published) -> dict[str, Builds]:
     """Return the builds of every image in use, those of the desired versions first."""
-    published = published or Published()
     known: dict[str, Builds] = {}
     for spec in (*published.services.values(), *(published.needed or ())):
         for name in () if spec.unverified else (*images_of(spec), *spec.variants):

@@ -55,15 +55,13 @@ def test_empty_file_removes_all_services_of_its_application() -> None:
     assert sorted(diff_services(published, services())) == ["- api", "- web"]
 
 
-@pytest.mark.parametrize("published", [None, Published()])
-def test_all_services_are_new_if_none_are_published(published: Published | None) -> None:
-    """The same applies if no manager responds. The order is that of the file."""
-    assert diff_services(published, services(WEB, API)) == ("+ web", "+ api")
+def test_all_services_are_new_if_none_are_published() -> None:
+    """The order is that of the file."""
+    assert diff_services(Published(), services(WEB, API)) == ("+ web", "+ api")
 
 
-@pytest.mark.parametrize("published", [None, Published()])
-def test_empty_file_and_empty_cluster_have_no_diff(published: Published | None) -> None:
-    assert diff_services(published, services()) == ()
+def test_empty_file_and_empty_cluster_have_no_diff() -> None:
+    assert diff_services(Published(), services()) == ()
 
 
 @pytest.mark.parametrize(
@@ -187,7 +185,7 @@ def test_diff_has_one_line_per_changed_service(before: Services, after: Services
 @given(SERVICES, SERVICES)
 def test_diff_is_empty_after_publishing(before: Services, after: Services) -> None:
     assert diff_services(published_applications(after), after) == ()
-    assert diff_services(None, before) == tuple(f"+ {s.name}" for s in before)
+    assert diff_services(Published(), before) == tuple(f"+ {s.name}" for s in before)
 
 
 def read(values: dict[str, Any], status: int = 200) -> Published | None:

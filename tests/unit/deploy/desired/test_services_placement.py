@@ -50,4 +50,4 @@ def test_volume_host_gets_source_and_image() -> None:
     assert missing_sources(services, host, frozenset(), Published(volume_hosts={"data": "w2"})) == ()
     service, facts = parse_services(DB, Path("services.yml")).service("db"), {"w1": bare_facts()}
     assert eligible_hosts(service, [host], facts, published) == ("w1",)
-    assert eligible_hosts(service, [host], facts, None) == ()
+    assert eligible_hosts(service, [host], facts, Published()) == ()

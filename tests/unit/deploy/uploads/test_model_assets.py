@@ -18,7 +18,7 @@ OLD, NEW = ImageAssets("web", "x:1", "/a"), ImageAssets("web", "x:2", "/a")
 def planned_assets(image: str, before: dict[str, Any] | None, extra_fields: str = "") -> dict[str, tuple[ImageAssets, ...]]:
     """Plan the extraction. `before` has the fields of the published spec, or is None for a new service."""
     text = f"services: {{web: {{image: '{image}', port: 8080, assets: /a{extra_fields}}}, other: [run]}}"
-    published = Published(services={"web": make_spec(**before)}) if before else None
+    published = Published(services={"web": make_spec(**before)}) if before else Published()
     return assets_to_extract(parser.parse_services(text, Path("services.yml")), HOSTS, published)
 
 

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from fabfile.common.refusals import Refusal
+from fabfile.config.model.service import Published
 from fabfile.config.services import parser
 from fabfile.deploy.uploads import model as uploads_model
 from tests.support.refusals import refused
@@ -53,7 +54,7 @@ def test_image_for_other_architecture_is_refused() -> None:
     image = uploads_model.parse_local_image("app", inspected(Architecture="arm64"))
     service = parser.parse_services("services: {web: {image: app, local: true}}", Path("services.yml")).entries[0]
     facts = {"w1": bare_facts(), "mw1": bare_facts(machine="aarch64")}
-    assert uploads_model.eligible_hosts(service, CLUSTER.hosts, facts, None) == ("w1", "mw1")
+    assert uploads_model.eligible_hosts(service, CLUSTER.hosts, facts, Published()) == ("w1", "mw1")
     uploads_model.check_image_arch(image, service, ("amd64", "arm64"))
     with refused(Refusal.ARCHITECTURE_MISMATCH, naming=("app", "web", "arm64", "amd64")):
         uploads_model.check_image_arch(image, service, ("amd64",))

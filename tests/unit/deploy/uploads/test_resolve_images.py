@@ -71,7 +71,7 @@ class DockerPair:
         services = parser.parse_services(f"services: {{web: {{{fields}}}}}", self.local / "services.yml")
         host_facts = {"m1": bare_facts(**{"docker": "ready", **facts})}
         return resolve_service_images(
-            self.fleet, services, self.fleet.cluster.hosts, host_facts, published, self.messages.append
+            self.fleet, services, self.fleet.cluster.hosts, host_facts, published or Published(), self.messages.append
         )
 
 

@@ -41,7 +41,10 @@ class Project:
     def build(self, *workers: str, fields: str = PER_ARCH, after: Services | None = None) -> Services:
         (self.path / "services.yml").write_text(f"services: {{web: {{{fields}}}}}\n")
         cluster = replace(CLUSTER, source=self.path / "hosts.yml", state=self.path / ".nexus/prod")
-        published, report = Published(services=desired_services(after).services) if after else None, self.messages.append
+        published, report = (
+            Published(services=desired_services(after).services) if after else Published(),
+            self.messages.append,
+        )
         services = build_and_pack_sources(cluster, load_services_file(cluster), report)
         facts = {name: self.facts[name] for name in workers}
         return build_source_variants(replace(cluster, hosts=self.hosts), services, facts, published, report)
@@ -49,7 +52,7 @@ class Project:
     def uploaded(self, services: Services) -> dict[str, bytes]:
         """Return the program that each worker would receive."""
         store, programs = SourceStore(self.path / "cache"), {}
-        for host, [upload] in plan_source_uploads(services, self.hosts, self.facts, None).items():
+        for host, [upload] in plan_source_uploads(services, self.hosts, self.facts, Published()).items():
             assert upload.path == f"web/{services.service('web').source_sha256}"
             assert upload.checksum in stored_checksums(services)
             [entry] = map(parse_record, split_records(store.manifest(upload.checksum)))

@@ -216,4 +216,4 @@ def test_anonymous_image_volume_produces_warning() -> None:
     )
     assert find_reported_volume_warnings(parse_wiki(), published) == (warning,)
     assert find_reported_volume_warnings(parse_wiki(image="wiki:2"), published) == ()
-    assert find_reported_volume_warnings(parse_wiki(), None) == ()
+    assert find_reported_volume_warnings(parse_wiki(), Published()) == ()
