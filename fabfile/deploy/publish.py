@@ -111,7 +111,7 @@ def _read_served_routes(fleet: Fleet) -> list[Route]:
 def with_served_routes(published: Published, served: Iterable[Route]) -> Published:
     """Complete a lost or corrupt route table from the load balancers, so that the other applications keep their routes."""
     owners = {**published.unreadable, **{name: spec.app for name, spec in published.services.items()}}
-    routes = (*(route for route in served if owners.get(route.service) == route.app), *(published.routes or ()))
+    routes = (*(route for route in served if owners.get(route.service) == route.app), *published.routes)
     return replace(published, routes=tuple({(route.domain, route.path): route for route in routes}.values()))
 
 
@@ -128,7 +128,7 @@ def plan_writes(
     specs = {**{name: {"app": app} for name, app in merged.unreadable.items()}, **to_data(merged.services)}
     values: dict[str, object] = {
         keys.DESIRED_SERVICES: {"services": specs},
-        keys.ROUTES: RouteTable(routes=merged.routes or ()),
+        keys.ROUTES: RouteTable(routes=merged.routes),
     }
     size = len(encode(values))
     if size > MAX_DESIRED_SERVICES_BYTES and size > len(encode([published.services, published.routes])):

@@ -235,7 +235,7 @@ def _specs_and_domains(
     if published is not None and not published.unreadable:
         rollouts = {service.name: service.rollout for service in health.consul.services_health.services}
         specs = {name: running_spec(spec, rollouts.get(name)) for name, spec in published.services.items()}
-        return specs, _route_domains(published.routes or ())
+        return specs, _route_domains(published.routes)
     configured = list(services)
     return {s.name: s.spec() for s in configured}, _route_domains([route for s in configured for route in s.route_entries()])
 

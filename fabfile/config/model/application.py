@@ -62,7 +62,7 @@ def application_in(published: Published, name: str) -> ApplicationState:
     return ApplicationState(
         name=name,
         specs={service: spec for service, spec in published.services.items() if spec.app == name},
-        routes=tuple(route for route in published.routes or () if route.app == name),
+        routes=tuple(route for route in published.routes if route.app == name),
         policies={volume: policy for volume, policy in policies.items() if policy.app == name},
         record=published.records.get(name),
         unreadable=tuple(service for service, app in published.unreadable.items() if app == name),
@@ -80,7 +80,7 @@ def without_application(published: Published, name: str) -> Published:
     return replace(
         published,
         services={service: spec for service, spec in published.services.items() if spec.app != name},
-        routes=tuple(route for route in published.routes or () if route.app != name),
+        routes=tuple(route for route in published.routes if route.app != name),
         unreadable={service: app for service, app in published.unreadable.items() if app != name},
     )
 
@@ -88,7 +88,7 @@ def without_application(published: Published, name: str) -> Published:
 def with_application(published: Published, application: ApplicationState) -> Published:
     """Return the specs and routes once `application` has replaced its previous part."""
     others = without_application(published, application.name)
-    routes = sorted((*(others.routes or ()), *application.routes), key=lambda route: (route.domain, route.path))
+    routes = sorted((*others.routes, *application.routes), key=lambda route: (route.domain, route.path))
     return replace(
         others,
         services={**others.services, **application.specs},

@@ -283,7 +283,7 @@ class Published:
     """The services that a running cluster has stored. `Published()` means that nothing was ever published."""
 
     services: Mapping[str, ServiceSpec] = field(default_factory=dict)
-    routes: tuple[Route, ...] | None = None  # None if they were not read
+    routes: tuple[Route, ...] = ()
     volume_hosts: Mapping[str, str] = field(default_factory=dict)  # volume -> the host that has its data
     anonymous_volumes: Mapping[str, tuple[str, ...]] = field(default_factory=dict)  # service -> paths in its container
     hosts: DesiredHosts | None = field(default=None, compare=False)  # read with the same request; None if missing

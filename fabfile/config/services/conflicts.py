@@ -33,7 +33,7 @@ def find_conflicts(services: Services, published: Published, volume_owners: Mapp
     """
     others = [spec for spec in published.services.values() if spec.app != services.app]
     # A service whose spec is unreadable still serves its routes.
-    routes = [route for route in published.routes or () if route.app != services.app]
+    routes = [route for route in published.routes if route.app != services.app]
     all_routes = (*routes, *(route for service in services for route in service.all_routes))
     complete = {domain for route in all_routes if route.path == "/" for domain in route.domains}
     volumes = {volume: app for volume, app in volume_owners.items() if app != services.app}

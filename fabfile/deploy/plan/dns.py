@@ -36,7 +36,7 @@ def diff_records(cluster: Cluster, published: Published, planned: Published) -> 
         if old_addresses and not addresses:
             yield "! the records are no longer updated, and keep their last addresses"
         return
-    old_routes, routes = published.routes or (), planned.routes or ()
+    old_routes, routes = published.routes, planned.routes
     before, managed = route_domains(old_routes) if old_addresses else [], route_domains(routes, cluster.dns.zones)
     for domain in route_domains(routes):
         if domain not in managed:

@@ -127,7 +127,7 @@ def fetch_adoptions(servers: Sequence[Remote], cluster: Cluster, planned: Publis
         health = fetch_services_health(servers)
     except HostError:
         return ()
-    return tuple(describe_adoptions(health, dns, route_domains(planned.routes or (), dns.zones)))
+    return tuple(describe_adoptions(health, dns, route_domains(planned.routes, dns.zones)))
 
 
 def fetch_acl_drift(fleet: Fleet, facts: Mapping[str, Facts]) -> tuple[str, ...] | None:

@@ -120,7 +120,7 @@ class FileNeeds:
     def of(cls, published: Published, services: Services | None = None) -> FileNeeds:
         """Return the needs of `services` once they are published, or by default those of all published services."""
         desired = published.services if services is None else {service.name: service.spec() for service in services}
-        routes = published.routes or () if services is None else desired_routes(services).routes
+        routes = published.routes if services is None else desired_routes(services).routes
 
         def of_desired(specs: Iterable[ServiceSpec]) -> tuple[ServiceSpec, ...]:
             # An unverified spec comes from a worker's disk, which could name the files of any version.

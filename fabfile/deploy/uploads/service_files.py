@@ -77,7 +77,7 @@ def prune_service_files(
         published: The cluster's services with their routes and versions, read after publishing and under the lock.
             Nothing is removed if they are unknown.
     """
-    if published is None or published.versions is None or published.routes is None or published.unreadable:
+    if published is None or published.versions is None or published.unreadable:
         return
     needs, unneeded = FileNeeds.of(published), {}
     for name, present in plan.present.items():

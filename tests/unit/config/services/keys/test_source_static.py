@@ -74,7 +74,8 @@ def test_new_static_files_appear_in_diff_but_keep_revision() -> None:
     services = parse(f"{STATIC}, command: run, port: 1")
     one, two = (with_source_digests(services, {}, {"web": version * 64}) for version in "ab")
     assert one.service("web").revision == two.service("web").revision == services.service("web").revision
-    assert diff_services(as_published(one), two) == ("~ web (new static files); changed: static",)
+    lines = diff_services(as_published(one, routes=desired_routes(one).routes), two)
+    assert lines == ("~ web (new static files); changed: static", "~ route a.example/ of web: static changed")
     assert desired_routes(two).routes[0].static_sha256 == "b" * 64
     before, now = one.service("web").spec(), two.service("web").spec()
     assert (version_digest(before), with_current_settings(before, now).static_sha256) == (version_digest(now), "b" * 64)
