@@ -34,7 +34,7 @@ WATCH_PERIOD = 5.0  # seconds for which the command watches a new version that s
 class _Observer:
     """The latest reading of a wait, and the failures seen so far. Arguments are as for `wait_for_services`."""
 
-    def __init__(self, names: set[str] | None, new: Sequence[Service], updated: Collection[str]) -> None:
+    def __init__(self, names: set[str], new: Sequence[Service], updated: Collection[str]) -> None:
         self._names, self._updated = names, updated
         self.crashes = CrashDetector(names, {service.name for service in new})
         self.health = ServicesHealth()
@@ -45,7 +45,7 @@ class _Observer:
 
     @property
     def services(self) -> list[ServiceHealth]:
-        return [s for s in self.health.services if self._names is None or s.name in self._names]
+        return [s for s in self.health.services if s.name in self._names]
 
     def in_state(self, *states: RolloutState) -> dict[str, Rollout]:
         """Return this command's rollouts that are in one of the states, by service."""
@@ -68,7 +68,7 @@ class _Observer:
 def wait_for_services(
     fleet: Fleet,
     services: Services,
-    names: set[str] | None = None,
+    names: set[str],
     new: Sequence[Service] = (),
     updated: Collection[str] = (),
     *,
@@ -77,7 +77,7 @@ def wait_for_services(
     """Wait until the services are ready. After a revert, that is when the previous version serves again.
 
     Args:
-        names: The services to wait for. None means all.
+        names: The services to wait for.
         new: The services that are new to the cluster.
         updated: The services of which this command rolls out a version. Other reverted services count as ready.
         allow_postponed: Whether a service that is not in `updated` may keep its old version behind a reverted dependency.
@@ -85,7 +85,7 @@ def wait_for_services(
     Raises:
         Exit: With code 1 on timeout, if a version failed, or if a ready instance crashed, even if it is ready again.
     """
-    changed = [s for s in services if names is None or s.name in names]
+    changed = [s for s in services if s.name in names]
     desired, observer = {s.name for s in changed}, _Observer(names, new, updated)
     seconds = health_wait.SERVICE_READY_TIMEOUT + startup_allowance(changed, len(fleet.cluster.hosts_with_role("worker")))
     seconds += max((s.drain_timeout for s in changed if s.name in updated), default=0)  # stop-first drains before it starts
@@ -118,7 +118,7 @@ def wait_for_services(
     raise Exit(code=1)
 
 
-def _converge(fleet: Fleet, names: set[str] | None, seconds: float, desired: set[str], observer: _Observer) -> bool:
+def _converge(fleet: Fleet, names: set[str], seconds: float, desired: set[str], observer: _Observer) -> bool:
     """Wait and show the progress. Unless the services converge, the latest progress stays on the screen."""
     is_ready, latest = False, ""
 

@@ -326,8 +326,8 @@ class CrashDetector:
     Restarts before an instance is ready do not count: many programs exit until their database accepts connections.
     """
 
-    def __init__(self, names: Collection[str] | None, new: Collection[str]) -> None:
-        """Watch the services in `names`, or all if it is None. `new` lists those that did not exist before the change."""
+    def __init__(self, names: Collection[str], new: Collection[str]) -> None:
+        """Watch the services in `names`. `new` lists those that did not exist before the change."""
         self._names, self._new = names, new
         self._counts: dict[tuple[str, str], int] = {}
         self._has_baseline = False
@@ -335,7 +335,7 @@ class CrashDetector:
 
     def observe(self, health: ServicesHealth) -> None:
         """Compare a reading with the previous one. Restarts in the first reading count only for new services."""
-        watched = (s for s in health.services if self._names is None or s.name in self._names)
+        watched = (s for s in health.services if s.name in self._names)
         current = {(s.name, i.place): i.restarts for s in watched for i in s.instances if i.current}
         for key, restarts in current.items():
             has_baseline = self._has_baseline or key[0] in self._new

@@ -79,7 +79,6 @@ def wait_until_converged(
     is_current: Callable[[ServicesHealth], bool],
     observe: Callable[[ServicesHealth], None] = lambda _: None,
     *,
-    routed: bool = True,
     progress: Callable[[str], None] | None = None,
 ) -> bool:
     """Wait until the services have converged, and the routers and balancers of all live hosts lead to them.
@@ -91,7 +90,6 @@ def wait_until_converged(
         report: Called with a line of text whenever the progress changes.
         is_current: Returns whether a reading already reflects the latest services.yml.
         observe: Called with each reading.
-        routed: False skips the wait for the routers and balancers.
         progress: If given, it receives the progress, and `report` receives only problems.
 
     Returns:
@@ -108,7 +106,7 @@ def wait_until_converged(
         services = [s for s in health.services if names is None or s.name in names]
         is_converged = is_current(health) and all(s.is_converged for s in services)
         converged = (converged or (time.monotonic(), health.network.version)) if is_converged else None
-        pending = _pending_routing(health, services, converged[1]) if converged and routed else ""
+        pending = _pending_routing(health, services, converged[1]) if converged else ""
         waited = time.monotonic() - converged[0] if converged else 0.0
         text = _summarize_progress(services)
         if pending and waited > _ROUTING_NOTICE_DELAY:

@@ -27,6 +27,7 @@ from tests.support.samples.plans import application_plan
 from tests.unit.health.test_services import checks, kv, report, spec
 
 SERVICES = parse_services('{"services": {"web": {"command": "a"}, "slow": {"command": "b"}}}', Path("services.yml"))
+ALL = {"web", "slow"}
 
 
 def web(unplanned: int = 0, count: int = 0, current: bool = True) -> InstanceHealth:
@@ -48,7 +49,7 @@ def wait(
 
     monkeypatch.setattr(health_wait, "POLL_INTERVAL", 0)
     monkeypatch.setattr(health_wait, "fetch_services_health", read)
-    wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), SERVICES, names, [s for s in SERVICES if s.name == new])
+    wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), SERVICES, names or ALL, [s for s in SERVICES if s.name == new])
 
 
 def test_wait_ignores_a_service_that_another_command_removes(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -116,7 +117,7 @@ def test_timeout_names_the_service_and_a_useful_rollback(
     monkeypatch.setattr(health_wait, "fetch_services_health", lambda _: health)
     monkeypatch.setattr(deploy_wait, "can_roll_back", lambda *_: has_previous)
     with pytest.raises(Exit):
-        wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), SERVICES)
+        wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), SERVICES, ALL)
     output = capsys.readouterr().err
     assert "error: not all services are ready: web\n" in output
     assert "inv service.logs web\n" in output
@@ -142,7 +143,9 @@ def follow(monkeypatch: pytest.MonkeyPatch, readings: dict[int, ServicesHealth],
     )
     worker = Mock(run=lambda argv, **_: Mock(stdout=f"output of {argv[-2]} {argv[-1]}\x1b[2J\n".encode()))
     try:
-        wait_for_services(Mock(cluster=SIX_HOSTS, remotes={"w1": worker}, select=lambda _: []), SERVICES, updated={updated})
+        wait_for_services(
+            Mock(cluster=SIX_HOSTS, remotes={"w1": worker}, select=lambda _: []), SERVICES, ALL, updated={updated}
+        )
     except Exit as error:
         return error.code, sum(pauses)
     return 0, sum(pauses)
@@ -208,7 +211,7 @@ def test_revert_names_the_services_that_keep_the_same_code(
     monkeypatch.setattr(health_wait, "fetch_services_health", lambda _: reading("reverted", "r1"))
     monkeypatch.setattr(deploy_wait, "can_roll_back", lambda *_: True)
     with pytest.raises(Exit):
-        wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), services, updated={"web", "slow"})
+        wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), services, ALL, updated={"web", "slow"})
     output = capsys.readouterr().err
     assert ("warning: slow" in output, "inv service.rollback slow" in output) == (warns, warns)
     assert "`release`" not in output

@@ -152,7 +152,6 @@ def serve(monkeypatch: pytest.MonkeyPatch, *readings: ServicesHealth) -> Mock:
 def test_wait_needs_routing(monkeypatch: pytest.MonkeyPatch, changes: dict[str, Any], awaited: str) -> None:
     messages: list[str] = []
     serve(monkeypatch, read(changes))
-    assert wait.wait_until_converged(Mock(), None, 60, lambda _: None, lambda _: True, routed=False)
     assert not wait.wait_until_converged(Mock(), None, 60, messages.append, lambda _: True)
     assert awaited in messages[-1]
     serve(monkeypatch, read(changes), read())
