@@ -18,7 +18,7 @@ from ..workspace.hosts_file import load_hosts_file
 from ..workspace.services_file import load_project, load_services_file
 from ..workspace.state import restrict_permissions
 from .audit_hooks import set_audited_cluster
-from .output import print_message
+from .output import print_warnings
 
 
 def load_inventory(path: str | None, warn: bool = True) -> Cluster:
@@ -54,17 +54,14 @@ def require_hosts_file(path: str | None) -> None:
 def _discover(entry_points: Cluster) -> Cluster:
     cluster, warnings = discover_cluster(entry_points, os.environ, Path.cwd())
     set_audited_cluster(cluster)
-    for warning in warnings:
-        print_message(f"warning: {warning}")
+    print_warnings(warnings)
     return cluster
 
 
 def _prepare_cluster(cluster: Cluster, warnings: Sequence[str]) -> Cluster:
     set_audited_cluster(cluster)
-    for warning in (*restrict_permissions(cluster.state), *warnings):
-        print_message(f"warning: {warning}")
-    for warning in pull_state(cluster):
-        print_message(f"warning: {warning}")
+    print_warnings(restrict_permissions(cluster.state), warnings)
+    print_warnings(pull_state(cluster))
     return cluster
 
 

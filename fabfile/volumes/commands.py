@@ -23,7 +23,7 @@ from ..config.model.service import Services
 from ..console.command import command
 from ..console.inputs import load_inventory
 from ..console.names import resolve_volume
-from ..console.output import confirm, confirm_by_name, print_errors, print_json, print_message, print_table
+from ..console.output import confirm, confirm_by_name, print_errors, print_json, print_message, print_table, print_warnings
 from ..consul_client.published_services import read_deployed_services
 from ..health.backups import BACKUP_COLUMNS, backup_problems, backup_rows, volume_backups_json
 from ..health.capacity import check_change_fits
@@ -405,8 +405,7 @@ def _run_restore(context: VolumeContext, plan: Restore, yes: bool, content: Iter
         print_message(f"{name}: {plan.backup.describe(time.time())}")
     if not plan.is_in_place:
         print_message(describe_loss(survey, plan.placement, plan.backup))
-        for warning in plan.warnings:
-            print_message(f"warning: {warning}")
+        print_warnings(plan.warnings)
         is_serving = has_current_data(survey, name) and plan.placement.hold is None
         downtime = f" {_downtime_note(survey.services(name))}." if is_serving else ""
         confirm(f"Restore {name} on {plan.host}?{downtime}", yes)

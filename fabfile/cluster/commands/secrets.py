@@ -32,7 +32,7 @@ from ...config.yaml.validators import validate_variable_name
 from ...console.audit_hooks import record_change_start
 from ...console.command import command
 from ...console.inputs import load_inventory, require_hosts_file
-from ...console.output import confirm, print_json, print_message, print_table
+from ...console.output import confirm, print_json, print_message, print_table, print_warnings
 from ...deploy.data_risks import refuse_pending_risks
 from ...deploy.operations import DeployRequest, run_deploy
 from ...ssh.fleet import Fleet
@@ -144,8 +144,7 @@ def import_(
     cluster, path = load_inventory(inventory_), Path(file)
     if key := read_recovery_key(path):
         files, warnings = download_state(cluster, key, os.environ)
-        for warning in warnings:
-            print_message(f"warning: {warning}")
+        print_warnings(warnings)
         backup_directory = import_files(files, path, cluster.state, replace)
     else:
         backup_directory = import_state(path, cluster.state, _read_passphrase(passphrase_file), replace)

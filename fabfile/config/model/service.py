@@ -258,6 +258,11 @@ class Services:
     def __len__(self) -> int:
         return len(self.entries)
 
+    @property
+    def file_name(self) -> str:
+        """The name of the file, for messages."""
+        return self.source.name if self.source else "services.yml"
+
     def service(self, name: str) -> Service:
         """Return the service with this name. Raises KeyError if it does not exist."""
         for service in self.entries:

@@ -36,9 +36,8 @@ _MAX_USER_NAME_LENGTH = 31
 
 def find_service_warnings(services: Services, cluster: Cluster) -> tuple[str, ...]:
     """Return the warnings in file order, each formatted as `services.yml:LINE: services.NAME.KEY: …`."""
-    source = services.source.name if services.source else "services.yml"
     return tuple(
-        service.error_at(key, message).render(source)
+        service.error_at(key, message).render(services.file_name)
         for service in services
         for key, message in (
             *_service_warnings(service, cluster),
@@ -51,16 +50,14 @@ def find_service_warnings(services: Services, cluster: Cluster) -> tuple[str, ..
 
 def find_backup_warnings(services: Services, cluster: Cluster, volume_hosts: Mapping[str, str]) -> tuple[str, ...]:
     """Warn once about each volume whose data would not survive its host. `volume_hosts` has the current placements."""
-    source = services.source.name if services.source else "services.yml"
     declared = {volume: service for service in services for volume in service.volume_backups}
     users = {volume: s for s in reversed(services.entries) if not s.replicas.all for volume in s.pinned_volumes}
-    return tuple(
-        service.error_at(service.volume_key(volume), f"the volume {short_name(service.app, volume)} {problem}").render(
-            source
-        )
+    warnings = (
+        service.error_at(service.volume_key(volume), f"the volume {short_name(service.app, volume)} {problem}")
         for volume, service in sorted((users | declared).items())
         for problem in _backup_problems(volume, service, cluster, volume_hosts.get(volume))
     )
+    return tuple(warning.render(services.file_name) for warning in warnings)
 
 
 def _backup_problems(volume: str, service: Service, cluster: Cluster, host: str | None) -> Iterator[str]:
@@ -85,7 +82,6 @@ def find_anonymous_volume_warnings(services: Services, declared: Mapping[str, It
     Args:
         declared: The directories that each service's image declares as volumes, by service name.
     """
-    source = services.source.name if services.source else "services.yml"
     warnings = []
     for service in services:
         mounted = {*service.mount_targets, service.source_target}
@@ -98,7 +94,7 @@ def find_anonymous_volume_warnings(services: Services, declared: Mapping[str, It
             f"the image stores data in {', '.join(directories)}, which is lost on every restart; to keep it, set volumes: "
             f"[{service.short_name}:{directories[0]}]; to discard it, set tmpfs: [{directories[0]}]"
         )
-        warnings.append(service.error_at(("image",), message).render(source))
+        warnings.append(service.error_at(("image",), message).render(services.file_name))
     return tuple(warnings)
 
 
@@ -303,7 +299,6 @@ def _limit_warnings(service: Service) -> KeyWarnings:
 
 def find_volume_owner_warnings(services: Services, published: Published) -> Iterator[str]:
     """Warn about each named volume that gets a new writing user, because a deploy never changes file ownership."""
-    source = services.source.name if services.source else "services.yml"
     previous_writers: dict[str, set[str]] = {}
     for deployed in published.services.values():
         for volume in _writable_volumes(deployed):
@@ -321,7 +316,7 @@ def find_volume_owner_warnings(services: Services, published: Published) -> Iter
                 f"{user} may be unable to write to it; set `user` to the previous owner, or after the deploy run this "
                 f"on the volume's host: chown -R {owner} /var/lib/nexus-volumes/{volume}/"
             )
-            yield service.error_at(("volumes",), message).render(source)
+            yield service.error_at(("volumes",), message).render(services.file_name)
 
 
 def _writable_volumes(spec: ServiceSpec) -> set[str]:

@@ -35,13 +35,13 @@ from .model import ApplicationPlan, Supply
 
 def check_conflicts(services: Services, published: Published) -> None:
     """Raise InputError if another application has a name, a domain, a port or data that these services need."""
-    file = services.source.name if services.source else ""
     owners = {volume: application.name for application in list_applications(published) for volume in application.volumes}
     record = published.records.get(services.app)
     deployed = Services(app=services.app, environment=record.environment) if record else services
     if errors := find_identity_conflict(services, deployed) or find_conflicts(services, published, owners):
         raise InputError(
-            [error.render(file) for error in errors], "nothing was changed; inv app.list shows the applications"
+            [error.render(services.file_name) for error in errors],
+            "nothing was changed; inv app.list shows the applications",
         )
 
 

@@ -86,7 +86,6 @@ def check_docker_installable(hosts: Collection[str], facts: Mapping[str, Facts])
 
 def check_ssh_port_conflicts(cluster: Cluster, services: Services, facts: Mapping[str, Facts]) -> None:
     """Raise InputError if a service uses the SSH port of a host that can run it. Whichever started second would fail."""
-    source = services.source.name if services.source else ""
     errors = [
         service.error_at((key,), f"{number} is the SSH port of {host.name}")
         for service in services
@@ -96,7 +95,7 @@ def check_ssh_port_conflicts(cluster: Cluster, services: Services, facts: Mappin
         if number == facts[host.name].ssh_port
     ]
     if errors:
-        raise InputError([error.render(source) for error in errors], "choose another port; nothing was changed")
+        raise InputError([error.render(services.file_name) for error in errors], "choose another port; nothing was changed")
 
 
 def check_admin_access(cluster: Cluster, facts: Mapping[str, Facts], addresses: Mapping[str, HostAddress]) -> None:

@@ -148,5 +148,4 @@ def _wildcards_without_certificate(service: Service) -> Iterator[tuple[KeyPath, 
 
 
 def _format_error(services: Services, service: Service, path: KeyPath, message: str) -> str:
-    source = services.source.name if services.source else "services.yml"
-    return service.error_at(path, message).render(source)
+    return service.error_at(path, message).render(services.file_name)

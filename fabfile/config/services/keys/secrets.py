@@ -227,11 +227,10 @@ def check_service_secrets(services: Services, secrets: Secrets | None) -> None:
     errors, unset = [], dict[str, None]()
     for service in services:
         values = secrets.app_values(service.app) if secrets else {}
-        source = services.source.name if services.source else "services.yml"
         problems: list[tuple[KeyPath, str]] = [((key,), message) for key, message in _find_secret_errors(service, values)]
         problems += [(("env", name), message) for name, message in find_secret_env_errors(service.secret_env, values)]
         for path, message in problems:
-            errors.append(service.error_at(path, message).render(source))
+            errors.append(service.error_at(path, message).render(services.file_name))
         unset |= dict.fromkeys(name for name in all_secret_names(service) if name not in values)
     if errors:
         option = f" --env {services.environment}" if services.environment else ""
