@@ -11,7 +11,7 @@ from ..common.formatting import quote_value
 from ..common.refusals import Refusal
 from ..config.model.application import ApplicationState, list_applications
 from ..config.model.service import Services, writes_data
-from ..config.yaml.schema import did_you_mean
+from ..config.yaml.schema import with_suggestion
 from ..console.output import print_message
 from ..consul_client.application_lock import application_lock
 from ..consul_client.kv import Delete, KvStore
@@ -54,7 +54,7 @@ def plan_removal(fleet: Fleet, name: str, *, delete_volumes: bool) -> Removal:
     if name not in applications:
         if delete_volumes and load_service_secrets(fleet.cluster, name).values:  # its first deploy failed, or never ran
             return Removal(ApplicationState(name=name), (), is_complete=True)
-        message = "; ".join(filter(None, (f"{quote_value(name)}: application not found", did_you_mean(name, applications))))
+        message = with_suggestion(f"{quote_value(name)}: application not found", name, applications)
         raise InputError([message], "inv app.list")
     # A rename may have given one of its former names to another application's volume.
     others = {volume for app in applications.values() if app.name != name for volume in app.volumes}

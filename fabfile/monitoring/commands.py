@@ -18,7 +18,7 @@ from ..common.paths import display_path
 from ..common.refusals import Refusal
 from ..config.inventory.alerts import RULE_NAMES
 from ..config.model.cluster import Cluster
-from ..config.yaml.schema import did_you_mean
+from ..config.yaml.schema import with_suggestion
 from ..console.audit_hooks import record_change_start
 from ..console.command import command
 from ..console.inputs import load_inventory, select_hosts
@@ -145,7 +145,7 @@ def silence(
     """Silence alerts for a period of time. Alerts that are still open afterwards are sent then."""
     seconds = parse_duration_option(for_, "inv alerts.silence --for 30m")
     if rule and rule not in RULE_NAMES:
-        message = "; ".join(filter(None, (f"--rule {quote_value(rule)}: unknown rule", did_you_mean(rule, RULE_NAMES))))
+        message = with_suggestion(f"--rule {quote_value(rule)}: unknown rule", rule, RULE_NAMES)
         raise InputError([message], f"the rules are {', '.join(RULE_NAMES)}")
     cluster = _require_alerts(load_inventory(inventory_))
     if host:

@@ -17,7 +17,7 @@ from ..config.model.application import ApplicationState, application_in
 from ..config.model.cluster import Cluster
 from ..config.services.keys.files import maintenance_page_error
 from ..config.services.keys.replicas import MAX_REPLICAS
-from ..config.yaml.schema import did_you_mean
+from ..config.yaml.schema import with_suggestion
 from ..console.output import print_message
 from ..consul_client.application_lock import application_lock
 from ..consul_client.kv import Put
@@ -33,8 +33,7 @@ def fetch_owner(fleet: Fleet, service: str) -> ApplicationState:
     require_state_present(fleet)
     published = fetch_published_services(manager_remotes(fleet))
     if service not in published.services:
-        suggestion = did_you_mean(service, list(published.services))
-        message = "; ".join(filter(None, (f"{service}: service not found in the cluster", suggestion)))
+        message = with_suggestion(f"{service}: service not found in the cluster", service, published.services)
         raise InputError([message], "inv service.list; a new service needs inv deploy first")
     return application_in(published, published.services[service].app)
 

@@ -19,7 +19,7 @@ from ..common.errors import HostError, InputError, MultipleErrors
 from ..common.formatting import join_truncated, pluralize, quote_value
 from ..config.model.application import ApplicationState
 from ..config.model.cluster import Cluster
-from ..config.yaml.schema import did_you_mean
+from ..config.yaml.schema import with_suggestion
 from ..console.attach import AttachedTerminal, run_attached
 from ..console.audit_hooks import record_change_start
 from ..console.command import command
@@ -106,8 +106,8 @@ def deploy(
         raise InputError([f"{SERVICES_FILE} not found next to {cluster.source.name}"], "create one: inv init")
     awaited = tuple(service.name for service in services if name in ("", service.name, service.short_name))
     if name and not awaited:
-        suggestion = did_you_mean(name, [service.short_name for service in services])
-        raise InputError(["; ".join(filter(None, (f"{name} is not in {SERVICES_FILE}", suggestion)))], "inv service.list")
+        message = with_suggestion(f"{name} is not in {SERVICES_FILE}", name, [service.short_name for service in services])
+        raise InputError([message], "inv service.list")
     request = DeployRequest(
         command=f"service.deploy{f' --name {name}' if name else ''}",
         services=services,

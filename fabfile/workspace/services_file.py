@@ -126,6 +126,10 @@ def set_replicas(path: Path, name: str, count: int) -> FileEdit:
 
 
 def _service(services: Services, name: str) -> Service:
+    """Return the service with this short name. Raises InputError if the file has none."""
+    if name not in (known := [service.short_name for service in services]):
+        problem = f"{services.file_name}: services.{quote_value(name)}: service not found"
+        raise InputError([schema.with_suggestion(problem, name, known)], "inv service.list")
     return services.service(qualified_name(services.app, name))
 
 
@@ -134,9 +138,6 @@ def _set_replicas_checked(old: str, before: Services, path: Path, name: str, cou
     location = f"{path.name}: services.{quote_value(name)}"
     if not 0 <= count <= MAX_REPLICAS:
         raise InputError([f"{location}.replicas: {count} is out of range (0-{MAX_REPLICAS})"])
-    if name not in {service.short_name for service in before}:
-        suggestion = schema.did_you_mean(name, [service.short_name for service in before])
-        raise InputError([f"{location}: service not found" + (f"; {suggestion}" if suggestion else "")], "inv service.list")
     if _service(before, name).replicas == (desired := Replicas(min=count, max=count)):
         return old
     bom, body = split_bom(old)
@@ -208,12 +209,6 @@ def set_maintenance(path: Path, name: str, on: bool, page: str = "") -> FileEdit
     def change(old: str) -> tuple[str, UndoCheck]:
         before = parse_services_text(old, path)
         location = f"{path.name}: services.{quote_value(name)}"
-        known = [service.short_name for service in before]
-        if name not in known:
-            suggestion = schema.did_you_mean(name, known)
-            raise InputError(
-                [f"{location}: service not found" + (f"; {suggestion}" if suggestion else "")], "inv service.list"
-            )
         previous = _service(before, name).maintenance
         new = (
             old

@@ -27,7 +27,7 @@ from ...config.model.cluster import Cluster
 from ...config.model.secrets import scoped_secret_name
 from ...config.model.service import Services
 from ...config.services.keys.secrets import MAX_SECRET_BYTES, decode_secret
-from ...config.yaml.schema import did_you_mean
+from ...config.yaml.schema import with_suggestion
 from ...config.yaml.validators import validate_variable_name
 from ...console.audit_hooks import record_change_start
 from ...console.command import command
@@ -61,9 +61,7 @@ def rotate(
     """Rotate the gossip key, ACL tokens, certificates or mesh keys of the running cluster. Safe to re-run if interrupted."""
     if kind not in ROTATION_KINDS:
         problem = f"KIND {quote_value(kind)}: must be one of {', '.join(ROTATION_KINDS)}"
-        raise InputError(
-            ["; ".join(filter(None, (problem, did_you_mean(kind, ROTATION_KINDS))))], "inv --help secrets.rotate"
-        )
+        raise InputError([with_suggestion(problem, kind, ROTATION_KINDS)], "inv --help secrets.rotate")
     require_hosts_file(inventory_)
     cluster = load_inventory(inventory_)
     # The deploy checks these again, but a failure there would leave the rotation half finished.
@@ -240,8 +238,7 @@ def unset(c: Context, name: str, env: str = "", inventory_: str = "", debug: boo
     with _audited_change(cluster, f"remove the secret {scoped_secret_name(project.app, name)}"):
         was_set = unset_secret(cluster, name, project.app, vault=ClusterVault(cluster))
     if not was_set:
-        problem = f"{quote_value(name)} is not set"
-        raise InputError(["; ".join(filter(None, (problem, did_you_mean(name, project.own))))], "inv secrets.list")
+        raise InputError([with_suggestion(f"{quote_value(name)} is not set", name, project.own)], "inv secrets.list")
     print_message(f"{name}: removed. Deploys remove it from the workers once no revert or rollback needs it.")
 
 

@@ -21,7 +21,7 @@ from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster
 from ...config.model.secrets import Secrets
 from ...config.model.service import Published
-from ...config.yaml.schema import did_you_mean
+from ...config.yaml.schema import with_suggestion
 from ...console.command import command
 from ...console.inputs import load_inventory, require_hosts_file
 from ...console.options import parse_comma_list
@@ -174,11 +174,9 @@ def _fetch_snapshot(cluster: Cluster, managers: list[Remote], secrets: Secrets, 
     remote_snapshots, _ = snapshots.list_remote_snapshots(managers)
     host = next((saved.host for saved in remote_snapshots if saved.name == name), None)
     if host is None:
-        suggestion = did_you_mean(name, sorted(local_names | {saved.name for saved in remote_snapshots}))
-        raise InputError(
-            ["; ".join(filter(None, (f"{quote_value(name)}: file or snapshot not found", suggestion)))],
-            "inv snapshot.list",
-        )
+        known = sorted(local_names | {saved.name for saved in remote_snapshots})
+        problem = f"{quote_value(name)}: file or snapshot not found"
+        raise InputError([with_suggestion(problem, name, known)], "inv snapshot.list")
     remote = next(remote for remote in managers if remote.host.name == host)
     return snapshots.encrypt_snapshot(secrets, snapshots.download_snapshot(remote, name))
 

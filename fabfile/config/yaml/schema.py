@@ -113,6 +113,11 @@ def did_you_mean(word: str, known: Iterable[str], prefix: str = "") -> str:
     return f"did you mean {' or '.join(closest)}?" if best >= 0.5 else ""
 
 
+def with_suggestion(problem: str, word: str, known: Iterable[str]) -> str:
+    """Return `problem`, followed by `; did you mean port?` if a known name is similar to `word`."""
+    return "; ".join(filter(None, (problem, did_you_mean(word, known))))
+
+
 def validate_document(schema: Schema, document: YamlDocument) -> tuple[Any, list[ValidationError]]:
     """Return the normalized value (None if there are errors) and all errors."""
     try:
