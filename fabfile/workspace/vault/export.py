@@ -53,12 +53,7 @@ def export_state(directory: Path, passphrase: str) -> bytes:
     with state.locked():
         files = {name: (directory / name).read_bytes() for name in _EXPORTED_FILES if os.path.lexists(directory / name)}
     validate_state_files(files, state)
-    return encrypt_export(directory.name, files, passphrase)
-
-
-def encrypt_export(cluster: str, files: Mapping[str, bytes], passphrase: str) -> bytes:
-    """Encrypt a cluster's state files, given by name, with a passphrase."""
-    content = {"cluster": cluster, "files": {name: text.decode() for name, text in files.items()}}
+    content = {"cluster": directory.name, "files": {name: text.decode() for name, text in files.items()}}
     encrypted: bytes = age.encrypt(json.dumps(content).encode(), passphrase)
     return encrypted
 
