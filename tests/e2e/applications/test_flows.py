@@ -218,6 +218,43 @@ def test_deploys_of_one_application_queue_beside_a_broken_one(projects: dict[str
     broken.inv_ok("service.stop", "crash", "--yes")
 
 
+def test_deploy_that_loses_its_lock_after_publishing_prunes_nothing(
+    projects: dict[str, Repository], services_lab: Lab
+) -> None:
+    lab, blog = services_lab, projects["blog"]
+    blog.commit({"site/index.html": "blog 3"})
+    before = published(lab)["blog_web"]
+    with ThreadPoolExecutor() as pool:
+        deploy = pool.submit(blog.refusal, "deploy", "--yes")
+        eventually(lambda: published(lab)["blog_web"] != before)
+        lab.inv_ok("unlock", "--yes")
+        assert "the lock of application blog" in deploy.result()
+
+
+def test_volume_command_waits_for_the_deploy_of_another_application(
+    projects: dict[str, Repository], services_lab: Lab
+) -> None:
+    lab, blog = services_lab, projects["blog"]
+    blog.commit({"site/index.html": "blog 4"})
+    lab.run("w1", "mkdir /var/lib/nexus-volumes/unused")
+    with ThreadPoolExecutor() as pool:
+        deploy = pool.submit(blog.inv_ok, "deploy", "--yes")
+        eventually(lambda: lab.consul("m1", f"kv get -keys {keys.APPLICATION_LOCKS}").strip())
+        output = lab.inv_ok("volume.remove", "unused", "--yes")
+        deploy.result()
+    assert "holds the lock of application blog" in output
+
+
+def test_plain_deploy_skips_a_host_that_is_down(projects: dict[str, Repository], services_lab: Lab) -> None:
+    lab = services_lab
+    lab.run("m3", "systemctl stop ssh")
+    try:
+        assert "(skipped)" in lab.inv_ok("deploy", "--yes")
+        assert lab.inv("deploy", "--hosts", "all", "--yes").returncode == 1
+    finally:
+        lab.run("m3", "systemctl start ssh")
+
+
 def test_new_worker_gets_the_running_version_without_a_checkout(
     projects: dict[str, Repository], services_lab: Lab, tmp_path: Path
 ) -> None:
