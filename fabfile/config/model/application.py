@@ -168,7 +168,8 @@ def _rebuild_route(route: Route) -> ServiceRoute:
 def with_undeployed(deployed: Services, configured: Iterable[Service]) -> Services:
     """Add the services of a checkout that are needed to restore a volume before they are deployed.
 
-    A deployed service is replaced only by one with a new volume or a first `restore`, because the checkout may be outdated.
+    The checkout may be outdated, so it replaces a deployed service only to add a volume. Its `backup` and `restore` commands
+    do apply, because a broken one must be fixable while the service is down.
     """
     services = {service.name: service for service in deployed}
     mounted = {mount.source for service in deployed for mount in service.volumes}
@@ -177,6 +178,10 @@ def with_undeployed(deployed: Services, configured: Iterable[Service]) -> Servic
             services.get(service.name),
             any(m.is_named and m.source not in mounted for m in service.volumes),
         )
-        if old is None or has_new_volume or (service.restore and not old.restore):
+        if old is None or has_new_volume:
             services[service.name] = service
+        else:
+            services[service.name] = replace(
+                old, backup=service.backup or old.backup, restore=service.restore or old.restore
+            )
     return Services(tuple(services.values()))

@@ -16,7 +16,7 @@ from fabfile.config.model.application import (
 )
 from fabfile.config.model.backups import backup_policies
 from fabfile.config.model.record import ApplicationRecord
-from fabfile.config.model.service import Services
+from fabfile.config.model.service import Service
 from tests.support.samples.plans import parse_application, published_applications
 from tests.unit.config.test_backups import BOTH, DUMP, PLAIN, POLICY, entry
 
@@ -83,14 +83,13 @@ def test_deployed_services_have_what_drills_and_volume_commands_need() -> None:
     assert backup_policies(BOTH, deployed)["shop_data"].dump == ("dump",)
 
 
-def test_checkout_replaces_a_deployed_service_only_to_add_a_volume_or_a_restore_command() -> None:
-    def is_used(deployed: Services, **db: object) -> bool:
-        checkout = parse_application("shop", db=PLAIN | db, new=WEB)
-        merged = with_undeployed(deployed, checkout)
+def test_checkout_changes_the_mounts_of_a_deployed_service_only_to_add_a_volume() -> None:
+    def merge(volume: str) -> Service:
+        checkout = parse_application("shop", db=PLAIN | DUMP | {"volumes": [volume]}, new=WEB)
+        merged = with_undeployed(deployed_services(PUBLISHED), checkout)
         assert merged.service("shop_new") == checkout.service("shop_new")
-        return merged.service("shop_db") is checkout.service("shop_db")
+        assert merged.service("shop_db").restore == checkout.service("shop_db").restore
+        return merged.service("shop_db")
 
-    without_dump, with_dump = deployed_services(PUBLISHED), parse_application("shop", db=PLAIN | DUMP)
-    assert is_used(without_dump, **DUMP)
-    assert not is_used(with_dump, **DUMP | {"restore": ["outdated"]})
-    assert is_used(with_dump, volumes=["other:/data"])
+    assert merge("data:/elsewhere").volumes == SHOP.service("shop_db").volumes
+    assert merge("other:/data").pinned_volumes == ("shop_other",)
