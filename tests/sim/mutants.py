@@ -146,7 +146,7 @@ MUTANTS = (
     Mutant(
         "assignment epoch is not checked",
         WORKER,
-        "WorkerAgent._on_assignments",
+        "WorkerAgent._accept_assignments",
         "assignments.epoch < last.epoch",
         "False",
         ("P2",),
@@ -165,10 +165,8 @@ MUTANTS = (
         "worker treats a missing key as an empty assignment",
         WORKER,
         "WorkerAgent._on_assignments",
-        "if assignments is None:\n        return",
-        "if not entries:\n"
-        '        data = {"epoch": self._assignments.epoch if self._assignments else 0, "services": {}, "index": 10**9}\n'
-        "        assignments = try_from_data(StoredAssignment, data)",
+        "if isinstance(value, dict) else None",
+        'if entries else {"epoch": self._assignments.epoch if self._assignments else 0, "services": {}, "index": 10**9}',
         ("P6",),
         workers=True,
         faults=(Fault(45.0, "delete-assignments", "w1"),),

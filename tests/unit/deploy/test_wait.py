@@ -229,5 +229,5 @@ def test_only_the_same_release_command_is_reported_as_retried(
         for command in ("a", "a" if same_version else "new")
     )
     plan = application_plan(services, before=application_plan(deployed).after, failed_releases=("web",))
-    application_flow._retry_failures([], plan)
+    application_flow._retry_failures([], plan, Mock())
     assert ("retrying" in capsys.readouterr().err) is same_version
