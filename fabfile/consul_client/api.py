@@ -10,6 +10,7 @@ import http.client
 import json
 import urllib.parse
 from collections.abc import Callable, Iterable, Mapping
+from http import HTTPStatus
 from typing import Any, TypeVar
 
 from consul import ConsulException
@@ -18,9 +19,12 @@ from consul.base import HTTPClient as BaseClient
 from consul.base import Response
 
 from ..common.errors import HostError, parsing_host_data
+from ..common.polling import Attempts
 from ..ssh.remote import Remote
 
 T = TypeVar("T")
+_ELECTION_TIMEOUT = 6.0  # seconds; less than the 7 s for which a server that knows of no leader holds a request itself
+_ELECTION_INTERVAL = 0.25  # seconds
 _STATUS_ALIVE = 1  # Serf member status
 
 
@@ -137,23 +141,33 @@ class Consul(BaseConsul):  # type: ignore[misc]
             return str(self.request("GET", "/v1/agent/self")["Config"]["Version"])
 
 
-def query_first_server(servers: Iterable[Remote], query: Callable[[Consul], T | None]) -> T:
+def query_first_server(
+    servers: Iterable[Remote], query: Callable[[Consul], T | None], *, waits_for_election: bool = False
+) -> T:
     """Run `query` on each server in turn, and return the first result that is not None.
 
     Connected servers come first. Otherwise, while the first one is powered off, each query would wait for its timeout.
 
+    Args:
+        waits_for_election: Try again for a few seconds while a server answers with status 500. It does so until it notices
+            that the leader to which it forwards requests has stopped.
+
     Raises:
         HostError: No server returned a result. The message has one line per failed server.
     """
-    errors: list[HostError] = []
-    for remote in sorted(servers, key=lambda remote: bool(remote.is_disconnected)):
-        try:
-            with parsing_host_data(remote.host.name, "Consul's state"):
-                result = query(Consul(remote))
-            if result is not None:
-                return result
-        except HostError as error:
-            errors.append(error)
+    remotes = sorted(servers, key=lambda remote: bool(remote.is_disconnected))
+    for _ in Attempts(_ELECTION_TIMEOUT if waits_for_election else 0, _ELECTION_INTERVAL):
+        errors: list[HostError] = []
+        for remote in remotes:
+            try:
+                with parsing_host_data(remote.host.name, "Consul's state"):
+                    result = query(Consul(remote))
+                if result is not None:
+                    return result
+            except HostError as error:
+                errors.append(error)
+        if not any(isinstance(e, ConsulApiError) and e.code == HTTPStatus.INTERNAL_SERVER_ERROR for e in errors):
+            break
     raise _combine_errors(errors)
 
 

@@ -122,7 +122,7 @@ class KvStore:
             results = consul.request("PUT", f"/v1/txn?{self._consistency}", operations)["Results"] or ()
             return _parse_entries({**r["KV"], "Value": base64.b64decode(r["KV"]["Value"] or "")} for r in results)
 
-        return self._call(request)
+        return self._call(request, waits_for_election=True)
 
     def list_keys(self, prefix: str) -> list[str]:
         """Return the keys that start with `prefix`, without reading their values."""
@@ -184,7 +184,7 @@ class KvStore:
             index, found = consul.kv.get(key, consistency=self._consistency, **options)
             return index, parse(found)
 
-        return self._call(request)
+        return self._call(request, waits_for_election=True)
 
     def _watch(self, prefix: str, parse: Callable[[Any], T], **options: Any) -> Iterator[T]:
         index = None
@@ -192,11 +192,13 @@ class KvStore:
             index, result = self._get(prefix, parse, index=index, wait=_WATCH_WAIT, **options)
             yield result
 
-    def _call(self, request: Callable[[Consul], T]) -> T:
+    def _call(self, request: Callable[[Consul], T], *, waits_for_election: bool = False) -> T:
         if isinstance(self._servers, Consul):
             with parsing_host_data(self._servers.host, "Consul's state"):
                 return request(self._servers)
-        host, result = query_first_server(self._servers, lambda consul: (consul.host, request(consul)))
+        host, result = query_first_server(
+            self._servers, lambda consul: (consul.host, request(consul)), waits_for_election=waits_for_election
+        )
         self._servers = sorted(self._servers, key=lambda remote: remote.host.name != host)
         return result
 

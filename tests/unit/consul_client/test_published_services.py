@@ -255,7 +255,7 @@ def test_published_services_round_trip() -> None:
     """A missing key means that nothing was published. A failed request means unknown."""
     published = desired_services(services(WEB, service("cron")))
     assert read({keys.DESIRED_SERVICES: published}) == Published(services=published.services, routes=())
-    assert (read({}), read({}, status=500)) == (Published(routes=()), None)
+    assert (read({}), read({}, status=403)) == (Published(routes=()), None)
 
 
 def test_removed_basic_auth_is_reported_alongside_other_changes() -> None:
