@@ -216,7 +216,8 @@ class ServiceHealth:
     @property
     def is_converged(self) -> bool:
         """Whether it has exactly the expected instances, all passing and current except those on paused hosts."""
-        if self.awaits or (self.desired is not None and len(self.instances) != self.expected):
+        surplus = len(self.instances) - self.expected  # with `replicas: all`, those on dead hosts
+        if self.awaits or surplus < 0 or (surplus and self.desired is not None):
             return False
         return all(i.paused or (i.passing and i.current) for i in self.instances)
 

@@ -302,6 +302,7 @@ PASSING, FAILING, OUTDATED = (
         (None, (PASSING, PASSING), True),
         (None, (PASSING, FAILING), False),
         (None, (OUTDATED,), False),
+        (None, (), False),
     ],
 )
 def test_converged_requires_exact_count_passing_and_current(desired: int | None, instances: Any, converged: bool) -> None:
