@@ -39,8 +39,9 @@ def _init_pid(name: str) -> str | None:
 
 
 def _belongs_to(container_id: str, pid: str) -> bool:
-    """Return whether the process has the container's mounts. The PID may have been reused."""
+    """Return whether the process is the container's init. After a restart, a sandboxed unit may have reused its PID."""
     try:
-        return container_id in Path(f"/proc/{pid}/mountinfo").read_text()
+        is_init = "\t1\nNSpgid:" in Path(f"/proc/{pid}/status").read_text()  # the end of the line NSpid
+        return is_init and container_id in Path(f"/proc/{pid}/mountinfo").read_text()
     except OSError:
         return False
