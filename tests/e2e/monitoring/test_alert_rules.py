@@ -66,16 +66,16 @@ def publish_host_facts(lab: Lab, *hosts: str) -> None:
 
 
 @pytest.fixture(scope="module")
-def repair(cluster: Lab) -> Iterator[Callable[[], None]]:
+def repair(cluster: Lab) -> Iterator[Callable[[], str]]:
     """Inject all faults, and yield a function that repairs them. The silenced fault is the first to be due."""
     lab, directory = cluster, cluster.inventory.parent
     file, before = directory / "services.yml", (directory / "services.yml").read_text()
 
-    def deploy_original() -> None:
+    def deploy_original() -> str:
         file.write_text(before)
         for host in MANAGERS:
             lab.run(host, "systemctl start nexus-orchestrator")
-        lab.deploy()
+        return lab.deploy()
 
     for name, text in zip(("dated.pem", "dated.key"), expiring_certificate("dated.lab.test", 12), strict=True):
         (directory / name).write_text(text)
@@ -112,9 +112,10 @@ def test_silenced_alert_is_sent_when_the_silence_ends(inbox: Inbox) -> None:
     inbox.wait_for(SILENCED)
 
 
-def test_deploy_resolves_the_alerts(inbox: Inbox, repair: Callable[[], None]) -> None:
+def test_deploy_resolves_the_alerts(inbox: Inbox, repair: Callable[[], str]) -> None:
     inbox.wait_for(*ALERTS)
-    repair()
+    output = repair()
+    assert inbox.lab.run("m2", "find /var/lib/nexus-snapshots -maxdepth 0 -mmin -60"), output
     publish_host_facts(inbox.lab, "m2", "m3", "w2")
     inbox.wait_for(
         "an orchestrator is primary again", "m2 is taking snapshots again", "the firewall rules on m3 are active again"
