@@ -29,6 +29,7 @@ from ..state.recovery import describe_recovery
 from .data_risks import refuse_unplanned_risks
 from .plan import observe
 from .plan.binaries import vulnerability_warnings
+from .plan.checks import check_host_requirements
 from .plan.model import ClusterPlan, DeployPlan, Observation
 from .plan.planner import cluster_warnings, plan_cluster
 from .plan.resolve import resolve_cluster
@@ -56,6 +57,7 @@ def prepare_cluster(
     """
     cluster, facts = fleet.cluster, observed.facts
     selected = [host for host in selected if host.name in facts]
+    check_host_requirements({host.name: facts[host.name] for host in selected})
     inputs = resolve_cluster(cluster, selected, observed, observe.fetch_acl_drift(fleet, facts), print_message)
     plan = plan_cluster(cluster, selected, observed, inputs)
     observe.refuse_orphans_and_duplicates(fleet, facts, selected)
