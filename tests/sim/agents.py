@@ -61,7 +61,7 @@ def _load() -> SimpleNamespace:
     _install_fake("router.dataplane", Dataplane=dataplane.Dataplane)
     return SimpleNamespace(
         router=_import("router.agent"),
-        probes=_import("worker.health.probes"),
+        probes=_import("common.probes"),
         consul=_import("common.consul"),
         orchestrator=_import("orchestrator.agent"),
         unlock=_import("orchestrator.election.unlock"),

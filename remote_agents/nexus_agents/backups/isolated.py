@@ -16,6 +16,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from ..common.atomic_files import write_atomically
+from ..common.probes import CheckResult, Target, probe
 from ..common.runtime import Thread, now, sleep, wall_time
 from ..protocol.applications import short_name
 from ..protocol.backups import FailureReason
@@ -25,7 +26,6 @@ from ..protocol.spec import CheckKind, NetworkMode, ServiceSpec, VolumeMount
 from ..worker.health.checks import build_check
 from ..worker.health.exec_checks import check_container, make_result
 from ..worker.health.failure_reason import JOURNAL_LINES, explain, read_journal
-from ..worker.health.probes import CheckResult, Target, probe
 from ..worker.health.process_check import MAX_OUTPUT
 from ..worker.images.pulls import PULL_TIMEOUT_MINUTES, render_pull_unit
 from ..worker.namespaces import instance_environment, make_enter_hook

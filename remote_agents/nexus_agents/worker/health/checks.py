@@ -11,14 +11,14 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from ...common import probes
+from ...common.probes import CheckResult, Reach, Target
 from ...common.runtime import Event, Thread, now
 from ...protocol.codec import try_decode
 from ...protocol.spec import CheckKind, HealthCheck, NetworkMode, ServiceSpec
 from ..instance_records import InstanceRecords
 from ..lifecycle import Unit
-from . import probes
 from .exec_checks import ProcessCheck, check_container
-from .probes import CheckResult, Reach, Target
 from .process_check import RETRY_INTERVAL
 
 FIRST_RETRY_DELAY = 0.05  # seconds between the first probes of a new process; it grows with the process's age

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from ...common.probes import CheckResult
 from ...common.runtime import now
 from ...protocol.keys import instance_id
 from ...protocol.spec import HealthCheck
 from ..files.secret_masking import make_masker
 from .docker_exec import EXIT_KILLED, DockerError, exec_in_container
-from .probes import CheckResult
 from .process_check import read_result, result_path
 
 GRACE_PERIOD = 2.0  # seconds by which a result may be late

@@ -16,6 +16,7 @@ import pytest
 
 from nexus_agents.common import atomic_files
 from nexus_agents.common.consul import ConsulError, set_operation
+from nexus_agents.common.probes import CheckResult
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import decode, encode, to_data
@@ -25,7 +26,6 @@ from nexus_agents.worker import agent as worker_agent
 from nexus_agents.worker import drain, network, systemd, unit_poll
 from nexus_agents.worker.connections import Connection
 from nexus_agents.worker.health import checks, publisher
-from nexus_agents.worker.health.probes import CheckResult
 from nexus_agents.worker.lifecycle import DRAIN_TIME, Unit
 from nexus_agents.worker.units.service import render_unit
 from tests.support.messages import make_instance_report, make_spec

@@ -7,13 +7,13 @@ from dataclasses import replace
 import pytest
 
 from nexus_agents.common.consul import ConsulError
+from nexus_agents.common.probes import CheckResult, Reach
 from nexus_agents.protocol.reports import WaitReason
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.worker import network
 from nexus_agents.worker.agent import WorkerAgent
 from nexus_agents.worker.connections import Connection
 from nexus_agents.worker.health.checks import NETWORK_FAULT_GRACE
-from nexus_agents.worker.health.probes import CheckResult, Reach
 from nexus_agents.worker.lifecycle import DRAIN_TIME, WITHDRAWAL_TIMEOUT, Unit
 from tests.unit.agents.worker.test_agent import Host, at_address, kv_entries, make_assignment, report, spec
 from tests.unit.agents.worker.test_agent import host as host

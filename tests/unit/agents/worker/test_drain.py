@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
+from nexus_agents.common.probes import Target, probe
 from nexus_agents.protocol.spec import NetworkMode
 from nexus_agents.worker import drain
 from nexus_agents.worker.connections import SS_COMMAND, Activity, Connection, parse_activity
-from nexus_agents.worker.health.probes import Target, probe
 from nexus_agents.worker.lifecycle import InstanceHistory, Unit
 from tests.support.messages import make_spec
 

@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 from hypothesis import example, given
 
+from nexus_agents.common.probes import CheckResult
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, ServiceSpec
 from nexus_agents.worker.health import exec_checks, process_check
 from nexus_agents.worker.health.exec_checks import ProcessCheck
-from nexus_agents.worker.health.probes import CheckResult
 from nexus_agents.worker.health.process_check import check_argv, read_result, result_path
 from nexus_agents.worker.units.service import render_unit
 from tests.support.polling import has_exited

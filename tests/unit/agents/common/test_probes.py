@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 
 from fabfile.workspace.vault import pki
+from nexus_agents.common.probes import MAX_REQUESTS, CheckResult, Target, probe
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, NetworkMode
 from nexus_agents.worker.health.checks import HealthChecks, build_check, next_delay
-from nexus_agents.worker.health.probes import MAX_REQUESTS, CheckResult, Target, probe
 from nexus_agents.worker.lifecycle import Unit
 from tests.unit.agents.worker.test_agent import at_address, spec
 

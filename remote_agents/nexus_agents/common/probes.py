@@ -16,9 +16,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from urllib.parse import quote, urljoin, urlsplit
 
-from ...common.runtime import now
-from ...protocol.codec import StrEnum
+from ..protocol.codec import StrEnum
 from . import h2c
+from .runtime import now
 
 MAX_REQUESTS = 10  # per probe, including redirects; Consul has the same limit
 MAX_HEADER_SIZE = 1 << 16  # bytes

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from nexus_agents.worker.health.h2c import parse_status
-from nexus_agents.worker.health.probes import Target, probe
+from nexus_agents.common.h2c import parse_status
+from nexus_agents.common.probes import Target, probe
 from tests.support.caddy.binaries import newest_in_cache
 from tests.support.local_servers import free_ports
 
