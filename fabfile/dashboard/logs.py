@@ -24,6 +24,7 @@ SELECTABLE_UNITS = (
     "nexus-orchestrator",
     "nexus-worker",
     "nexus-balancer",
+    "nexus-upstreams",
     "nexus-router",
     "nexus-dns",
     "nexus-alerts",

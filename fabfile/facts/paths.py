@@ -66,6 +66,7 @@ NETWORK_PATHS = (
 # Router
 ROUTER_UNIT = "nexus-router.service"
 DNS_UNIT = "nexus-dns.service"
+UPSTREAMS_UNIT = "nexus-upstreams.service"  # the DNS server in which Caddy looks up instances
 NAMESPACE_UNIT = "nexus-netns@.service"
 INSTANCE_NETWORK_SCRIPT = "/usr/local/lib/nexus/instance-network.sh"
 ROUTER_SETTINGS_FILE = "/etc/nexus/router.json"
@@ -171,6 +172,7 @@ MANAGED_SERVICE_UNITS = (
     NETWORK_UNIT,
     MESH_UNIT,
     "consul.service",
+    UPSTREAMS_UNIT,
     "caddy.service",
     ROUTER_UNIT,
     DNS_UNIT,
@@ -219,6 +221,11 @@ def network_units(mesh: bool) -> tuple[str, ...]:
     return (NETWORK_UNIT, MESH_UNIT) if mesh else (NETWORK_UNIT,)
 
 
+def balancer_units(host: Host) -> tuple[str, ...]:
+    """Return the units that serve a load balancer's requests."""
+    return (UPSTREAMS_UNIT, "caddy.service") if host.has_role("loadbalancer") else ()
+
+
 def router_units(host: Host) -> tuple[str, ...]:
     """Return the units that route service traffic. A host that is only a manager has none."""
     return (ROUTER_UNIT, DNS_UNIT) if host.has_role("worker") or host.has_role("loadbalancer") else ()
@@ -244,13 +251,12 @@ def expected_units(
 ) -> tuple[str, ...]:
     """Return the units that must be active on a host, given its roles."""
     firewall_unit = (FIREWALL_UNIT,) if firewall or mesh else ()  # the mesh is always filtered
-    caddy = ("caddy.service",) if host.has_role("loadbalancer") else ()
     agent_units = (f"nexus-{AGENT_BY_ROLE[role]}.service" for role in host.roles)
     return (
         *firewall_unit,
         *network_units(mesh),
         "consul.service",
-        *caddy,
+        *balancer_units(host),
         *router_units(host),
         *agent_units,
         METRICS_UNIT,

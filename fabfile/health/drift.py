@@ -35,6 +35,7 @@ from ..facts.paths import (
     MESH_UNIT,
     NETWORK_SCRIPT,
     NETWORK_UNIT,
+    UPSTREAMS_UNIT,
 )
 
 _AGENT_UNIT_PATTERN = re.compile(r"nexus-(orchestrator|worker|balancer|router|metrics|alerts)\.service")
@@ -74,6 +75,8 @@ def unit_reads_file(unit: str, path: str) -> bool:
         return is_unit_file or path == NETWORK_SCRIPT or _is_read_on_reload(unit, path)
     if unit == DNS_UNIT:
         return is_unit_file or path == INSTANCE_NETWORK_SCRIPT
+    if unit == UPSTREAMS_UNIT:
+        return is_unit_file
     if unit == "consul.service":
         return is_unit_file or path == CONSUL_BINARY or _is_consul_config(path)
     return unit == "caddy.service" and (is_unit_file or path in (CADDY_BINARY, CADDYFILE))

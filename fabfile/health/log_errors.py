@@ -63,7 +63,6 @@ HARMLESS_PATTERNS = (
     HarmlessPattern(
         "caddy.service", "looking up info for HTTP challenge", "another load balancer requested the certificate"
     ),
-    HarmlessPattern("caddy.service", "failed to read file.*/upstreams/", "the upstreams changed while a request was held"),
     HarmlessPattern("caddy.service", "unknown object ID 'nexus-", "the balancer agent checked for its configuration"),
     HarmlessPattern("consul.service", r"Catalog\.Register.*Permission denied", "only managers may write to the catalog"),
     HarmlessPattern("consul.service", "Failed fallback (TCP )?ping.*i/o timeout", "a gossip probe lost a packet"),

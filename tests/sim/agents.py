@@ -110,9 +110,10 @@ def _caddy_request(self: Any, method: str, path: str, body: bytes = b"") -> tupl
     return response  # type: ignore[no-any-return]
 
 
-def _upstream_files(directory: str) -> Any:
-    """Replace `UpstreamFiles`: the fake Caddy on the caller's machine stores them in memory."""
+def _upstream_records(directory: object) -> Any:
+    """Replace `UpstreamRecords`: the fake Caddy on the caller's machine stores them in memory."""
     host: Any = runtime.current_process().machine
+    host.caddy.groups = {}
     return host.caddy
 
 
@@ -153,7 +154,10 @@ _patch(_import("orchestrator.addresses"), "service_numbers", lambda network: ser
 # No agent reads the catalog's copy of the instances.
 _patch(_import("orchestrator.catalog").CatalogMirror, "run", lambda self: None)
 _patch(loaded.consul.Consul, "_send", _send)
-_patch(_import("balancer.publisher"), "UpstreamFiles", _upstream_files)
+_patch(_import("balancer.publisher"), "UpstreamRecords", _upstream_records)
+# Neither the load balancer's DNS server nor its connections to instances are simulated.
+_patch(loaded.balancer, "watch_dns_server", lambda directory: None)
+_patch(_import("balancer.instance_checks").InstanceChecks, "sync", lambda self, checks: None)
 _patch(loaded.caddy_admin.CaddyAdmin, "_request", _caddy_request)
 _patch(loaded.caddy_admin.CaddyAdmin, "validation_error", _validate)
 # Every election reads the whole log, and no host has this many leadership terms in one run.

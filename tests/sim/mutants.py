@@ -194,7 +194,7 @@ MUTANTS = (
     ),
     Mutant(
         "one failing instance withdraws the whole service",
-        PUBLISHER,  # it imports the function by name
+        "balancer.upstreams",
         "choose_upstreams",
         "return sorted(",
         "return [] if False in valid.values() else sorted(",
@@ -225,7 +225,7 @@ MUTANTS = (
     ),
     Mutant(
         "removed instance stays an upstream",
-        PUBLISHER,  # it imports the function by name
+        "balancer.upstreams",
         "choose_upstreams",
         "sorted(passing or",
         "sorted({*passing, *published} or",

@@ -45,6 +45,7 @@ from ...facts.paths import (
     RECORDS_UNIT_FILE,
     STOP_INSTANCE_SCRIPT,
     backup_units,
+    balancer_units,
     network_units,
     records_units,
     router_units,
@@ -59,7 +60,6 @@ _METRICS_USER = "nexus-metrics"
 _TELEGRAM_API_URL = "https://api.telegram.org"
 _HOLD_SINCE = (2, 11, 2)  # retains the body of a request after a failed dial
 _STREAM_CLOSE_DELAY_SINCE = (2, 7, 0)  # first Caddy version that supports this setting
-_HANDOVER_SINCE = (2, 10, 0)  # Caddy may be built with Go 1.25 from here on, which the listener handover works around
 # Agent -> owner and group of its token file, which is the user that the agent runs as.
 _TOKEN_OWNERS = {"orchestrator": ("nexus-orchestrator",) * 2, "worker": ("root",) * 2, "balancer": ("caddy",) * 2}
 
@@ -98,8 +98,7 @@ def agents_manifest(
         if agent == "balancer":
             settings |= _optional_balancer_settings(cluster, other_balancers)
         subnet = f"{address.mesh.rpartition('.')[0]}.0/24"
-        peers = {"worker": (subnet,), "orchestrator": (cluster.network,)}
-        view = AgentUnitView(cluster.name, peers[agent]) if agent in peers else cluster
+        view = AgentUnitView(cluster.name, (subnet if agent == "worker" else cluster.network,))
         agent_files = (
             text_file(f"/etc/nexus/{agent}.json", json.dumps(settings, indent=1) + "\n"),
             text_file(token_path, secrets.tokens[f"{agent}/{host.name}"].secret + "\n", "0600", *_TOKEN_OWNERS[agent]),
@@ -130,7 +129,7 @@ def _agent_settings(
         "runtime": "/run/nexus-balancer",
         "stream_close_delay": "8760h" if caddy and caddy >= _STREAM_CLOSE_DELAY_SINCE else None,  # a year: never
         "hold": caddy is not None and caddy >= _HOLD_SINCE,
-        "handover": caddy is not None and caddy >= _HANDOVER_SINCE,
+        "handover": True,
         "admin": "/run/caddy/admin.sock",
         "access_log": "/var/log/caddy/access.log",
         "http_port": 80,
@@ -149,7 +148,7 @@ def _optional_balancer_settings(cluster: Cluster, others: Iterable[str]) -> dict
 
 @dataclass(frozen=True, slots=True)
 class AgentUnitView:
-    """Template context of the units of the worker, the orchestrator and the metrics agent.
+    """Template context of the units of the roles' agents and the metrics agent.
 
     Attributes:
         peers: Addresses and networks that the agent may communicate with, in addition to loopback.
@@ -298,9 +297,8 @@ def _sender_order(cluster: Cluster) -> list[str]:
 
 
 def _monitored_units(host: Host, has_mesh: bool) -> list[str]:
-    caddy = ["caddy.service"] if host.has_role("loadbalancer") else []
     agents = (f"nexus-{AGENT_BY_ROLE[role]}.service" for role in host.roles)
-    return [*network_units(has_mesh), "consul.service", *caddy, *router_units(host), *agents]
+    return [*network_units(has_mesh), "consul.service", *balancer_units(host), *router_units(host), *agents]
 
 
 def _alert_channels(alerts: AlertSettings, values: Mapping[str, str]) -> dict[str, object]:

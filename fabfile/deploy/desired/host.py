@@ -24,6 +24,7 @@ from ...facts.paths import (
     MESH_PEERS_FILE,
     SERVICES_SLICE_FILE,
     SYSTEMD_DIRECTORY,
+    UPSTREAMS_UNIT,
     router_units,
 )
 from ...network.peers import Vantage, list_peers, render_peers
@@ -192,9 +193,13 @@ def _caddy_manifest(context: ClusterContext, artifact: Artifact) -> Manifest:
     binary = File(CADDY_BINARY, artifact.sha256, "0755", compressed_path=artifact.packed, note=artifact.origin)
     config = text_file(CADDYFILE, render_template("caddy/Caddyfile.j2", context.cluster))
     unit = text_file(SYSTEMD_DIRECTORY + "caddy.service", render_template("systemd/caddy.service.j2", context.cluster))
+    dns = text_file(SYSTEMD_DIRECTORY + UPSTREAMS_UNIT, render_template(f"systemd/{UPSTREAMS_UNIT}.j2", context.cluster))
     return Manifest(
         accounts=(Account("caddy", "/var/lib/caddy"),),
         directories=(Directory("/etc/caddy", "0755", "root", "root"),),
-        files=(binary, config, unit),
-        units=(Unit("caddy.service", compute_stamp((binary.sha256, unit.sha256)), compute_stamp((config.sha256,))),),
+        files=(binary, config, unit, dns),
+        units=(
+            Unit(UPSTREAMS_UNIT, compute_stamp((dns.sha256,))),
+            Unit("caddy.service", compute_stamp((binary.sha256, unit.sha256)), compute_stamp((config.sha256,))),
+        ),
     )

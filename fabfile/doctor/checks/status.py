@@ -15,6 +15,7 @@ _STARTABLE_UNITS = tuple(
         "nexus-mesh",
         "consul",
         "caddy",
+        "nexus-upstreams",
         "nexus-orchestrator",
         "nexus-router",
         "nexus-dns",

@@ -39,6 +39,7 @@ _UNIT_IMPACT = {
     "nexus-dns": "instances on the host cannot resolve names",
     "nexus-records": "the DNS records are not updated while this host is the primary",
     "nexus-router": "the host may send traffic to instances that have stopped, and new instances on it cannot start",
+    "nexus-upstreams": "the load balancer finds no instances, so its requests wait and then fail",
 }
 
 # `alerts.rules` from hosts.yml with defaults applied: rule -> threshold in seconds or percent. Absent rules are disabled.

@@ -16,7 +16,7 @@ from ..common.atomic_files import write_atomically
 from ..common.consul import SOCKET, Consul, ConsulError, Status
 from ..common.network_state import WATCHED_PATHS, Confirmation, NetworkState, fetch_network_state
 from ..common.notify import log, notify, ping_watchdog
-from ..common.runtime import now
+from ..common.runtime import Thread, now
 from ..common.stats import StatsExporter
 from ..common.watch import watch_ticks
 from ..protocol import keys
@@ -24,10 +24,13 @@ from ..protocol.codec import try_from_data, valid_entries
 from ..protocol.monitoring import BalancerStats, TrafficStats
 from ..protocol.routes import Route, RouteTable
 from .caddy.admin import CaddyAdmin, CaddyUnreachableError
+from .caddy.config import validate_routes
+from .instance_checks import http_check
 from .publisher import BalancerInput, Publisher
 from .route_versions import RouteHistory, can_serve, record_routes, serving_route
 from .traffic import TrafficCounter
-from .upstreams import candidate_endpoints, instances_at
+from .upstream_dns import RUNTIME_DIR, watch_dns_server
+from .upstreams import candidate_endpoints, instance_at, upstream_groups
 
 POLL_INTERVAL = 1.0  # seconds; bounds the time to detect that Caddy has lost its configuration
 REFRESH_INTERVAL = 30.0  # seconds between unconditional fetches, in case a change was missed
@@ -40,12 +43,15 @@ class NoRoutesError(Exception):
 def build_input(table: RouteTable, network: NetworkState, history: RouteHistory | None = None) -> BalancerInput:
     """Combine the routes with the endpoints of their services."""
     routes = tuple(serving_route(r, candidate_endpoints(network, r.service), history or {}) for r in table.routes)
-    by_port, instances = {(r.service, r.port): r for r in routes}, {}
-    for group, (service, port) in BalancerInput.groups(routes).items():
-        route, endpoints = by_port.get((service, port)), candidate_endpoints(network, service)
-        instances[group] = instances_at([(e, passes) for e, passes in endpoints if not route or can_serve(e, route)], port)
+    instances, ports, checks = {}, {}, {}
+    for group, (service, route) in upstream_groups(validate_routes(routes)[0]).items():
+        port, entry = route.port if route else None, network.table.services.get(service)
+        endpoints = [(e, passes) for e, passes in candidate_endpoints(network, service) if not route or can_serve(e, route)]
+        instances[group] = {instance_at(e, port): passes for e, passes in endpoints}
+        ports[group] = sorted({instance_at(e, port)[1] for e in (entry.endpoints if entry else ())})
+        checks |= {instance_at(e, port): check for e, _ in endpoints if (check := http_check(e))}
     assigned = frozenset(name for name, entry in network.table.services.items() if entry.endpoints)
-    return BalancerInput(routes, instances, table.rejected, network.table.version, assigned)
+    return BalancerInput(routes, instances, table.rejected, network.table.version, assigned, ports=ports, checks=checks)
 
 
 class LastGoodInput:
@@ -145,9 +151,9 @@ class BalancerAgent:
 
 
 def caddy_metrics(caddy: CaddyAdmin) -> str:
-    """Return Caddy's own metrics, or "" if Caddy is unreachable. Its upstreams are placeholders, so they are omitted."""
+    """Return Caddy's own metrics, or "" if Caddy is unreachable."""
     try:
-        return "".join(line for line in caddy.metrics().splitlines(keepends=True) if "_upstreams_healthy" not in line)
+        return caddy.metrics()
     except CaddyUnreachableError:
         return ""
 
@@ -161,14 +167,11 @@ def main(settings: Mapping[str, Any], token: str | None) -> int:
     """
     consul = Consul(token, settings.get("consul", SOCKET))
     caddy = CaddyAdmin(settings["admin"], **({"binary": settings["caddy"]} if "caddy" in settings else {}))
-    derived = {
-        "listen": f"unix/{settings['admin']}",
-        "static": f"{settings['state']}/static",
-        "upstreams": f"{settings.get('runtime') or settings['state']}/upstreams",
-    }
+    derived = {"listen": f"unix/{settings['admin']}", "static": f"{settings['state']}/static", "check_instances": True}
     publisher = Publisher(caddy, {**settings, **derived})
     balancer = BalancerAgent(consul, publisher, LastGoodInput(Path(settings["state"])), settings["host"])
     balancer.restore()
+    Thread(target=watch_dns_server, args=(Path(settings.get("runtime") or RUNTIME_DIR),), daemon=True).start()
     if settings.get("stats_dir"):
         traffic = TrafficCounter(settings["access_log"], balancer.routes)
         StatsExporter(

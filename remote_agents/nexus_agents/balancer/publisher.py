@@ -1,7 +1,7 @@
 """Publish the upstreams and load Caddy's configuration, excluding the services that Caddy rejects.
 
-The configuration is loaded only when the routes change or Caddy has lost it. If Caddy rejects it, the publisher bisects the
-services with `caddy validate` to find those responsible, and publishes the rest.
+The configuration is loaded only when routes or ports change, or Caddy has lost it. If Caddy rejects it, the publisher
+bisects the services with `caddy validate` to find those responsible, and publishes the rest.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -21,15 +21,16 @@ from ..protocol.service_files import CERTIFICATES_DIR, certificate_name
 from .caddy.admin import CaddyAdmin, CaddyUnreachableError, ConfigRejectedError
 from .caddy.config import build_config, build_validation_config, encode, validate_routes, with_id
 from .caddy.file_server import STATIC_LINKS_DIR
-from .connection_drain import ConnectionDrain
+from .instance_checks import Check, InstanceChecks
 from .listener_handover import prefer_next_listener, with_shutdown_delay
 from .routes import decoding_errors
 from .static_files import VERSIONS_DIR, StaticFiles
-from .upstream_files import UPSTREAMS_DIR, UpstreamFiles
-from .upstreams import GAP, MAX_GAP, Instance, choose_upstreams, upstream_group
+from .upstream_dns import RUNTIME_DIR, UpstreamRecords
+from .upstreams import Instance, Upstreams, next_upstreams, upstream_groups
 
 COMPARE_INTERVAL = 60.0  # seconds between full comparisons of Caddy's configuration; in between, only its ID is checked
 REJECTION_BACKOFF = 10.0  # seconds until a rejected configuration is retried, if no service caused the rejection
+MAX_POSTPONEMENT = 30.0  # seconds for which a reload waits for held requests; a deploy waits 45 s for the load balancer
 
 Validate = Callable[[Sequence[str]], str | None]
 
@@ -93,6 +94,8 @@ class BalancerInput:
         version: The version of the network table that the instances come from, if any.
         assigned: The services that have an endpoint in that table, even one that is starting or draining.
         held: The groups whose requests Caddy was holding when this input was saved.
+        ports: For each group, those of all its endpoints.
+        checks: The HTTP check of each instance that has one.
     """
 
     routes: Sequence[Route]
@@ -101,20 +104,19 @@ class BalancerInput:
     version: TableVersion | None = None
     assigned: frozenset[str] = frozenset()
     held: frozenset[str] = frozenset()
-
-    @staticmethod
-    def groups(routes: Iterable[Route]) -> dict[str, tuple[str, int | None]]:
-        """Return the service and port of each `upstream_group` that the valid routes and their authentication need."""
-        return _groups(validate_routes(routes)[0])
+    ports: Mapping[str, Sequence[int]] = field(default_factory=dict)
+    checks: Mapping[Instance, Check] = field(default_factory=dict)
 
     def to_json(self) -> dict[str, Any]:
-        """Return {"routes", "version", "held", "upstreams": {group: [[IP address, port]]}}, with passing instances only."""
+        """Return the fields that `from_json` needs. "upstreams" is {group: [[IP address, port]]}, for passing instances."""
         passing = {s: sorted([*i] for i, passes in health.items() if passes) for s, health in self.instances.items()}
         return {
             "routes": to_data(self.routes),
             "version": to_data(self.version),
             "held": sorted(self.held),
             "upstreams": passing,
+            "ports": self.ports,
+            "checks": [[*instance, to_data(check)] for instance, check in self.checks.items()],
         }
 
     @classmethod
@@ -126,34 +128,41 @@ class BalancerInput:
         }
         table = from_data(RouteTable, value)
         version = from_data(TableVersion, value["version"]) if value.get("version") else None
-        return cls(table.routes, instances, table.rejected, version, held=frozenset(map(str, value.get("held", ()))))
+        return cls(
+            table.routes,
+            instances,
+            table.rejected,
+            version,
+            held=frozenset(map(str, value.get("held", ()))),
+            ports={str(group): [*map(int, ports)] for group, ports in value.get("ports", {}).items()},
+            checks={(str(host), int(port)): from_data(Check, check) for host, port, check in value.get("checks", ())},
+        )
 
 
 class Publisher:
     """The owner of Caddy's running configuration.
 
     Args:
-        settings: The settings of `build_config`, except "certificates". Optional: "certificate_directory" (the directory
-            of custom certificates), "static_brought" (the directory of static file versions) and "handover" (whether to
-            use `listener_handover`).
+        settings: The settings of `build_config`, except "certificates" and "ports". Optional: "certificate_directory" (of
+            custom certificates), "static_brought" (the directory of static file versions) and "check_instances".
     """
 
     def __init__(self, caddy: CaddyAdmin, settings: Mapping[str, Any]) -> None:
         self._caddy, self._settings = caddy, settings
-        self._drain = ConnectionDrain(Path(settings["runtime"]) if settings.get("runtime") else None)
         self._certificates = Path(settings.get("certificate_directory") or CERTIFICATES_DIR)
         self._static = StaticFiles(
             Path(settings.get("static") or STATIC_LINKS_DIR), Path(settings.get("static_brought") or VERSIONS_DIR)
         )
-        self._static_only: set[str] = set()  # services that consist only of files
         self._config_id, self._config = "", b""  # the last configuration that Caddy accepted
         self._compared_at = float("-inf")
-        self._upstreams: dict[str, list[Instance]] = {}  # in the files, by group
-        self._gap_since: dict[str, float] = {}  # group -> when it lost its last upstream
-        self._files = UpstreamFiles(settings.get("upstreams") or UPSTREAMS_DIR)
-        self._built_from: tuple[Sequence[Route], Mapping[str, Any]] | None = None  # routes and certificates
+        self._upstreams: dict[str, Upstreams] = {}  # by group
+        self._records = UpstreamRecords(Path(settings.get("runtime") or RUNTIME_DIR))
+        self._checks = InstanceChecks(self._records.withdraw)
+        self._loaded: tuple[Sequence[Route], Mapping[str, Upstreams]] = ([], {})  # what the running configuration serves
+        self._outdated_since = float("inf")  # of the running configuration
+        self._built_from: tuple[Sequence[Route], Mapping[str, Any]] | None = None  # routes, and certificates and ports
         self._built = ("", b"")
-        self._rejected: dict[str, tuple[list[Route], str]] = {}  # service -> (its routes, Caddy's reason)
+        self._rejected: dict[str, list[Route]] = {}  # service -> its routes
         self._backoff = ("", 0.0)  # the ID of a rejected configuration, and the earliest time to retry it
         self._last_logged: dict[str, str] = {}  # topic -> message
 
@@ -166,55 +175,88 @@ class Publisher:
         """Make Caddy serve `desired`.
 
         Returns:
-            The input that Caddy now runs, without rejected routes and with only the upstreams passing. None if the
-            upstreams cannot be written, or Caddy is unreachable or rejected the configuration.
+            The input that Caddy now runs, without rejected routes and with only the upstreams as instances. None if the
+            upstreams cannot be written, Caddy is unreachable or rejected the configuration, or the reload is postponed.
         """
         routes = self._valid_routes(desired.routes, desired.rejected)
-        self._switch_files(routes)
-        upstreams = self._choose_upstreams(desired, routes, now)
+        self._static.switch({r.service: r.static_sha256 for r in routes if r.static_sha256})  # before a route needs them
+        self._log_once("static", self._static.error)
+        self._update_upstreams(desired, routes, now)
         try:
-            self._write_upstreams(upstreams)
-            is_loaded = self._configure(routes, now)
-            if is_loaded:  # until then, the previous configuration needs its groups
-                self._remove_other_upstreams(upstreams)
+            is_loaded = self._apply(routes, now)
         except OSError as error:
             self._log_once("upstreams", f"cannot write Caddy's upstreams: {error}")
             return None
         self._log_once("upstreams", "")
         if not is_loaded:
             return self.publish(desired, now) if any(r.service in self._rejected for r in routes) else None
-        instances = {
-            group: {i: i in upstreams.get(group, ()) for i in health} for group, health in desired.instances.items()
-        }
-        held = frozenset(group for group, chosen in upstreams.items() if GAP in chosen)
-        return replace(desired, routes=routes, instances=instances, rejected=(), held=held)
+        instances = {group: dict.fromkeys(upstreams.instances, True) for group, upstreams in self._upstreams.items()}
+        held = frozenset(group for group, upstreams in self._upstreams.items() if upstreams.is_held)
+        services = {route.service for route in routes}
+        accepted = [route for route in desired.routes if route.service in services]
+        return replace(desired, routes=accepted, instances=instances, rejected=(), held=held)
 
-    def _write_upstreams(self, upstreams: Mapping[str, list[Instance]]) -> None:
-        for group, instances in sorted(upstreams.items()):
-            self._files.write(group, instances)
-            if instances != self._upstreams.get(group) and group not in self._static_only:
-                log(_describe_upstreams(group, instances))
-            self._upstreams[group] = instances
-
-    def _remove_other_upstreams(self, upstreams: Mapping[str, list[Instance]]) -> None:
-        self._files.retain(upstreams.keys())
-        for group in sorted(self._upstreams.keys() - upstreams.keys()):
+    def _update_upstreams(self, desired: BalancerInput, routes: Sequence[Route], now: float) -> None:
+        before, self._upstreams = self._upstreams, {}
+        for group, (service, _) in upstream_groups(routes).items():
+            last = before.get(group) or Upstreams(empty_since=now if group in desired.held else None)
+            is_expected = service in desired.assigned or group in desired.held
+            instances, ports = desired.instances.get(group, {}), desired.ports.get(group, ())
+            self._upstreams[group] = next_upstreams(last, instances, ports, is_expected=is_expected, now=now)
+            self._log_once(f"group {group}", f"{group} {self._upstreams[group].describe()}")
+        for group in sorted(before.keys() - self._upstreams.keys()):
             log(f"{group} is no longer published")
-            del self._upstreams[group]
+            del self._last_logged[f"group {group}"]
+        if self._settings.get("check_instances"):  # the only instance of a group is never withdrawn
+            groups = (upstreams.instances for upstreams in self._upstreams.values() if len(upstreams.instances) > 1)
+            self._checks.sync({instance: desired.checks.get(instance) for group in groups for instance in group})
+
+    def _apply(self, routes: Sequence[Route], now: float) -> bool:
+        """Write the records, load the configuration if necessary, and return whether Caddy runs it. Raises OSError."""
+        config_id, config = self._build(routes)
+        previous, upstreams = self._records.groups, self._upstreams
+        if config_id == self._config_id:
+            self._records.write(upstreams)
+            is_loaded = self._configure(routes, config_id, config, now)
+        elif self._should_postpone(routes, now):
+            self._records.write(upstreams)
+            return False
+        else:
+            # The previous configuration must not hold requests, because it fails them when it stops.
+            emptied = {g: u for g, u in previous.items() if u.instances and not upstreams.get(g, Upstreams()).instances}
+            self._records.write({**previous, **upstreams, **emptied})
+            is_loaded = self._configure(routes, config_id, config, now)
+            self._records.write(upstreams if is_loaded else {**previous, **upstreams})
+        if is_loaded:
+            self._loaded, self._outdated_since = (routes, upstreams), float("inf")
+        return is_loaded
+
+    def _should_postpone(self, routes: Sequence[Route], now: float) -> bool:
+        """Return whether a reload would fail held requests, and only adds routes that restrict no access."""
+        self._outdated_since = min(self._outdated_since, now)
+        loaded_routes, loaded = self._loaded
+        gaps = [u.empty_since or 0 for u in self._upstreams.values() if u.is_held and self._settings.get("hold")]
+        if not gaps or now > min(max(gaps), self._outdated_since) + MAX_POSTPONEMENT:
+            return False
+        only_adds = all(r in routes for r in loaded_routes) and all(r in loaded_routes for r in routes if r.is_restricted)
+        if not only_adds or any(u.ports and {*self._upstreams[g].ports} - {*u.ports} for g, u in loaded.items()):
+            return False
+        with contextlib.suppress(CaddyUnreachableError):
+            return self._caddy.is_running_config(self._config_id)
+        return False
 
     def _build(self, routes: Sequence[Route]) -> tuple[str, bytes]:
         """Return the configuration's ID and bytes. It is too large to build on every tick."""
-        certificates = self._custom_certificates(routes)
-        if (routes, certificates) != self._built_from:
-            settings = {**self._settings, "certificates": certificates}
-            built = build_config(routes, settings)
-            self._built = with_id(with_shutdown_delay(built) if settings.get("handover") else built)
-            self._built_from = (routes, certificates)
+        ports = {group: upstreams.ports for group, upstreams in self._upstreams.items()}
+        variable = {"certificates": self._custom_certificates(routes), "ports": ports}
+        if (routes, variable) != self._built_from:
+            built = build_config(routes, {**self._settings, **variable})
+            self._built = with_id(with_shutdown_delay(built) if self._settings.get("handover") else built)
+            self._built_from = (routes, variable)
         return self._built
 
-    def _configure(self, routes: Sequence[Route], now: float) -> bool:
+    def _configure(self, routes: Sequence[Route], config_id: str, config: bytes, now: float) -> bool:
         """Load the configuration for `routes` if necessary, and return whether Caddy runs it."""
-        config_id, config = self._build(routes)
         if config_id == self._backoff[0] and now < self._backoff[1]:
             return False
         try:
@@ -240,70 +282,44 @@ class Publisher:
             return True
         if self._caddy.is_running_config(self._config_id):
             log("Caddy's configuration was edited through its admin API; reverting the edit")
-            self._config_id = ""  # Caddy is serving clients, so load it like a new configuration, with a drain
+            self._config_id = ""  # Caddy is serving clients, so load it like a new configuration, with a handover
         return False
-
-    def _switch_files(self, routes: Sequence[Route]) -> None:
-        """Switch the static files before the reload, so that a new route finds its files."""
-        valid = validate_routes(routes)[0]
-        self._static.switch({r.service: r.static_sha256 for r in valid if r.static_sha256})
-        self._static_only = {r.service for r in valid if r.static_only}
-        self._log_once("static", self._static.error)
 
     def _custom_certificates(self, routes: Sequence[Route]) -> dict[str, Any]:
         """Return the custom certificates by domain, and log missing ones once."""
-        valid = validate_routes(routes)[0]
-        certificates = read_custom_certificates(self._certificates, valid)
-        missing = sorted(r.domain for r in valid if r.custom_certificate and r.domain not in certificates)
+        certificates = read_custom_certificates(self._certificates, routes)
+        missing = sorted(r.domain for r in routes if r.custom_certificate and r.domain not in certificates)
         message = f"The custom certificate for {', '.join(missing)} is not on this host; Caddy will obtain one automatically"
         self._log_once("certificates", message if missing else "")
         return certificates
 
     def _valid_routes(self, routes: Sequence[Route], rejected: Sequence[Rejected]) -> list[Route]:
-        """Return the routes of valid services that Caddy has not rejected, and log each error once."""
+        """Return the valid routes that Caddy has not rejected, normalized, and log each error once."""
         valid, errors = validate_routes(routes)
         errors = sorted({*errors, *decoding_errors(rejected)})
         self._log_once("faults", "; ".join(f"{service} is excluded: {error}" for service, error in errors))
-        names = {r.service for r in valid}
         # Retry a rejected service once its routes change.
-        self._rejected = {s: r for s, r in self._rejected.items() if s in names and r[0] == _routes_of(routes, s)}
-        return [r for r in routes if r.service in names - self._rejected.keys()]
-
-    def _choose_upstreams(self, desired: BalancerInput, routes: Sequence[Route], now: float) -> dict[str, list[Instance]]:
-        upstreams, gaps = {}, {}
-        for group, (service, _) in BalancerInput.groups(routes).items():
-            published = self._upstreams.get(group, [])
-            upstreams[group] = choose_upstreams(desired.instances.get(group, {}), published)
-            if not upstreams[group] and (published or group in self._gap_since or group in desired.held):
-                gaps[group] = self._gap_since.get(group, now)
-                if (service in desired.assigned or group in desired.held) and now < gaps[group] + MAX_GAP:
-                    upstreams[group] = [GAP]
-        self._gap_since = gaps
-        return upstreams
+        self._rejected = {service: own for service, own in self._rejected.items() if own == _routes_of(valid, service)}
+        return [r for r in valid if r.service not in self._rejected]
 
     def _load(self, config_id: str, config: bytes) -> None:
-        if config_id == self._config_id:
-            self._caddy.load(config)  # no drain, because Caddy is not serving any clients
-            log("Caddy had lost its configuration; restored it")
-        else:
-            with contextlib.nullcontext() if self._prepare_handover() else self._drain.draining():
-                self._caddy.load(config)
-            log("Caddy loaded a new configuration")
+        is_lost = config_id == self._config_id
+        if self._settings.get("handover") and not is_lost:
+            self._prepare_handover()
+        self._caddy.load(config)
+        log("Caddy had lost its configuration; restored it" if is_lost else "Caddy loaded a new configuration")
         self._config_id, self._config, self._backoff = config_id, config, ("", 0.0)
 
-    def _prepare_handover(self) -> bool:
-        """Direct new connections to the next configuration. Return True if the running one will drain during the reload."""
-        if not self._settings.get("handover"):
-            return False
+    def _prepare_handover(self) -> None:
+        """Direct new connections to the next configuration."""
         servers = json.loads(self._config)["apps"]["http"]["servers"] if self._config else ("http", "https")
         try:
             for scheme in {"http", "https"}.intersection(servers):
                 prefer_next_listener(self._settings.get("bind") or "", self._settings[f"{scheme}_port"])
         except OSError as error:
             self._log_once("handover", f"Cannot hand over Caddy's ports: {error}. A reload may close new connections.")
-            return False
-        self._log_once("handover", "")
-        return bool(self._config_id)  # an edited configuration may have no shutdown delay
+        else:
+            self._log_once("handover", "")
 
     def _exclude_rejected(self, routes: Sequence[Route], rejection: str) -> bool:
         """Find, log and exclude the services that Caddy rejects. Return whether there were any."""
@@ -321,7 +337,7 @@ class Publisher:
             return False
         for service, reason in sorted(rejected.items()):
             log(f"{service} is excluded because Caddy rejected it: {reason}")
-            self._rejected[service] = (_routes_of(routes, service), reason)
+            self._rejected[service] = _routes_of(routes, service)
         return bool(rejected)
 
     def _log_once(self, topic: str, message: str) -> None:
@@ -331,22 +347,5 @@ class Publisher:
         self._last_logged[topic] = message
 
 
-def _groups(routes: Sequence[Route]) -> dict[str, tuple[str, int | None]]:
-    main = {service: (service, None) for service in {r.service for r in routes} | _auth_services(routes)}
-    return {**main, **{upstream_group(r.service, r.port): (r.service, r.port) for r in routes}}
-
-
-def _auth_services(routes: Iterable[Route]) -> set[str]:
-    return {r.forward_auth.service for r in routes if r.forward_auth}
-
-
 def _routes_of(routes: Sequence[Route], service: str) -> list[Route]:
     return [r for r in routes if r.service == service]
-
-
-def _describe_upstreams(service: str, upstreams: Sequence[Instance]) -> str:
-    if GAP in upstreams:
-        return f"{service} has no healthy instances; Caddy holds its requests"
-    if not upstreams:
-        return f"{service} has no healthy instances; Caddy responds with 503"
-    return f"Caddy routes {service} to " + ", ".join(f"{host}:{port}" for host, port in upstreams)

@@ -134,6 +134,8 @@ def normalize_route(route: routes.Route) -> Route:
     Raises:
         InvalidRouteError: A field is invalid.
     """
+    if isinstance(route, Route):
+        return route
     if not SERVICE_NAME.fullmatch(route.service):
         raise InvalidRouteError(f"{_short_repr(route.service)} is not a valid service name")
     if not 0 < route.timeout <= MAX_TIMEOUT:

@@ -2,23 +2,61 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 
 from ..common.network_state import NetworkState
 from ..protocol.network import Endpoint, serving_endpoints
+from ..protocol.routes import Route, Scheme
 from .routes import format_ip_address
 
 Instance = tuple[str, int]  # IP address, port
 Endpoints = Sequence[tuple[Endpoint, bool | None]]  # with whether each is in `serving_endpoints`; None if that is unknown
 
-# The only upstream of a service that is between two instances. Nothing can listen on it, so Caddy holds the requests.
-GAP: Instance = ("127.0.0.1", 0)
-MAX_GAP = 120.0  # seconds, for a drain and a start; after that the service counts as down, and new requests get 503 at once
+MAX_GAP = 120.0  # seconds, for a drain and a start; after that the service counts as down
 
 
-def upstream_group(service: str, port: int | None) -> str:
-    """Return the name of the upstreams for a port of a service: `web` for its main port, otherwise `web:9000`."""
-    return f"{service}:{port}" if port else service
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Upstreams:
+    """Where Caddy sends the requests for an upstream group.
+
+    Attributes:
+        ports: Those of current and coming instances. They are part of Caddy's configuration, because an A record has none.
+        empty_since: The monotonic time at which the group lost its last instance. None if it has one, or never had one.
+        is_held: Whether requests wait for the next instance.
+    """
+
+    instances: tuple[Instance, ...] = ()
+    ports: tuple[int, ...] = ()
+    empty_since: float | None = None
+    is_held: bool = False
+
+    @property
+    def is_down(self) -> bool:
+        """Whether requests get a 503 response at once."""
+        return not (self.instances or self.is_held)
+
+    def describe(self) -> str:
+        """Return what Caddy does with the requests, for the log."""
+        if self.instances:
+            return "is routed to " + ", ".join(f"{address}:{port}" for address, port in self.instances)
+        return "has no healthy instances; Caddy " + ("holds its requests" if self.is_held else "responds with 503")
+
+
+def upstream_group(service: str, port: int | None = None, scheme: Scheme = Scheme.HTTP) -> str:
+    """Return the name of a route's upstreams: `web` for plain HTTP on the main port, otherwise such as `web:9000:h2c`."""
+    return service + (f":{port}" if port else "") + ("" if scheme is Scheme.HTTP else f":{scheme}")
+
+
+def upstream_groups(routes: Iterable[Route]) -> dict[str, tuple[str, Route | None]]:
+    """Return the service and a route of each group that the routes need. An authentication service may have no route."""
+    groups: dict[str, tuple[str, Route | None]] = {}
+    for route in routes:
+        if auth := route.forward_auth:
+            groups.setdefault(upstream_group(auth.service), (auth.service, None))
+        if not route.static_only:
+            groups[upstream_group(route.service, route.port, route.scheme)] = route.service, route
+    return groups
 
 
 def candidate_endpoints(network: NetworkState, service: str) -> Endpoints:
@@ -35,9 +73,9 @@ def candidate_endpoints(network: NetworkState, service: str) -> Endpoints:
     return [*started, *((e, None) for e in (entry.endpoints if entry else ()) if e.host in unreported and not e.draining)]
 
 
-def instances_at(endpoints: Endpoints, port: int | None) -> dict[Instance, bool | None]:
-    """Return each endpoint's health, by the address and port to which `port` (default: the main port) leads."""
-    return {(e.address, e.target_port(number)): passes for e, passes in endpoints if (number := port or e.port)}
+def instance_at(endpoint: Endpoint, port: int | None) -> Instance:
+    """Return the address and port to which `port` (default: the main port) leads. The port is 0 if there is none."""
+    return endpoint.address, endpoint.target_port(port or endpoint.port or 0)
 
 
 def choose_upstreams(instances: Mapping[Instance, bool | None], published: Collection[Instance]) -> list[Instance]:
@@ -46,9 +84,30 @@ def choose_upstreams(instances: Mapping[Instance, bool | None], published: Colle
     If none passes, the current upstreams remain: they may only be too busy to answer their check.
 
     Args:
-        instances: The result of `instances_at`.
+        instances: Whether each instance passes its check, or None if that is unknown.
         published: The group's current upstreams.
     """
     valid = {i: passes for i, passes in instances.items() if format_ip_address(i[0]) and 0 < i[1] < 65536}
     passing = [i for i, passes in valid.items() if passes or (passes is None and i in published)]
     return sorted(passing or (i for i in valid if i in published))
+
+
+def next_upstreams(
+    last: Upstreams, instances: Mapping[Instance, bool | None], ports: Collection[int], *, is_expected: bool, now: float
+) -> Upstreams:
+    """Return a group's new upstreams.
+
+    Args:
+        instances: As for `choose_upstreams`.
+        ports: Those of all its endpoints, including the ones that have not started.
+        is_expected: Whether the service has any endpoint.
+    """
+    chosen = tuple(choose_upstreams(instances, last.instances))
+    needed = {*ports, *([port for _, port in chosen] or last.ports)}  # a reload during a gap would fail the held requests
+    since = None if chosen else now if last.instances else last.empty_since
+    return Upstreams(
+        instances=chosen,
+        ports=tuple(sorted(port for port in needed if 0 < port < 65536)),
+        empty_since=since,
+        is_held=is_expected and since is not None and now < since + MAX_GAP,
+    )

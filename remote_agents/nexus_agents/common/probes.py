@@ -60,6 +60,7 @@ class Target:
     address: str  # IPv4
     port: int
     timeout: float  # seconds for the whole probe
+    connect_timeout: float | None = None  # seconds, if connecting may take less than that
     path: str | None = None  # None for a TCP check
     https: bool = False
     h2c: bool = False
@@ -95,7 +96,8 @@ def probe(target: Target) -> CheckResult:
             target = redirected
     except OSError as error:
         timed_out = isinstance(error, TimeoutError)
-        text = f"timed out after {target.timeout:g} s" if timed_out else error.strerror or str(error)
+        limit = target.timeout if connected else target.connect_timeout or target.timeout
+        text = f"timed out after {limit:g} s" if timed_out else error.strerror or str(error)
         return CheckResult(False, f"{label}: {text.lower()}", Reach.INSTANCE if connected else _reach(error), timed_out)
     except ValueError:  # its message may quote the response, which may contain a secret
         return CheckResult(False, f"{label}: invalid HTTP response")
@@ -110,7 +112,8 @@ def is_probe(address: str, port: int) -> bool:
 @contextlib.contextmanager
 def _connect(target: Target, deadline: float) -> Iterator[socket.socket]:
     with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as sock:
-        _until(sock, deadline).connect((target.address, target.port))
+        connect_by = now() + target.connect_timeout if target.connect_timeout else deadline
+        _until(sock, min(connect_by, deadline)).connect((target.address, target.port))
         _open_probes.append(source := sock.getsockname())
         try:
             yield sock

@@ -12,5 +12,3 @@ APPS_DIR = f"{ROUTER_DIR}/apps"
 ROUTED_DIR = f"{ROUTER_DIR}/routed"
 # A file for each address that a one-off run has claimed, with the line `NAME internal|external APP NETWORK...`.
 LEASES_DIR = f"{ROUTER_DIR}/leases"
-# The router drops packets to port 0 of this address. Caddy dials it to wait without a timer; see `balancer.caddy.delivery`.
-BLACK_HOLE = "127.0.0.9"

@@ -13,7 +13,7 @@ from ..protocol.applications import short_name
 from ..protocol.assignments import AssignmentVersion
 from ..protocol.network import AddressLedger, DesiredHosts, Endpoint, HttpSettings, NetworkTable, ServiceEntry, TableVersion
 from ..protocol.reports import InstanceReport
-from ..protocol.spec import DesiredServices, NetworkMode, PortMapping, ServiceSpec
+from ..protocol.spec import CheckKind, DesiredServices, NetworkMode, PortMapping, ServiceSpec
 from .addresses import AddressPool, listed_addresses
 from .assignments import Assignments, Unreadable
 from .placement.model import InstanceReports
@@ -180,7 +180,13 @@ def is_reported(endpoint: Endpoint, report: InstanceReport | None) -> bool:
 def make_endpoint(host: str, instance: str, spec: ServiceSpec, address: str) -> Endpoint:
     """Return the endpoint of an assigned instance."""
     main = [PortMapping(host=spec.port, container=spec.target_port or spec.port)] if spec.port else []
-    http = HttpSettings(https_ports=spec.https_ports, h2c_ports=spec.h2c_ports, static_sha256=spec.static_sha256)
+    http = HttpSettings(
+        https_ports=spec.https_ports,
+        h2c_ports=spec.h2c_ports,
+        static_sha256=spec.static_sha256,
+        check=spec.check if spec.check.kind is CheckKind.HTTP else None,
+        check_host=spec.check_host,
+    )
     return Endpoint(
         host=host,
         instance=instance,

@@ -13,7 +13,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 from .applications import DEFAULT_APP
 from .codec import LENIENT, OPTIONAL, StrEnum, wire
-from .spec import PortMapping, PortProtocol
+from .spec import HealthCheck, PortMapping, PortProtocol
 
 DNS_DOMAIN = "nexus.internal"  # the search domain of instances
 HOST_NAMES = (f"host.{DNS_DOMAIN}", "host.docker.internal")  # an instance reaches its own host by these names
@@ -105,6 +105,8 @@ class HttpSettings:
     https_ports: tuple[int, ...] = field(default=(), metadata=OPTIONAL)
     h2c_ports: tuple[int, ...] = field(default=(), metadata=OPTIONAL)
     static_sha256: str = field(default="", metadata=OPTIONAL)
+    check: HealthCheck | None = field(default=None, metadata=OPTIONAL)  # only an HTTP check; load balancers run it too
+    check_host: str | None = field(default=None, metadata=OPTIONAL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -50,7 +50,7 @@ LAN = TimingProfile(
     lease=3.0,
     lock_delay=4.0,
     dial_timeout=1.0,
-    drain_time=1.0,  # a load balancer needs up to 0.7 s
+    drain_time=1.0,  # a load balancer needs up to 0.8 s
     handover_allowance=0.0,
 )
 # A write or a consistent read takes two round trips, and a lost packet adds another one plus 200 ms. The upper bound is

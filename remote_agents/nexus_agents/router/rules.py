@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Network, collapse_addresses
 
-from ..common.router_files import BLACK_HOLE
 from ..protocol.network import APP_DNS_PORTS, DNS_PORT, INSTANCE_OCTETS, INTERNAL_DNS_PORT, ONE_OFF_OCTETS
 from ..protocol.spec import PortMapping
 from .model import RouterSettings, Routing, protected_ports
@@ -115,7 +114,6 @@ def render_rules(settings: RouterSettings, routing: Routing, owns_forwarding: bo
             _hook("filter", "output", -10),
             f"ip daddr {_virtual_ranges(settings)} goto refuse",
             f"oifname {_BRIDGE} icmp type redirect drop",
-            f"ip daddr {BLACK_HOLE} tcp dport 0 drop",
         ],
     }
     return f"add table inet {TABLE}\nflush table inet {TABLE}\ntable inet {TABLE} {{\n{_chains(chains)}}}\n"

@@ -32,7 +32,7 @@ stop_units() {
     say "step stop $*"
   fi
   if is_managed_unit nexus.slice; then live systemctl stop nexus.slice 2>/dev/null || :; fi
-  disable_units nexus-dns.service nexus-router.service consul.service caddy.service
+  disable_units nexus-dns.service nexus-router.service consul.service caddy.service nexus-upstreams.service
 }
 
 reload_units() {

@@ -5,11 +5,14 @@ from __future__ import annotations
 import http.client
 import threading
 import time
+from contextlib import ExitStack
 
 import pytest
 
 from fabfile.chaos.runner.load import ConnectionPool, LoadTarget, make_tls_context
+from nexus_agents.balancer.caddy.delivery import POLL_INTERVAL
 from tests.e2e.support.cluster_state import HELLO
+from tests.e2e.support.instances import instances
 from tests.e2e.support.lab import MANAGERS, Lab, eventually, service_hosts, services
 from tests.e2e.support.workloads import is_serving
 
@@ -80,7 +83,7 @@ def test_instance_changes_need_no_reload_and_fail_no_request(services_lab: Lab) 
     assert (load.failures, caddy_reloads(services_lab)) == ([], before)
 
 
-def test_no_get_fails_while_the_dns_server_and_the_agents_are_frozen_or_dead(services_lab: Lab) -> None:
+def test_no_get_fails_while_the_agents_are_frozen_or_dead(services_lab: Lab) -> None:
     units = "nexus-dns nexus-balancer nexus-router"
     with KeepAliveClients(HELLO, 8, 0.05) as load:
         try:
@@ -91,6 +94,49 @@ def test_no_get_fails_while_the_dns_server_and_the_agents_are_frozen_or_dead(ser
             services_lab.run("lb1", f"systemctl restart {units}")
         load.wait_for(200)
     assert load.failures == []
+
+
+@pytest.mark.parametrize("signal", ["KILL", "STOP"])
+def test_no_get_fails_while_the_dns_server_is_restarted(services_lab: Lab, signal: str) -> None:
+    with KeepAliveClients(HELLO, 8, 0.05) as load:
+        load.wait_for(50)
+        services_lab.run("lb1", f"systemctl kill --signal {signal} nexus-upstreams")
+        load.wait_for(200)
+    assert load.failures == []
+
+
+def upstream_addresses(lab: Lab) -> set[str]:
+    """Return the addresses of hello in the load balancer's DNS records."""
+    return {line.split()[0] for line in lab.run("lb1", "grep '[.]hello-' /run/nexus-balancer/hosts/upstreams").splitlines()}
+
+
+@pytest.mark.parametrize("fault", ["unreachable", "hung"])
+def test_failing_instance_is_withdrawn_while_all_managers_are_down(services_lab: Lab, fault: str) -> None:
+    lab, (broken, healthy) = services_lab, instances(services_lab, "hello")
+    chain = "add table ip t; add chain ip t c { type filter hook prerouting priority 0; }"
+    drop = f"nft '{chain}; add rule ip t c ip saddr {broken.address} drop'"
+    signal = "systemctl kill --signal {} 'nexus-svc-hello*'"
+    host, inject, undo = (
+        ("lb1", drop, "nft delete table ip t")
+        if fault == "unreachable"
+        else (broken.host, signal.format("STOP"), signal.format("CONT"))
+    )
+    eventually(lambda: upstream_addresses(lab) == {broken.address, healthy.address})
+    with ExitStack() as managers:
+        for manager in MANAGERS:
+            lab.run(manager, "systemctl kill --signal STOP consul")
+            managers.callback(lab.run, manager, "systemctl kill --signal CONT consul")
+        lab.run(host, inject)
+        try:
+            eventually(lambda: upstream_addresses(lab) == {healthy.address})
+            time.sleep(2 * POLL_INTERVAL)  # nothing shows Caddy's cache
+            with KeepAliveClients(HELLO, 8, 0.01) as load:
+                load.wait_for(200)
+        finally:
+            lab.run(host, undo)
+        eventually(lambda: upstream_addresses(lab) == {broken.address, healthy.address})
+    assert load.failures == []
+    lab.wait_healthy()
 
 
 def test_no_get_fails_when_an_instance_dies_while_all_managers_are_down(services_lab: Lab) -> None:

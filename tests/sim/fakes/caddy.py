@@ -1,4 +1,4 @@
-"""A fake of Caddy's admin API and of the files from which Caddy reads its upstreams.
+"""A fake of Caddy's admin API and of the DNS records from which Caddy gets its upstreams.
 
 It can accept a configuration, reject one, hang, or restart without its configuration. test_caddy_model.py checks that a
 real Caddy behaves the same way.
@@ -7,13 +7,13 @@ real Caddy behaves the same way.
 from __future__ import annotations
 
 import json
-import re
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Any
 
-from nexus_agents.balancer.upstreams import GAP, Instance
+from nexus_agents.balancer.upstreams import Instance, Upstreams
 from tests.sim.consul_model.request import LOCAL_LATENCY
 from tests.sim.scheduler import Process, Task
+from tests.support.caddy.config_reader import resolve_request
 
 if TYPE_CHECKING:
     from tests.sim.hosts import Host
@@ -31,12 +31,14 @@ class FakeCaddy:
     Attributes:
         upstreams: Addresses by domain in the running configuration, or None while it runs only its initial Caddyfile.
         files: Addresses by upstream group. They outlive Caddy and the agent, but not a reboot.
+        groups: As in `UpstreamRecords`.
     """
 
     def __init__(self, host: Host) -> None:
         self.host, self.scheduler = host, host.scheduler
         self.upstreams: Mapping[str, frozenset[str]] | None = None
         self.files: dict[str, frozenset[str]] = {}
+        self.groups: Mapping[str, Upstreams] = {}
         self._groups: dict[str, str] = {}  # by domain
         self.has_served = False  # whether it ever had a configuration
         self.up_since = self.rejected_at = self.rejects_until = float("-inf")  # scheduler time
@@ -100,19 +102,19 @@ class FakeCaddy:
         self._follow_files()
         return 200, b""
 
-    def write(self, group: str, instances: Sequence[Instance]) -> None:
-        """Replace `UpstreamFiles.write`. It fails while Caddy rejects everything, as on a full disk."""
-        addresses = frozenset(f"{address}:{port}" for address, port in instances if (address, port) != GAP)
-        if addresses != self.files.get(group) and self.scheduler.now < self.rejects_until:
+    def write(self, groups: Mapping[str, Upstreams]) -> None:
+        """Replace `UpstreamRecords.write`. It fails while Caddy rejects everything, as on a full disk."""
+        self.groups = groups
+        files = {group: frozenset(f"{a}:{port}" for a, port in u.instances) for group, u in groups.items() if u.instances}
+        if files != self.files and self.scheduler.now < self.rejects_until:
             self.rejected_at = self.scheduler.now
             raise OSError("No space left on device")
-        self.files[group] = addresses
+        self.files = files
         self._follow_files()
 
-    def retain(self, groups: Collection[str]) -> None:
-        """Replace `UpstreamFiles.retain`."""
-        self.files = {group: self.files[group] for group in groups}
-        self._follow_files()
+    def withdraw(self, failing: Collection[Instance]) -> None:
+        """Replace `UpstreamRecords.withdraw`."""
+        raise NotImplementedError("the load balancer's checks are not simulated")
 
     def _follow_files(self) -> None:
         upstreams = {domain: self.files.get(group, frozenset()) for domain, group in self._groups.items()}
@@ -123,4 +125,5 @@ class FakeCaddy:
 
 def _groups(config: Mapping[str, Any]) -> dict[str, str]:
     routes = config["apps"]["http"]["servers"].get("https", {"routes": []})["routes"]
-    return {r["match"][0]["host"][0]: found[1] for r in routes if (found := re.search(r"/upstreams/([^/]+)/", str(r)))}
+    domains = [r["match"][0]["host"][0] for r in routes if "host" in r.get("match", [{}])[0]]
+    return {domain: resolve_request(dict(config), domain) for domain in domains}

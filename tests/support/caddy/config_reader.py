@@ -10,6 +10,7 @@ from fabfile.config.model import service
 from nexus_agents.balancer.caddy.config import build_config, validate_routes
 from nexus_agents.balancer.routes import Route as ValidRoute
 from nexus_agents.balancer.routes import decoding_errors
+from nexus_agents.balancer.upstreams import upstream_groups
 from nexus_agents.protocol.codec import from_data, to_data
 from nexus_agents.protocol.routes import Route, RouteTable
 from tests.support.messages import make_route
@@ -41,7 +42,8 @@ def deployed_routes(services: service.Services) -> list[Route]:
 
 
 def make_config(*routes: Route, **settings: Any) -> dict[str, Any]:
-    return build_config(routes, {**SETTINGS, **settings})
+    """Return the configuration for instances that listen on port 8080."""
+    return build_config(routes, {**SETTINGS, "ports": dict.fromkeys(upstream_groups(routes), (8080,)), **settings})
 
 
 def https_routes(configuration: dict[str, Any]) -> list[dict[str, Any]]:
@@ -76,7 +78,7 @@ def handlers(configuration: Any, kind: str) -> list[dict[str, Any]]:
 def resolve_request(configuration: dict[str, Any], domain: str = "web.test", path: str = "/") -> str:
     """Return the upstream group to which a request goes, or the body of its static response."""
     matched = route_for(configuration, domain, path)
-    groups = re.findall(r"/upstreams/([^/]+)/", str(matched))
+    groups = re.findall(r"/down', 'try_files': \['/([^']+)", str(matched))
     return str(groups[-1] if groups else handlers(matched, "static_response")[0]["body"])
 
 

@@ -29,7 +29,7 @@ from nexus_agents.protocol.network import (
 )
 from nexus_agents.protocol.routes import RouteTable
 from nexus_agents.protocol.spec import PortMapping
-from tests.support.caddy.config_reader import SETTINGS, resolve_request, route
+from tests.support.caddy.config_reader import SETTINGS, resolve_request, route, route_for, walk
 
 BOTH_UPSTREAMS = "10.0.0.1:8080,10.0.0.2:8080"
 INVALID_PATH = "/rejected"  # a valid path that the fake rejects
@@ -154,7 +154,7 @@ class BalancerHarness:
     def __init__(self, directory: Path) -> None:
         self.directory, self.socket = directory, str(directory / "admin.sock")
         self.consul, self.time = FakeConsul(), 1000.0
-        self.settings = {**SETTINGS, "upstreams": str(directory / "upstreams")}
+        self.settings = {**SETTINGS, "runtime": str(directory), "hold": True}
         program = directory / "caddy"
         program.write_text(VALIDATE_SCRIPT)
         program.chmod(0o755)
@@ -182,7 +182,11 @@ class BalancerHarness:
         self.balancer.tick(changed)
 
     def resolve(self, domain: str = "web.test") -> str:
-        """Return a request's upstreams as comma-separated ADDRESS:PORT, or "no healthy instances"."""
-        group = self.directory / "upstreams" / resolve_request(self.admin.running, domain)
-        names = {path.name.removeprefix("::ffff:") for path in group.glob("0?/*")}
-        return ",".join(sorted(":".join(name.split(",")[:2]) for name in names)) or "no healthy instances"
+        """Return a request's upstreams as comma-separated ADDRESS:PORT, "held" or "no healthy instances"."""
+        matched = route_for(self.admin.running, domain, "/")
+        sources = [value for _, value in walk(matched) if isinstance(value, dict) and value.get("source") == "a"]
+        if not sources or (self.directory / "down" / resolve_request(self.admin.running, domain)).exists():
+            return "no healthy instances"
+        records = [line.split() for line in (self.directory / "hosts/upstreams").read_text().splitlines()]
+        found = {f"{address}:{s['port']}" for s in sources for address, name in records if s["name"] == f"{name}."}
+        return ",".join(sorted(found)) or "held"

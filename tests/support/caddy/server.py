@@ -6,22 +6,33 @@ import gzip
 import http.client
 import json
 import os
+import re
+import shlex
+import shutil
 import socket
 import ssl
 import subprocess
 import time
 from base64 import b64encode
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from threading import Thread
+from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
+from fabfile.common.templates import render_template
 from nexus_agents.balancer.caddy.admin import CaddyAdmin, CaddyUnreachableError
 from nexus_agents.balancer.caddy.config import build_config, encode
+from nexus_agents.balancer.caddy.delivery import POLL_INTERVAL
+from nexus_agents.balancer.instance_checks import Check
 from nexus_agents.balancer.publisher import BalancerInput, Publisher
+from nexus_agents.balancer.upstream_dns import RESOLVER, RUNTIME_DIR
+from nexus_agents.balancer.upstreams import upstream_groups
 from nexus_agents.protocol.routes import Route
 from tests.support.caddy.binaries import count_listeners
 from tests.support.local_servers import TIMEOUT, free_ports, wait
@@ -29,7 +40,7 @@ from tests.support.local_servers import TIMEOUT, free_ports, wait
 
 @dataclass(frozen=True)
 class Response:
-    """An HTTP response. `certificate` is the server's certificate in DER format, or empty without TLS."""
+    """An HTTP response. `certificate` is the server's in DER format, or empty. Of repeated headers, the last counts."""
 
     status: int
     headers: Mapping[str, str]
@@ -79,7 +90,10 @@ class _EchoHandler(BaseHTTPRequestHandler):
 
 @contextmanager
 def echo_instance(
-    certificate: Path | None = None, names: Collection[str] = (), handler: type[BaseHTTPRequestHandler] = _EchoHandler
+    certificate: Path | None = None,
+    names: Collection[str] = (),
+    handler: type[BaseHTTPRequestHandler] = _EchoHandler,
+    address: tuple[str, int] = ("127.0.0.1", 0),
 ) -> Iterator[tuple[str, int]]:
     """Run an echo server and yield its address and port.
 
@@ -87,7 +101,7 @@ def echo_instance(
         certificate: Serve HTTPS with this certificate and key file.
         names: Reject TLS handshakes for any other server name. Empty accepts all names.
     """
-    server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
+    server = ThreadingHTTPServer(address, handler)
     server.daemon_threads = True
     server.socket.listen(128)
     if certificate:
@@ -104,10 +118,35 @@ def echo_instance(
     thread = Thread(target=server.serve_forever, args=(0.02,), daemon=True)
     thread.start()
     try:
-        yield "127.0.0.1", server.server_port
+        yield address[0], server.server_port
     finally:
         server.shutdown()
         server.server_close()
+
+
+@contextmanager
+def upstreams_dns(directory: Path, port: int) -> Iterator[subprocess.Popen[bytes]]:
+    """Run the command of nexus-upstreams on another port, for the runtime directory `directory`."""
+    unit = render_template("systemd/nexus-upstreams.service.j2", SimpleNamespace(name="test")).replace("\\\n", "")
+    command = re.findall("^ExecStart=(.*)", unit, re.MULTILINE)[0]
+    name, *options = shlex.split(command.replace(f"={RESOLVER[1]}", f"={port}").replace(RUNTIME_DIR, str(directory)))
+    program = shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin") or pytest.skip("dnsmasq is not installed")
+    (directory / "hosts").mkdir(exist_ok=True)
+    with subprocess.Popen([program, *options, *(["--user=root"] if os.geteuid() == 0 else [])]) as server:
+        try:
+            wait(lambda: count_listeners(port))
+            yield server
+        finally:
+            server.kill()
+
+
+def publish_and_wait(publisher: Publisher, desired: BalancerInput) -> BalancerInput | None:
+    """Publish, and wait until Caddy no longer uses its cached DNS answers if they have changed."""
+    before = publisher._records.groups
+    result = publisher.publish(desired, time.monotonic())
+    if any(u.instances and u != publisher._records.groups.get(group) for group, u in before.items()):
+        time.sleep(1.5 * POLL_INTERVAL)  # nothing shows Caddy's cache
+    return result
 
 
 @dataclass
@@ -118,26 +157,30 @@ class Balancer:
     http: int
     https: int
     directory: Path
-    bind: str = "127.0.0.1"
+    bind: str
+    dns: subprocess.Popen[bytes]
+    cleanup: ExitStack
 
     def publish(
         self,
         routes: list[Route],
         *instances: tuple[str, int],
         assigned: Collection[str] = (),
+        checks: Mapping[tuple[str, int], Check] | None = None,
         **unrouted: list[tuple[str, int]],
     ) -> BalancerInput | None:
         """Publish `routes` with `instances` as their upstreams, and wait until Caddy has reloaded.
 
-        `unrouted` holds the instances of services that have no route. For `assigned`, see `BalancerInput`.
+        `unrouted` holds the instances of services that have no route. For `assigned` and `checks`, see `BalancerInput`.
         """
         services = {r.service: dict.fromkeys(instances, True) for r in routes}
         services |= {name: dict.fromkeys(addresses, True) for name, addresses in unrouted.items()}
         groups = {
-            group: {(address, port or main_port): True for address, main_port in services.get(service, ())}
-            for group, (service, port) in BalancerInput.groups(routes).items()
+            group: {(address, (route and route.port) or port): True for address, port in services.get(service, ())}
+            for group, (service, route) in upstream_groups(routes).items()
         }
-        result = self.publisher.publish(BalancerInput(routes, groups, assigned=frozenset(assigned)), time.monotonic())
+        desired = BalancerInput(routes, groups, assigned=frozenset(assigned), checks=checks or {})
+        result = publish_and_wait(self.publisher, desired)
         wait(lambda: count_listeners(self.http, self.bind) == 1)
         return result
 
@@ -172,7 +215,7 @@ def send_request(
         connection.request(method, path, body, headers or {})
         response = connection.getresponse()
         content = gzip.decompress(response.read()) if response.headers["Content-Encoding"] == "gzip" else response.read()
-        return Response(response.status, dict(response.headers), content.decode(), certificate)
+        return Response(response.status, dict(response.getheaders()), content.decode(), certificate)
     finally:
         connection.close()
 
@@ -188,7 +231,7 @@ def running_balancer(
 ) -> Iterator[Balancer]:
     """Run Caddy with the `settings` of a deploy, overriding its ports, addresses and paths."""
     directory.mkdir(exist_ok=True)
-    first, second = free_ports(2)
+    first, second, dns_port = free_ports(3)
     http_port, https_port = http_port or first, https_port or second
     overrides = {
         "http_port": http_port,
@@ -197,7 +240,7 @@ def running_balancer(
         "listen": f"unix/{directory}/admin.sock",
         "access_log": f"{directory}/access.log",
         "runtime": str(directory),
-        "upstreams": f"{directory}/upstreams",
+        "resolver": ("127.0.0.1", dns_port),
         "certificate_directory": str(directory),
     }
     settings = {**settings, **overrides}
@@ -209,9 +252,9 @@ def running_balancer(
     try:
         caddy = CaddyAdmin(f"{directory}/admin.sock", program)
         wait(lambda: _is_running(caddy))
-        publisher = Publisher(caddy, settings)
-        publisher._drain._pause = lambda _: None  # `send_request` leaves no connection open, so there is nothing to drain
-        yield Balancer(publisher, http_port, https_port, directory, bind)
+        with ExitStack() as cleanup:
+            dns = cleanup.enter_context(upstreams_dns(directory, dns_port))
+            yield Balancer(Publisher(caddy, settings), http_port, https_port, directory, bind, dns, cleanup)
     finally:
         process.kill()  # it would wait for its connections
         process.wait()

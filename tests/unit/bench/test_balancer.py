@@ -17,13 +17,15 @@ from fabfile.common.errors import NexusError
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.config.services import parser
 from nexus_agents.balancer.caddy.config import build_config, encode
-from nexus_agents.balancer.upstream_files import UpstreamFiles
+from nexus_agents.balancer.upstream_dns import UpstreamRecords
+from nexus_agents.balancer.upstreams import Upstreams
 from tests.bench.balancer import bare_caddy, benchmark, keepalive_load, load_generators, report, services
 from tests.bench.balancer.bare_caddy import KEEPALIVE, NO_KEEPALIVE
 from tests.bench.balancer.http_load import HttpSample, lost_of_sent, parse_keepalive_load, parse_wrk, rate_ratio
 from tests.bench.balancer.report import CHANGES, GET, NEXUS
 from tests.bench.lab.project import link_sources
 from tests.support.caddy.binaries import free_ports, newest_in_cache
+from tests.support.caddy.server import upstreams_dns
 from tests.support.messages import make_route
 
 WRK = """Running 3s test @ https://bench.lab.test:9444/
@@ -163,8 +165,8 @@ def wait_until_ready(port: int) -> None:
 @pytest.fixture
 def balancers(caddy: str, tmp_path: Path) -> Iterator[Mapping[str, int]]:
     """Start the managed and the bare Caddys in front of two upstreams, and yield their loopback ports."""
-    first, second, managed, http, keepalive, no_keepalive = free_ports(6)
-    upstreams = [("127.0.0.1", first), ("127.0.0.1", second)]
+    port, dns_port, managed, http, keepalive, no_keepalive = free_ports(6)
+    upstreams = (("127.0.0.1", port), ("127.0.0.2", port))
     ports = {NEXUS: managed, KEEPALIVE: keepalive, NO_KEEPALIVE: no_keepalive}
     dials = [f"{host}:{port}" for host, port in upstreams]
     (tmp_path / "Caddyfile").write_text(bare_caddy.caddyfile(services.DOMAIN, dials, str(tmp_path), ports))
@@ -177,11 +179,12 @@ def balancers(caddy: str, tmp_path: Path) -> Iterator[Mapping[str, int]]:
         "bind": "127.0.0.1",
         "access_log": f"{tmp_path}/access.log",
         "listen": f"unix/{tmp_path}/managed.sock",
-        "upstreams": f"{tmp_path}/upstreams",
+        "resolver": ("127.0.0.1", dns_port),
+        "ports": {"bench": [port]},
         "runtime": str(tmp_path),
     }
     (tmp_path / "managed.json").write_bytes(encode(build_config([route], settings)))
-    UpstreamFiles(f"{tmp_path}/upstreams").write("bench", upstreams)
+    UpstreamRecords(tmp_path).write({"bench": Upstreams(instances=upstreams)})
 
     def home_variables(subdirectory: str) -> Mapping[str, str]:
         return {name: str(tmp_path / subdirectory) for name in ("HOME", "XDG_DATA_HOME", "XDG_CONFIG_HOME")}
@@ -195,9 +198,10 @@ def balancers(caddy: str, tmp_path: Path) -> Iterator[Mapping[str, int]]:
     with (tmp_path / "log").open("w") as log:
         running = [subprocess.Popen(a, env={**os.environ, **e}, stdout=log, stderr=log) for a, e in commands]
     try:
-        for port in ports.values():
-            wait_until_ready(port)
-        yield ports
+        with upstreams_dns(tmp_path, dns_port):
+            for port in ports.values():
+                wait_until_ready(port)
+            yield ports
     finally:
         for process in running:
             process.kill()  # Caddy would wait for its connections

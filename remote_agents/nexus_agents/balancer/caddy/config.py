@@ -1,4 +1,4 @@
-"""Build Caddy's configuration from the routes. It does not depend on the instances; see `upstream_files`.
+"""Build Caddy's configuration from the routes. It does not depend on the instances' addresses; see `upstream_dns`.
 
 Equal input produces identical bytes. The output works with Caddy 2.6.2 (Debian 12) and 2.11.2.
 """
@@ -11,7 +11,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from ...common.router_files import BLACK_HOLE
 from ...protocol import codec, routes
 from ...protocol.timing import configured_profile
 from ..routes import (
@@ -25,7 +24,8 @@ from ..routes import (
     order_routes,
     resolve_conflicts,
 )
-from ..upstream_files import UPSTREAMS_DIR
+from ..upstream_dns import RESOLVER, RUNTIME_DIR
+from ..upstreams import upstream_groups
 from .acme import HTTP_CHALLENGE_ONLY, challenge_routes
 from .delivery import DeliverySettings, delivery_handlers
 from .file_server import STATIC_LINKS_DIR, file_handlers, static_site_route
@@ -85,12 +85,12 @@ def build_config(routes: Iterable[routes.Route], settings: Mapping[str, Any]) ->
             - "trusted_proxies": a list of networks.
             - "timing": the name of the timing profile.
             - "stream_close_delay": how long streams outlive a reload, as a Caddy duration (2.7 or newer).
-            - "hold", "upstreams", "black_hole": `is_current`, `directory` and `black_hole` of `DeliverySettings`.
+            - "hold", "runtime", "resolver", "ports": see `DeliverySettings`. The first two are `is_current` and `directory`.
             - "static": the directory of the symlinks that `static_files` maintains.
-            - "runtime", "handover": the arguments of `drain_route`.
+            - "handover": whether reloads use `listener_handover`.
     """
     valid, _ = validate_routes(routes)
-    drain = [drain_route(settings["runtime"], bool(settings.get("handover")))] if settings.get("runtime") else []
+    drain = [drain_route()] if settings.get("handover") else []
     domains = sorted({name for r in valid for name in r.domains} - {CATCH_ALL})
     custom = _custom_certificates(valid, settings)
     bind = settings.get("bind") or ""
@@ -114,7 +114,7 @@ def build_config(routes: Iterable[routes.Route], settings: Mapping[str, Any]) ->
 
 
 def build_validation_config(
-    routes: Iterable[routes.Route], directory: str, certificates: Mapping[str, Json] | None = None
+    routes: Sequence[routes.Route], directory: str, certificates: Mapping[str, Json] | None = None
 ) -> Json:
     """Return a configuration for `caddy validate`: only these routes, no ACME, and logs and storage in `directory`."""
     settings = {
@@ -123,6 +123,7 @@ def build_validation_config(
         "access_log": f"{directory}/access.log",
         "internal": True,
         "certificates": certificates or {},
+        "ports": dict.fromkeys(upstream_groups(routes), (80,)),
     }
     return {**build_config(routes, settings), "storage": {"module": "file_system", "root": directory}}
 
@@ -170,9 +171,11 @@ def _service_routes(
     static = settings.get("static") or STATIC_LINKS_DIR
     common: Json = {"trusted_proxies": list(trusted)} if trusted else {}
     delivery = DeliverySettings(
-        directory=settings.get("upstreams") or UPSTREAMS_DIR,
+        directory=settings.get("runtime") or RUNTIME_DIR,
+        resolver="{}:{}".format(*settings.get("resolver") or RESOLVER),
+        ports=settings.get("ports") or {},
         is_current=bool(settings.get("hold")),
-        black_hole=settings.get("black_hole") or f"{BLACK_HOLE}:0",
+        request_headers={},
         proxy_options={**common, "stream_close_delay": streams} if streams else common,
         dial_timeout=configured_profile(settings).dial_timeout,
     )
@@ -268,5 +271,6 @@ def _logging_config(access_log: str) -> Json:
     writer = {"output": "file", "filename": access_log, "roll_size_mb": 50, "roll_keep": 8, "roll_keep_days": 30}
     access = {"writer": writer, "encoder": {"format": "json"}, "include": ["http.log.access.nexus"]}
     # The API would log each of the agent's calls. The proxy encodes every request for its logger, even if it logs nothing.
-    excluded = ["admin.api", "http.handlers.reverse_proxy", "http.log.access.nexus"]
+    # Its DNS sources would log each lookup of a name without instances.
+    excluded = ["admin.api", "http.handlers.reverse_proxy", "http.reverse_proxy.upstreams", "http.log.access.nexus"]
     return {"logs": {"access": access, "default": {"exclude": excluded}}}

@@ -7,10 +7,13 @@ headers. A 2xx response admits the request. Any other response, such as a redire
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 
+from ...protocol.routes import Scheme
 from ..routes import Route, canonical_header
-from .delivery import DeliverySettings, subrequest_handlers
-from .proxy import DEFAULT_HEADERS, RETRY_AFTER, Json, hide_server_header, set_default_headers, text_response
+from ..upstreams import upstream_group
+from .delivery import DeliverySettings, attempt, if_down, reverse_proxy, until_connected
+from .proxy import DEFAULT_HEADERS, RETRY_AFTER, Json, hide_server_header, set_default_headers, subroute, text_response
 
 _STATE_VARIABLE = "nexus_forward_auth"  # request variable: `asked`, then `passed`
 _PENDING = {"vars": {_STATE_VARIABLE: ["asked"]}}
@@ -44,21 +47,26 @@ def forward_auth_handlers(route: Route, settings: DeliverySettings) -> list[Json
     """Return the handlers that query the authentication service. They run after the `allow_from` check."""
     if (auth := route.forward_auth) is None:
         return []
+    group = upstream_group(auth.service)
+    if not settings.ports.get(group):
+        return [_UNAVAILABLE_RESPONSE]
     passed = [
         {"handle": [{"handler": "vars", _STATE_VARIABLE: "passed"}]},
         _RESET_CONNECTION_HEADER,
         *map(_copy_header, auth.copy_headers),
     ]
-    auth_request = {
+    proxy = {
+        **reverse_proxy(replace(route, scheme=Scheme.HTTP, sticky=False), group, settings),
         # Without a `?`, the client's query string would be passed to the authentication service.
         "rewrite": {"method": "GET", "uri": auth.uri if "?" in auth.uri else f"{auth.uri}?"},
-        "headers": {"request": {"set": _FORWARDED_HEADERS, "delete": _STRIPPED_HEADERS}},
+        "headers": {"request": {"set": {**settings.request_headers, **_FORWARDED_HEADERS}, "delete": _STRIPPED_HEADERS}},
         "handle_response": [{"match": {"status_code": [2]}, "routes": passed}],
     }
-    return [
-        {"handler": "vars", _STATE_VARIABLE: "asked"},
-        *subrequest_handlers(route, auth.service, auth_request, _PENDING, settings),
-    ]
+    # An attempt also catches the errors of the handlers that follow a 2xx response, and those must not run twice.
+    once = attempt(proxy, {"not": [_PENDING]})
+    attempts = ({"match": [_PENDING], "handle": [step]} for step in (once, once, until_connected(proxy, route.timeout)))
+    down = if_down(group, _UNAVAILABLE_RESPONSE, settings)
+    return [{"handler": "vars", _STATE_VARIABLE: "asked"}, subroute([down, *attempts])]
 
 
 def _copy_header(name: str) -> Json:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ..connection_drain import DRAIN_MARKER
 from ..routes import CATCH_ALL, Route
 
 Json = dict[str, Any]
@@ -37,17 +36,19 @@ def service_route(route: Route, handlers: Sequence[Json]) -> Json:
     }
 
 
-def drain_route(directory: str, handover: bool) -> Json:
-    """Return a route that closes keep-alive connections after their next response when a reload is imminent.
+def subroute(routes: Sequence[Json]) -> Json:
+    """Return a handler that runs `routes`, and then the next handler unless one of them has responded."""
+    return {"handler": "subroute", "routes": list(routes)}
 
-    The signal is the shutdown delay of `listener_handover`, or else the marker of `connection_drain` in `directory`.
+
+def drain_route() -> Json:
+    """Return a route that closes keep-alive connections after their next response during `listener_handover`.
+
     Upgrade requests are exempt, because their `Connection` header is part of the protocol switch.
     """
-    marker: Json = {"file": {"root": directory, "try_files": [f"/{DRAIN_MARKER}"]}}
-    signal = {"vars": {"{http.shutting_down}": ["true"]}} if handover else marker
-    marked = {**signal, "not": [{"header": {"Upgrade": ["*"]}}]}
+    draining = {"vars": {"{http.shutting_down}": ["true"]}, "not": [{"header": {"Upgrade": ["*"]}}]}
     close = {"handler": "headers", "response": {"deferred": True, "set": {"Connection": ["close"]}}}
-    return {"match": [marked], "handle": [close]}
+    return {"match": [draining], "handle": [close]}
 
 
 def not_found_route() -> Json:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from nexus_agents.balancer import agent
+from nexus_agents.balancer import agent, instance_checks
 from tests.support.caddy.binaries import caddy_binary
 from tests.support.caddy.config_reader import SETTINGS
 from tests.support.caddy.fake import BalancerHarness
@@ -30,18 +29,21 @@ def instance() -> Iterator[tuple[str, int]]:
         yield address
 
 
-@pytest.fixture(scope="module")
-def black_hole() -> Iterator[str]:
-    """Yield an ADDRESS:PORT to which connections time out, because its queue is full."""
-    with socket.create_server(("127.0.0.1", 0), backlog=0) as server, socket.create_connection(server.getsockname()):
-        yield f"127.0.0.1:{server.getsockname()[1]}"
-
-
 @pytest.fixture(scope="module", params=["2.6.2", "2.11.2"])
-def balancer(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, black_hole: str
-) -> Iterator[Balancer]:
+def balancer(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Balancer]:
     caddy_path = caddy_binary(request.param, tmp_path_factory.mktemp("caddy"))
-    settings = {**SETTINGS, "internal": True, "hold": request.param != "2.6.2", "black_hole": black_hole}
-    with running_balancer(caddy_path, tmp_path_factory.mktemp("balancer") / "lb", settings) as running:
+    settings = {**SETTINGS, "internal": True, "hold": request.param != "2.6.2", "check_instances": True}
+    with (
+        pytest.MonkeyPatch.context() as patch,
+        running_balancer(caddy_path, tmp_path_factory.mktemp("balancer") / "lb", settings) as running,
+    ):
+        patch.setattr(instance_checks, "PROBE_INTERVAL", 0.3)
         yield running
+        running.publisher._checks.sync({})
+
+
+@pytest.fixture
+def holding(balancer: Balancer) -> Balancer:
+    if not balancer.publisher._settings["hold"]:
+        pytest.skip("this Caddy neither holds requests nor keeps connections")
+    return balancer

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
+from nexus_agents.balancer.agent import LastGoodInput
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.network import TableVersion
+from nexus_agents.protocol.network import HttpSettings, TableVersion
 from nexus_agents.protocol.routes import RouteTable
+from nexus_agents.protocol.spec import CheckKind, HealthCheck
 from tests.support.caddy.config_reader import route, route_data
 from tests.support.caddy.fake import BOTH_UPSTREAMS, BalancerHarness, health_entry
 
@@ -194,3 +197,16 @@ def test_older_table_is_ignored_even_after_a_restart(harness: BalancerHarness) -
     harness.consul.version, harness.consul.health["web"] = TableVersion(epoch=1), [health_entry("10.0.0.3")]
     harness.tick()
     assert harness.resolve() == BOTH_UPSTREAMS
+
+
+def test_checks_follow_each_version_and_are_saved(harness: BalancerHarness) -> None:
+    """The agent must keep checking instances if it restarts while all managers are down."""
+    endpoint, _ = health_entry("10.0.0.1", ports={8080: 80})
+    http = HttpSettings(check=HealthCheck(kind=CheckKind.HTTP, path="/up", interval=7), check_host="web.test")
+    harness.consul.health["web"][0] = replace(endpoint, http=http), True
+    harness.tick()
+    saved = LastGoodInput(harness.directory).load()
+    assert saved is not None
+    [(instance, check)] = saved.checks.items()
+    assert (instance, check.interval) == (("10.0.0.1", 80), 7)
+    assert (check.target.url, check.target.host) == ("http://10.0.0.1:80/up", "web.test")

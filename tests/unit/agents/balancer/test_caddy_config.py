@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from nexus_agents.balancer.caddy.config import build_validation_config, is_private, with_id
 from nexus_agents.balancer.caddy.proxy import DEFAULT_HEADERS
+from nexus_agents.balancer.upstream_dns import upstream_name
 from tests.support.caddy.config_reader import handlers, make_config, resolve_request, route, route_for
 
 
@@ -35,7 +36,7 @@ def test_route_can_target_another_port_of_the_same_instances() -> None:
     """First attempts and retries use that port, and the service's main route is unaffected."""
     config = make_config(route(), route(domain="ws.test", port=9000))
     assert (resolve_request(config, "ws.test"), resolve_request(config)) == ("web:9000", "web")
-    assert "/upstreams/web/" not in str(route_for(config, "ws.test", "/"))
+    assert upstream_name("web", 8080) not in str(route_for(config, "ws.test", "/"))
     assert route_for(config, "web.test", "/") == route_for(make_config(route()), "web.test", "/")
 
 

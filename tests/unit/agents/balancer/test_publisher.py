@@ -11,7 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nexus_agents.balancer import upstreams
-from nexus_agents.balancer.publisher import COMPARE_INTERVAL, BalancerInput, find_rejected_services
+from nexus_agents.balancer.publisher import COMPARE_INTERVAL, MAX_POSTPONEMENT, BalancerInput, find_rejected_services
+from nexus_agents.protocol.network import TableVersion
 from nexus_agents.protocol.routes import RouteTable
 from tests.support.caddy.config_reader import route
 from tests.support.caddy.fake import BOTH_UPSTREAMS, INVALID_PATH, BalancerHarness, health_entry
@@ -86,10 +87,10 @@ def test_removed_or_draining_instance_is_removed_at_once(harness: BalancerHarnes
 
 
 def test_version_is_not_confirmed_until_the_upstreams_are_written(harness: BalancerHarness) -> None:
-    (harness.directory / "upstreams").touch()
+    (harness.directory / "hosts").touch()
     harness.tick()
     assert harness.consul.confirmed == []
-    (harness.directory / "upstreams").unlink()
+    (harness.directory / "hosts").unlink()
     harness.tick()
     assert (harness.resolve(), harness.consul.confirmed) == (BOTH_UPSTREAMS, [1])
 
@@ -100,7 +101,7 @@ def test_upstreams_of_a_removed_service_are_deleted_after_a_restart(harness: Bal
     harness.restart()
     harness.consul.routes = RouteTable(routes=())
     harness.tick()
-    assert list((harness.directory / "upstreams").iterdir()) == []
+    assert (harness.directory / "hosts/upstreams").read_text() == ""
 
 
 def test_service_without_instances_is_held_and_then_returns_503(
@@ -112,7 +113,7 @@ def test_service_without_instances_is_held_and_then_returns_503(
     harness.tick()
     harness.consul.health["web"] = [health_entry("10.0.0.3", passing=False)]
     harness.tick()
-    assert harness.resolve() == "127.0.0.1:0"
+    assert harness.resolve() == "held"
     harness.tick(after=upstreams.MAX_GAP, changed=False)
     assert "no healthy instance" in harness.resolve()
     assert harness.resolve("b.test") == "10.0.0.7:8080"
@@ -184,8 +185,49 @@ def test_requests_are_still_held_after_a_restart_of_the_agent(harness: BalancerH
     harness.tick()
     harness.restart()
     harness.balancer.restore()
-    assert harness.resolve() == "127.0.0.1:0"
+    assert harness.resolve() == "held"
     harness.tick()
-    assert harness.resolve() == "127.0.0.1:0"
+    assert harness.resolve() == "held"
     harness.tick(after=upstreams.MAX_GAP)
     assert harness.resolve() == "no healthy instances"
+
+
+def begin_gap(harness: BalancerHarness) -> None:
+    harness.tick()
+    harness.consul.health["web"] = [health_entry("10.0.0.3", passing=False)]
+    harness.tick()
+
+
+@pytest.mark.parametrize("ends", [True, False])
+def test_new_route_waits_for_held_requests_but_not_indefinitely(harness: BalancerHarness, ends: bool) -> None:
+    """The table is not confirmed meanwhile, so the deploy of the new route waits too."""
+    begin_gap(harness)
+    harness.consul.routes = RouteTable(routes=(route(), route("b", domain="b.test")))
+    harness.consul.version = TableVersion(epoch=1, serial=2)
+    harness.tick()
+    assert (harness.admin.loads, harness.consul.confirmed) == ([200], [1])
+    harness.consul.health["web"] = [health_entry("10.0.0.3", passing=ends)]
+    harness.tick(after=1 if ends else MAX_POSTPONEMENT)
+    assert (harness.admin.loads, harness.consul.confirmed) == ([200, 200], [1, 2])
+
+
+@pytest.mark.parametrize("routes", [(route(), route(path="/admin", allow_from=("192.0.2.0/24",))), (route(timeout=1),), ()])
+def test_other_changes_of_routes_do_not_wait_for_held_requests(harness: BalancerHarness, routes: Any) -> None:
+    begin_gap(harness)
+    harness.consul.routes = RouteTable(routes=routes)
+    harness.tick()
+    assert harness.admin.loads == [200, 200]
+
+
+def test_port_of_the_next_version_is_loaded_before_its_instance_serves(harness: BalancerHarness) -> None:
+    """Requests that are held meanwhile must find the new instance."""
+    harness.tick()
+    harness.consul.health["web"] = [health_entry("10.0.0.3", passing=False, ports={8080: 9000})]
+    harness.tick()
+    assert (harness.resolve(), harness.admin.loads) == ("held", [200, 200])
+    holding = harness.admin.running
+    harness.consul.health["web"] = [health_entry("10.0.0.3", ports={8080: 9000})]
+    harness.tick()
+    assert harness.resolve() == "10.0.0.3:9000"
+    harness.admin.running = holding
+    assert harness.resolve() == "10.0.0.3:9000"

@@ -11,22 +11,24 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field, replace
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from fabfile.chaos.runner.load import ConnectionPool, LoadTarget, connect, fetch, make_tls_context, send_get
+from fabfile.chaos.runner.load import LoadTarget, connect, fetch, make_tls_context, send_get
 from fabfile.health.log_errors import LogLine, classify_log_lines
 from nexus_agents.balancer import listener_handover
 from nexus_agents.balancer.caddy import admin
 from nexus_agents.balancer.caddy.admin import CaddyAdmin, CaddyUnreachableError
 from nexus_agents.balancer.caddy.config import build_config, encode
 from nexus_agents.balancer.publisher import BalancerInput, Publisher
+from nexus_agents.balancer.upstreams import upstream_groups
 from nexus_agents.protocol.routes import Route, Scheme
 from tests.support.caddy.binaries import caddy_binary, count_listeners, free_ports
 from tests.support.caddy.config_reader import route
-from tests.support.caddy.server import echo_instance, send_request
+from tests.support.caddy.server import echo_instance, publish_and_wait, send_request, upstreams_dns
 from tests.support.local_servers import wait
 from tests.support.samples import cluster
 from tests.support.websocket_service import HURRY, PACE, PROGRAM, EchoSocket, SlowDownload
@@ -57,7 +59,7 @@ def balancer_settings(version: str, directory: Path, **overrides: Any) -> dict[s
     return {
         **json.loads(deployed_file(version, "/etc/nexus/balancer.json")),
         **paths,
-        "upstreams": f"{directory}/upstreams",
+        "ports": dict.fromkeys(upstream_groups(ALL_KINDS), (80, 8080)),
         **overrides,
     }
 
@@ -117,32 +119,34 @@ class RunningCaddy:
         """Publish the routes with these instances as upstreams, and wait until Caddy has reloaded."""
         services = {r.service: dict.fromkeys(instances, True) for r in routes}
         self.input = BalancerInput(routes, services)
-        assert self.publisher.publish(self.input, time.monotonic()) == self.input
+        assert publish_and_wait(self.publisher, self.input) == self.input
         wait(lambda: count_listeners(self.target.port) == 1)
 
 
 @pytest.fixture
 def running(caddy_path: str, version: str, tmp_path: Path) -> Iterator[RunningCaddy]:
-    first, second, http, https = free_ports(4)
+    port, dns_port, http, https = free_ports(4)
+    instances = (("127.0.0.1", port), ("127.0.0.2", port))
     socket = tmp_path / "admin.sock"
     settings = balancer_settings(version, tmp_path, http_port=http, https_port=https, bind="127.0.0.1", internal=True)
+    settings["resolver"] = ("127.0.0.1", dns_port)
     (tmp_path / "start.json").write_bytes(encode(build_config([], settings)))
     home = {name: str(tmp_path) for name in ("HOME", "XDG_DATA_HOME", "XDG_CONFIG_HOME")}
     commands: list[tuple[list[str], Mapping[str, str]]] = [
         ([caddy_path, "run", "--config", str(tmp_path / "start.json")], home),
-        *(([sys.executable, "-c", PROGRAM], {"BIND": "127.0.0.1", "PORT": str(port)}) for port in (first, second)),
+        *(([sys.executable, "-c", PROGRAM], {"BIND": address, "PORT": str(port)}) for address, _ in instances),
     ]
     with (tmp_path / "log").open("w") as log:
         processes = [subprocess.Popen(a, env={**os.environ, **e}, stdout=log, stderr=log) for a, e in commands]
     try:
         target = LoadTarget("127.0.0.1", "web.test", port=https)
-        instances = (("127.0.0.1", first), ("127.0.0.1", second))
         started = RunningCaddy(Publisher(CaddyAdmin(str(socket), caddy_path), settings), target, instances, tmp_path / "log")
         wait(lambda: is_reachable(CaddyAdmin(str(socket))))
         started.publish([route()], instances[0])
-        wait(lambda: count_listeners(first) and count_listeners(second))
-        wait(lambda: fetch(target, make_tls_context(target)) == (200, b"ok\n"))
-        yield started
+        wait(lambda: all(count_listeners(port, address) for address, _ in instances))
+        with upstreams_dns(tmp_path, dns_port):
+            wait(lambda: fetch(target, make_tls_context(target)) == (200, b"ok\n"))
+            yield started
     finally:
         for process in processes:
             process.kill()  # Caddy would wait for its connections
@@ -200,32 +204,8 @@ def logged_errors(log: Path) -> list[LogLine]:
     ]
 
 
-@pytest.mark.slow_variants
-def test_keep_alive_connections_are_drained_before_a_reload(running: RunningCaddy, version: str) -> None:
-    """Responses during the drain close their connections. Keep-alive resumes after the reload."""
-    if version != OLDEST:
-        pytest.skip("a newer Caddy drains during the reload; see test_a_reload_answers_accepted_connections")
-    pool = ConnectionPool(running.target, make_tls_context(running.target))
-    idle_counts: list[tuple[int, int]] = []
-
-    def during_drain(_: float) -> None:
-        before = len(pool._idle)
-        for _ in range(3):
-            assert pool.fetch() == (200, b"ok\n")
-        idle_counts.append((before, len(pool._idle)))
-
-    running.publisher._drain._pause = during_drain
-    assert pool.fetch() == (200, b"ok\n")
-    for _ in apply_changes(running):
-        assert pool.fetch() == (200, b"ok\n")
-    assert idle_counts == [(1, 0)] * 3  # the new instance needs no reload
-    pool.close()
-
-
-def test_a_reload_answers_accepted_connections(running: RunningCaddy, version: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_reload_answers_accepted_connections(running: RunningCaddy, monkeypatch: pytest.MonkeyPatch) -> None:
     """While the old configuration waits to shut down, it drains its connections and the new one gets all others."""
-    if version == OLDEST:
-        pytest.skip("the handover is not needed for this Caddy")
     target, context = running.target, make_tls_context(running.target)
     monkeypatch.setattr(listener_handover, "SHUTDOWN_DELAY", 3600)  # the reload below lasts until Caddy is killed
     monkeypatch.setattr(admin, "TIMEOUT", 3600)
@@ -234,17 +214,22 @@ def test_a_reload_answers_accepted_connections(running: RunningCaddy, version: s
         assert send_get(keep_alive, target, {}) == (200, b"ok\n")
         changed = replace(running.input, routes=[route(headers={"X-Configuration": "new"})])
         threading.Thread(target=running.publisher.publish, args=(changed, time.monotonic()), daemon=True).start()
-        wait(lambda: '"delay_duration":3600' in running.log.read_text())
+        wait(lambda: will_close(keep_alive))
 
         for _ in range(20):  # without the handover, the kernel gives every second connection to the old configuration
             with closing(connect(target, context)) as new:
                 new.request("GET", "/")
                 response = new.getresponse()
                 assert (response.getheader("X-Configuration"), response.will_close) == ("new", False)
-        for old in (keep_alive, unused):
-            old.request("GET", "/")
-            response = old.getresponse()
-            assert (response.status, response.getheader("X-Configuration"), response.will_close) == (200, None, True)
+        assert will_close(unused)
+
+
+def will_close(connection: HTTPConnection) -> bool:
+    """Send a request that the old configuration must answer, and return whether it is the connection's last."""
+    connection.request("GET", "/")
+    response = connection.getresponse()
+    assert (response.status, response.read(), response.getheader("X-Configuration")) == (200, b"ok\n", None)
+    return response.will_close
 
 
 def test_connection_opened_before_a_reload_reaches_new_instances(running: RunningCaddy, version: str) -> None:
@@ -253,7 +238,7 @@ def test_connection_opened_before_a_reload_reaches_new_instances(running: Runnin
         pytest.skip("a newer Caddy closes such a connection, and browsers open another one")
     target = replace(running.target, path="/a%2Fb?c=%3F")
     with echo_instance() as new, ExitStack() as stack:
-        with echo_instance() as old:
+        with echo_instance(address=("127.0.0.2", new[1])) as old:
             running.publish([route()], old)
             early = stack.enter_context(closing(connect(target, make_tls_context(target))))
             running.publish([route(timeout=7)], new)

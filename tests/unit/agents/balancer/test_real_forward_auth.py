@@ -13,8 +13,7 @@ from typing import Any
 import pytest
 
 from fabfile.config.services.parser import parse_services
-from nexus_agents.balancer.publisher import BalancerInput
-from nexus_agents.balancer.upstreams import Instance
+from nexus_agents.balancer.upstreams import Instance, upstream_groups
 from nexus_agents.protocol.routes import Route
 from tests.support.caddy.binaries import free_ports
 from tests.support.caddy.config_reader import decode_and_validate, deployed_routes, route_data
@@ -144,7 +143,7 @@ def test_static_site_requires_login(balancer: Balancer, login: Instance) -> None
 
 
 def test_login_service_without_a_domain_gets_upstreams() -> None:
-    assert sorted(BalancerInput.groups(make_routes())) == ["login", "web"]
+    assert sorted(upstream_groups(make_routes())) == ["login", "web"]
 
 
 @pytest.mark.parametrize(

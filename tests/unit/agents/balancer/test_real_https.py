@@ -44,10 +44,10 @@ def test_upstream_receives_the_requested_domain_as_sni_and_host(balancer: Balanc
                 assert echoed["headers"]["X-Forwarded-Proto"] == "https"
 
 
-def test_dead_or_plain_http_instance_fails_no_request(balancer: Balancer, certificate: Path) -> None:
+def test_dead_instance_fails_no_request(balancer: Balancer, certificate: Path) -> None:
     dead = ("127.0.0.1", free_ports(1)[0])
-    with echo_instance(certificate) as healthy, echo_instance() as plain:
-        balancer.publish(make_routes(), healthy, dead, plain)
+    with echo_instance(certificate) as healthy:
+        balancer.publish(make_routes(), healthy, dead)
         assert {balancer.request("a.test").status for _ in range(12)} == {200}
 
 

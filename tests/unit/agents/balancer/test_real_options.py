@@ -176,7 +176,7 @@ def test_allow_from_rejects_other_networks(balancer: Balancer, instance: tuple[s
 def test_compress_applies_only_if_the_client_accepts_it(balancer: Balancer, instance: tuple[str, int]) -> None:
     """Range requests and event streams are not compressed. An upstream failure still returns 502."""
     routes, long_path, accept_gzip = (
-        deploy_output("domain: a.test, compress: true")[0],
+        deploy_output("domain: a.test, compress: true, timeout: 2s")[0],
         "/" + 2000 * "x",
         {"Accept-Encoding": "gzip"},
     )

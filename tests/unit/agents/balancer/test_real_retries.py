@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import socket
 import struct
 import subprocess
@@ -11,14 +10,14 @@ import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from http.server import BaseHTTPRequestHandler
 from threading import Barrier, Event
 from typing import Any
 
 import pytest
 
-from nexus_agents.balancer.caddy.delivery import LANES, numbers_below
+from nexus_agents.balancer.caddy.delivery import MAX_IDLE_CONNECTIONS
 from nexus_agents.protocol.routes import ForwardAuth
 from tests.support.caddy.binaries import count_listeners, free_ports
 from tests.support.caddy.config_reader import route
@@ -107,13 +106,6 @@ def test_a_get_avoids_a_dead_instance_while_the_other_is_busy(balancer: Balancer
 DEAD = ("127.0.0.1", 1)
 
 
-@pytest.fixture
-def holding(balancer: Balancer) -> Balancer:
-    if not balancer.publisher._settings["hold"]:
-        pytest.skip("this Caddy neither holds requests nor keeps connections")
-    return balancer
-
-
 def recording(together: int = 1) -> tuple[type[Dropping], list[tuple[str, int]], set[int]]:
     """Return a handler with keep-alive, the (path, client port) of its requests, and the ports of its open connections.
 
@@ -160,23 +152,23 @@ def test_only_gets_reuse_connections_and_idle_ones_are_closed(holding: Balancer)
         wait(lambda: not connections)
 
 
-@pytest.mark.parametrize("concurrency", [10, LANES + 5])
-def test_a_dropped_get_is_sent_at_most_twice_however_many_connections_are_idle(balancer: Balancer, concurrency: int) -> None:
+def test_a_dropped_get_is_repeated_only_a_few_times_however_many_requests_preceded_it(balancer: Balancer) -> None:
+    concurrency = 70
     handler, requests, _ = recording(concurrency)
     with echo_instance(handler=handler) as address, ThreadPoolExecutor(concurrency) as pool:
         balancer.publish([route()], address)
         assert balancer.request("web.test").status == 204
         assert set(pool.map(lambda _: balancer.request("web.test", "/together").status, range(concurrency))) == {204}
         assert balancer.request("web.test", "/drop").status == 502
-        assert [path for path, _ in requests].count("/drop") in (1, 2)
+        assert [path for path, _ in requests].count("/drop") <= MAX_IDLE_CONNECTIONS + 3
 
 
 @pytest.mark.parametrize(
     ("method", "path", "body", "status", "deliveries"),
     [
         ("GET", "/hang", None, 504, 1),
-        ("GET", "/drop", None, 502, 1),
-        ("GET", "/reset", None, 502, 2),
+        ("GET", "/drop", None, 502, 3),
+        ("GET", "/reset", None, 502, 3),
         ("GET", "/reset", b"x", 502, 1),
         ("POST", "/reset", None, 502, 1),
         ("POST", "/drop", b"x", 502, 1),
@@ -191,6 +183,20 @@ def test_deliveries_of_a_failing_request(
         assert balancer.request("web.test", path, method, body=body).status == status
         wait(lambda: requests)
         assert len(requests) == deliveries
+
+
+def test_a_get_that_crashes_its_instances_is_sent_at_most_three_times(balancer: Balancer) -> None:
+    (port,) = free_ports(1)
+    program = f"import socket, sys\ns = socket.create_server((sys.argv[1], {port}))\nwhile not s.accept()[0].recv(1): pass"
+    addresses = [f"127.0.0.{number}" for number in range(2, 7)]
+    with ExitStack() as stack:
+        instances = [stack.enter_context(subprocess.Popen([sys.executable, "-c", program, a])) for a in addresses]
+        for process in instances:
+            stack.callback(process.kill)
+        wait(lambda: all(count_listeners(port, address) for address in addresses))
+        balancer.publish([route()], *((address, port) for address in addresses))
+        assert balancer.request("web.test").status == 502
+        assert sum(count_listeners(port, address) for address in addresses) >= 2
 
 
 def test_a_get_survives_the_death_of_its_instance(balancer: Balancer, instance: Instance) -> None:
@@ -235,33 +241,32 @@ def test_an_immediate_streamed_response_does_not_interrupt_a_small_post(holding:
         assert response.text == ">{env.HOME}"
 
 
-@pytest.mark.parametrize("reload", [False, pytest.param(True, marks=pytest.mark.slow)])
-def test_requests_are_held_between_two_instances(holding: Balancer, instance: Instance, reload: bool) -> None:
+@pytest.mark.parametrize("new_route", [False, True])
+def test_requests_are_held_between_two_instances(holding: Balancer, instance: Instance, new_route: bool) -> None:
     routes = [route(path="/a", strip=True, allow_from=("127.0.0.0/8",))]
-    holding.publish(routes, DEAD)
+    holding.publish(routes, ("127.0.0.9", instance[1]))
     holding.publish(routes, assigned={"web"})
     with ThreadPoolExecutor() as pool:
         held = [pool.submit(holding.request, "web.test", "/a/a/b", m, body=b) for m, b in (("GET", None), ("POST", b"abc"))]
         time.sleep(0.6)  # nothing shows that Caddy holds a request
-        if reload:
-            routes.append(route("other", domain="other.test"))
-            holding.publish(routes, assigned={"web"})
-            time.sleep(2)
+        if new_route:
+            assert holding.publish([*routes, route("other", domain="other.test")], assigned={"web"}) is None
+            time.sleep(0.3)
         assert not any(request.done() for request in held)
         holding.publish(routes, instance)
         assert [(r.result().echoed["path"], r.result().echoed["size"]) for r in held] == [("/a/b", 0), ("/a/b", 3)]
 
 
-@pytest.mark.parametrize("instances", [[DEAD], []], ids=["refusing", "gap"])
-def test_a_held_request_gets_503_at_the_timeout(balancer: Balancer, instances: list[Instance]) -> None:
+@pytest.mark.parametrize(("instances", "status"), [([DEAD], 502), ([], 503)], ids=["refusing", "gap"])
+def test_a_held_request_fails_at_the_timeout(balancer: Balancer, instances: list[Instance], status: int) -> None:
     balancer.publish([route(timeout=0.3)], DEAD)
     balancer.publish([route(timeout=0.3)], *instances, assigned={"web"})
     response = balancer.request("web.test")
-    assert (response.status, response.headers["Retry-After"]) == (503, "5")
+    assert (response.status, response.headers["Retry-After"]) == (status, "5")
 
 
 def test_no_request_fails_while_the_upstreams_change(balancer: Balancer, instance: Instance) -> None:
-    with echo_instance() as other, ThreadPoolExecutor(4) as pool:
+    with echo_instance(address=("127.0.0.2", instance[1])) as other, ThreadPoolExecutor(4) as pool:
         balancer.publish([route()], instance)
         requests = [pool.submit(balancer.request, "web.test", "/", method) for method in ("GET", "POST") * 40]
         while not requests[-1].done():
@@ -298,12 +303,6 @@ def test_a_retried_authentication_does_not_repeat_the_request(balancer: Balancer
         assert len(requests) == 16
 
 
-@pytest.mark.parametrize("limit", [1, 9, 10, 300, 2501, 60000])
-def test_numbers_below(limit: int) -> None:
-    pattern = re.compile(numbers_below(limit))
-    assert [n for n in range(2 * limit + 100) if pattern.fullmatch(str(n))] == list(range(limit))
-
-
 @pytest.mark.parametrize(("version", "size"), [("--http1.1", 3), ("--http2", 0)])
 def test_a_body_never_enters_a_kept_connection(holding: Balancer, instance: Instance, version: str, size: int) -> None:
     """The GET has a body of undeclared length."""
@@ -324,16 +323,6 @@ def test_a_new_session_gets_its_cookie_after_a_retry(balancer: Balancer, instanc
     cookie = balancer.request("web.test").headers["Set-Cookie"]
     balancer.publish([route(sticky=True)], instance, DEAD)
     assert {balancer.request("web.test").headers.get("Set-Cookie") for _ in range(16)} == {cookie}
-
-
-def test_a_new_session_gets_its_cookie_while_all_lanes_are_busy(holding: Balancer) -> None:
-    """Long polling both needs sticky sessions and occupies the lanes."""
-    count = 2 * LANES
-    with echo_instance(handler=recording(count)[0]) as address, ThreadPoolExecutor(count) as pool:
-        holding.publish([route(sticky=True)], address)
-        cookie = holding.request("web.test").headers["Set-Cookie"]
-        responses = pool.map(lambda _: holding.request("web.test", "/together"), range(count))
-        assert {response.headers.get("Set-Cookie") for response in responses} == {cookie}
 
 
 def test_a_chunked_body_survives_retries_of_authentication_and_delivery(holding: Balancer, instance: Instance) -> None:

@@ -15,7 +15,6 @@ from typing import Any
 import pytest
 
 from fabfile.common.resources import SCRIPTS_DIR
-from nexus_agents.common.router_files import BLACK_HOLE
 from nexus_agents.protocol.network import Endpoint, ServiceEntry
 from nexus_agents.protocol.spec import PortMapping, PortProtocol
 from tests.support.hosts.namespace import PATH
@@ -465,10 +464,3 @@ def test_load_balancer_aborts_connections_to_a_dead_host_but_not_to_a_draining_i
         cluster.h1.tick(replace(network_state(services, cluster.serial), live_hosts=("h1",)))
         with pytest.raises(ConnectionAbortedError):
             client.sendall(b"x")
-
-
-def test_connections_to_the_black_hole_time_out(cluster: Cluster) -> None:
-    with cluster.h1.open() as client:
-        client.settimeout(SILENCE)
-        with pytest.raises(TimeoutError):
-            client.connect((BLACK_HOLE, 0))

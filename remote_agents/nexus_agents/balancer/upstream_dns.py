@@ -1,0 +1,99 @@
+"""Publish the upstreams in DNS, so that instances change without a reload of Caddy.
+
+nexus-upstreams is a dnsmasq on the loopback interface that serves a hosts file. It keeps working while this agent is down.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import re
+import signal
+import socket
+from collections.abc import Collection, Mapping
+from pathlib import Path
+
+from ..common.notify import log
+from ..common.runtime import Lock, sleep
+from .upstreams import Instance, Upstreams
+
+RUNTIME_DIR = "/run/nexus-balancer"
+RESOLVER = ("127.0.0.1", 8305)  # as in nexus-upstreams.service
+DOWN_DIRECTORY = "down"  # has an empty file for each group that gets 503 responses
+_MAX_RECORDS = 64  # per name; 70 fit in the 1,232 bytes that Go accepts over UDP
+_QUERY = b"\0\1\1\0\0\1\0\0\0\0\0\0\x09upstreams\x08internal\0\0\1\0\1"  # RFC 1035, 4.1: the A records of the domain
+_QUERY_TIMEOUT = 2.0  # seconds
+
+
+def upstream_name(group: str, port: int) -> str:
+    """Return the DNS name of the group's instances that listen on `port`, such as `8080.web-4b5e57f6.upstreams.internal`."""
+    label = re.sub("[^a-z0-9]", "-", group.lower())[:50]
+    return f"{port}.{label}-{hashlib.sha256(group.encode()).hexdigest()[:8]}.upstreams.internal"
+
+
+def render_hosts(groups: Mapping[str, Upstreams], failing: Collection[Instance]) -> str:
+    """Render the hosts file without the `failing` instances. A group keeps them if it has no others: they may be busy."""
+    return "".join(
+        f"{address} {upstream_name(group, port)}\n"
+        for group, upstreams in sorted(groups.items())
+        for address, port in ([i for i in upstreams.instances if i not in failing] or upstreams.instances)[:_MAX_RECORDS]
+    )
+
+
+class UpstreamRecords:
+    """The owner of the hosts file and of `DOWN_DIRECTORY` in `directory`. Thread-safe.
+
+    Attributes:
+        groups: What was last written.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self.groups: Mapping[str, Upstreams] = {}
+        self._directory, self._lock = directory, Lock()
+        self._failing: Collection[Instance] = ()
+
+    def write(self, groups: Mapping[str, Upstreams]) -> None:
+        """Replace all records and markers. Raises OSError, and is safe to repeat."""
+        with self._lock:
+            self.groups = groups
+            self._write_hosts()
+        markers, down = self._directory / DOWN_DIRECTORY, {group for group in groups if groups[group].is_down}
+        markers.mkdir(exist_ok=True)
+        for group in down.symmetric_difference(os.listdir(markers)):
+            (markers / group).touch() if group in down else (markers / group).unlink()
+
+    def withdraw(self, failing: Collection[Instance]) -> None:
+        """Omit exactly these instances from now on."""
+        with self._lock, contextlib.suppress(OSError):  # the next `write` tries again, and reports the error
+            self._failing = failing
+            self._write_hosts()
+
+    def _write_hosts(self) -> None:
+        file, text = self._directory / "hosts/upstreams", render_hosts(self.groups, self._failing)
+        if not file.exists() or file.read_text(encoding="ascii", errors="replace") != text:
+            file.parent.mkdir(exist_ok=True)
+            temporary = file.with_name(".new")  # dnsmasq ignores names that start with a dot
+            temporary.write_text(text, encoding="ascii")
+            temporary.replace(file)
+
+
+def kill_if_hung(pid_file: Path, resolver: tuple[str, int] = RESOLVER) -> None:
+    """Kill the DNS server if it listens but does not answer, so that systemd restarts it. dnsmasq has no watchdog."""
+    with contextlib.suppress(OSError, ValueError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
+        pid = int(pid_file.read_text(encoding="ascii"))
+        client.settimeout(_QUERY_TIMEOUT)
+        client.connect(resolver)
+        client.send(_QUERY)
+        try:
+            client.recv(512)
+        except TimeoutError:
+            log("nexus-upstreams does not answer; restarting it")
+            os.kill(pid, signal.SIGKILL)
+
+
+def watch_dns_server(directory: Path) -> None:
+    """Call `kill_if_hung` forever."""
+    while True:
+        kill_if_hung(directory / "dnsmasq.pid")
+        sleep(1.0)
