@@ -17,6 +17,7 @@ from ...facts.model import Facts
 from ...network import checks as network_checks
 from ...network.peers import vantage_of
 from ...network.timing import Distance, check_rollback_timing, choose_profile, deployed_profile
+from ..desired.agents import CURRENT_CADDY
 from ..desired.firewall import known_chains
 from ..desired.host import ClusterContext, desired_manifest
 from . import checks
@@ -126,7 +127,9 @@ def _plan_host(context: ClusterContext, host: Host, binaries: Binaries, facts: F
 
 
 def cluster_warnings(plan: ClusterPlan) -> Iterator[str]:
-    """Yield the warnings about demoted managers and the hosts' other firewalls."""
+    """Yield the warnings about demoted managers, ignored settings and the hosts' other firewalls."""
+    if plan.cluster.trusted_proxies and any(b.version < CURRENT_CADDY for b in plan.binaries.get("caddy", {}).values()):
+        yield "trusted_proxies is ignored, because it needs Caddy 2.11.2 or later: inv upgrade caddy 2.11.2"
     yield from demotion_warnings(plan.cluster, plan.facts)
     changing = [name for name, host_plan in plan.host_plans.items() if not host_plan.is_empty]
     yield from firewalls.firewall_warnings(plan.facts, changing, [h.name for h in plan.selected if h.firewall_coexist])

@@ -58,7 +58,9 @@ class TrafficCounter:
         try:
             entry = json.loads(line)
             request = entry["request"]
-            service = match_service(self._valid[1], request["host"], request["uri"], "tls" in request)
+            is_proxied = request.get("client_ip") not in (None, request.get("remote_ip"))
+            is_https = "tls" in request or (is_proxied and request["headers"].get("X-Forwarded-Proto") == ["https"])
+            service = match_service(self._valid[1], request["host"], request["uri"], is_https)
             if service:
                 self._counts.setdefault(service, _ServiceCounter()).add(
                     int(entry["status"]), float(entry["duration"]), weight

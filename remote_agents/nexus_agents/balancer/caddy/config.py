@@ -46,12 +46,15 @@ from .proxy import (
     hide_server_header,
     not_found_route,
     service_route,
+    subroute,
     text_response,
 )
 
 ADMIN_ADDRESS = "unix//run/caddy/admin.sock"
 # No public CA signs certificates for these.
 PRIVATE_SUFFIXES = (".test", ".internal", ".local", ".lan", ".localhost", ".home.arpa", ".example", ".invalid")
+# A CDN passes on what the visitor has put into these headers, and Caddy would trust it.
+_VISITOR_HEADERS = {"X-Forwarded-For": ["{http.vars.client_ip}"], "X-Forwarded-Host": ["{http.request.hostport}"]}
 
 
 def validate_routes(routes: Iterable[routes.Route]) -> tuple[list[Route], list[tuple[str, str]]]:
@@ -90,22 +93,16 @@ def build_config(routes: Iterable[routes.Route], settings: Mapping[str, Any]) ->
             - "handover": whether reloads use `listener_handover`.
     """
     valid, _ = validate_routes(routes)
-    drain = [drain_route()] if settings.get("handover") else []
     domains = sorted({name for r in valid for name in r.domains} - {CATCH_ALL})
-    custom = _custom_certificates(valid, settings)
-    bind = settings.get("bind") or ""
-    fixed_routes = _http_routes(domains, custom, settings)
-    catch_all = [_for_plain_http(r) for r in order_routes(valid) if r.domain == CATCH_ALL]
-    http_routes, http_errors = _service_routes(catch_all, valid, settings)
-    servers = {"http": _server_config(f"{bind}:{settings['http_port']}", [*drain, *fixed_routes, *http_routes])}
-    if len(http_routes) > 1:
-        servers["http"]["errors"] = {"routes": http_errors}
+    custom, ordered = _custom_certificates(valid, settings), order_routes(valid)
+    https_routes = _service_routes(ordered, valid, settings) if domains else []
+    catch_all = _service_routes([_for_plain_http(r) for r in ordered if r.domain == CATCH_ALL], valid, settings)
+    http_routes = [*_http_routes(domains, custom, https_routes, settings), *catch_all]
+    servers = {"http": _server_config(settings["http_port"], http_routes, valid, settings)}
     ports = {name: settings[name] for name in ("http_port", "https_port")}
     apps: Json = {"http": {**ports, "grace_period": "10s", "servers": servers}}
     if domains:
-        https_routes, https_errors = _service_routes(order_routes(valid), valid, settings)
-        servers["https"] = _server_config(f"{bind}:{settings['https_port']}", [*drain, *https_routes])
-        servers["https"]["errors"] = {"routes": https_errors}
+        servers["https"] = _server_config(settings["https_port"], https_routes, valid, settings)
         apps["tls"] = _tls_app(domains, custom, settings)
         # Clients fetch the root certificate; Caddy must not change its host's trust store.
         apps["pki"] = {"certificate_authorities": {"local": {"install_trust": False}}}
@@ -158,25 +155,17 @@ def _for_plain_http(route: Route) -> Route:
     return replace(route, headers={**route.headers, "Strict-Transport-Security": None})
 
 
-def _service_routes(
-    routes: Sequence[Route], all_routes: Sequence[Route], settings: Mapping[str, Any]
-) -> tuple[list[Json], list[Json]]:
-    """Return one server's routes and error routes.
-
-    Args:
-        routes: This server's routes, in matching order.
-        all_routes: The routes of both the HTTP and HTTPS servers.
-    """
-    streams, trusted = settings.get("stream_close_delay"), settings.get("trusted_proxies")
-    static = settings.get("static") or STATIC_LINKS_DIR
-    common: Json = {"trusted_proxies": list(trusted)} if trusted else {}
+def _service_routes(routes: Sequence[Route], all_routes: Sequence[Route], settings: Mapping[str, Any]) -> list[Json]:
+    """Return the routes of one server, from `routes` in matching order. `all_routes` has those of both servers."""
+    streams, static = settings.get("stream_close_delay"), settings.get("static") or STATIC_LINKS_DIR
+    is_proxied = bool(_trusted_proxies(settings))
     delivery = DeliverySettings(
         directory=settings.get("runtime") or RUNTIME_DIR,
         resolver="{}:{}".format(*settings.get("resolver") or RESOLVER),
         ports=settings.get("ports") or {},
         is_current=bool(settings.get("hold")),
-        request_headers={},
-        proxy_options={**common, "stream_close_delay": streams} if streams else common,
+        proxy_options={"stream_close_delay": streams} if streams else {},
+        request_headers=_VISITOR_HEADERS if is_proxied else {},
         dial_timeout=configured_profile(settings).dial_timeout,
     )
     main = ambiguous_path_routes(routes, all_routes)
@@ -189,44 +178,59 @@ def _service_routes(
             continue
         before = [
             *strip_auth_headers(route, all_routes),
-            *middleware_handlers(route, forward_auth_handlers(route, delivery)),
+            *middleware_handlers(route, forward_auth_handlers(route, delivery), is_proxied),
         ]
         if route.static_only:
             main.append(static_site_route(route, static, before))
             continue
         main.append(service_route(route, [*before, *file_handlers(route, static), *delivery_handlers(route, delivery)]))
-    rejections = rejection_routes(routes)
-    auth_errors = [auth_unavailable_route()] if any(route.forward_auth for route in routes) else []
-    return [*main, not_found_route()], [*auth_errors, *rejections, error_route()]
+    return [*main, not_found_route()]
 
 
-def _server_config(listen: str, routes: Sequence[Json]) -> Json:
-    # HTTP/3 is disabled: a reload closes its connections immediately, whereas HTTP/1 and HTTP/2 requests can finish.
-    return {
-        "listen": [listen],
+def _trusted_proxies(settings: Mapping[str, Any]) -> list[str]:
+    """Return the networks of the proxies in front of the load balancer. An older Caddy cannot find their clients safely."""
+    return list(settings.get("trusted_proxies") or ()) if settings.get("hold") else []
+
+
+def _health_route(path: str) -> Json:
+    return {"match": [{"path": [path]}], "handle": [hide_server_header(), text_response(200, "ok")], "terminal": True}
+
+
+def _server_config(port: int, routes: Sequence[Json], all_routes: Sequence[Route], settings: Mapping[str, Any]) -> Json:
+    drain = [drain_route()] if settings.get("handover") else []
+    auth_errors = [auth_unavailable_route()] if any(route.forward_auth for route in all_routes) else []
+    server = {
+        "listen": [f"{settings.get('bind') or ''}:{port}"],
+        # HTTP/3 is disabled: a reload closes its connections immediately, whereas HTTP/1 and HTTP/2 requests can finish.
         "protocols": ["h1", "h2"],
         "read_header_timeout": "10s",
         "idle_timeout": "2m",
         "logs": {"default_logger_name": "nexus"},
-        "routes": [tunnel_guard_route(), *routes],
+        "routes": [tunnel_guard_route(), *drain, *routes],
+        "errors": {"routes": [*auth_errors, *rejection_routes(all_routes), error_route()]},
     }
+    if ranges := _trusted_proxies(settings):
+        # Strict parsing reads X-Forwarded-For from the right, because a proxy appends to what the visitor has sent.
+        server |= {"trusted_proxies": {"source": "static", "ranges": ranges}, "trusted_proxies_strict": 1}
+    return server
 
 
-def _http_routes(domains: list[str], custom: Iterable[str], settings: Mapping[str, Any]) -> list[Json]:
-    """Return the HTTP server's fixed routes.
+def _http_routes(domains: list[str], custom: Iterable[str], https: list[Json], settings: Mapping[str, Any]) -> list[Json]:
+    """Return the HTTP server's first routes. A trusted proxy that has terminated TLS gets the routes in `https`.
 
     Caddy inserts its HTTPS redirects after the last route with a host matcher, so routes without one come later. It adds
     no redirects if it manages no certificates, so the domains in `custom` (with custom certificates) get an explicit one.
     """
-    location = {"Location": ["https://{http.request.host}{http.request.uri}"]}
-    host_routes = [{"match": [{"host": domains}], "handle": [hide_server_header()]}] if domains else []
+    first = challenge_routes(settings.get("peers") or (), configured_profile(settings).dial_timeout)
+    if domains and (ranges := _trusted_proxies(settings)):
+        terminated = {"remote_ip": {"ranges": ranges}, "header": {"X-Forwarded-Proto": ["https"]}}
+        first.append({"match": [terminated], "handle": [hide_server_header(), subroute(https)], "terminal": True})
+    if domains:
+        first.append({"match": [{"host": domains}], "handle": [hide_server_header()]})
     if custom_domains := sorted(custom):
-        host_routes.append(
-            {"match": [{"host": custom_domains}], "handle": [hide_server_header(), text_response(308, "", location)]}
-        )
-    health = {"match": [{"path": ["/health"]}], "handle": [hide_server_header(), text_response(200, "ok")], "terminal": True}
-    challenges = challenge_routes(settings.get("peers") or (), configured_profile(settings).dial_timeout)
-    return [*challenges, *host_routes, health]
+        redirect = text_response(308, "", {"Location": ["https://{http.request.host}{http.request.uri}"]})
+        first.append({"match": [{"host": custom_domains}], "handle": [hide_server_header(), redirect]})
+    return [*first, _health_route("/health")]
 
 
 def _tls_app(domains: list[str], custom: Mapping[str, Json], settings: Mapping[str, Any]) -> Json:
@@ -247,7 +251,7 @@ def _tls_app(domains: list[str], custom: Mapping[str, Json], settings: Mapping[s
     acme = {
         "module": "acme",
         **({"email": settings["email"]} if settings.get("email") else {}),
-        **(HTTP_CHALLENGE_ONLY if settings.get("peers") else {}),
+        **(HTTP_CHALLENGE_ONLY if settings.get("peers") or settings.get("trusted_proxies") else {}),
         **(settings.get("acme") or {}),
     }
     policies: list[Json] = [

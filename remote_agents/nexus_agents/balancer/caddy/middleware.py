@@ -140,10 +140,10 @@ def _ambiguous_path_route(route: Route) -> Json:
     return {"match": [match], "handle": [hide_server_header(), text_response(400, _AMBIGUOUS_PATH_TEXT)], "terminal": True}
 
 
-def middleware_handlers(route: Route, auth_handlers: list[Json]) -> list[Json]:
-    """Return the handlers that run before the proxy, including the given forward-auth handlers."""
+def middleware_handlers(route: Route, auth_handlers: list[Json], is_proxied: bool) -> list[Json]:
+    """Return the handlers that run before the proxy, including `auth_handlers`. `is_proxied`: there are trusted proxies."""
     return [
-        *_ip_allowlist(route),
+        *_ip_allowlist(route, "client_ip" if is_proxied else "remote_ip"),
         *auth_handlers,
         *_basic_auth(route),
         *_body_limit(route),
@@ -152,11 +152,11 @@ def middleware_handlers(route: Route, auth_handlers: list[Json]) -> list[Json]:
     ]
 
 
-def _ip_allowlist(route: Route) -> list[Json]:
-    """Check the connection's source address, because any client can forge X-Forwarded-For."""
+def _ip_allowlist(route: Route, matcher: str) -> list[Json]:
+    """Check the client's address. `client_ip` believes X-Forwarded-For only from a trusted proxy."""
     if not route.allow_from:
         return []
-    not_allowed = {"not": [{"remote_ip": {"ranges": _networks(route)}}]}
+    not_allowed = {"not": [{matcher: {"ranges": _networks(route)}}]}
     return [{"handler": "subroute", "routes": [{"match": [not_allowed], "handle": [text_response(403, _FORBIDDEN_TEXT)]}]}]
 
 

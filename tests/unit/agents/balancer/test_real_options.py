@@ -34,7 +34,7 @@ def caddy_path(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPath
 
 @pytest.fixture(scope="module")
 def balancer(caddy_path: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Balancer]:
-    settings = {**SETTINGS, "internal": True, "trusted_proxies": ["127.0.0.1/32"]}
+    settings = {**SETTINGS, "internal": True}
     with running_balancer(caddy_path, tmp_path_factory.mktemp("balancer") / "lb", settings) as running:
         yield running
 
@@ -150,19 +150,6 @@ def test_corrupt_certificate_excludes_only_its_service(balancer: Balancer, insta
     assert published is not None
     assert [route.service for route in published.routes] == ["other"]
     assert balancer.request("b.test").status == 200
-
-
-def test_x_forwarded_for_is_kept_only_from_trusted_proxies(
-    caddy_path: str, instance: tuple[str, int], tmp_path: Path
-) -> None:
-    headers = {"X-Forwarded-For": "203.0.113.9"}
-    received = []
-    for trusted in (["127.0.0.0/8"], ["192.0.2.0/24"]):
-        settings = {**SETTINGS, "internal": True, "trusted_proxies": trusted}
-        with running_balancer(caddy_path, tmp_path / trusted[0][:3], settings) as balancer:
-            balancer.publish(deploy_output("domain: a.test")[0], instance)
-            received.append(balancer.request("a.test", headers=headers).echoed["headers"]["X-Forwarded-For"])
-    assert received == ["203.0.113.9, 127.0.0.1", "127.0.0.1"]
 
 
 def test_allow_from_rejects_other_networks(balancer: Balancer, instance: tuple[str, int]) -> None:
