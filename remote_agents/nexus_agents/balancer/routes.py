@@ -18,6 +18,7 @@ from ..protocol.codec import Rejected
 from ..protocol.routes import Scheme
 
 CATCH_ALL = "*"  # the domain that matches every name without a route of its own
+HEALTH_PATH = "/.nexus/health"  # the load balancer answers it itself, on every domain
 MAX_TIMEOUT = 24 * 3600.0  # seconds; a larger value is assumed to be a typo
 SERVICE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
 _LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"

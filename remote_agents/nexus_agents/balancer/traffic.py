@@ -13,7 +13,7 @@ from typing import Any, BinaryIO
 from ..protocol import routes as protocol_routes
 from ..protocol.applications import DEFAULT_APP
 from .caddy.config import validate_routes
-from .routes import CATCH_ALL, Route, domain_matches, order_routes
+from .routes import CATCH_ALL, HEALTH_PATH, Route, domain_matches, order_routes
 
 BUCKET_BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)  # seconds; a +Inf bucket follows
 # Parsing 2 MB takes 30 ms of CPU time. If the log has grown by more, the counts are extrapolated from its last part.
@@ -134,7 +134,7 @@ def match_service(routes: Iterable[Route], host: str, uri: str, tls: bool = True
     path = uri.partition("?")[0].lower()
     for route in routes:
         host_matches = any(domain_matches(domain, name.strip("[]")) for domain in route.domains)
-        if host_matches and not tls and (route.domain != CATCH_ALL or path == "/health"):
+        if path == HEALTH_PATH or (host_matches and not tls and route.domain != CATCH_ALL):
             return None
         if host_matches and (path == route.path or path.startswith(f"{route.path}/")):
             return route.service

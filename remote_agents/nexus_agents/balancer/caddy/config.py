@@ -15,6 +15,7 @@ from ...protocol import codec, routes
 from ...protocol.timing import configured_profile
 from ..routes import (
     CATCH_ALL,
+    HEALTH_PATH,
     InvalidRouteError,
     Route,
     format_ip_address,
@@ -184,7 +185,7 @@ def _service_routes(routes: Sequence[Route], all_routes: Sequence[Route], settin
             main.append(static_site_route(route, static, before))
             continue
         main.append(service_route(route, [*before, *file_handlers(route, static), *delivery_handlers(route, delivery)]))
-    return [*main, not_found_route()]
+    return [*main, _health_route("/health"), not_found_route()]
 
 
 def _trusted_proxies(settings: Mapping[str, Any]) -> list[str]:
@@ -206,7 +207,7 @@ def _server_config(port: int, routes: Sequence[Json], all_routes: Sequence[Route
         "read_header_timeout": "10s",
         "idle_timeout": "2m",
         "logs": {"default_logger_name": "nexus"},
-        "routes": [tunnel_guard_route(), *drain, *routes],
+        "routes": [tunnel_guard_route(), *drain, _health_route(HEALTH_PATH), *routes],
         "errors": {"routes": [*auth_errors, *rejection_routes(all_routes), error_route()]},
     }
     if ranges := _trusted_proxies(settings):
@@ -230,7 +231,7 @@ def _http_routes(domains: list[str], custom: Iterable[str], https: list[Json], s
     if custom_domains := sorted(custom):
         redirect = text_response(308, "", {"Location": ["https://{http.request.host}{http.request.uri}"]})
         first.append({"match": [{"host": custom_domains}], "handle": [hide_server_header(), redirect]})
-    return [*first, _health_route("/health")]
+    return first
 
 
 def _tls_app(domains: list[str], custom: Mapping[str, Json], settings: Mapping[str, Any]) -> Json:

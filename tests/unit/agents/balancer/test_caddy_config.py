@@ -138,7 +138,7 @@ def test_on_demand_policy_excludes_ip_addresses() -> None:
 
 def test_plain_http_serves_health_and_redirects() -> None:
     """After Caddy's redirects, /health returns 200 and everything else 404. Without routes there is no HTTPS server."""
-    _tunnel_guard, *routes = make_config(route())["apps"]["http"]["servers"]["http"]["routes"]
+    _tunnel_guard, _reserved_path, *routes = make_config(route())["apps"]["http"]["servers"]["http"]["routes"]
     assert [r.get("match") for r in routes] == [[{"host": ["web.test"]}], [{"path": ["/health"]}], None]
     assert [r["handle"][-1].get("status_code") for r in routes[1:]] == [200, 404]
     empty = make_config()["apps"]

@@ -127,7 +127,16 @@ def test_catch_all_service_serves_unknown_domains(balancer: Balancer, instance: 
             "rest",
             "wild",
         ]
-        assert balancer.request("any.org", "/health", tls=False).text == "ok"
+        assert balancer.request("any.org", "/health", tls=False).echoed["path"] == "/health"
+        for name, tls in (("any.org", False), ("d.test", False), ("d.test", True)):
+            assert balancer.request(name, "/.nexus/health", tls=tls).text == "ok"
+
+
+def test_load_balancer_answers_health_where_no_route_claims_it(balancer: Balancer, instance: tuple[str, int]) -> None:
+    balancer.publish(deployed_routes(make_services(api={"domain": ["d.test", "*"], "path": "/api"})), instance)
+    assert [balancer.request(name, "/health", tls=tls).text for name, tls in (("any.org", False), ("d.test", True))] == [
+        "ok"
+    ] * 2
 
 
 def test_catch_all_alias_redirects_to_the_named_domain(balancer: Balancer, instance: tuple[str, int]) -> None:

@@ -51,11 +51,11 @@ def test_real_access_log_is_counted_by_service(tmp_path: Path) -> None:
 
 
 def test_plain_http_is_counted_only_for_the_catch_all_service() -> None:
-    """Other domains only redirect to HTTPS, and the load balancer serves /health itself."""
+    """Other domains only redirect to HTTPS, and the load balancer serves its health check itself."""
     routes = order_routes(validate_routes([*ROUTES, route("rest", "*"), route("wild", "*.c.test")])[0])
-    requests = [("any.org", "/"), ("any.org:80", "/health"), ("a.test", "/"), ("b.test", "/x"), ("x.c.test", "/")]
+    requests = [("any.org", "/"), ("any.org:80", "/.nexus/health"), ("a.test", "/"), ("b.test", "/x"), ("x.c.test", "/")]
     assert [traffic.match_service(routes, *request, tls=False) for request in requests] == ["rest", None, None, None, None]
-    assert [traffic.match_service(routes, *request) for request in requests] == ["rest", "rest", "web", "other", "wild"]
+    assert [traffic.match_service(routes, *request) for request in requests] == ["rest", None, "web", "other", "wild"]
 
 
 def test_counter_handles_rotation_and_partial_or_corrupt_lines(tmp_path: Path) -> None:
