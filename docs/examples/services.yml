@@ -210,6 +210,7 @@ services:
   site:
     static: ./public
     static_allow: [examples/*.sql]
+    spa: true                    # serve index.html for paths without a file
     domain: docs.example.org
     # A service in this file, such as Authelia, that authorizes each request. copy_headers are copied from its response.
     forward_auth: {service: web, uri: /auth/verify, copy_headers: [Remote-User]}

@@ -98,6 +98,7 @@ class Service(ServiceSpec):
     maintenance: MaintenancePage | None = None  # applies to all routes
     static: str | None = None  # a directory or tar archive whose files the load balancers serve on `route`
     static_allow: tuple[str, ...] = ()  # patterns of static files that are public although they look private
+    spa: bool = False  # a static site answers unknown paths with its index.html
     source: str | None = None  # a directory or tar archive that is uploaded to the workers
     source_build: tuple[str, ...] = ()  # the command that builds `source` or `static`
     image_build: ImageBuild | None = None  # how the operator's Docker builds the image
@@ -202,7 +203,7 @@ class Service(ServiceSpec):
             for route in self.all_routes
         ]
         if self.route and self.static:
-            entries[0] = replace(entries[0], static_sha256=self.static_sha256, static_only=self.is_static_site)
+            entries[0] = replace(entries[0], static_sha256=self.static_sha256, static_only=self.is_static_site, spa=self.spa)
         return entries
 
     def _scheme_of(self, port: int | None) -> Scheme:

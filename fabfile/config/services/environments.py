@@ -162,7 +162,7 @@ def _inherited_keys(name: str, service: Mapping[str, Any], override: Mapping[str
         with_image = with_default_image_name(service, name)
         if is_static_site(with_image) and not {"command", "image", "source"} & override.keys():
             return None
-        dropped |= {*MAIN_ROUTE_KEYS, "static", "static_allow"} - ({"timeout"} if "schedule" in service else set())
+        dropped |= {*MAIN_ROUTE_KEYS, "static", "static_allow", "spa"} - ({"timeout"} if "schedule" in service else set())
         builds_image = "image" in with_image and not isinstance(service.get("build"), list)
         if "static" in service and "source" not in service and not builds_image:
             dropped.add("build")  # it generates the static files

@@ -135,6 +135,7 @@ SERVICE_SUGGESTIONS = KeySuggestions(
             "time_zone timezone": "schedule: {cron: …, time_zone: …} for a job, or TZ under env for a program",
             "start_period": "check: {…, start_period: 2m}",
             "asset_path": "assets",
+            "try_files fallback single_page_application": "spa",
             "public_dir document_root webroot file_server": "static",
         }
     ),

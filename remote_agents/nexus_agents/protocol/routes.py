@@ -61,6 +61,7 @@ class Route(Extensible):
     maintenance: bool | str | None = field(default=None, metadata=OPTIONAL)  # True for the default page, or HTML
     static_sha256: str | None = field(default=None, metadata=OPTIONAL)
     static_only: bool = field(default=False, metadata=OPTIONAL)  # the route has no instances
+    spa: bool = field(default=False, metadata=OPTIONAL)  # a static site answers unknown paths with its index.html
 
     @property
     def domains(self) -> tuple[str, ...]:

@@ -46,9 +46,9 @@ ASSETS_KEY = Key(
 SOURCE_MOUNT_PATH = "/run/source"  # keep in sync with remote_agents/nexus_agents/worker/files/source.py
 
 # The keys that are valid for a service with static files and no program.
-_STATIC_SITE_KEYS = frozenset(
-    ("static", "static_allow", "build", "domain", "path", "headers", "maintenance", *(key.name for key in ROUTE_OPTION_KEYS))
-) - {"sticky"}
+_STATIC_SITE_KEYS = frozenset(("static", "static_allow", "spa", "build", "domain", "path", "headers", "maintenance")) | {
+    key.name for key in ROUTE_OPTION_KEYS if key.name != "sticky"
+}
 
 
 def find_assets_conflicts(service: Mapping[str, Any]) -> Iterator[tuple[tuple[str, ...], str]]:
@@ -245,6 +245,16 @@ STATIC_ALLOW_KEY = Key(
 )
 
 
+SPA_KEY = Key(
+    "spa",
+    validators.validate_boolean,
+    "serve a static site's `index.html` for paths without a file, as a single-page application needs; a missing script, "
+    "style, font or image still gets 404",
+    "`false`",
+    requires=(("static", "requires static: it applies to a static site"),),
+)
+
+
 def is_static_site(service: Mapping[str, Any]) -> bool:
     """Return whether an unvalidated service has static files and no program."""
     return "static" in service and not {"command", "image", "source"} & service.keys()
@@ -266,6 +276,8 @@ def find_static_errors(service: Mapping[str, Any], known: Collection[str]) -> It
             yield key, "does not apply to a static site: it has no program, and every load balancer serves its files"
     elif "static" in service and "domain" in service and "port" not in service:
         yield "domain", "requires port: the load balancer needs a port to forward requests to"
+    if "static" in service and service.get("spa") is True and not is_static_site(service):
+        yield "spa", "applies only to a static site: this service's program receives the requests that match no file"
     if "static" in service and "source" not in service and service.get("build") in ([], ""):
         yield "build", "is empty; list the program, then its arguments"
 

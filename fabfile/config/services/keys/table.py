@@ -50,6 +50,7 @@ SERVICE_KEYS = (
     *source.SOURCE_KEYS,
     source.STATIC_KEY,
     source.STATIC_ALLOW_KEY,
+    source.SPA_KEY,
     *routes.DOMAIN_OPTION_KEYS,
     health.SLO_KEY,
     routes.MAINTENANCE_KEY,

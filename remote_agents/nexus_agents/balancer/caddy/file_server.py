@@ -5,12 +5,13 @@ from __future__ import annotations
 from ...common.versioned_assets import VERSIONED_ASSET
 from ..routes import Route
 from ..static_files import SLOTS
-from .proxy import RETRY_AFTER, Json, hide_server_header, response_headers, route_matcher, text_response
+from .proxy import RETRY_AFTER, Json, hide_server_header, response_headers, route_matcher, subroute, text_response
 
 STATIC_LINKS_DIR = "/var/lib/nexus-balancer/static"  # see `static_files`
 _REQUEST_PATH = "{http.request.uri.path}"
 # `file_server` finds a file by the cleaned path, but redirects to the original one, such as `/\other.example?/../docs`.
 _NO_PARENT_SEGMENT: Json = {"expression": '!({http.request.orig_uri.path} + "/").contains("/../")'}
+_IS_ASSET: Json = {"path_regexp": {"pattern": r"\.(m?js|css|map|wasm|woff2?|[ot]tf|png|jpe?g|gif|svg|webp|avif|ico)$"}}
 # The deploy derives a file's mtime from its content. That makes a good ETag, but a meaningless date.
 _STRIP_DATE_HEADERS: Json = {
     "handler": "headers",
@@ -42,7 +43,8 @@ def _version_route(root: str, is_published: bool) -> Json:
 def static_site_route(route: Route, directory: str, before: list[Json]) -> Json:
     """Return the route of a service that consists only of files. The handlers in `before` run first."""
     first = [hide_server_header(), *response_headers(route), *_trailing_slash_redirect(route), *before]
-    handle = [*first, *file_handlers(route, directory), *_not_found_handlers(f"{directory}/{route.service}")]
+    site_dir = f"{directory}/{route.service}"
+    handle = [*first, *file_handlers(route, directory), *_spa_fallback(route, site_dir), *_not_found_handlers(site_dir)]
     return {"match": [route_matcher(route)], "handle": handle, "terminal": True}
 
 
@@ -52,6 +54,16 @@ def _trailing_slash_redirect(route: Route) -> list[Json]:
         return []
     redirect = text_response(308, "", {"Location": [f"{route.path}/"]})
     return [{"handler": "subroute", "routes": [{"match": [{"path": [route.path]}], "handle": [redirect]}]}]
+
+
+def _spa_fallback(route: Route, site_dir: str) -> list[Json]:
+    """Serve the site's index.html for a path without a file. A browser must not get it in place of a missing asset."""
+    if not route.spa:
+        return []
+    root, page = f"{site_dir}/{SLOTS[0]}", f"{'' if route.strip else route.path}/index.html"
+    is_page = {"method": ["GET", "HEAD"], "file": {"root": root, "try_files": [page]}, "not": [_IS_ASSET]}
+    server = {"handler": "file_server", "root": root, "canonical_uris": False}
+    return [subroute([{"match": [is_page], "handle": [_STRIP_DATE_HEADERS, {"handler": "rewrite", "uri": page}, server]}])]
 
 
 def _not_found_handlers(site_dir: str) -> list[Json]:

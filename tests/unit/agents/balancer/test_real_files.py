@@ -121,6 +121,23 @@ def test_static_only_site_returns_404_for_missing_files(host: Host) -> None:
     )
 
 
+@pytest.mark.parametrize(
+    ("keys", "prefix", "directory"), [("", "", ""), (", strip: true", "/app", ""), ("", "/app", "app/")]
+)
+def test_deep_link_gets_the_single_page_application(host: Host, keys: str, prefix: str, directory: str) -> None:
+    version = host.upload({f"{directory}index.html": "home", f"{directory}main.js": "script", "404.html": "lost"})
+    host.publish(f"{SITE}, spa: true, path: {prefix or '/'}{keys}", version)
+    expected = {
+        "/users/jane.doe?tab=1": (200, "home"),
+        "/users/7/": (200, "home"),
+        "/main.js": (200, "script"),
+        "/gone.js": (404, "lost"),
+    }
+    responses = {path: host.request(prefix + path) for path in expected}
+    assert {path: (response.status, response.text) for path, response in responses.items()} == expected
+    assert host.request(f"{prefix}/users", "POST").text != "home"
+
+
 def test_static_files_honor_route_options(host: Host) -> None:
     """Covers a path prefix, headers, alias redirects and maintenance mode."""
     version = host.upload({"index.html": "home", "x.css": "x"})
