@@ -19,10 +19,11 @@ def caddyfile(domain: str, upstreams: Sequence[str], directory: str, ports: Mapp
         upstreams: `ADDRESS:PORT` of each instance.
         directory: Where Caddy creates its admin socket and access log.
     """
-    no_keepalive = " {\n\t\ttransport http {\n\t\t\tkeepalive off\n\t\t}\n\t}"
+    no_keepalive = "\t\ttransport http {\n\t\t\tkeepalive off\n\t\t}\n"
+    proxy = f"\treverse_proxy {' '.join(upstreams)} {{\n\t\tlb_policy least_conn\n"
     common = f"\tbind 127.0.0.1\n\ttls internal\n\tlog {{\n\t\toutput file {directory}/bare.log\n\t}}\n"
     sites = "".join(
-        f"https://{domain}:{port} {{\n{common}\treverse_proxy {' '.join(upstreams)}{extra}\n}}\n"
+        f"https://{domain}:{port} {{\n{common}{proxy}{extra}\t}}\n}}\n"
         for port, extra in ((ports[KEEPALIVE], ""), (ports[NO_KEEPALIVE], no_keepalive))
     )
     return f"{{\n\tadmin unix/{directory}/bare.sock\n\tauto_https disable_redirects\n\tskip_install_trust\n}}\n{sites}"

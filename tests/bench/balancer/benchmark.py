@@ -17,7 +17,7 @@ from fabfile.lab.nodes import STATE_DIRECTORY
 from tests.bench.balancer import bare_caddy, services
 from tests.bench.balancer.http_load import HttpSample, parse_wrk
 from tests.bench.balancer.load_generators import Generator, find_wrk, python_generator, run_under_load, wrk
-from tests.bench.balancer.report import CHANGES, CONNECTIONS, GET, NEXUS, NOTES, POST, Results, goals, results_table
+from tests.bench.balancer.report import CHANGES, CONNECTIONS, GET, NEXUS, NOTES, POST, UNEVEN, Results, goals, results_table
 from tests.bench.harness import machine
 from tests.bench.harness.measure import Progress
 from tests.bench.harness.tools import WORK
@@ -79,6 +79,13 @@ class Bench:
         endpoints = self._lab.watcher().service_entry(services.SERVICE).endpoints
         return sorted(f"{endpoint.address}:{services.PORT}" for endpoint in endpoints if not endpoint.draining)
 
+    def make_uneven(self) -> None:
+        """Run one slow and two faster instances."""
+        self.deploy_services(services.services(self.shipped, len(services.UNEVEN_DELAYS)))
+        self.prepare()
+        for address, delay in zip(self._instances(), services.UNEVEN_DELAYS, strict=True):
+            self._lab.run(self._host, f"curl -fsS -m 10 http://{address}/delay/{delay}")
+
     def change(self) -> None:
         """Scale up, restart all instances, add and remove a route, and scale down again."""
         name, count = services.SERVICE, services.INSTANCES
@@ -106,6 +113,11 @@ def measure(cluster: Cluster, count: int, progress: Progress) -> list[str]:
             progress(backend := bench.describe_backend())
             results = dict(measure_rounds(_wait, _PORTS, load, count, progress))
             results[CONNECTIONS[0], CHANGES] = {NEXUS: [load(_PORTS[NEXUS], CONNECTIONS[0], bench.change)]}
+            bench.make_uneven()
+            uneven: dict[str, list[HttpSample]] = {NEXUS: [], bare_caddy.KEEPALIVE: []}
+            results[CONNECTIONS[0], UNEVEN] = uneven
+            for name in [*uneven] * count:
+                uneven[name].append(load(_PORTS[name], CONNECTIONS[0], _wait))
             consul, caddy = lab.watcher().version(), bench.caddy_version()
         finally:
             bench.restore()

@@ -11,7 +11,7 @@ from tests.bench.harness.report import format_number, goal_line, table
 from tests.bench.harness.stats import Spread, spread
 
 NEXUS = "Nexus Ops"
-GET, POST, CHANGES = "GET", "POST", "GET with changes"
+GET, POST, UNEVEN, CHANGES = "GET", "POST", "GET with a slow replica", "GET with changes"
 CONNECTIONS = (16, 64)
 GOAL = 0.9
 Results = Mapping[tuple[int, str], Mapping[str, Sequence[HttpSample]]]  # (connections, phase) -> balancer -> samples
@@ -32,9 +32,11 @@ load balancer's host. The response is 3 bytes. All three balancers use the same 
 workers. Everything shares one machine's cores; on real hosts, the instances and clients would not slow the balancer down.
 
 - *Nexus Ops*: Caddy as the balancer agent configures it (access log, security headers, upstream lookup, retries).
-  *bare Caddy*: the same binary on the same host with only an access log, with and without keep-alive to its upstreams.
-  Ratios compare successful requests per second (status below 400) within one round.
+  *bare Caddy*: the same binary on the same host with only an access log and `least_conn`, with and without keep-alive to
+  its upstreams. Ratios compare successful requests per second (status below 400) within one round.
 - Nexus Ops sends each POST on a new connection, because only a failed dial proves that it is safe to send elsewhere.
+- It keeps at most four idle connections per instance, and bare Caddy 32. That limits how often a dropped GET is repeated.
+- *with a slow replica*: one of three instances takes 1 s for each response, and the others 20 ms.
 - *with changes*: under load, `service.scale` adds an instance, `service.restart` restarts all instances, a route is added
   to `services.yml` and removed, and `service.scale` removes the instance. These commands also use CPU.
 - *lost*: requests in all rounds that failed, had a status of 400 or above, or timed out after 15 s. p50 and p99 are the
@@ -71,8 +73,9 @@ def goals(results: Results) -> str:
     """Return the throughput goals for GET, and the requests that Nexus Ops lost during changes."""
     lines = ""
     for (connections, phase), samples in results.items():
-        if phase == GET:
+        if phase in (GET, UNEVEN):
             reached = rate_ratio(samples[NEXUS], samples[KEEPALIVE]).median
-            lines += goal_line(f"{connections} connections, Nexus Ops ÷ {KEEPALIVE} (at least {GOAL})", GOAL, reached)
+            subject = f"{connections} connections, {phase}, Nexus Ops ÷ {KEEPALIVE}"
+            lines += goal_line(f"{subject} (at least {GOAL})", GOAL, reached)
     lost = [lost_of_sent(samples[NEXUS]) for (_, phase), samples in results.items() if phase == CHANGES]
     return lines + (f"- lost by Nexus Ops with changes: {', '.join(lost)}\n" if lost else "")

@@ -8,18 +8,28 @@ import yaml
 
 SERVICE, DOMAIN, PORT = "bench", "bench.lab.test", 8090
 INSTANCES = 2
+UNEVEN_DELAYS = (1.0, 0.02, 0.02)  # seconds per response of each instance, in the phase with a slow one
 _ROUTE, _ROUTE_DOMAIN, _ROUTE_PORT = "bench-route", "bench-route.lab.test", 8091
 # The shipped services close every connection and are slower than Caddy, so they would be the bottleneck.
+# A request for /delay/SECONDS sets the time for which the instance delays later responses, except those to its check.
 _UPSTREAM = """import asyncio, os
 class Answer(asyncio.Protocol):
+    delay = 0.0
     def connection_made(self, transport):
         self.transport, self.rest = transport, b""
     def data_received(self, data):
         *heads, self.rest = (self.rest + data).split(b"\\r\\n\\r\\n")
         for head in heads:
-            self.transport.write(b"HTTP/1.1 200 OK\\r\\nContent-Type: text/plain\\r\\nContent-Length: 3\\r\\n\\r\\nok\\n")
-            if b"connection: close" in head.lower():
-                self.transport.close()
+            if head.startswith(b"GET /delay/"):
+                Answer.delay = float(head.split()[1][7:])
+            if self.delay and not head.startswith(b"GET /health"):
+                asyncio.get_running_loop().call_later(self.delay, self.respond, head)
+            else:
+                self.respond(head)
+    def respond(self, head):
+        self.transport.write(b"HTTP/1.1 200 OK\\r\\nContent-Type: text/plain\\r\\nContent-Length: 3\\r\\n\\r\\nok\\n")
+        if b"connection: close" in head.lower():
+            self.transport.close()
 async def main():
     server = await asyncio.get_running_loop().create_server(Answer, os.environ.get("BIND"), int(os.environ["PORT"]))
     await server.serve_forever()

@@ -110,7 +110,7 @@ def test_table_has_a_row_for_each_balancer() -> None:
 def test_goals_report_missed_ratios_and_lost_requests() -> None:
     lines = report.goals(RESULTS).splitlines()
     assert lines == [
-        f"- MISSED: 16 connections, Nexus Ops ÷ {KEEPALIVE} (at least 0.9): 0.49",
+        f"- MISSED: 16 connections, GET, Nexus Ops ÷ {KEEPALIVE} (at least 0.9): 0.49",
         "- lost by Nexus Ops with changes: 2 of 10002",
     ]
 
