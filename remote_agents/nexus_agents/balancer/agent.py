@@ -25,12 +25,12 @@ from ..protocol.monitoring import BalancerStats, TrafficStats
 from ..protocol.routes import Route, RouteTable
 from .caddy.admin import CaddyAdmin, CaddyUnreachableError
 from .caddy.config import validate_routes
-from .instance_checks import http_check
+from .instance_checks import Check, http_check
 from .publisher import BalancerInput, Publisher
 from .route_versions import RouteHistory, can_serve, record_routes, serving_route
 from .traffic import TrafficCounter
 from .upstream_dns import RUNTIME_DIR, watch_dns_server
-from .upstreams import candidate_endpoints, instance_at, upstream_groups
+from .upstreams import Instance, candidate_endpoints, instance_at, upstream_groups
 
 POLL_INTERVAL = 1.0  # seconds; bounds the time to detect that Caddy has lost its configuration
 REFRESH_INTERVAL = 30.0  # seconds between unconditional fetches, in case a change was missed
@@ -43,7 +43,7 @@ class NoRoutesError(Exception):
 def build_input(table: RouteTable, network: NetworkState, history: RouteHistory | None = None) -> BalancerInput:
     """Combine the routes with the endpoints of their services."""
     routes = tuple(serving_route(r, candidate_endpoints(network, r.service), history or {}) for r in table.routes)
-    instances, ports, checks = {}, {}, {}
+    instances, ports, checks = {}, {}, dict[Instance, Check]()
     for group, (service, route) in upstream_groups(validate_routes(routes)[0]).items():
         port, entry = route.port if route else None, network.table.services.get(service)
         endpoints = [(e, passes) for e, passes in candidate_endpoints(network, service) if not route or can_serve(e, route)]

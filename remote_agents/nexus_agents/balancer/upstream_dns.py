@@ -9,7 +9,6 @@ import contextlib
 import hashlib
 import os
 import re
-import signal
 import socket
 from collections.abc import Collection, Mapping
 from pathlib import Path
@@ -24,6 +23,7 @@ DOWN_DIRECTORY = "down"  # has an empty file for each group that gets 503 respon
 _MAX_RECORDS = 64  # per name; 70 fit in the 1,232 bytes that Go accepts over UDP
 _QUERY = b"\0\1\1\0\0\1\0\0\0\0\0\0\x09upstreams\x08internal\0\0\1\0\1"  # RFC 1035, 4.1: the A records of the domain
 _QUERY_TIMEOUT = 2.0  # seconds
+_SIGKILL = 9
 
 
 def upstream_name(group: str, port: int) -> str:
@@ -89,7 +89,7 @@ def kill_if_hung(pid_file: Path, resolver: tuple[str, int] = RESOLVER) -> None:
             client.recv(512)
         except TimeoutError:
             log("nexus-upstreams does not answer; restarting it")
-            os.kill(pid, signal.SIGKILL)
+            os.kill(pid, _SIGKILL)
 
 
 def watch_dns_server(directory: Path) -> None:

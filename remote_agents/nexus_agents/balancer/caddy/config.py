@@ -200,7 +200,7 @@ def _health_route(path: str) -> Json:
 def _server_config(port: int, routes: Sequence[Json], all_routes: Sequence[Route], settings: Mapping[str, Any]) -> Json:
     drain = [drain_route()] if settings.get("handover") else []
     auth_errors = [auth_unavailable_route()] if any(route.forward_auth for route in all_routes) else []
-    server = {
+    server: Json = {
         "listen": [f"{settings.get('bind') or ''}:{port}"],
         # HTTP/3 is disabled: a reload closes its connections immediately, whereas HTTP/1 and HTTP/2 requests can finish.
         "protocols": ["h1", "h2"],

@@ -22,6 +22,7 @@ def test_exactly_the_units_that_call_the_api_are_in_its_group() -> None:
         "nexus-network",
         "nexus-recover",
         "nexus-dns",
+        "nexus-upstreams",
         "nexus-netns@",
         "nexus-backup-server",
     }

@@ -217,6 +217,7 @@ def test_first_deploy_action_list() -> None:
         ["put", "/usr/local/bin/caddy"],
         ["put", "/etc/caddy/Caddyfile"],
         ["put", "/etc/systemd/system/caddy.service"],
+        ["put", "/etc/systemd/system/nexus-upstreams.service"],
         ["put", "/etc/nexus/router.json"],
         ["put", "/etc/nexus/secret-router-token"],
         ["put", "/etc/systemd/system/nexus-router.service"],
@@ -238,6 +239,7 @@ def test_first_deploy_action_list() -> None:
         ["check", "unit", "/etc/systemd/system/consul.service"],
         ["check", "caddy", "/etc/caddy/Caddyfile"],
         ["check", "unit", "/etc/systemd/system/caddy.service"],
+        ["check", "unit", "/etc/systemd/system/nexus-upstreams.service"],
         ["check", "unit", "/etc/systemd/system/nexus-router.service"],
         ["check", "unit", "/etc/systemd/system/nexus-dns.service"],
         ["check", "unit", "/etc/systemd/system/nexus-balancer.service"],
@@ -246,6 +248,7 @@ def test_first_deploy_action_list() -> None:
         ["unit", "nexus-network.service", "start"],
         ["unit", "nexus-mesh.service", "start"],
         ["unit", "consul.service", "start"],
+        ["unit", "nexus-upstreams.service", "start"],
         ["unit", "caddy.service", "start"],
         ["unit", "nexus-router.service", "start"],
         ["unit", "nexus-dns.service", "start"],
@@ -308,11 +311,13 @@ def test_removed_role_drops_its_files_and_stops_its_units() -> None:
         "/usr/local/bin/caddy",
         "/etc/caddy/Caddyfile",
         "/etc/systemd/system/caddy.service",
+        "/etc/systemd/system/nexus-upstreams.service",
         "/etc/nexus/balancer.json",
         "/etc/nexus/secret-balancer-token",
         "/etc/systemd/system/nexus-balancer.service",
     ]
-    assert [r[1] for r in actions if r[::2] == ["unit", "stop"]] == ["caddy.service", "nexus-balancer.service"]
+    stopped = [r[1] for r in actions if r[::2] == ["unit", "stop"]]
+    assert stopped == ["caddy.service", "nexus-balancer.service", "nexus-upstreams.service"]
 
 
 @given(st.text())
