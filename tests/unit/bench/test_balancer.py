@@ -255,7 +255,7 @@ def test_balancer_order_rotates_between_rounds() -> None:
 @pytest.mark.skipif(os.geteuid() != 0 or shutil.which("wrk") is None, reason="needs wrk, and root for its hosts file")
 def test_wrk_connects_by_domain_name(balancers: Mapping[str, int], tmp_path: Path) -> None:
     """wrk must resolve the domain to loopback and send it as SNI, or a balancer has no certificate to offer."""
-    load = load_generators.wrk(str(shutil.which("wrk")), services.DOMAIN, tmp_path / "hosts")
+    load = load_generators.wrk(str(shutil.which("wrk")), services.DOMAIN, tmp_path / "etc-hosts")
     assert load.name.startswith("wrk 4")
     for port in balancers.values():
         result = load_generators.run_under_load(load, port, 16, lambda: time.sleep(3), report.POST)

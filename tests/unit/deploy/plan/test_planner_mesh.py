@@ -17,7 +17,7 @@ from fabfile.config.model.service import Published
 from fabfile.deploy.plan.checks import check_duplicate_names
 from fabfile.deploy.plan.diff import UnitAction
 from fabfile.deploy.plan.model import ClusterPlan, Observation
-from fabfile.deploy.plan.planner import plan_cluster
+from fabfile.deploy.plan.planner import cluster_warnings, plan_cluster
 from fabfile.deploy.plan.resolve import resolve_cluster, resolve_rollback
 from fabfile.deploy.plan.saved import manifest_input
 from fabfile.deploy.views import plan_json, plan_lines
@@ -302,3 +302,11 @@ def test_only_the_inventory_returns_to_a_nearer_profile(site: Site) -> None:
         site.roll_back("m1 w1", "w1")
     site.timing = "lan"
     assert site.plan("m1 w1").timing == LAN
+
+
+@pytest.mark.parametrize(("version", "warnings"), [("2.6.2", 1), ("2.11.2", 0)])
+def test_old_caddy_warns_that_trusted_proxies_is_ignored(site: Site, version: str, warnings: int) -> None:
+    plan = site.plan("m1")
+    cluster = replace(plan.cluster, trusted_proxies=("192.0.2.0/24",))
+    plan = replace(plan, cluster=cluster, binaries={"caddy": {"amd64": artifact("caddy", version)}})
+    assert sum("trusted_proxies" in warning for warning in cluster_warnings(plan)) == warnings

@@ -58,6 +58,7 @@ def test_static_site_has_no_instances() -> None:
         (f"{STATIC}, replicas: 2", ["replicas: does not apply to a static site"]),
         (f"{STATIC}, command: run", ["domain: requires port"]),
         (f"{STATIC}, source: ./dist", ["domain: requires port", "requires command or image"]),
+        (f"{STATIC}, command: run, port: 80, spa: true", ["spa: applies only to a static site"]),
         (f"{STATIC}, build: []", ["build: is empty"]),
         (f"{STATIC}, document_root: x", ["document_root: unknown key; use static"]),
     ],
