@@ -26,11 +26,12 @@ from .listener_handover import prefer_next_listener, with_shutdown_delay
 from .routes import decoding_errors
 from .static_files import VERSIONS_DIR, StaticFiles
 from .upstream_dns import RUNTIME_DIR, UpstreamRecords
-from .upstreams import Instance, Upstreams, next_upstreams, upstream_groups
+from .upstreams import MAX_GAP, Instance, Upstreams, next_upstreams, upstream_groups
 
 COMPARE_INTERVAL = 60.0  # seconds between full comparisons of Caddy's configuration; in between, only its ID is checked
 REJECTION_BACKOFF = 10.0  # seconds until a rejected configuration is retried, if no service caused the rejection
 MAX_POSTPONEMENT = 30.0  # seconds for which a reload waits for held requests; a deploy waits 45 s for the load balancer
+SETTLE_TIME = 2.0  # seconds for held requests to reach an instance that has become healthy
 
 Validate = Callable[[Sequence[str]], str | None]
 
@@ -160,6 +161,7 @@ class Publisher:
         self._checks = InstanceChecks(self._records.withdraw)
         self._loaded: tuple[Sequence[Route], Mapping[str, Upstreams]] = ([], {})  # what the running configuration serves
         self._outdated_since = float("inf")  # of the running configuration
+        self._held_at = float("-inf")  # when requests last waited for an instance that was expected soon
         self._built_from: tuple[Sequence[Route], Mapping[str, Any]] | None = None  # routes, and certificates and ports
         self._built = ("", b"")
         self._rejected: dict[str, list[Route]] = {}  # service -> its routes
@@ -204,11 +206,14 @@ class Publisher:
             instances, ports = desired.instances.get(group, {}), desired.ports.get(group, ())
             self._upstreams[group] = next_upstreams(last, instances, ports, is_expected=is_expected, now=now)
             self._log_once(f"group {group}", f"{group} {self._upstreams[group].describe()}")
+        for upstreams in (*before.values(), *self._upstreams.values()):
+            if upstreams.failing_since and now < upstreams.failing_since + MAX_GAP:
+                self._held_at = now
         for group in sorted(before.keys() - self._upstreams.keys()):
             log(f"{group} is no longer published")
             del self._last_logged[f"group {group}"]
         if self._settings.get("check_instances"):  # the only instance of a group is never withdrawn
-            groups = (upstreams.instances for upstreams in self._upstreams.values() if len(upstreams.instances) > 1)
+            groups = (u.instances for u in self._upstreams.values() if len(u.instances) > 1)
             self._checks.sync({instance: desired.checks.get(instance) for group in groups for instance in group})
 
     def _apply(self, routes: Sequence[Route], now: float) -> bool:
@@ -235,8 +240,8 @@ class Publisher:
         """Return whether a reload would fail held requests, and only adds routes that restrict no access."""
         self._outdated_since = min(self._outdated_since, now)
         loaded_routes, loaded = self._loaded
-        gaps = [u.empty_since or 0 for u in self._upstreams.values() if u.is_held and self._settings.get("hold")]
-        if not gaps or now > min(max(gaps), self._outdated_since) + MAX_POSTPONEMENT:
+        is_holding = self._settings.get("hold") and now < self._held_at + SETTLE_TIME
+        if not is_holding or now >= self._outdated_since + MAX_POSTPONEMENT:
             return False
         only_adds = all(r in routes for r in loaded_routes) and all(r in loaded_routes for r in routes if r.is_restricted)
         if not only_adds or any(u.ports and {*self._upstreams[g].ports} - {*u.ports} for g, u in loaded.items()):

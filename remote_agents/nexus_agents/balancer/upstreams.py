@@ -24,12 +24,14 @@ class Upstreams:
         ports: Those of current and coming instances. They are part of Caddy's configuration, because an A record has none.
         empty_since: The monotonic time at which the group lost its last instance. None if it has one, or never had one.
         is_held: Whether requests wait for the next instance.
+        failing_since: The monotonic time since which it has held requests or had only failing instances, or None.
     """
 
     instances: tuple[Instance, ...] = ()
     ports: tuple[int, ...] = ()
     empty_since: float | None = None
     is_held: bool = False
+    failing_since: float | None = None
 
     @property
     def is_down(self) -> bool:
@@ -105,9 +107,12 @@ def next_upstreams(
     chosen = tuple(choose_upstreams(instances, last.instances))
     needed = {*ports, *([port for _, port in chosen] or last.ports)}  # a reload during a gap would fail the held requests
     since = None if chosen else now if last.instances else last.empty_since
+    is_held = is_expected and since is not None and now < since + MAX_GAP
+    is_failing = all(instances[instance] is False for instance in chosen) if chosen else is_held
     return Upstreams(
         instances=chosen,
         ports=tuple(sorted(port for port in needed if 0 < port < 65536)),
         empty_since=since,
-        is_held=is_expected and since is not None and now < since + MAX_GAP,
+        is_held=is_held,
+        failing_since=(last.failing_since or now) if is_failing else None,
     )

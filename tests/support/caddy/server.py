@@ -143,6 +143,8 @@ def upstreams_dns(directory: Path, port: int) -> Iterator[subprocess.Popen[bytes
 def publish_and_wait(publisher: Publisher, desired: BalancerInput) -> BalancerInput | None:
     """Publish, and wait until Caddy no longer uses its cached DNS answers if they have changed."""
     before = publisher._records.groups
+    if not desired.assigned:  # a gap in an earlier test must not postpone this reload
+        publisher._outdated_since = float("-inf")
     result = publisher.publish(desired, time.monotonic())
     if any(u.instances and u != publisher._records.groups.get(group) for group, u in before.items()):
         time.sleep(1.5 * POLL_INTERVAL)  # nothing shows Caddy's cache

@@ -11,7 +11,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nexus_agents.balancer import upstreams
-from nexus_agents.balancer.publisher import COMPARE_INTERVAL, MAX_POSTPONEMENT, BalancerInput, find_rejected_services
+from nexus_agents.balancer.publisher import (
+    COMPARE_INTERVAL,
+    MAX_POSTPONEMENT,
+    SETTLE_TIME,
+    BalancerInput,
+    find_rejected_services,
+)
 from nexus_agents.protocol.network import TableVersion
 from nexus_agents.protocol.routes import RouteTable
 from tests.support.caddy.config_reader import route
@@ -192,22 +198,24 @@ def test_requests_are_still_held_after_a_restart_of_the_agent(harness: BalancerH
     assert harness.resolve() == "no healthy instances"
 
 
-def begin_gap(harness: BalancerHarness) -> None:
+def begin_gap(harness: BalancerHarness, address: str = "10.0.0.3") -> None:
     harness.tick()
-    harness.consul.health["web"] = [health_entry("10.0.0.3", passing=False)]
+    harness.consul.health["web"] = [health_entry(address, passing=False)]
     harness.tick()
 
 
 @pytest.mark.parametrize("ends", [True, False])
-def test_new_route_waits_for_held_requests_but_not_indefinitely(harness: BalancerHarness, ends: bool) -> None:
+@pytest.mark.parametrize("address", ["10.0.0.3", "10.0.0.1"], ids=["replaced", "crashed"])
+def test_new_route_waits_for_held_requests_but_not_indefinitely(harness: BalancerHarness, ends: bool, address: str) -> None:
     """The table is not confirmed meanwhile, so the deploy of the new route waits too."""
-    begin_gap(harness)
+    begin_gap(harness, address)
     harness.consul.routes = RouteTable(routes=(route(), route("b", domain="b.test")))
     harness.consul.version = TableVersion(epoch=1, serial=2)
     harness.tick()
+    harness.consul.health["web"] = [health_entry(address, passing=ends)]
+    harness.tick()
     assert (harness.admin.loads, harness.consul.confirmed) == ([200], [1])
-    harness.consul.health["web"] = [health_entry("10.0.0.3", passing=ends)]
-    harness.tick(after=1 if ends else MAX_POSTPONEMENT)
+    harness.tick(after=SETTLE_TIME if ends else MAX_POSTPONEMENT)
     assert (harness.admin.loads, harness.consul.confirmed) == ([200, 200], [1, 2])
 
 
