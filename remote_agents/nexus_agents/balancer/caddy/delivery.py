@@ -33,7 +33,8 @@ _REPEATABLE: Json = {
 # would parse it as the next request. The variable is never set; Caddy would ignore an empty string.
 _DISCARD_BODY: Json = {"handler": "request_body", "set": "{http.vars.empty}"}
 # Go closes an HTTP/1 request's body when the response starts, and the proxy aborts the response if it is still reading.
-_SMALL_BODY: Json = {"header_regexp": {"Content-Length": {"pattern": "^[1-9][0-9]{0,3}$"}}}
+# Bodies under 1 MB are therefore read first. Others may be streams.
+_SMALL_BODY: Json = {"header_regexp": {"Content-Length": {"pattern": "^[1-9][0-9]{0,5}$"}}}
 _TIMED_OUT: Json = {"vars": {"{http.error.status_code}": ["504"]}}
 
 
@@ -65,7 +66,7 @@ def delivery_handlers(route: Route, settings: DeliverySettings) -> list[Json]:
     # A dying instance can fail two attempts: one that it was handling, and one that waits in its listener's queue.
     repeat = {"match": [_REPEATABLE], "handle": [*([_DISCARD_BODY] if can_keep else []), attempt(first), attempt(proxy)]}
     last = until_connected(proxy, route.timeout)
-    buffered = [{"match": [_SMALL_BODY], "handle": [{**last, "request_buffers": 10_000}]}] if settings.is_current else []
+    buffered = [{"match": [_SMALL_BODY], "handle": [{**last, "request_buffers": 1_000_000}]}] if settings.is_current else []
     return [subroute([if_down(group, unavailable, settings), repeat, *buffered, {"handle": [last]}])]
 
 
@@ -85,7 +86,8 @@ def attempt(proxy: Json, *final_errors: Json) -> Json:
 def until_connected(proxy: Json, seconds: float) -> Json:
     """Return `proxy`, changed so that it retries while there is no instance or none accepts the connection."""
     # Without `retry_match`, Caddy would also repeat a GET that crashes its instance until the time is up.
-    retries = {"try_duration": _duration(seconds), "try_interval": _duration(POLL_INTERVAL), "retry_match": [{"not": [{}]}]}
+    never = [{"expression": "false"}]
+    retries = {"try_duration": _duration(seconds), "try_interval": _duration(POLL_INTERVAL), "retry_match": never}
     return {**proxy, "load_balancing": {**proxy["load_balancing"], **retries}}
 
 

@@ -221,23 +221,23 @@ def test_an_undelivered_post_goes_to_another_instance(holding: Balancer, instanc
     assert {holding.request("web.test", "/", "POST", body=b"x" * size).echoed["size"] for _ in range(16)} == {size}
 
 
-@pytest.mark.parametrize("options", [{}, {"path": "/app", "strip": True, "compress": True, "max_body": 10}])
+@pytest.mark.parametrize("options", [{}, {"path": "/app", "strip": True, "compress": True, "max_body": 500_000}])
 def test_an_immediate_streamed_response_does_not_interrupt_a_small_post(holding: Balancer, options: dict[str, Any]) -> None:
     class Streaming(Dropping):
         def do_POST(self) -> None:
             self.send_response(200)
             self.end_headers()
             self.wfile.write(b">")
-            self.wfile.write(self.rfile.read(10))
+            self.wfile.write(self.rfile.read(500_000)[::50_000])
 
     def slow_body() -> Iterator[bytes]:
         for character in b"{env.HOME}":
             time.sleep(0.03)
-            yield bytes([character])
+            yield bytes([character]) * 50_000
 
     with echo_instance(handler=Streaming) as address:
         holding.publish([route(**options)], address)
-        response = holding.request("web.test", "/app", "POST", body=slow_body(), headers={"Content-Length": "10"})
+        response = holding.request("web.test", "/app", "POST", body=slow_body(), headers={"Content-Length": "500000"})
         assert response.text == ">{env.HOME}"
 
 
