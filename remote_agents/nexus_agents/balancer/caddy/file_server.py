@@ -11,7 +11,7 @@ STATIC_LINKS_DIR = "/var/lib/nexus-balancer/static"  # see `static_files`
 _REQUEST_PATH = "{http.request.uri.path}"
 # `file_server` finds a file by the cleaned path, but redirects to the original one, such as `/\other.example?/../docs`.
 _NO_PARENT_SEGMENT: Json = {"expression": '!({http.request.orig_uri.path} + "/").contains("/../")'}
-_IS_ASSET: Json = {"path_regexp": {"pattern": r"\.(m?js|css|map|wasm|woff2?|[ot]tf|png|jpe?g|gif|svg|webp|avif|ico)$"}}
+_IS_ASSET = {"path_regexp": {"pattern": r"\.(m?js|css|json|map|wasm|woff2?|[ot]tf|png|jpe?g|gif|svg|webp|avif|ico)$"}}
 # The deploy derives a file's mtime from its content. That makes a good ETag, but a meaningless date.
 _STRIP_DATE_HEADERS: Json = {
     "handler": "headers",

@@ -132,6 +132,7 @@ def test_deep_link_gets_the_single_page_application(host: Host, keys: str, prefi
         "/users/7/": (200, "home"),
         "/main.js": (200, "script"),
         "/gone.js": (404, "lost"),
+        "/data.json": (404, "lost"),
     }
     responses = {path: host.request(prefix + path) for path in expected}
     assert {path: (response.status, response.text) for path, response in responses.items()} == expected
