@@ -153,7 +153,7 @@ def middleware_handlers(route: Route, auth_handlers: list[Json], is_proxied: boo
 
 
 def _ip_allowlist(route: Route, matcher: str) -> list[Json]:
-    """Check the client's address. `client_ip` believes X-Forwarded-For only from a trusted proxy."""
+    """Check the client's address. `client_ip` accepts X-Forwarded-For only from a trusted proxy."""
     if not route.allow_from:
         return []
     not_allowed = {"not": [{matcher: {"ranges": _networks(route)}}]}
