@@ -200,9 +200,10 @@ def test_rules_that_lock_the_operator_out_are_reverted(lab: Lab, tmp_path: Path)
         with ThreadPoolExecutor(2) as pool:
             deploy = pool.submit(changed.inv, "deploy", "--hosts", "w1", "--yes")
             lab.eventually("w1", "nft.real list table inet nexus | grep -q 'tcp dport 22 ct state new drop'")
-            assert not is_ssh_reachable("w1")
             assert not deploy.done()
-            assert lab.run("m1", "consul members").count("alive") == len(HOSTS)
+            # An intruder of the earlier tests may have reported a host as failed, until that host refutes it.
+            eventually(lambda: lab.run("m1", "consul members").count("alive") == len(HOSTS))
+            assert not is_ssh_reachable("w1")
             result = deploy.result()
         assert result.returncode == 1, result.stderr
         assert "block new SSH connections" in result.stderr
