@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from .proxy import Json, hide_server_header, text_response
+from .proxy import Json, hide_server_header, subroute, text_response
 
 FORWARDED_HEADER = "X-Nexus-Challenge"
 _CHALLENGE_PATH = "/.well-known/acme-challenge/*"
@@ -52,13 +52,8 @@ def _forward_to_peers(peers: Sequence[str], dial_timeout: float) -> list[Json]:
         "headers": {"request": {"set": {FORWARDED_HEADER: ["1"]}}},
         "transport": {**timeouts, "protocol": "http", "keep_alive": {"enabled": False}},
     }
-    return [
-        {
-            "handler": "subroute",
-            "routes": [{"handle": [proxy]}],
-            "errors": {"routes": [{"handle": _forward_to_peers(peers[1:], dial_timeout)}]},
-        }
-    ]
+    errors = {"routes": [{"handle": _forward_to_peers(peers[1:], dial_timeout)}]}
+    return [{**subroute([{"handle": [proxy]}]), "errors": errors}]
 
 
 def _not_found() -> list[Json]:

@@ -29,8 +29,8 @@ def file_handlers(route: Route, directory: str) -> list[Json]:
     if not route.static_sha256:
         return []
     versions = [_version_route(f"{directory}/{route.service}/{slot}", slot == SLOTS[0]) for slot in SLOTS]
-    guarded = {"match": [_NO_PARENT_SEGMENT], "handle": [{"handler": "subroute", "routes": versions}]}
-    return [{"handler": "subroute", "routes": [guarded]}]
+    guarded = {"match": [_NO_PARENT_SEGMENT], "handle": [subroute(versions)]}
+    return [subroute([guarded])]
 
 
 def _version_route(root: str, is_published: bool) -> Json:
@@ -53,7 +53,7 @@ def _trailing_slash_redirect(route: Route) -> list[Json]:
     if not (route.strip and route.path):
         return []
     redirect = text_response(308, "", {"Location": [f"{route.path}/"]})
-    return [{"handler": "subroute", "routes": [{"match": [{"path": [route.path]}], "handle": [redirect]}]}]
+    return [subroute([{"match": [{"path": [route.path]}], "handle": [redirect]}])]
 
 
 def _spa_fallback(route: Route, site_dir: str) -> list[Json]:
@@ -79,4 +79,4 @@ def _not_found_handlers(site_dir: str) -> list[Json]:
         "match": [{"not": [{"file": {"root": site_dir, "try_files": [f"/{SLOTS[0]}/"]}}]}],
         "handle": [text_response(503, "This site's files are not available yet.\n", RETRY_AFTER)],
     }
-    return [{"handler": "subroute", "routes": [custom_page, files_missing]}, text_response(404, "Page not found.\n")]
+    return [subroute([custom_page, files_missing]), text_response(404, "Page not found.\n")]

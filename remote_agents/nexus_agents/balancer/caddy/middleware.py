@@ -22,6 +22,7 @@ from .proxy import (
     response_headers,
     route_matcher,
     set_default_headers,
+    subroute,
     text_response,
 )
 
@@ -116,7 +117,7 @@ def tunnel_guard_route() -> Json:
     ]
     return {
         "match": [{"header": {"Upgrade": ["*"]}}, tunnel, no_path],
-        "handle": [hide_server_header(), {"handler": "subroute", "routes": routes}],
+        "handle": [hide_server_header(), subroute(routes)],
     }
 
 
@@ -157,7 +158,7 @@ def _ip_allowlist(route: Route, matcher: str) -> list[Json]:
     if not route.allow_from:
         return []
     not_allowed = {"not": [{matcher: {"ranges": _networks(route)}}]}
-    return [{"handler": "subroute", "routes": [{"match": [not_allowed], "handle": [text_response(403, _FORBIDDEN_TEXT)]}]}]
+    return [subroute([{"match": [not_allowed], "handle": [text_response(403, _FORBIDDEN_TEXT)]}])]
 
 
 def _compression(route: Route) -> list[Json]:
@@ -168,7 +169,7 @@ def _compression(route: Route) -> list[Json]:
         "not": [{"header": header} for header in ({"Range": ["*"]}, {"Upgrade": ["*"]}, {"Accept": ["*event-stream*"]})]
     }
     encode = {"handler": "encode", "encodings": {"gzip": {}, "zstd": {}}, "prefer": ["zstd", "gzip"]}
-    return [{"handler": "subroute", "routes": [{"match": [compressible], "handle": [encode]}]}]
+    return [subroute([{"match": [compressible], "handle": [encode]}])]
 
 
 def _strip_path(route: Route) -> list[Json]:
@@ -192,7 +193,7 @@ def _body_limit(route: Route) -> list[Json]:
     limit, declared = str(route.max_body), "{http.request.header.Content-Length}"
     larger = f'size({declared}) > {len(limit)} || (size({declared}) == {len(limit)} && {declared} > "{limit}")'
     reject = {"match": [{"expression": larger}], "handle": [text_response(413, _TOO_LARGE_TEXT)]}
-    return [{"handler": "subroute", "routes": [reject]}, {"handler": "request_body", "max_size": route.max_body}]
+    return [subroute([reject]), {"handler": "request_body", "max_size": route.max_body}]
 
 
 def rejection_routes(routes: Iterable[Route]) -> list[Json]:
