@@ -60,8 +60,11 @@ class UpstreamRecords:
             self._write_hosts()
         markers, down = self._directory / DOWN_DIRECTORY, {group for group in groups if groups[group].is_down}
         markers.mkdir(exist_ok=True)
-        for group in down.symmetric_difference(os.listdir(markers)):
-            (markers / group).touch() if group in down else (markers / group).unlink()
+        marked = set(os.listdir(markers))
+        for group in down - marked:
+            (markers / group).touch()
+        for group in marked - down:
+            (markers / group).unlink()
 
     def withdraw(self, failing: Collection[Instance]) -> None:
         """Omit exactly these instances from now on."""
