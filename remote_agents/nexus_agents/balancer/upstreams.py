@@ -76,7 +76,7 @@ def candidate_endpoints(network: NetworkState, service: str) -> Endpoints:
 
 
 def instance_at(endpoint: Endpoint, port: int | None) -> Instance:
-    """Return the address and port to which `port` (default: the main port) leads. The port is 0 if there is none."""
+    """Return the address and port to which `port` (default: the main port) leads. The port is 0 if neither is set."""
     return endpoint.address, endpoint.target_port(port or endpoint.port or 0)
 
 

@@ -249,7 +249,7 @@ SPA_KEY = Key(
     "spa",
     validators.validate_boolean,
     "serve a static site's `index.html` for paths without a file, as a single-page application needs; a missing script, "
-    "style, font or image still gets 404",
+    "style, font, image or JSON file still gets 404",
     "`false`",
     requires=(("static", "requires static: it applies to a static site"),),
 )
