@@ -63,11 +63,15 @@ peer_arguments() {
     }'
 }
 
+# The key goes through a pipe. Opening /dev/stdin would open a redirected file again under its real name, and Ubuntu's
+# AppArmor profile lets `wg` read only /etc/wireguard.
 load_peers() {
+  private_key=$(cat "$key")
+  : "${private_key:?$key is empty}"   # `wg` would remove the interface's key
   arguments=$(wg show "$device" peers | peer_arguments)
   set -f   # an IPv6 endpoint looks like a pattern
   # shellcheck disable=SC2086  # many arguments
-  wg set "$device" private-key /dev/stdin $arguments <"$key"
+  printf '%s\n' "$private_key" | wg set "$device" private-key /dev/stdin $arguments
   set +f
 }
 
