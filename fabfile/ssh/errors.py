@@ -14,6 +14,7 @@ from ..config.model.cluster import Host
 from .auth import LoginTimeoutError, TooManyKeysError
 from .execute import CommandResult, LimitExceededError, login_hint, shorten_server_message
 from .host_keys.known_hosts import ChangedKeyError, RevokedKeyError, UnknownKeyError, UntrustedKeyError, fingerprint
+from .sudo import INPUT_LOST
 
 
 class SessionTimeoutError(Exception):
@@ -216,9 +217,10 @@ def command_error(host: Host, result: CommandResult) -> HostError:
     """Build the error for a failed command from its last line of stderr, with a hint for sudo and disk space errors."""
     lines = result.stderr.strip().splitlines()
     last_line = lines[-1] if lines else f"exit code {result.code}"
-    if "incorrect password" in result.stderr or "no password was provided" in result.stderr:
+    # The last alternative of each pattern is the wording of sudo-rs.
+    if re.search("incorrect password|no password was provided|(?i:incorrect authentication attempt)", result.stderr):
         return HostError(host.name, "sudo rejected the password", "test it on the host: sudo -k true")
-    if "password is required" in result.stderr or "terminal is required" in result.stderr:
+    if re.search("password is required|terminal is required|interactive authentication is required", result.stderr):
         hint = (
             "pass --ask-sudo-pass before the command name, or set NEXUS_SUDO_PASSWORD_FILE; or allow passwordless sudo "
             "for this user (NOPASSWD), or log in as root: `user: root`"
@@ -226,7 +228,9 @@ def command_error(host: Host, result: CommandResult) -> HostError:
         return HostError(host.name, "sudo requires a password", hint)
     if re.search(r"sudo: (command )?not found", result.stderr):
         return HostError(host.name, "the user is not root, and sudo is not installed", "log in as root: `user: root`")
-    if "sudoers" in result.stderr:
+    if INPUT_LOST in result.stderr:
+        return HostError(host.name, INPUT_LOST, "upgrade sudo-rs to 0.2.8 or newer, or allow passwordless sudo (NOPASSWD)")
+    if re.search("sudoers|I'm afraid I can't do that", result.stderr):
         return HostError(host.name, last_line, "allow this user to run sudo (NOPASSWD), or log in as root: `user: root`")
     return HostError(
         host.name, last_line, "free disk space on the host: df -h" if "No space left on device" in result.stderr else ""

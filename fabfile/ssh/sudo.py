@@ -19,6 +19,7 @@ from ..common.errors import InputError
 from ..common.paths import display_path, explain_read_error
 
 PASSWORD_FILE_VARIABLE = "NEXUS_SUDO_PASSWORD_FILE"
+INPUT_LOST = "sudo discarded the input of the command"
 _MAX_FILE_BYTES = 1 << 16
 _PASSWORD_END_MARKER = "nexus: end of the sudo password"
 # Use an absolute path and set PATH explicitly, because secure_path in sudoers can have any value or be unset.
@@ -27,8 +28,10 @@ _ENV_COMMAND = (
 )
 # Run with `sh -c`, because the login shell may not be POSIX-compatible.
 _SUDO_WITHOUT_PASSWORD = f'if [ "$(id -u)" = 0 ]; then exec "$@"; else exec sudo -n -- {_ENV_COMMAND} "$@"; fi'
-# -k makes sudo ignore cached credentials and always prompt.
-_SUDO_WITH_PASSWORD = f"""skip='while IFS= read -r line && [ "$line" != "{_PASSWORD_END_MARKER}" ]; do :; done; exec "$@"'
+# -k makes sudo ignore cached credentials and always prompt. Without the marker, the command's input is incomplete:
+# sudo-rs before 0.2.8 reads more than the password.
+_SUDO_WITH_PASSWORD = f"""skip='while IFS= read -r line; do [ "$line" != "{_PASSWORD_END_MARKER}" ] || exec "$@"; done
+echo "{INPUT_LOST}" >&2; exit 1'
 if [ "$(id -u)" = 0 ]; then exec sh -c "$skip" nexus "$@"
 else exec sudo -k -S -p "" -- {_ENV_COMMAND} sh -c "$skip" nexus "$@"; fi"""
 _typed_password: list[str] = []  # the password that the operator typed for this run

@@ -11,6 +11,9 @@ import pytest
 
 from fabfile.common.errors import InputError
 from fabfile.ssh import sudo
+from fabfile.ssh.errors import command_error
+from fabfile.ssh.execute import CommandResult
+from tests.support.samples.cluster import CLUSTER
 
 PASSWORD = "correct horse"
 BYTES = bytes(range(256)) * 500
@@ -93,3 +96,31 @@ def test_programs_are_found_regardless_of_secure_path(
         sudo.set_sudo_password(password)
     result = run(["sh", "-c", 'cat; echo "$SSH_CONNECTION"; command -v stat'], b"in\n")
     assert result.stdout.startswith(b"in\n192.0.2.1 1 192.0.2.2 22\n/"), result.stderr
+
+
+def test_command_does_not_run_if_sudo_consumed_its_input(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """sudo-rs 0.2.5 reads ahead of the password. An empty script would otherwise succeed."""
+    for name, text in (("id", "echo 1000"), ("sudo", 'cat >/dev/null; while [ "$1" != -- ]; do shift; done; shift; "$@"')):
+        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    sudo.set_sudo_password(PASSWORD)
+    result = run(["echo", "ran"], b"input")
+    assert (result.returncode, result.stdout) == (1, b"")
+    assert "0.2.8" in command_error(CLUSTER.hosts[0], CommandResult(1, b"", result.stderr.decode())).hint
+
+
+@pytest.mark.parametrize(
+    ("stderr", "hint"),
+    [
+        ("sudo: a password is required", "--ask-sudo-pass"),
+        ("sudo: interactive authentication is required", "--ask-sudo-pass"),
+        ("sudo: 3 incorrect password attempts", "sudo -k true"),
+        ("sudo: Authentication failed, try again.\nsudo: maximum 3 incorrect authentication attempts", "sudo -k true"),
+        ("sudo: Incorrect authentication attempt", "sudo -k true"),
+        ("ops is not in the sudoers file.", "allow this user"),
+        ("sudo: I'm sorry ops. I'm afraid I can't do that", "allow this user"),
+    ],
+)
+def test_errors_of_sudo_and_sudo_rs_get_a_hint(stderr: str, hint: str) -> None:
+    assert hint in command_error(CLUSTER.hosts[0], CommandResult(1, b"", stderr)).hint
