@@ -46,7 +46,6 @@ TimeoutStopSec={stop}
 KillMode={kill_mode}
 SyslogIdentifier={name}
 LogExtraFields=NEXUS_SERVICE={service} NEXUS_REVISION={value}{app}
-CPUAccounting=yes
 Slice={slice}
 CPUWeight=100
 """
