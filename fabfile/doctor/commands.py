@@ -40,7 +40,7 @@ _SETTLE_TIMEOUT = 30.0  # seconds for a started unit to become visible to Consul
 
 @command(help={"refresh": "update the hosts' package lists first, instead of using the cached lists"})
 def outdated(c: Context, refresh: bool = False, json: bool = False, inventory_: str = "", debug: bool = False) -> None:
-    """List available updates for Consul, Caddy, agents and OS packages, and pending reboots."""
+    """List available updates for Consul, Caddy, agents and OS packages, and pending restarts and reboots."""
     with Fleet(load_inventory(inventory_)) as fleet:
         diagnostics = collect_diagnostics(fleet, OperatorFiles())
         packages, errors = for_each_host(fleet, lambda remote: fetch_package_status(remote, refresh))

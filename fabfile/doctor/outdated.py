@@ -1,4 +1,4 @@
-"""Find outdated programs, agents and packages, and pending reboots."""
+"""Find outdated programs, agents and packages, and pending restarts and reboots."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ..artifacts.model import parse_version
 from ..common.errors import RefusedError
 from ..deploy.plan.compatibility import check_upgrade_path, upgrade_steps
 from ..facts.paths import AGENT_ZIPAPP
-from ..hosts.maintenance.model import PackageStatus
+from ..hosts.maintenance.model import PackageStatus, deferred_units, describe_deferred
 from .model import Diagnostics
 
 _MAX_PACKAGE_LIST_AGE = 2 * 86_400.0  # seconds after which a host's package lists are stale
@@ -21,11 +21,12 @@ class OutdatedItem:
     """One row of `inv outdated`.
 
     Attributes:
-        kind: `consul`, `caddy`, `agents`, `packages`, `reboot` or `unknown`.
+        kind: `consul`, `caddy`, `agents`, `packages`, `restart`, `reboot` or `unknown`.
         hosts: The affected hosts, or empty for all.
         text: What is outdated.
         hint: The command or documentation section for updating it. May be empty.
         security: Whether security updates are included.
+        units: For `restart`, the systemd units that still run files which an upgrade has replaced.
     """
 
     kind: str
@@ -33,10 +34,11 @@ class OutdatedItem:
     text: str
     hint: str = ""
     security: bool = False
+    units: tuple[str, ...] = ()
 
     def json(self) -> dict[str, Any]:
         """Return the stable `--json` representation."""
-        return {**asdict(self), "hosts": list(self.hosts)}
+        return {**asdict(self), "hosts": list(self.hosts), "units": list(self.units)}
 
 
 def find_outdated(
@@ -97,6 +99,8 @@ def _outdated_agents(diagnostics: Diagnostics) -> Iterator[OutdatedItem]:
 def _outdated_packages(name: str, status: PackageStatus) -> Iterator[OutdatedItem]:
     if status.updates:
         yield OutdatedItem("packages", (name,), status.text, f"inv host.update {name}", bool(status.security))
+    if units := tuple(deferred_units(status.stale_units)):
+        yield OutdatedItem("restart", (name,), describe_deferred(units), f"inv host.update {name}", units=units)
 
 
 def _unknown_package_state(name: str, status: PackageStatus, now: float) -> Iterator[OutdatedItem]:

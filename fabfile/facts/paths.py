@@ -12,6 +12,7 @@ from ..config.model.cluster import Cluster, Host, Role
 SYSTEMD_DIRECTORY = "/etc/systemd/system/"
 STORE_DIRECTORY = "/var/lib/nexus/store/"  # the content of each deployed file, named by its checksum
 IDENTITY_FILE = "/etc/nexus/host.json"
+NEEDRESTART_FILE = "/etc/needrestart/conf.d/nexus.conf"
 
 # Consul
 CONSUL_BINARY = "/usr/local/bin/consul"
@@ -201,6 +202,7 @@ MANAGED_PATHS = (
     CONSUL_BINARY,
     CADDY_BINARY,
     IDENTITY_FILE,
+    NEEDRESTART_FILE,
     CADDYFILE,
     *FIREWALL_PATHS,
     *(f"{CONSUL_CONFIG_DIRECTORY}/{name}" for name in ("consul.hcl", "secret-tokens.hcl", "secret-gossip.hcl")),

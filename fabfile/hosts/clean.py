@@ -179,5 +179,5 @@ def _build_manifest(homes: Mapping[str, str], paths: Collection[str], units: Col
 
 def _managed_directories(paths: Collection[str]) -> Iterator[str]:
     """Yield the directories that exist only to hold managed files."""
-    shared = ("/usr/local/bin", "/etc/systemd/system")
+    shared = ("/usr/local/bin", "/etc/systemd/system", "/etc/needrestart/conf.d")
     yield from (directory for path in paths if (directory := os.path.dirname(path)) not in shared)

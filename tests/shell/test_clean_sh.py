@@ -59,6 +59,7 @@ def generation(number: int) -> Manifest:
             file(PROGRAM, b"#!/bin/sh\nexit 0\n#%d" % number, "0755"),
             file(CONFIG, b"v = %d\n" % number, "0640"),
             file("/etc/nexus/host.json", IDENTITY),
+            file("/etc/needrestart/conf.d/nexus.conf", b"1;"),
             file("/usr/local/lib/nexus/agents.pyz", b"z%d" % number),
             *(
                 file(f"/etc/systemd/system/{name}.service", UNIT.format(name, number).encode())

@@ -22,6 +22,7 @@ from ...facts.paths import (
     CADDYFILE,
     IDENTITY_FILE,
     MESH_PEERS_FILE,
+    NEEDRESTART_FILE,
     SERVICES_SLICE_FILE,
     SYSTEMD_DIRECTORY,
     UPSTREAMS_UNIT,
@@ -142,9 +143,10 @@ def _base_manifest(context: ClusterContext, host: Host) -> Manifest:
     recover = text_file(
         SYSTEMD_DIRECTORY + "nexus-recover.service", render_template("systemd/nexus-recover.service.j2", None)
     )
+    needrestart = text_file(NEEDRESTART_FILE, render_template("needrestart/nexus.conf.j2", None))
     return Manifest(
         directories=(Directory("/etc/nexus", "0755", "root", "root"),),
-        files=(text_file(IDENTITY_FILE, json.dumps(identity) + "\n"), recover),
+        files=(text_file(IDENTITY_FILE, json.dumps(identity) + "\n"), recover, needrestart),
     )
 
 

@@ -9,7 +9,7 @@ from ...common.formatting import format_bytes, join_truncated, sanitize_line
 from ...facts.model import Facts
 from ...facts.paths import IDENTITY_FILE, NETWORK_SCRIPT
 from ...health.problems import Severity
-from ...hosts.maintenance.model import split_stale_units
+from ...hosts.maintenance.model import deferred_units
 from ..model import Check, Diagnostics, Issue, host_exec_steps
 
 MB = 1_000_000
@@ -163,12 +163,9 @@ def _check_reboot_required(diagnostics: Diagnostics) -> Iterator[Issue]:
 
 
 def _check_stale_units(diagnostics: Diagnostics) -> Iterator[Issue]:
-    """Report units that run replaced files.
-
-    Service instances are excluded because their worker restarts them. The reboot check covers units that need a reboot.
-    """
+    """Report units that run replaced files. The reboot check covers units that need a reboot."""
     for name, vitals in diagnostics.vitals.items():
-        if units := split_stale_units(vitals.stale_units)[0]:
+        if units := deferred_units(vitals.stale_units):
             yield Issue((name,), {"units": join_truncated(units, _MAX_LISTED)})
 
 

@@ -29,7 +29,7 @@ from ...ssh.fleet import Fleet
 from ...ssh.remote import Remote
 from .. import drain as hosts_drain
 from ..drain import evacuate, require_host
-from ..maintenance.model import HostBaseline, PackageStatus, split_stale_units
+from ..maintenance.model import HostBaseline, PackageStatus, deferred_units, describe_deferred
 from ..maintenance.reboot import PowerOn, reboot_drained_host
 from ..maintenance.rolling import RollingOperation, RollingPlan, plan_rolling, rolling_notes, run_rolling
 from ..maintenance.update import find_package_updates, update_drained_host
@@ -198,7 +198,7 @@ def update(
 
         def needs_update(name: str, diagnostics: HostDiagnostics, _: bool) -> bool:
             status = statuses.get(name, PackageStatus())
-            return bool(status.updates or split_stale_units(status.stale_units)[0] or (reboot and diagnostics.reboot_reason))
+            return bool(status.updates or deferred_units(status.stale_units) or (reboot and diagnostics.reboot_reason))
 
         plan = plan_rolling(fleet, selected, "host.update", needs_update)
         if fatal := [error for error in errors if error.host in plan.diagnostics]:
@@ -210,7 +210,10 @@ def update(
             )
             return
         for host in plan.order:
-            print_message(f"{host.name}: {statuses[host.name].text if host.name in statuses else 'already in progress'}")
+            status = statuses.get(host.name)
+            print_message(f"{host.name}: {status.text if status else 'already in progress'}")
+            if status and (units := deferred_units(status.stale_units)):
+                print_message(f"{host.name}: {describe_deferred(units)}")
         power_on = _lab_power_on(cluster)
         _confirm_and_run(
             fleet,

@@ -6,7 +6,7 @@ Package data is parsed from the output of remote_agents/scripts/host/update.sh. 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -24,6 +24,7 @@ _REBOOT_ONLY_UNITS = re.compile(
     r"dbus|systemd-logind|systemd-networkd|user@|(serial-|console-)?getty|NetworkManager|networking|ifup@|dhclient|dhcpcd|"
     r"wpa_supplicant|wg-quick@|tailscaled|zerotier|openvpn|strongswan|ipsec|display-manager|gdm|lightdm|sddm|libvirtd"
 )
+_INSTANCE_UNIT_PREFIXES = ("nexus-svc-", "nexus-netns@")
 _MAX_NAMES_SHOWN = 8  # package names per line
 
 
@@ -168,10 +169,20 @@ def _parse_updates(lines: Iterable[str]) -> Iterable[PackageUpdate]:
 def split_stale_units(stale: Iterable[str]) -> tuple[list[str], list[str]]:
     """Split stale units into those to restart, in order, and those that need a reboot.
 
-    Service instances are in neither list: their worker restarts them, and a drained host has none.
+    Service instances are in neither list, because a drained host has none.
     """
     stale = [unit for unit in stale if is_managed_unit(unit) or not unit.startswith("nexus-")]
     need_reboot = [unit for unit in stale if _REBOOT_ONLY_UNITS.match(unit)]
     return sorted(
         (unit for unit in stale if unit not in need_reboot), key=lambda unit: (is_managed_unit(unit), unit)
     ), need_reboot
+
+
+def deferred_units(stale: Collection[str]) -> list[str]:
+    """Return the stale units that `host.update` replaces without a reboot: its drain stops those of the instances."""
+    return sorted([*split_stale_units(stale)[0], *(unit for unit in stale if unit.startswith(_INSTANCE_UNIT_PREFIXES))])
+
+
+def describe_deferred(units: Iterable[str]) -> str:
+    """Return a summary, such as `replaced files are in use by nexus-dns, nexus-mesh`."""
+    return f"replaced files are in use by {', '.join(unit.removesuffix('.service') for unit in units)}"

@@ -18,7 +18,7 @@ from ...ssh.errors import command_error
 from ...ssh.fleet import Fleet, for_each_host
 from ...ssh.queries import query_unit
 from ...ssh.remote import Remote
-from .model import HostBaseline, PackageStatus, parse_package_status, split_stale_units
+from .model import HostBaseline, PackageStatus, describe_deferred, parse_package_status, split_stale_units
 from .reboot import PowerOn, reboot_drained_host, wait_for_boot
 from .restart import plan_restart, restart_on_host
 from .rolling import capture_baseline
@@ -75,7 +75,7 @@ def update_drained_host(
         print_message(f"{name}: restarting {unit.removesuffix('.service')}, which uses replaced files")
         restart_on_host(fleet, remote, plan_restart(fleet, [remote.host], unit))
     if reason or need_reboot:
-        cause = reason or f"replaced files are in use by {', '.join(need_reboot)}"
+        cause = reason or describe_deferred(need_reboot)
         print_message(f"{name}: a reboot is required: {cause}; inv host.reboot {name}")
 
 

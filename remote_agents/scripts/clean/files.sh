@@ -15,6 +15,8 @@ remove_files() {
       if reason=$(rm -f "$root$path" 2>&1); then say "step remove $path"; else say "left $path: $reason"; fi
     fi
   done
+  # These are empty only if a deploy created them and needrestart has not been installed since.
+  if rows file | grep -q ^/etc/needrestart/; then rmdir "$root/etc/needrestart/conf.d" "$root/etc/needrestart" 2>/dev/null || :; fi
 }
 
 in_final_dir() {

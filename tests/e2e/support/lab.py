@@ -306,7 +306,7 @@ for table in nexus $(nft list tables | awk '$3 ~ /^nexus_fault/ { print $3 }'); 
 for family in inet bridge; do nft delete table $family nexus-router; done
 umount /var/lib/nexus
 rm -rf /var/lib/nexus /var/lib/consul /var/lib/caddy /var/log/caddy /etc/consul.d /etc/nexus /etc/caddy /usr/local/lib/nexus
-rm -f /usr/local/bin/consul /usr/local/bin/caddy
+rm -f /usr/local/bin/consul /usr/local/bin/caddy /etc/needrestart/conf.d/nexus.conf
 rm -rf /var/lib/nexus-* /var/cache/nexus-* /var/lib/private/nexus-svc-*
 rm -rf /run/nexus-* /run/systemd/system/nexus-svc-* /run/systemd/system/nexus-pull-* /run/systemd/system/nexus-release-*
 cd /etc/systemd/system && rm -rf consul.service* caddy.service* nexus-*.service nexus-*.timer nexus.slice nftables.service.d

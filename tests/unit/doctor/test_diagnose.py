@@ -316,7 +316,7 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         {"vitals": {"w1": replace(HOST_DIAGNOSTICS, stale_units=("cron.service", "nexus-svc-web.service"))}},
         "pending restarts",
         "risk",
-        "w1: units need a restart after a package update: cron.service",
+        "w1: units need a restart after a package update: cron.service, nexus-svc-web.service",
     ),
     (
         {"vitals": {"w1": replace(HOST_DIAGNOSTICS, tcp_only_peers=("w2",))}},

@@ -46,6 +46,14 @@ def test_outdated_agents_packages_and_kernel_are_listed_per_host() -> None:
     )
 
 
+def test_deferred_units_are_listed_with_the_command_that_restarts_them() -> None:
+    """Instances count too. Units that end soon, or that only a reboot replaces, do not."""
+    units = ("docker.service", "nexus-netns@web.service", "nexus-svc-web.service", "nexus-upstreams.service")
+    status = replace(CURRENT, stale_units=("dbus.service", "nexus-pull-web.service", *units))
+    [item] = find_outdated(make_diagnostics(), {"w1": status}, {}, RELEASED)
+    assert (item.kind, item.hint, item.json()["units"]) == ("restart", "inv host.update w1", list(units))
+
+
 def test_unknown_package_status_is_reported_with_reason() -> None:
     packages = {
         "w1": PackageStatus(fetched_at=NOW - 9 * 86_400),

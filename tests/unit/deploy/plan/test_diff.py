@@ -197,6 +197,7 @@ def test_first_deploy_action_list() -> None:
         ["operator", "ann@laptop deploy"],
         ["put", "/etc/nexus/host.json"],
         ["put", "/etc/systemd/system/nexus-recover.service"],
+        ["put", "/etc/needrestart/conf.d/nexus.conf"],
         ["put", "/etc/nexus/firewall.nft"],
         ["put", "/usr/local/lib/nexus/firewall.sh"],
         ["put", "/etc/systemd/system/nexus-firewall.service"],
