@@ -24,7 +24,10 @@ from .project_paths import ProjectPaths, scan_file
 
 _HINT = "see build in services.yml"
 _BUILDKIT_SYNTAX = re.compile(
-    r"^(RUN\s+--|(COPY|ADD)\s+(--\S+\s+)*--(?!from=|chown=)|(RUN|COPY)\s.*<<-?[\"']?[a-z]|FROM\s+--platform=\$)",
+    r"(ONBUILD\s+)?(RUN\s+--|(COPY|ADD)\s+(--\S+\s+)*--(?!from=|chown=)|(RUN|COPY|ADD)\s.*<<-?[\"']?[a-z_])"
+    r"|FROM\s.*\$\{?(TARGET|BUILD)(PLATFORM|OS|ARCH|VARIANT)\b|FROM\s+--platform=\S*\$"
+    r"|ARG\s.*\b((TARGET|BUILD)(PLATFORM|OS|VARIANT)|BUILDARCH)\b"  # `build_options` sets only TARGETARCH
+    r"|(?!RUN|CMD|ENTRYPOINT|HEALTHCHECK).*\$\{\w+[#%/]",  # pattern substitution by the builder, not by a shell
     re.IGNORECASE,
 )
 
@@ -52,11 +55,6 @@ class BuildContext:
     names: tuple[str, ...]
     digest: str
 
-    @property
-    def needs_buildkit(self) -> bool:
-        """Whether the Dockerfile uses syntax that Docker's classic builder lacks."""
-        return any(map(_BUILDKIT_SYNTAX.match, _instructions(self.dockerfile)))
-
     def pack(self, file: Path) -> None:
         """Write a tar.gz with `Dockerfile` and the directory `context`. Raises NexusError."""
         try:
@@ -81,8 +79,17 @@ def read_context(build: ImageBuild, directory: Path) -> BuildContext:
         files = [(name, *_fingerprint(directory / name)) for name in names]
     except (OSError, re.error) as error:
         raise NexusError(f"cannot read the build context {build.context}: {sanitize_line(str(error))}", _HINT) from error
-    inputs = json.dumps([dockerfile.hex(), sorted(build.args.items()), build.target, files])
+    inputs = json.dumps([dockerfile.hex(), sorted(build.args.items()), build.target, sorted(build.secrets.items()), files])
     return BuildContext(directory, dockerfile, tuple(names), hashlib.sha256(inputs.encode()).hexdigest())
+
+
+def needs_buildkit(build: ImageBuild, directory: Path) -> bool:
+    """Return whether the build uses features that Docker's classic builder lacks."""
+    try:
+        dockerfile = (directory / build.dockerfile).read_bytes()
+    except OSError:
+        return False  # the build reports it
+    return bool(build.secrets) or any(map(_BUILDKIT_SYNTAX.match, _instructions(dockerfile)))
 
 
 def check_isolation(dockerfile: bytes, tag: str) -> None:

@@ -8,21 +8,25 @@ import shutil
 import subprocess
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any
 
 from ..common.errors import NexusError
 from ..common.formatting import Reporter, sanitize_line
+from ..common.redaction import Redactor
 from ..config.model.image import ImageBuild, docker_arch, host_arch
+from .build_context import needs_buildkit
 
 _SHOW_OUTPUT_AFTER_SECONDS = 5.0  # faster builds print nothing
 _ERROR_TAIL_LINES = 20  # lines of output to show for a failed build
+# Followed by the secret's position. Values reach Docker's client in its environment, never in a file or an argument.
+_SECRET_VARIABLE = "BUILD_SECRET_"
 _DOCKER_HINT = "check that Docker is installed and running on this machine: docker info"
 
 
-def build_image(build: ImageBuild, context: Path, tag: str, arch: str, output: Reporter) -> str:
+def build_image(build: ImageBuild, context: Path, tag: str, arch: str, secrets: Mapping[str, str], output: Reporter) -> str:
     """Build and tag an image, as Docker Compose does. Returns its ID, or "" if Docker cannot report it.
 
     Callers must prefer the ID, because a concurrent build from another checkout can move the tag.
@@ -30,6 +34,7 @@ def build_image(build: ImageBuild, context: Path, tag: str, arch: str, output: R
     Args:
         context: The result of `check_context`.
         arch: The architecture of the target hosts.
+        secrets: The values of the build's secrets, by ID.
         output: Receives the output of a slow build.
 
     Raises:
@@ -37,25 +42,34 @@ def build_image(build: ImageBuild, context: Path, tag: str, arch: str, output: R
     """
     platform = ["--platform", f"linux/{docker_arch(arch)}"]
     file = ["--file", str(context / build.dockerfile)]
+    env = {f"{_SECRET_VARIABLE}{n}": secrets[name] for n, name in enumerate(build.secrets)}
+    env["BUILDX_NO_DEFAULT_ATTESTATIONS"] = "1"  # they would give the same image a different ID on every build
+    if needs_buildkit(build, context):
+        env["DOCKER_BUILDKIT"] = "1"  # the default only since Docker 23
     with tempfile.TemporaryDirectory(prefix="nexus-build-") as directory:
         id_file = Path(directory, "id")
         is_snap = (shutil.which("docker") or "").startswith("/snap/")  # it has a /tmp of its own
         options = [*file, *platform, *build_options(build, arch), *([] if is_snap else ["--iidfile", str(id_file)])]
-        _run_build(["docker", "build", "--tag", tag, *options, str(context)], tag, output)
+        _run_build(["docker", "build", "--tag", tag, *options, str(context)], tag, env, secrets, output)
         return id_file.read_text().strip() if id_file.exists() else ""
 
 
 def build_options(build: ImageBuild, arch: str) -> list[str]:
-    """Return the options of `docker build` for the arguments and the stage. Only BuildKit would set TARGETARCH itself."""
+    """Return the options of `docker build` for arguments, secrets and the stage. Only BuildKit would set TARGETARCH."""
     values = {"TARGETARCH": docker_arch(arch), **build.args}
     args = [part for name, value in values.items() for part in ("--build-arg", f"{name}={value}")]
+    args += [f"--secret=id={name},env={_SECRET_VARIABLE}{n}" for n, name in enumerate(build.secrets)]
     return [*args, "--target", build.target] if build.target else args
 
 
-def _run_build(argv: Sequence[str], tag: str, report: Reporter) -> None:
+def printable_line(line: str, secrets: Mapping[str, str]) -> str:
+    """Return a line of a build's output without control characters, and with each secret replaced by its ID."""
+    return sanitize_line(Redactor({value: name for name, value in secrets.items()}).redact_text(line) if secrets else line)
+
+
+def _run_build(argv: Sequence[str], tag: str, env: Mapping[str, str], secrets: Mapping[str, str], report: Reporter) -> None:
     """Run a build. Its output is shown only once it proves slow, so that a fully cached build stays quiet."""
-    # Attestations would give the same image a different ID on every build.
-    env = {**os.environ, "BUILDX_NO_DEFAULT_ATTESTATIONS": "1"}
+    env = {**os.environ, **env}
     lines: list[str] = []
     printed, started = 0, time.monotonic()
     try:
@@ -65,7 +79,7 @@ def _run_build(argv: Sequence[str], tag: str, report: Reporter) -> None:
     with process:
         assert process.stdout is not None  # noqa: S101
         for line in process.stdout:
-            lines.append(sanitize_line(line.decode("utf-8", "replace").rstrip()))
+            lines.append(printable_line(line.decode("utf-8", "replace").rstrip(), secrets))
             if time.monotonic() - started > _SHOW_OUTPUT_AFTER_SECONDS:
                 for text in lines[printed:]:
                     report(f"  {text}")
@@ -73,14 +87,19 @@ def _run_build(argv: Sequence[str], tag: str, report: Reporter) -> None:
     if process.returncode:
         last = [line for line in lines[max(printed, len(lines) - _ERROR_TAIL_LINES) :] if line]
         hint = "docker build runs on this machine; see build in services.yml"
-        if any("Install the buildx component" in line for line in lines):
-            hint += "; if the Dockerfile uses RUN --mount or heredocs, install Docker's buildx plugin"
         raise NexusError("\n".join([f"building the image {tag} failed", *last]), hint)
 
 
 def local_arch() -> str:
     """Return the architecture of the daemon. Raises NexusError if Docker is missing or not running."""
     return host_arch(_run_docker("version", "--format", "{{.Server.Arch}}").decode().strip())
+
+
+def require_buildkit() -> None:
+    """Raise NexusError if the client cannot use BuildKit. Since Docker 23, it needs a plugin for that."""
+    argv, env = ["docker", "build", "--help"], {**os.environ, "DOCKER_BUILDKIT": "1"}
+    if subprocess.run(argv, env=env, stdin=subprocess.DEVNULL, capture_output=True, check=False).returncode:
+        raise NexusError("local Docker: the build needs the buildx plugin", "install docker-buildx on this machine")
 
 
 def inspect_image(image: str, image_id: str = "") -> Any:

@@ -21,11 +21,12 @@ from threading import Lock, Thread
 from ..audit import store as audit_store
 from ..audit.model import AuditRecord, identify_operator
 from ..audit.store import PendingRecords
+from ..common.redaction import Redactor
 from ..config.model.cluster import Cluster
 from ..ssh import fleet
 from ..ssh.remote import Remote
 from ..workspace.git import read_commit
-from ..workspace.vault.redaction import Redactor, collect_secret_values
+from ..workspace.vault.redaction import collect_secret_values
 from ..workspace.vault.store import Vault
 from .output import print_message
 

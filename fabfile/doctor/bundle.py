@@ -20,12 +20,13 @@ from nexus_agents.protocol.spec import ServiceSpec
 
 from ..common.atomic_write import write_atomically
 from ..common.errors import HostError
+from ..common.redaction import Redactor
 from ..common.version import VERSION
 from ..facts.paths import MANAGED_UNITS
 from ..health.primary import fetch_events
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
-from ..workspace.vault.redaction import Redactor, collect_secret_values
+from ..workspace.vault.redaction import collect_secret_values
 from ..workspace.vault.store import Vault
 from .model import Diagnosis, Diagnostics
 

@@ -10,14 +10,14 @@ from .model import SUPPORTS_IMAGE_BUILDS, ServiceDraft
 from .secrets import is_secret
 
 _BUILD_DEFAULTS = (("context", "."), ("dockerfile", "Dockerfile"))
-BUILD_KEYS = ("context", "dockerfile", "args", "target")
+BUILD_KEYS = ("context", "dockerfile", "args", "target", "secrets")
 
 
 def read_build(draft: ServiceDraft, settings: Mapping[str, Any], key: str) -> None:
     """Set the service's `build` key.
 
     Args:
-        settings: The build's context, dockerfile, args (a mapping) and target. Other keys are noted as unsupported.
+        settings: The build's context, dockerfile, target, and the mappings args and secrets. Others are unsupported.
         key: The input key that notes refer to.
     """
     context = str(settings.get("context") or ".")
@@ -51,6 +51,6 @@ def _build_args_without_secrets(draft: ServiceDraft, args: Mapping[str, Any], ke
     if secret_names:
         draft.note_unsupported(
             key,
-            f"args: {', '.join(secret_names)}: anyone with the image could read the value; pass it as a secret at run time",
+            f"args: {', '.join(secret_names)}: anyone with the image could read the value; use build.secrets instead",
         )
     return {name: value for name, value in values.items() if name not in secret_names}

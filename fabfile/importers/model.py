@@ -162,6 +162,12 @@ class ServiceDraft:
         route["allow_from"] = list(LOOPBACK_ONLY)
         self.note_decision(key, f"{reason}, so access is blocked; list the allowed clients under allow_from")
 
+    @property
+    def build_secrets(self) -> list[str]:
+        """The names of the secrets that the image build uses."""
+        build = self.keys.get("build")
+        return list(build.get("secrets", {}).values()) if isinstance(build, dict) else []
+
     def note_decision(self, key: str, text: str) -> None:
         self.add_note("decide", key, text)
 

@@ -279,6 +279,7 @@ class _SecretNames:
         self._by_value: dict[str, str] = {f"${{{name}}}": name for name in existing}
         # The values of these secrets are unknown, so no variable may share a name with them.
         self._reserved = {name for draft in project.services for name in draft.keys.get("secret_files", {}).values()}
+        self._reserved |= {name for draft in project.services for name in draft.build_secrets} - {*existing}
 
     def contains_known_secret(self, value: str) -> bool:
         return bool(self.known_secrets_in(value))

@@ -195,7 +195,7 @@ def secret_names(project: ProjectDraft) -> list[str]:
         for name in source.get(key, {}).values()
     ]
     embedded = [name for draft in project.services for text in draft.env.values() for name in referenced_secrets(text)]
-    return list(dict.fromkeys([*listed, *embedded]))
+    return list(dict.fromkeys([*listed, *embedded, *(name for draft in project.services for name in draft.build_secrets)]))
 
 
 def list_required_variables(project: ProjectDraft) -> list[str]:

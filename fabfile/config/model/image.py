@@ -29,12 +29,14 @@ class ImageBuild:
         context: The build context, relative to services.yml.
         dockerfile: The Dockerfile, relative to the context.
         target: The build stage, or empty for the last one.
+        secrets: The name of the application's secret for each ID in `RUN --mount=type=secret,id=ID`.
     """
 
     context: str = "."
     dockerfile: str = "Dockerfile"
     args: Mapping[str, str] = field(default_factory=dict)
     target: str = ""
+    secrets: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +70,8 @@ class WorkerBuild:
     directory: Path  # the build context
     digest: str  # of its inputs at the time of the plan
     arch: str
+    needs_buildkit: bool
+    secrets: Mapping[str, str] = field(repr=False)  # the values, by ID
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,6 +88,8 @@ class WorkerImage:
     def description(self) -> str:
         """The work as text: `IMAGE: build for arm64 on a1, copy to a2`."""
         steps = [f"build for {self.build.arch} on {self.origin}" if self.build else f"take from {self.origin}"]
+        if self.build and self.build.needs_buildkit:
+            steps.append("install buildx there if it is missing")
         if self.copies:
             steps.append(f"copy to {', '.join(self.copies)}")
         return f"{self.name}: {', '.join(steps)}"

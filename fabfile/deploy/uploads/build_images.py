@@ -14,7 +14,7 @@ from pathlib import Path
 from nexus_agents.protocol.spec import content_hash
 
 from ...artifacts import docker
-from ...artifacts.build_context import check_context, check_isolation, read_context
+from ...artifacts.build_context import check_context, check_isolation, needs_buildkit, read_context
 from ...common.errors import NexusError
 from ...common.formatting import Reporter
 from ...config.model.image import WORKER_BUILD_TAG, ImageBuild, LocalImage, WorkerBuild
@@ -32,6 +32,7 @@ class ImageBuilder:
         app: The application.
         directory: The directory of services.yml.
         state: The cluster's state directory.
+        secrets: The values of the application's secrets, by name.
         variants: The builds of each image name. It starts with the published ones.
         local: The images in the operator's Docker, by the ID of the build.
         deferred: The builds that are left to workers, likewise.
@@ -40,6 +41,7 @@ class ImageBuilder:
     app: str
     directory: Path
     state: Path
+    secrets: Mapping[str, str] = field(repr=False)
     report: Reporter
     variants: dict[str, Builds]
     local: dict[str, LocalImage] = field(default_factory=dict)
@@ -79,12 +81,20 @@ class ImageBuilder:
         reference = service.image or ""
         directory = check_context(build, self.directory, self.state, reference, self.report)
         context = cache(lambda: read_context(build, directory))
+        buildkit, secrets = needs_buildkit(build, directory), self._secrets_of(build)
         prefix = model.worker_repository(reference, self.app) + WORKER_BUILD_TAG
         on_workers = {name for builds in self.variants.values() for name in builds.values() if name.startswith(prefix)}
 
         def defer(arch: str) -> str:
             name = prefix + content_hash([arch, context().digest])[:32]
-            self.deferred[name] = WorkerBuild(settings=build, directory=directory, digest=context().digest, arch=arch)
+            self.deferred[name] = WorkerBuild(
+                settings=build,
+                directory=directory,
+                digest=context().digest,
+                arch=arch,
+                needs_buildkit=buildkit,
+                secrets=secrets,
+            )
             return name
 
         def leave_to_worker(arch: str) -> str:
@@ -97,6 +107,8 @@ class ImageBuilder:
             return builds
         try:
             native = docker.local_arch()
+            if buildkit:
+                docker.require_buildkit()
         except NexusError as error:
             if not pending:
                 raise
@@ -109,7 +121,7 @@ class ImageBuilder:
         if native in pending or not pending:
             self.report(f"{service.name}: building {reference}")
             with collapsed_output(f"building {service.name}") as output:
-                image_id = docker.build_image(build, directory, reference, native, output)
+                image_id = docker.build_image(build, directory, reference, native, secrets, output)
             image = self._inspect(reference, image_id)
             model.check_image_arch(image, service, architectures)
             builds.setdefault(image.arch, image.name)
@@ -123,7 +135,7 @@ class ImageBuilder:
         self.report(f"{service}: building {tag} for {arch}")
         with collapsed_output(f"building {service} for {arch}") as output:
             try:
-                image_id = docker.build_image(build, directory, tag, arch, output)
+                image_id = docker.build_image(build, directory, tag, arch, self._secrets_of(build), output)
                 if (image := self._inspect(tag, image_id)).arch == arch:
                     return image.name
                 reason = f"the result is for {image.arch}"
@@ -131,6 +143,9 @@ class ImageBuilder:
                 reason = error.message.splitlines()[-1]
         self.report(f"{service}: a worker builds for {arch}, because this machine cannot ({reason})")
         return None
+
+    def _secrets_of(self, build: ImageBuild) -> dict[str, str]:
+        return {secret_id: self.secrets[name] for secret_id, name in build.secrets.items()}
 
     def _inspect(self, reference: str, image_id: str = "") -> LocalImage:
         try:

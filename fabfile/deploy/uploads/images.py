@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 import tempfile
+from base64 import b64encode
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from itertools import chain
 from pathlib import Path
 
 from ...artifacts import docker
@@ -80,16 +82,17 @@ def _build_on_worker(remote: Remote, name: str, build: WorkerBuild, temporary: P
     tail: deque[str] = deque(maxlen=_ERROR_TAIL_LINES)
 
     def on_line(line: str) -> None:
-        tail.append(sanitize_line(line))
+        tail.append(docker.printable_line(line, build.secrets))
         if line.startswith("Step ") or (line.startswith("#") and " [" in line[:6]):  # the classic builder, and BuildKit
             progress.step(host, tail[-1])
 
     script = ["sh", "-c", load_shell_script("build-image"), "build-image", ""]
-    arguments = [name, docker_arch(build.arch), str(int(context.needs_buildkit))]
+    arguments = [name, docker_arch(build.arch), str(int(build.needs_buildkit))]
+    secrets = [b64encode(build.secrets[secret_id].encode()) + b"\n" for secret_id in build.settings.secrets]
     with file.open("rb") as reader:
         result = remote.run(
             [*script, *arguments, *docker.build_options(build.settings, build.arch)],
-            iter(lambda: reader.read(1 << 17), b""),
+            chain(secrets, [b"\n"], iter(lambda: reader.read(1 << 17), b"")),
             on_line=on_line,
             limit=_BUILD_LIMIT,
         )

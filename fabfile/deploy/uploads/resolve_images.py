@@ -12,9 +12,11 @@ from ...common.formatting import Reporter
 from ...config.model.cluster import Host
 from ...config.model.image import WORKER_BUILD_TAG, ImagePlan, WorkerImage
 from ...config.model.service import Published, Service, Services
+from ...config.services.keys.secrets import build_secret_names
 from ...config.services.warnings import find_anonymous_volume_warnings
 from ...facts.model import Facts
 from ...ssh.fleet import Fleet
+from ...workspace.vault.store import Vault
 from . import model
 from .build_images import ImageBuilder
 from .images import find_missing_images
@@ -84,8 +86,14 @@ def _resolve_local_images(
         return {arch for name in workers(service.spec()) if (arch := facts[name].arch)} or current.architectures
 
     directory = (services.source or cluster.source).parent
+    stored = Vault(cluster.state).load() if any(map(build_secret_names, local)) else None
     builder = ImageBuilder(
-        app=services.app, directory=directory, state=cluster.state, report=report, variants=published_variants(published)
+        app=services.app,
+        directory=directory,
+        state=cluster.state,
+        secrets=stored.app_values(services.app) if stored else {},
+        report=report,
+        variants=published_variants(published),
     )
     names = builder.resolve(local, {service.name: architectures(service) for service in local})
     required: dict[str, list[str]] = {}

@@ -249,9 +249,10 @@ def _is_network_volume(settings: Mapping[str, Any]) -> bool:
     return settings.get("driver", "local") not in ("local", None) or str(options.get("type")).startswith(("nfs", "cifs"))
 
 
-def _read_build_key(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
+def _read_build_key(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
     settings = {"context": value} if isinstance(value, str) else as_mapping(value)
     known = {key: settings[key] for key in BUILD_KEYS if key in settings}
+    known["secrets"] = _secrets_by_target(known.get("secrets"), context)
     read_build(draft, {key: as_key_values(item) if key == "args" else item for key, item in known.items()}, "build")
 
 
@@ -415,11 +416,19 @@ def _read_secret_files(top: Mapping[str, Any], project: ProjectDraft, project_fi
 
 def _read_secrets(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
     """Convert Compose secrets to `secret_files`; both are files in the container."""
+    if files := _secrets_by_target(value, context):
+        draft.keys.setdefault("secret_files", {}).update(files)
+
+
+def _secrets_by_target(value: Any, context: ComposeContext) -> dict[str, str]:
+    """Return the name in the vault for each entry of a `secrets` list, by its file or, in a build, its ID."""
+    secrets = {}
     for entry in as_list(value):
         settings = as_mapping(entry)
         name = str(settings.get("source") or entry)
-        file = str(settings.get("target") or name).removeprefix("/run/secrets/")
-        draft.keys.setdefault("secret_files", {})[file] = _secret_name(name, as_mapping(context.top.get("secrets")))
+        target = str(settings.get("target") or name).removeprefix("/run/secrets/")
+        secrets[target] = _secret_name(name, as_mapping(context.top.get("secrets")))
+    return secrets
 
 
 def _read_configs(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:

@@ -283,6 +283,7 @@ def _read_image(draft: ServiceDraft, top: Mapping[str, Any]) -> None:
     settings = {key: value for key, value in builder.items() if key not in _IGNORED_BUILDER_KEYS}
     if context := settings.get("context"):  # Kamal resolves dockerfile from the project, services.yml from the context
         settings["dockerfile"] = posixpath.relpath(str(settings.get("dockerfile") or "Dockerfile"), str(context))
+    settings["secrets"] = {str(name): str(name) for name in as_list(settings.get("secrets"))}
     read_build(draft, settings, "builder")
     draft.note_ignored(*(f"builder.{key}" for key in _IGNORED_BUILDER_KEYS if key in builder))
 

@@ -3,7 +3,8 @@
 #
 # usage: build-image.sh ROOT IMAGE ARCH BUILDKIT OPTION…
 #
-# stdin is a tar.gz with `Dockerfile` and the directory `context`. ARCH is the expected architecture, as Docker names it.
+# stdin has one line of base64 per secret, an empty line, and a tar.gz with `Dockerfile` and the directory `context`.
+# ARCH is the expected architecture, as Docker names it.
 # BUILDKIT is 1 or 0; only the classic builder applies a memory limit. The options are passed to `docker build`.
 set -eu
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
@@ -42,17 +43,29 @@ require_isolation() {
   exit 1
 }
 
+# Export the secrets under the names that the options refer to. Only the shell's builtins get them as arguments.
+read_secrets() {
+  n=0
+  while read -r line && [ -n "$line" ]; do
+    value=$(printf %s "$line" | base64 -d && echo .)   # the dot preserves trailing newlines
+    export "BUILD_SECRET_$n=${value%.}"
+    n=$((n + 1))
+  done
+}
+
 # Earlier stages and failed builds leave untagged images. Mark them as managed, so that images.sh removes them later.
 finish() {
   for id in $(docker image ls --quiet --no-trunc --filter dangling=true); do
     if grep -qsxF " ---> $(printf %.12s "${id#sha256:}")" "$work/log"; then touch "$records_dir/$id"; fi
   done
+  docker image rm "$image.new" >/dev/null 2>&1 || :
   rm -rf "$work"
 }
 
 main() {
   root=$1 image=$2 arch=$3 DOCKER_BUILDKIT=$4
   export DOCKER_BUILDKIT BUILDX_BUILDER=default   # another builder could have another network
+  export BUILDX_NO_DEFAULT_ATTESTATIONS=1
   shift 4
   records_dir=$root/var/lib/nexus-worker/images
   mkdir -p "$records_dir"
@@ -62,20 +75,26 @@ main() {
   work=$(mktemp -d "$root/var/lib/nexus-worker/build.XXXXXX")
   trap finish EXIT
   trap 'exit 129' HUP INT TERM PIPE
+  export BUILDX_CONFIG="$work/buildx"   # instead of a directory in root's home
+  read_secrets
   (umask 022 && tar -xzp --no-same-owner --warning=no-timestamp -C "$work")
   systemctl start docker.service
   require_isolation
   options=$(limits)
+  # Only the classic builder's output is needed later. BuildKit's may contain secrets.
+  if [ "$DOCKER_BUILDKIT" = 1 ]; then log=/dev/null; else log=$work/log; fi
+  # The result needs a temporary tag: with the containerd image store, BuildKit reports an ID that Docker does not know.
   # shellcheck disable=SC2086 # several options
-  docker build --force-rm --iidfile "$work/id" --file "$work/Dockerfile" $options "$@" "$work/context" 2>&1 | tee "$work/log"
+  docker build --force-rm --iidfile "$work/id" --tag "$image.new" --file "$work/Dockerfile" $options "$@" "$work/context" 2>&1 |
+    tee "$log"
   [ -s "$work/id" ] || exit 1
-  built=$(docker image inspect --format '{{.Architecture}}' "$(cat "$work/id")")
+  built=$(docker image inspect --format '{{.Architecture}}' "$image.new")
   if [ "$built" != "$arch" ]; then
     echo "the result is for $built: the base image is not available for $arch"
     exit 1
   fi
   touch "$records_dir/$(printf %s "$image" | tr / +)"
-  docker tag "$(cat "$work/id")" "$image"
+  docker tag "$image.new" "$image"
 }
 
 main "$@"

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.artifacts.build_context import BuildContext, check_isolation, read_context
+from fabfile.artifacts.build_context import BuildContext, check_isolation, needs_buildkit, read_context
 from fabfile.common.errors import NexusError
 from fabfile.config.model.image import ImageBuild
 
@@ -84,10 +84,15 @@ def test_digest_covers_content_modes_and_settings_but_not_times(tmp_path: Path) 
         ("RUN --mount=type=cache,target=/c make", True),
         ("RUN <<EOF", True),
         ("FROM --platform=$BUILDPLATFORM golang", True),
+        ("FROM base-${TARGETARCH}", True),
+        ("ARG TARGETARCH", False),
+        ("ARG TARGETOS TARGETARCH", True),
+        ("ENV MAJOR=${VERSION%%.*}", True),
+        ("RUN echo ${VERSION%%.*}", False),
     ],
 )
 def test_buildkit_is_used_only_for_its_own_syntax(tmp_path: Path, line: str, expected: bool) -> None:
-    assert project(tmp_path, line).needs_buildkit == expected
+    assert needs_buildkit(ImageBuild(), project(tmp_path, line).directory) == expected
 
 
 @pytest.mark.parametrize(

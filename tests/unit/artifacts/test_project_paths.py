@@ -80,7 +80,7 @@ class Project:
         services = build_and_pack_sources(self.cluster, load_services_file(self.cluster), output.append)
         if build := services.service("web").image_build:
             context = check_context(build, self.path, self.cluster.state, "web", output.append)
-            docker.build_image(build, context, "web", "amd64", output.append)
+            docker.build_image(build, context, "web", "amd64", {}, output.append)
         return [line for line in (*output, *find_service_warnings(services, self.cluster)) if "looks like a secret" in line]
 
 

@@ -15,6 +15,7 @@ from ...model.image import ImageBuild
 from ...yaml import validators
 from ...yaml.schema import Key, entry_name_validator, schema_for_keys, validator
 from . import process
+from .secrets import validate_build_secrets
 
 _IMAGE_REFERENCE = (
     r"((?=[^/]*[.:])[A-Za-z0-9]([A-Za-z0-9.-]*[A-Za-z0-9])?(:[0-9]{1,5})?/)?"  # registry: it has a dot or a port
@@ -44,6 +45,13 @@ BUILD_KEYS = (
         },
     ),
     Key("target", validate_build_stage, "the stage to build", "the last stage"),
+    Key(
+        "secrets",
+        validate_build_secrets,
+        "[secrets](../guides/deploy-image.md#use-a-secret-in-the-build) for `RUN --mount=type=secret,id=ID`: "
+        "a list of names, or `{ID: NAME}`",
+        "none",
+    ),
 )
 _BUILD_SCHEMA = Schema(schema_for_keys(BUILD_KEYS))
 
@@ -76,7 +84,7 @@ _POSTGRES_18_DATA_DIR = "/var/lib/postgresql"  # since version 18, the image use
 
 @validator(
     {"anyOf": [validators.validate_local_path.schema, {"type": "array", "items": {"type": ["string", "number"]}}]},
-    "a directory or `{context, dockerfile, args, target}`; with `source`, like `command`; with `source` and `image`, a list",
+    "a directory or a mapping with the keys below; with `source`, like `command`; with `source` and `image`, a list",
 )
 def validate_image_build(value: object) -> dict[str, Any]:
     """Return the build settings as a mapping. A string is the build context."""
@@ -85,7 +93,7 @@ def validate_image_build(value: object) -> dict[str, Any]:
     if isinstance(value, list):
         raise Invalid("is a build command and requires source; set it to the output directory, such as source: ./dist")
     if not isinstance(value, dict):
-        raise Invalid("is not a directory with a Dockerfile, or a mapping with context, dockerfile, args, target")
+        raise Invalid("is not a directory with a Dockerfile, or a mapping with context, dockerfile, args, target, secrets")
     return dict(_BUILD_SCHEMA(value))
 
 

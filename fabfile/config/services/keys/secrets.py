@@ -53,6 +53,8 @@ def _validate_secret_file(value: object) -> str:
 
 
 _FILE_MAPPING_SCHEMA = Schema({entry_name_validator(_validate_secret_file): validate_variable_name})
+_validate_id = pattern_validator(r"[A-Za-z0-9_.][A-Za-z0-9_.-]*", "the ID of a secret mount (letters, digits, . _ -)", 128)
+_ID_MAPPING_SCHEMA = Schema({entry_name_validator(_validate_id): validate_variable_name})
 
 
 def validate_secret_value(value: object) -> str:
@@ -149,6 +151,11 @@ def basic_auth_secret_names(service: Service) -> tuple[str, ...]:
     return tuple(dict.fromkeys(name for route in service.all_routes for name in route.basic_auth.values()))
 
 
+def build_secret_names(service: Service) -> tuple[str, ...]:
+    """Return the distinct names of the secrets of the service's image build. Instances do not receive these."""
+    return tuple(dict.fromkeys(service.image_build.secrets.values())) if service.image_build else ()
+
+
 def find_password_errors(service: Service, values: Mapping[str, str]) -> Iterator[tuple[str, str]]:
     """Yield (key, message) for each invalid password. `values` has the secrets that are set, by name."""
     for route in service.all_routes:
@@ -189,6 +196,16 @@ def validate_secret_files(value: object) -> dict[str, str]:
     return {name: name for name in _validate_unique_names(value)}
 
 
+@validator(validate_secrets.schema, _NAMES_RANGE_DOC)
+def validate_build_secrets(value: object) -> dict[str, str]:
+    """Return the secret name for each ID. In the list form, each ID is the name of its secret."""
+    if isinstance(value, dict):
+        return dict(_ID_MAPPING_SCHEMA(value))
+    if not isinstance(value, list):
+        raise Invalid("is not a list of secrets such as [NPM_TOKEN], or a mapping such as {npmrc: NPM_CONFIG}")
+    return {name: name for name in _validate_unique_names(value)}
+
+
 def split_secret_files(files: Mapping[str, str]) -> dict[str, Any]:
     """Return the fields for `secret_files`: the secrets, and the files that are not named after their secret."""
     paths = {file: name for file, name in files.items() if file != name}
@@ -216,10 +233,9 @@ def instance_secret_names(service: Service) -> tuple[str, ...]:
 
 
 def all_secret_names(service: Service) -> tuple[str, ...]:
-    """Return the sorted names of the secrets that the service's instances or the load balancers use."""
-    return tuple(
-        sorted({*instance_secret_names(service), *tls_key_secret_names(service), *basic_auth_secret_names(service)})
-    )
+    """Return the sorted names of the secrets that the service's instances, its build or the load balancers use."""
+    uses = (instance_secret_names, build_secret_names, tls_key_secret_names, basic_auth_secret_names)
+    return tuple(sorted({name for use in uses for name in use(service)}))
 
 
 def check_service_secrets(services: Services, secrets: Secrets | None) -> None:
@@ -243,8 +259,8 @@ def _find_secret_errors(service: Service, values: Mapping[str, str]) -> Iterator
         ("secrets", _unset_secret_message(name)) for name in dict.fromkeys(service.secrets.values()) if name not in values
     )
     yield from (("secret_files", _unset_secret_message(name)) for name in service.secret_files if name not in values)
-    for key, names in (("tls", tls_key_secret_names(service)), ("basic_auth", basic_auth_secret_names(service))):
-        yield from ((key, _unset_secret_message(name)) for name in names if name not in values)
+    for key, use in (("build", build_secret_names), ("tls", tls_key_secret_names), ("basic_auth", basic_auth_secret_names)):
+        yield from ((key, _unset_secret_message(name)) for name in use(service) if name not in values)
     yield from find_password_errors(service, values)
     for variable, name in service.secrets.items():
         if name in values and not fits_env_variable(values[name]):

@@ -13,16 +13,18 @@ from typing import Any
 
 import pytest
 
-from fabfile.common.errors import NexusError
+from fabfile.common.errors import InputError, NexusError
 from fabfile.config.model.cluster import Cluster, Host
 from fabfile.config.model.image import ImagePlan
 from fabfile.config.model.service import Published, Services
 from fabfile.config.model.versions import build_rollback_spec
 from fabfile.config.services import parser
+from fabfile.deploy.plan.model import Supply
 from fabfile.deploy.uploads import images, registry_images
 from fabfile.deploy.uploads.images import upload_images
 from fabfile.deploy.uploads.resolve_images import resolve_after_docker_install, resolve_service_images
 from fabfile.ssh.fleet import Fleet
+from fabfile.workspace.vault.service_secrets import require_secrets, set_secret
 from nexus_agents.protocol.spec import ServiceSpec
 from tests.support.hosts.fake_programs import script_with_fakes
 from tests.support.hosts.loopback_sshd import make_remote, sshd
@@ -39,7 +41,11 @@ here=${0%/*}
 echo "$*" >>"$here/log"
 case "$1 $2" in
   "version --format") echo amd64 ;;
-  "build --tag") [ ! -e "$here/broken" ] || { cat "$here/broken"; echo "no such stage"; exit 1; } ;;
+  "build --help") [ ! -e "$here/no-buildx" ] ;;
+  "build --"*)
+    printf %s "$DOCKER_BUILDKIT $BUILD_SECRET_0" >"$here/secret"
+    [ ! -e "$here/broken" ] || { echo "${BUILD_SECRET_0}no such stage"; exit 1; } ;;
+  "network inspect") echo docker0 ;;
   "image inspect") [ -e "$here/image.json" ] && cat "$here/image.json" ;;
   "save --") cat "$here/saved.tar" ;;
   "load --quiet") cat >"$here/loaded.tar"; [ ! -e "$here/refuses" ] || { rm "$here/refuses"; exit 1; } ;;
@@ -82,9 +88,16 @@ def dockers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[DockerP
         directory.mkdir()
         (directory / "docker").write_text(_DOCKER)
         (directory / "docker").chmod(0o755)
+    for program in ("systemctl", "nft"):
+        (remote_dir / program).symlink_to("/bin/true")
+    (local_dir / "Dockerfile").write_text("FROM scratch\n")
     (local_dir / "image.json").write_text(json.dumps(IMAGE))
     monkeypatch.setenv("PATH", f"{local_dir}:/usr/bin:/bin")
-    monkeypatch.setattr(images, "load_shell_script", lambda name: script_with_fakes(name, remote_dir))
+    monkeypatch.setattr(
+        images,
+        "load_shell_script",
+        lambda name: script_with_fakes(name, remote_dir).replace("root=$1", f"root={remote_dir}"),
+    )
     with sshd() as server:
         server.shell = ("env", f"PATH={remote_dir}:/usr/bin:/bin", "sh", "-c")
         remote = make_remote(server, tmp_path)
@@ -148,12 +161,32 @@ def test_failed_build_reports_cause(dockers: DockerPair) -> None:
         dockers.resolve("build: nowhere")
 
 
-@pytest.mark.parametrize("notice", ["", "Install the buildx component to build images with BuildKit:\n"])
-def test_failure_of_the_legacy_builder_suggests_buildx(dockers: DockerPair, notice: str) -> None:
-    (dockers.local / "broken").write_text(notice)
+def test_worker_builds_if_the_local_docker_lacks_buildx(dockers: DockerPair) -> None:
+    (dockers.local / "no-buildx").touch()
+    assert not dockers.resolve("build: .")[1].from_workers
+    (dockers.local / "Dockerfile").write_text("FROM scratch\nRUN --mount=type=cache,target=/c make\n")
+    assert Supply(images=dockers.resolve("build: .")[1]).packages == {"m1": ("docker", "buildx")}
+
+
+@pytest.mark.parametrize("on_worker", [False, True])
+def test_build_secret_reaches_docker_but_no_argument_or_message(dockers: DockerPair, on_worker: bool) -> None:
+    value, builder = "it's $HOME\n\tsecond line é\n", dockers.remote if on_worker else dockers.local
+    set_secret(dockers.fleet.cluster, "NPM", value, at=1)
+    if on_worker:
+        (dockers.local / "no-buildx").touch()
+    (builder / "broken").touch()
     with pytest.raises(NexusError) as failure:
-        dockers.resolve("build: .")
-    assert ("buildx" in failure.value.hint) == bool(notice)
+        upload_images(dockers.fleet, dockers.resolve("build: {secrets: {npm.rc: NPM}}")[1], NullProgress())
+    assert failure.value.message.splitlines()[1:] == ["<npm.rc>", " <npm.rc>", "no such stage"]
+    assert (builder / "secret").read_text() == f"1 {value}"
+    assert "--secret=id=npm.rc,env=BUILD_SECRET_0" in "".join(log(builder))
+    assert "second" not in "".join(log(builder))
+
+
+def test_missing_build_secret_is_an_input_error(dockers: DockerPair) -> None:
+    services = parser.parse_services("services: {web: {build: {secrets: [NPM]}}}", dockers.local / "services.yml")
+    with pytest.raises(InputError, match=r"services.web.build: the secret NPM is not set"):
+        require_secrets(dockers.fleet.cluster, services)
 
 
 def test_missing_local_image_is_reported(dockers: DockerPair) -> None:

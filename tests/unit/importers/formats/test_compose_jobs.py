@@ -48,6 +48,13 @@ def test_other_stage_of_same_build_becomes_release_target() -> None:
     assert parse_result(import_services(app=app("job", build="other"), job=job)).service("job").schedule
 
 
+def test_build_secrets_keep_their_ids() -> None:
+    result = import_services(app={"build": {"secrets": ["npm-token", {"source": "key", "target": "deploy.key"}]}})
+    build = parse_result(result).service("app").image_build
+    assert (build and build.secrets) == {"npm-token": "npm_token", "deploy.key": "key"}
+    assert "secrets.set npm_token" in result.text
+
+
 def test_dependency_unsuitable_as_release_command_becomes_job() -> None:
     """Cases: only another job depends on it, its mounts conflict, or its image is in no registry."""
     chain = import_services(job=FLYWAY, seed=app("job", command="seed"), app=app("seed"))

@@ -105,9 +105,10 @@ def test_clear_variable_of_role_overrides_secret() -> None:
         ({"context": "web/", "dockerfile": "web/Dockerfile"}, "web/"),
         ({"context": "web"}, "{context: web, dockerfile: ../Dockerfile}"),
         ({"dockerfile": "docker/Dockerfile"}, "{dockerfile: docker/Dockerfile}"),
+        ({"secrets": ["NPM_TOKEN"]}, "{secrets: {NPM_TOKEN: NPM_TOKEN}}"),
     ],
 )
-def test_dockerfile_path_is_made_relative_to_context(builder: dict[str, str], build: str) -> None:
+def test_dockerfile_path_is_made_relative_to_context(builder: dict[str, object], build: str) -> None:
     """In Kamal it is relative to the project."""
     assert f"build: {build}\n" in import_kamal({"builder": builder}).text
 

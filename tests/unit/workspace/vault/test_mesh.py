@@ -11,13 +11,14 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
+from fabfile.common.redaction import Redactor
 from fabfile.common.refusals import Refusal
 from fabfile.common.strict_json import JsonError
 from fabfile.config.model.cluster import Cluster
 from fabfile.config.model.network import MeshNode
 from fabfile.config.model.secrets import Secrets
 from fabfile.workspace.vault.mesh import add_missing_nodes, with_new_keys
-from fabfile.workspace.vault.redaction import Redactor, collect_secret_values
+from fabfile.workspace.vault.redaction import collect_secret_values
 from fabfile.workspace.vault.serialization import parse_secrets, serialize_secrets
 from fabfile.workspace.vault.store import Vault
 from tests.support.refusals import refused

@@ -9,8 +9,9 @@ from urllib.parse import quote
 
 import pytest
 
+from fabfile.common.redaction import Redactor
 from fabfile.config.model.secrets import KeyPair, ServiceSecret, ServiceSecrets
-from fabfile.workspace.vault.redaction import Redactor, collect_secret_values
+from fabfile.workspace.vault.redaction import collect_secret_values
 from tests.support.messages import make_spec
 from tests.support.samples.cluster import SECRETS
 
