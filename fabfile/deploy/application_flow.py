@@ -38,7 +38,6 @@ from ..workspace.vault.store import Vault
 from .data_risks import refuse_unplanned_risks
 from .desired.services import with_secret_digests
 from .handover import finish_handover
-from .plan import checks
 from .plan.application import application_warnings, check_application, outdated_checkout_risks, plan_application
 from .plan.model import ApplicationPlan, DeployPlan, Supply
 from .plan.observe import fetch_published
@@ -49,7 +48,7 @@ from .publish import ApplicationChange, fetch_application, is_same_deploy, publi
 from .release_commands import find_failed_releases, retry_failed_releases
 from .rollout.existing_backups import guard_existing_backups
 from .rollout.new_managers import require_no_orphaned_workers
-from .supply import supply_hosts
+from .supply import plan_docker_installs, supply_hosts
 from .uploads.images import extract_assets
 from .uploads.model import with_rolled_back_versions
 from .uploads.prune import has_leftovers, prune_unused
@@ -77,8 +76,7 @@ def prepare_application(
     """
     cluster, hosts = fleet.cluster, [host for host in fleet.cluster.hosts if host.name in facts]
     check_application(cluster, services, facts, published)
-    docker_installs = checks.hosts_without_engine(services, hosts, facts)
-    checks.check_docker_installable(docker_installs, facts)
+    docker_installs = plan_docker_installs(fleet, services, hosts, facts)
     services = build_source_variants(cluster, services, facts, published, print_message)
     services, images = resolve_service_images(fleet, services, hosts, facts, published, print_message)
     services = with_rolled_back_versions(with_secret_digests(services, secrets), published)
@@ -144,7 +142,7 @@ def apply_application(
         if plan.has_changes:
             _require_current(fleet, servers, deploy, plan)
             with progress.running():
-                supply_hosts(fleet, servers, plan.supply, plan.secrets, progress)
+                supply_hosts(fleet, servers, plan.supply, plan.secrets, progress, deploy.first_packages)
                 lock.check()
                 store_service_files(servers, plan.supply.files, plan.secrets)
                 if plan.publishes:

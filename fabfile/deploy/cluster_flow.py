@@ -38,7 +38,7 @@ from .rollout.execute import TimingChangedError, hosts_to_lock, roll_out, withdr
 from .rollout.existing_backups import guard_joining_workers, refuse_earlier_cluster
 from .rollout.gates import has_leader
 from .rollout.network import connect_hosts
-from .supply import plan_published_supply, supply_hosts
+from .supply import install_packages, plan_published_supply, supply_hosts
 from .uploads.replication_plan import unavailable_warnings
 from .uploads.service_files import prune_service_files
 
@@ -92,6 +92,7 @@ def apply_cluster(
             print_message(
                 f"saved the cluster state as snapshot {take_safety_snapshot(fleet, 'upgrade')} (inv snapshot.list)"
             )
+        install_packages(fleet, deploy.first_packages, progress)
         _change_hosts(fleet, plan, deploy.observed, command, progress)
         if len(plan.host_plans) == len(cluster.hosts):
             ClusterVault(cluster).release_subnets(cluster)
@@ -135,7 +136,7 @@ def _supply_published(
         app = deploy.application.services.app if deploy.application else None
         supply = plan_published_supply(fleet, plan.selected, facts, published, plan.secrets, app)
         print_warnings(unavailable_warnings(supply.replication.unavailable))
-    supply_hosts(fleet, servers, supply, plan.secrets, progress)
+    supply_hosts(fleet, servers, supply, plan.secrets, progress, deploy.first_packages if supply is plan.supply else ())
     # New managers have no services until a snapshot is restored, but the workers still run them.
     if supply.files.has_files and published and published.services:
         prune_service_files(fleet, servers, supply.files, published, plan.secrets, progress)

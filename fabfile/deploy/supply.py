@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
+
+from nexus_agents.protocol.spec import ServiceSpec
 
 from ..common.scripts import load_shell_script
 from ..config.model.cluster import Host
@@ -11,6 +13,7 @@ from ..config.model.secrets import Secrets
 from ..config.model.service import Published
 from ..facts.model import Facts
 from ..facts.service_files import app_of_path
+from ..network.packages import APT_TIMEOUT, require_available
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from .plan import checks
@@ -22,8 +25,6 @@ from .uploads.replicate import plan_replication, replicate
 from .uploads.replication_plan import unavailable_warnings
 from .uploads.service_files import install_service_files
 from .uploads.sources import upload_sources
-
-DOCKER_INSTALL_TIMEOUT = 900.0  # seconds without output: a large package on a slow link, or waiting for apt's lock
 
 
 def plan_published_supply(
@@ -46,8 +47,7 @@ def plan_published_supply(
     if published is None:
         return Supply()
     others = replace(published, services={n: spec for n, spec in published.services.items() if spec.app != except_app})
-    docker_installs = checks.hosts_without_engine(others.services.values(), hosts, facts)
-    checks.check_docker_installable(docker_installs, facts)
+    docker_installs = plan_docker_installs(fleet, others.services.values(), hosts, facts)
     files = plan_service_files(fleet.cluster, {host.name: facts[host.name] for host in hosts}, others, secrets)
     present = {name: frozenset(p for p in paths if app_of_path(p) != except_app) for name, paths in files.present.items()}
     return Supply(
@@ -57,16 +57,33 @@ def plan_published_supply(
     )
 
 
+def plan_docker_installs(
+    fleet: Fleet, specs: Iterable[ServiceSpec], hosts: Collection[Host], facts: Mapping[str, Facts]
+) -> tuple[str, ...]:
+    """Return the hosts that need Docker or a part of it. Raises InputError if one cannot install it."""
+    names = checks.hosts_without_engine(specs, hosts, facts)
+    checks.check_docker_installable(names, facts)
+    require_available(fleet, dict.fromkeys(names, ("docker",)))
+    return names
+
+
 def supply_hosts(
-    fleet: Fleet, servers: Sequence[Remote], supply: Supply, secrets: Secrets, progress: ProgressListener
+    fleet: Fleet,
+    servers: Sequence[Remote],
+    supply: Supply,
+    secrets: Secrets,
+    progress: ProgressListener,
+    installed: Collection[str] = (),
 ) -> None:
     """Install and upload what is planned. A published version that cannot be copied is only reported.
+
+    Args:
+        installed: The hosts that have already got their packages, together with those of the cluster network.
 
     Raises:
         NexusError: A host or a build failed. The other hosts keep what they have received.
     """
-    if supply.docker_installs:
-        install_docker([fleet[name] for name in supply.docker_installs], progress)
+    install_packages(fleet, {host: names for host, names in supply.packages.items() if host not in installed}, progress)
     install_service_files(fleet, servers, supply.files, secrets, progress)
     if (unavailable := replicate(fleet, supply.replication, progress)) != supply.replication.unavailable:
         for warning in unavailable_warnings(unavailable):
@@ -77,12 +94,14 @@ def supply_hosts(
         upload_sources(fleet, supply.sources, progress)
 
 
-def install_docker(remotes: Sequence[Remote], progress: ProgressListener) -> None:
-    """Install the missing Docker packages from each host's own repositories. Raises MultipleErrors if any host fails."""
-    progress.wave("container engine (Docker and its client)", [r.host.name for r in remotes])
+def install_packages(fleet: Fleet, packages: Mapping[str, Sequence[str]], progress: ProgressListener) -> None:
+    """Install packages, by host name, and record them for `destroy`. Raises MultipleErrors if any host fails."""
 
     def work(remote: Remote) -> str:
-        remote.run_script(load_shell_script("install-docker"), "", timeout=DOCKER_INSTALL_TIMEOUT)
-        return "installed"
+        names = packages[remote.host.name]
+        remote.run_script(load_shell_script("install-packages"), "", "install", *names, timeout=APT_TIMEOUT)
+        return f"has {' '.join(names)}"
 
-    run_with_progress(remotes, work, progress)
+    if packages:
+        progress.wave("packages", list(packages))
+        run_with_progress([fleet[name] for name in packages], work, progress)

@@ -9,11 +9,11 @@ from ..common.errors import InputError
 from ..config.model.cluster import Cluster, Host
 from ..config.model.service import Services
 from ..console.output import print_message
-from ..deploy.plan import checks as plan_checks
 from ..deploy.plan.binaries import resolve_binaries
 from ..deploy.plan.dns import check_public_addresses
 from ..deploy.plan.observe import probe_hosts
 from ..deploy.rollout.existing_backups import hold_empty_directories
+from ..deploy.supply import plan_docker_installs
 from ..deploy.wait import wait_for_services
 from ..facts.addresses import resolve_addresses
 from ..facts.identity import read_identities
@@ -88,9 +88,9 @@ def validate_new_machine(cluster: Cluster, services: Services, new: Host, finger
             check_public_addresses(updated, [new], resolve_addresses(replace(updated, hosts=(new,)), facts, {}))
         if packages := missing_packages(new, facts[new.name], cluster.has_mesh, cluster.dns):
             require_available(fleet, {new.name: packages})
+        plan_docker_installs(fleet, services, [new], facts)
     state = StateDirectory(cluster.state)
     check_new_machine(new, facts[new.name], read_identities(facts).get(new.name), state.cluster_id)
-    plan_checks.check_docker_installable(plan_checks.hosts_without_engine(services, [new], facts), facts)
     resolve_binaries(updated, [new], facts, state, print_message)
 
 

@@ -1,4 +1,4 @@
-"""Install the distribution's packages that the cluster network needs."""
+"""Install the distribution's packages for the cluster network and for Docker. install-packages.sh explains the names."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from ..common.scripts import load_shell_script
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
 
-_TIMEOUT = 900.0  # seconds without output: a slow link, or waiting for apt's lock
+APT_TIMEOUT = 900.0  # seconds without output: a slow link, or waiting for apt's lock
 
 
 def require_available(fleet: Fleet, packages: Mapping[str, Sequence[str]]) -> None:
-    """Raise InputError if a host cannot download its missing packages. Changes nothing on the hosts.
+    """Raise InputError if a host cannot download its missing packages. Changes only apt's package lists.
 
     Args:
         packages: The missing packages, by host name.
@@ -23,15 +23,10 @@ def require_available(fleet: Fleet, packages: Mapping[str, Sequence[str]]) -> No
     def find_problem(remote: Remote) -> str:
         names = packages[remote.host.name]
         script = load_shell_script("install-packages").encode()
-        result = remote.run(["sh", "-s", "--", "", "check", *names], [script], _TIMEOUT, repeat=True)
+        result = remote.run(["sh", "-s", "--", "", "check", *names], [script], APT_TIMEOUT, repeat=True)
         reason = sanitize_line(result.stderr.strip().rpartition("\n")[2])
         return f"{remote.host.name}: needs {' '.join(names)}, but cannot download them: {reason}" if result.code else ""
 
     results, errors = for_each_host([fleet[name] for name in packages], find_problem)
     if problems := [*filter(None, results.values()), *(error.message for error in errors)]:
         raise InputError(problems, "give the host a package mirror, or install the packages manually; nothing was changed")
-
-
-def install_packages(remote: Remote, packages: Sequence[str]) -> None:
-    """Install packages from the host's own sources, and record them for `destroy`. Raises HostError on failure."""
-    remote.run_script(load_shell_script("install-packages"), "", "install", *packages, timeout=_TIMEOUT)

@@ -475,12 +475,13 @@ esac"""
 
 
 @pytest.mark.usefixtures("deployed")
-def test_apparmor_remains_with_preexisting_docker(shell: str, root: Path) -> None:
-    (state_dir(root) / "engine").write_text("package apparmor\n")
-    install_fakes(root, docker=DOCKER.format(others=":"), dpkg="")
+def test_preexisting_docker_keeps_apparmor_and_loses_buildx(shell: str, root: Path) -> None:
+    (state_dir(root) / "engine").write_text("package apparmor\npackage docker-buildx\n")
+    log = install_fakes(root, docker=DOCKER.format(others=":"), dpkg="")
     left = run(shell, root, "clean", "keep").lines_with_prefix("left")
     assert "the package apparmor: the existing Docker installation needs it" in left
     assert not any("client" in line for line in left)
+    assert [line for line in log.read_text().splitlines() if "--purge" in line] == ["dpkg --purge docker-buildx"]
 
 
 @pytest.mark.slow_variants

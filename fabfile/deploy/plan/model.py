@@ -68,6 +68,12 @@ class Supply:
     sources: Mapping[str, tuple[SourceUpload, ...]] = field(default_factory=dict)
 
     @property
+    def packages(self) -> dict[str, tuple[str, ...]]:
+        """The parts of Docker that each host needs, as install-packages.sh names them."""
+        builders = (image.origin for image in self.images.from_workers if image.build and image.build.needs_buildkit)
+        return dict.fromkeys(self.docker_installs, ("docker",)) | dict.fromkeys(builders, ("docker", "buildx"))
+
+    @property
     def has_work(self) -> bool:
         """Whether any host gets anything."""
         return bool(self.docker_installs or self.sources) or any(
@@ -239,6 +245,12 @@ class DeployPlan:
     @property
     def backup_changes(self) -> tuple[str, ...]:
         return tuple(line for plan in self.flows for line in plan.backup_changes)
+
+    @property
+    def first_packages(self) -> dict[str, tuple[str, ...]]:
+        """What the cluster flow installs first. A host that needs apt for the network gets Docker in the same run."""
+        docker = {host: names for plan in self.flows for host, names in plan.supply.packages.items()}
+        return {host: (*names, *docker.get(host, ())) for host, names in self.hosts.packages.items()} if self.hosts else {}
 
     @property
     def docker_installs(self) -> tuple[str, ...]:

@@ -32,7 +32,6 @@ from ...health.model import agent_failures
 from ...health.primary import find_primary
 from ...health.wait import poll_services
 from ...network.links import require_links
-from ...network.packages import install_packages
 from ...network.timing import (
     Distance,
     beyond,
@@ -53,7 +52,7 @@ from ..plan.checks import check_primary
 from ..plan.diff import HostPlan, UnitAction, describe_host_plan, diff_host, summarize_host_plan
 from ..plan.model import ClusterPlan
 from ..plan.waves import plan_waves
-from ..progress import ProgressListener, run_with_progress
+from ..progress import ProgressListener
 from . import apply
 from .apply import apply_plan, upload_size
 from .autopilot import configure_autopilot
@@ -102,7 +101,6 @@ def roll_out(fleet: Fleet, plan: ClusterPlan, command: str, progress: ProgressLi
             _save_snapshot(fleet.select(running), plan, progress)
         elif epoch := seed_epoch(fleet.select(plan.reachable_managers()), (fleet[name] for name in plan.facts)):
             progress.notice("managers", f"starting at epoch {epoch}: the workers have seen earlier ones")
-        install_network_packages(fleet, plan, progress)
         has_autopilot = _sync_autopilot(fleet.select(running), plan)  # first, because the gates rely on it
         acl_sync = AclSync(fleet, plan, progress)
         gates = WaveGates(fleet, plan, acl_sync.after_wave, progress)
@@ -179,18 +177,6 @@ def _save_snapshot(servers: Sequence[Remote], plan: ClusterPlan, progress: Progr
         return
     for copy_error in errors:
         progress.notice(copy_error.host, f"failed to store snapshot {name}: {copy_error.first_line}")
-
-
-def install_network_packages(fleet: Fleet, plan: ClusterPlan, progress: ProgressListener) -> None:
-    """Install the packages that the hosts lack for the cluster network. Raises MultipleErrors if any host fails."""
-
-    def work(remote: Remote) -> str:
-        install_packages(remote, plan.packages[remote.host.name])
-        return f"installed {' '.join(plan.packages[remote.host.name])}"
-
-    if plan.packages:
-        progress.wave("packages", list(plan.packages))
-        run_with_progress([fleet[name] for name in plan.packages], work, progress)
 
 
 def require_new_links(fleet: Fleet, plan: ClusterPlan, progress: ProgressListener) -> tuple[Distance, ...]:

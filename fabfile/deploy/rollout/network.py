@@ -10,7 +10,7 @@ from ...ssh.fleet import Fleet
 from ..plan.model import ClusterPlan
 from ..plan.network import network_only_plan
 from ..progress import ProgressListener
-from .execute import apply_on_hosts, hosts_to_lock, install_network_packages, require_new_links
+from .execute import apply_on_hosts, hosts_to_lock, require_new_links
 
 
 def connect_hosts(fleet: Fleet, plan: ClusterPlan, command: str, progress: ProgressListener) -> tuple[Distance, ...]:
@@ -23,7 +23,6 @@ def connect_hosts(fleet: Fleet, plan: ClusterPlan, command: str, progress: Progr
     parts = {name: network_only_plan(host_plan, plan.facts[name]) for name, host_plan in plan.host_plans.items()}
     host_plans = {name: part for name, part in parts.items() if part}
     with lock.cluster_lock(hosts_to_lock(fleet, plan), command, partial(progress.notice, "cluster")) as holder:
-        install_network_packages(fleet, plan, progress)
         if host_plans:
             progress.wave("network", list(host_plans))
             apply_on_hosts(fleet, host_plans, f"{holder.owner} {command}", progress)

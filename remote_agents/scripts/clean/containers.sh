@@ -92,12 +92,15 @@ reason_to_keep_containerd() {
   done
 }
 
-# $state/engine has a line `package NAME` for each package that install-docker.sh was about to install, plus `group docker`
+# $state/engine has a line `package NAME` for each package that install-packages.sh was about to install, plus `group docker`
 # and `directory PATH` if those were new. A containerd that was already installed is left alone.
 remove_docker() {
   engine=$state/engine
   if ! grep -qsx 'package docker.io' "$engine"; then
-    if grep -s '^package ' "$engine" | grep -qvx 'package apparmor'; then
+    for plugin in docker-buildx docker-buildx-plugin; do
+      if installed_by_deploy "package $plugin"; then purge "Docker's buildx plugin" "$plugin"; fi
+    done
+    if grep -qsx 'package docker.*-cli' "$engine"; then
       say "left Docker's client: a deploy added it to the existing Docker installation"
     fi
     if installed_by_deploy 'package apparmor'; then say "left the package apparmor: the existing Docker installation needs it"; fi
