@@ -301,7 +301,7 @@ class ProblemKind(Enum):
         "open TCP ports 80 and 443 at the provider\nor correct `public` in hosts.yml",
     )
     LOG_ERRORS = ProblemSpec(
-        "logs", "no errors in the units' logs since the deploy", Severity.RISK, "errors in the logs: {what}", "inv verify"
+        "logs", "no recent errors in the units' logs", Severity.RISK, "errors in the logs: {what}", "inv logs --since 5m"
     )
     DRILL_RUNNING = ProblemSpec(
         "drill",

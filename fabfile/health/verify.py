@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.routes import RouteTable
@@ -22,23 +22,14 @@ from ..consul_client.api import Consul, query_first_server
 from ..consul_client.kv import KvStore
 from ..facts.paths import ROUTER_UNIT
 from ..ssh.fleet import Fleet, for_each_host
+from ..ssh.journal import read_journals
 from ..ssh.remote import Remote
 from ..workspace.state import StateDirectory
 from ..workspace.vault.pki import WARN_DAYS, days_left
 from ..workspace.vault.store import Vault
 from .guarantees import GUARANTEES, TRACE_GUARANTEES
 from .history import TermLog, Trace, build_trace, parse_actions, parse_term_log
-from .log_errors import (
-    HARMLESS_PATTERNS,
-    QUIET_PERIOD,
-    TOKEN_TTL,
-    HarmlessPattern,
-    LogLine,
-    classify_log_lines,
-    journal_range,
-    parse_log_lines,
-    summarize_log_errors,
-)
+from .log_errors import error_query, summarize_log_errors
 from .model import ClusterHealth
 from .primary import fetch_events
 from .problems import Problem, ProblemKind
@@ -48,7 +39,6 @@ from .reachability import Endpoint, describe_unreachable, endpoints_to_probe, pa
 from .routing import check_routing
 
 _REGISTRATION_TIMEOUT = 15.0  # seconds for the test service to appear or disappear
-_ERROR_PATTERN = r"\[ERR\]|\[ERROR\]|\[FATAL\]|\"level\":\"(error|fatal|panic)\"|^panic:"
 # The checks that need no probe, each with the other kinds of problem that fail it or prevent its observation.
 _STATUS_CHECKS = {
     ProblemKind.NO_QUORUM: (),
@@ -70,7 +60,10 @@ Probe = Callable[[Fleet, ClusterHealth], tuple[Sequence[Problem], str]]  # retur
 
 @dataclass(frozen=True, slots=True)
 class CheckResult:
-    """One line of `inv verify`. `problems` has its failures for `inv doctor`, except unreachable hosts."""
+    """One line of `inv verify`. `problems` is for `inv doctor`, and omits unreachable hosts.
+
+    A check that passes although it has problems is a warning.
+    """
 
     name: str
     passed: bool
@@ -78,13 +71,18 @@ class CheckResult:
     problems: tuple[Problem, ...] = ()
 
     @property
+    def is_warning(self) -> bool:
+        return self.passed and bool(self.problems)
+
+    @property
     def line(self) -> str:
         """The verdict and the name, followed by the detail if there is one."""
-        return f"{'PASS' if self.passed else 'FAIL'}  {self.name}" + (f": {self.detail}" if self.detail else "")
+        verdict = "WARN" if self.is_warning else "PASS" if self.passed else "FAIL"
+        return f"{verdict}  {self.name}" + (f": {self.detail}" if self.detail else "")
 
     def json(self) -> dict[str, object]:
         """Return the stable `--json` representation."""
-        return {"name": self.name, "passed": self.passed, "detail": self.detail}
+        return {"name": self.name, "passed": self.passed, "warning": self.is_warning, "detail": self.detail}
 
 
 def run_checks(fleet: Fleet, health: ClusterHealth) -> Iterator[CheckResult]:
@@ -115,7 +113,7 @@ def run_probes(fleet: Fleet, health: ClusterHealth) -> Iterator[CheckResult]:
     yield run(ProblemKind.SERVICE_UNREACHABLE, _probe_routing, unreachable, ProblemKind.ROUTING_UNKNOWN)
     if health.cluster.dns:
         yield run(ProblemKind.PUBLIC_PORT_CLOSED, _probe_public_ports, ())
-    yield run(ProblemKind.LOG_ERRORS, _probe_logs, unreachable)
+    yield replace(run(ProblemKind.LOG_ERRORS, _probe_logs, unreachable), passed=not unreachable)  # lines only warn
 
 
 def _select_problems(health: ClusterHealth, kind: ProblemKind, others: Sequence[ProblemKind]) -> CheckResult:
@@ -176,45 +174,12 @@ def _quorum_problems(health: ClusterHealth) -> list[Problem]:
 
 
 def _probe_logs(fleet: Fleet, health: ClusterHealth) -> tuple[list[Problem], str]:
-    """Find the logged errors that `log_errors` does not consider harmless."""
-    errors, harmless = _logged_errors(fleet, health)
-    summary = summarize_log_errors(errors, harmless)
-    return [Problem.plain(ProblemKind.LOG_ERRORS, summary)] if errors else [], summary
-
-
-def _logged_errors(fleet: Fleet, health: ClusterHealth) -> tuple[list[tuple[str, LogLine]], list[HarmlessPattern]]:
-    """Return the error lines since the last deploy, each with its host, and the harmless ones."""
-    verified_at = StateDirectory(health.cluster.state).verified_at()
-    age = time.time() - verified_at if verified_at else None
-    errors: list[tuple[str, LogLine]] = []
-    harmless: list[HarmlessPattern] = []
-    for h in (h for h in health.hosts if h.reachable):
-        lines = _fetch_error_lines(fleet[h.host.name], h.units, age)
-        recent = _fetch_error_lines(fleet[h.host.name], h.units, QUIET_PERIOD) if lines else []
-        host_errors, host_harmless = classify_log_lines(
-            lines, _lines_after_token_ttl(fleet[h.host.name], h.units, age, lines), recent
-        )
-        errors += [(h.host.name, line) for line in host_errors]
-        harmless += host_harmless
-    return errors, harmless
-
-
-def _lines_after_token_ttl(
-    remote: Remote, units: Iterable[str], age: float | None, lines: Sequence[LogLine]
-) -> Sequence[LogLine]:
-    """Return the lines logged more than `TOKEN_TTL` after the deploy, or all of them if its time is unknown."""
-    if age is None or not any(rule.only_after_deploy and rule.matches(line) for rule in HARMLESS_PATTERNS for line in lines):
-        return lines
-    return _fetch_error_lines(remote, units, age - TOKEN_TTL) if age > TOKEN_TTL else []
-
-
-def _fetch_error_lines(remote: Remote, units: Iterable[str], age: float | None) -> list[LogLine]:
-    """Fetch the error lines of the last `age` seconds, or since boot if None."""
-    time_range = journal_range(age)
-    unit_options = [argument for unit in units for argument in ("-u", unit)]
-    format_options = ["--all", "--output=json", "--output-fields=MESSAGE,UNIT,_SYSTEMD_UNIT"]  # --all includes long messages
-    argv = ["journalctl", "-q", "--no-pager", *format_options, *time_range, *unit_options, f"--grep={_ERROR_PATTERN}"]
-    return parse_log_lines(remote.run(argv, timeout=30, repeat=True).stdout)
+    hosts = [h for h in health.hosts if h.reachable]
+    deploy_age = time.time() - (StateDirectory(health.cluster.state).verified_at() or 0)
+    query = error_query({unit for h in hosts for unit in h.units}, deploy_age)
+    journals = read_journals([fleet[h.host.name] for h in hosts], query)
+    texts = [*(error.first_line for error in journals.errors), summarize_log_errors(journals.lines)]
+    return [Problem.plain(ProblemKind.LOG_ERRORS, text) for text in texts if text], "none"
 
 
 def _check_certificates(health: ClusterHealth) -> tuple[bool, str]:

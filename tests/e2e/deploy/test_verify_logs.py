@@ -30,32 +30,32 @@ def write_log(lab: Lab, host: str, unit: str, line: str) -> None:
 
 @pytest.fixture(autouse=True)
 def _discard_injected_errors(lab: Lab) -> Iterator[None]:
-    """`verify` counts errors since the last verified deploy, so later tests would see the injected ones."""
+    """`verify` reports recent errors unless a deploy followed, so later tests would see the injected ones."""
     yield
     StateDirectory(lab.state).save_verified_at(time.time())
 
 
-def test_verify_ignores_harmless_log_lines_and_counts_errors(lab: Lab) -> None:
+def test_verify_ignores_routine_log_lines_and_warns_about_others(lab: Lab) -> None:
     """Caddy's reload message is harmless. Consul's errors are counted from a baseline, as other tests may leave some."""
     write_log(lab, "lb1", "caddy.service", CADDY_RELOAD_LINE)
     line = logs_line(lab)
-    assert "caddy.service" not in line
+    assert "lb1 caddy" not in line
     before = error_count(line)
     for _ in range(2):
         write_log(lab, "w1", "consul.service", "[ERROR] agent: made up")
     eventually(lambda: error_count(logs_line(lab)) >= before + 2, describe=lambda: logs_line(lab))
     after = logs_line(lab)
-    assert after.startswith("FAIL")
+    assert after.startswith("WARN")
     assert error_count(after) == before + 2
 
 
 def logs_line(lab: Lab) -> str:
     """Return the line of verify's output for the log check."""
-    (line,) = (text for text in lab.inv("verify").stdout.splitlines() if "errors in the units' logs" in text)
+    (line,) = (text for text in lab.inv_ok("verify").splitlines() if "errors in the units' logs" in text)
     return line
 
 
 def error_count(line: str) -> int:
     """Return the number of errors that the line reports for Consul on w1."""
-    match = re.search(r"w1 consul\.service (\d+)", line)
+    match = re.search(r"w1 consul (\d+)", line)
     return int(match[1]) if match else 0

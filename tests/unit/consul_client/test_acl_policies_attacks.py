@@ -16,7 +16,7 @@ import pytest
 from fabfile.consul_client.acl_policies import token_rules
 from fabfile.consul_client.api import Consul, ConsulApiError
 from fabfile.consul_client.catalog import complete_node_entries
-from fabfile.health.log_errors import LogLine, classify_log_lines
+from fabfile.health.log_errors import is_routine_error
 from fabfile.workspace.vault.credentials import token_names
 from nexus_agents.protocol import keys
 from tests.sim.consul_model.backends import RealConsul, free_ports, wait
@@ -145,7 +145,7 @@ def test_network_state_is_readable(server: RealConsul, stolen: dict[str, Consul]
 
 
 @contextmanager
-def worker_agent(server: RealConsul, directory: Path, ports: list[int]) -> Iterator[list[LogLine]]:
+def worker_agent(server: RealConsul, directory: Path, ports: list[int]) -> Iterator[list[str]]:
     """Run the Consul client of w3 until its first catalog sync, and yield the denied requests that it has logged."""
     settings = {
         "node_name": "w3",
@@ -164,7 +164,7 @@ def worker_agent(server: RealConsul, directory: Path, ports: list[int]) -> Itera
     with log.open("w") as out, subprocess.Popen([server._program, "agent", "-config-file", config], stdout=out) as agent:
         try:
             wait(lambda: "Node info" in log.read_text())
-            yield [LogLine("consul.service", line) for line in log.read_text().splitlines() if "Permission denied" in line]
+            yield [line for line in log.read_text().splitlines() if "Permission denied" in line]
         finally:
             agent.kill()
 
@@ -173,7 +173,7 @@ def test_client_without_node_write_is_healthy_and_quiet(server: RealConsul, tmp_
     admin, ports, addresses = client(server), free_ports(2), {"w3": "127.0.0.1"}
     with worker_agent(server, tmp_path, ports) as denied:
         assert denied
-        assert classify_log_lines(denied, denied, denied)[0] == []
+        assert all(map(is_routine_error, denied))
         wait(lambda: [check["Status"] for check in admin.request("GET", "/v1/health/node/w3")] == ["passing"])
         assert complete_node_entries(admin, addresses) == ["w3"]
     wait(lambda: [check["Status"] for check in admin.request("GET", "/v1/health/node/w3")] == ["critical"])

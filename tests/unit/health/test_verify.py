@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import json
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
@@ -25,7 +26,7 @@ from tests.support.samples.cluster import bare_facts, desired_manifest, facts_fo
 CLUSTER = make_cluster(m1="manager worker", m2="manager", w1="worker")
 API, LOGS, SERVICE = (
     "the API responds on every manager",
-    "no errors in the units' logs since the deploy",
+    "no recent errors in the units' logs",
     "a test service registers, passes its check and deregisters",
 )
 
@@ -86,6 +87,26 @@ def test_unreachable_host_fails_only_checks_that_need_it(monkeypatch: pytest.Mon
     assert (results[API].detail, results[LOGS].detail) == ("m1, m2", "none")
     assert results[API].passed
     assert results[LOGS].passed
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        "[ERROR] agent.server.autopilot: Failed to reconcile current state with the desired state",
+        '[ERROR] agent.client: RPC failed to server: error="rpc error making call: i/o deadline reached"',
+        "[ERROR] agent: a message of a future version",
+    ],
+)
+def test_log_line_is_only_a_warning(message: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    entry = json.dumps({"MESSAGE": message, "_SYSTEMD_UNIT": "consul.service", "__REALTIME_TIMESTAMP": "1"}) + "\n"
+    remotes: Any = {h.name: fake_remote(h) for h in CLUSTER.hosts}
+    remotes["m2"].run = lambda *_, **__: CommandResult(0, entry.encode(), "")
+    health = evaluate_health(CLUSTER, {h.name: bare_facts() for h in CLUSTER.hosts}, {}, ConsulStatus())
+    monkeypatch.setattr(verify, "Consul", FakeConsul)
+    (result,) = (check for check in verify.run_probes(remotes, health) if check.name == LOGS)
+    assert (result.passed, result.json()["warning"]) == (True, True)
+    assert result.line.startswith("WARN")
+    assert message in result.detail
 
 
 def test_flushed_firewall_fails_drift_check() -> None:

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 from fabfile.chaos.runner.load import LoadTarget, connect, fetch, make_tls_context, send_get
-from fabfile.health.log_errors import LogLine, classify_log_lines
+from fabfile.health.log_errors import is_routine_error
 from nexus_agents.balancer import listener_handover
 from nexus_agents.balancer.caddy import admin
 from nexus_agents.balancer.caddy.admin import CaddyAdmin, CaddyUnreachableError
@@ -192,15 +192,15 @@ def test_websockets_and_downloads_survive_reloads(running: RunningCaddy, version
             assert send_request(address, port, "web.test", HURRY, tls=False).status == 200
         assert download.is_complete(), download.error
         assert active.echoes("at the end") == idle.echoes("at the end") == (version != OLDEST)
-    assert classify_log_lines(logged_errors(running.log), ())[0] == []
+    assert logged_errors(running.log) == []
 
 
-def logged_errors(log: Path) -> list[LogLine]:
+def logged_errors(log: Path) -> list[str]:
     """Return the error lines as `verify` counts them, except those that `is_reachable` causes."""
     return [
-        LogLine("caddy.service", line)
+        line
         for line in log.read_text().splitlines()
-        if '"level":"error"' in line and "unknown object ID 'nothing'" not in line
+        if '"level":"error"' in line and "unknown object ID 'nothing'" not in line and not is_routine_error(line)
     ]
 
 
