@@ -14,11 +14,11 @@ from ..ssh.remote import Remote
 from ..workspace.vault import credentials
 from . import acl_policies
 
-UNKNOWN_TOKEN_DRIFT = "~ the management token: not found in Consul"
+UNKNOWN_TOKEN_DRIFT = "~ the management token: rejected by Consul"
 
 
 class _UnknownTokenError(Exception):
-    """Consul does not recognize the management token."""
+    """Consul does not recognize the management token, or it has lost its permissions."""
 
 
 def detect_acl_drift(servers: Iterable[Remote], cluster: Cluster, secrets: Secrets | None) -> tuple[str, ...] | None:
@@ -56,7 +56,7 @@ def _query_drift(server: Remote, desired: acl_policies.DesiredAcls, secrets: Sec
 
 def _get(server: Remote, path: str, secrets: Secrets) -> Any:
     response = server.http.request("GET", path, None, {"X-Consul-Token": str(secrets.management)})
-    if response.status == 403 and b"ACL not found" in response.body:
+    if response.status == 403:
         raise _UnknownTokenError
     if response.status != 200:
         raise ValueError(f"{path}: {response.status}")

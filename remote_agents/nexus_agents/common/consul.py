@@ -37,7 +37,6 @@ TIMEOUT = 2.0  # seconds
 FAILURE_REPORT_DELAY = 10.0
 FAILURE_TTL = 30.0  # seconds without another attempt, after which the agent is assumed to no longer need the call
 _EXPECTED_STATUSES = (200, 404, 409)  # "not found" and "a condition failed" also show that Consul works
-_TOKEN_REJECTED = ("ACL not found", "Permission denied")  # Consul's own error texts
 _METHOD_VERBS = {"GET": "read", "PUT": "write"}
 
 
@@ -49,6 +48,7 @@ class _Failure:
     last: float  # the latest failure, on the monotonic clock
     at: float  # the first failure, in Unix seconds
     reason: str
+    code: int  # the latest HTTP status, or 0 without a response
 
 
 @dataclass(frozen=True)
@@ -78,13 +78,13 @@ class ConnectionStatus:
             self._succeeded.add(method)
             self._failures.pop((method, path), None)
 
-    def record_failure(self, method: str, path: str, reason: str) -> None:
+    def record_failure(self, method: str, path: str, reason: str, code: int = 0) -> None:
         at = self._clock()
         with self._lock:
             failure = self._failures.get((method, path))
             if failure is None or at - failure.last > FAILURE_TTL:
-                failure = _Failure(at, at, wall_time(), reason)
-            self._failures[method, path] = replace(failure, last=at, reason=reason)
+                failure = _Failure(at, at, wall_time(), reason, code)
+            self._failures[method, path] = replace(failure, last=at, reason=reason, code=code)
 
     def status(self) -> Status:
         """Return the current status. It names the longest-failing read and write, with their start times and causes."""
@@ -96,15 +96,14 @@ class ConnectionStatus:
                 (f.began, k, f) for k, f in self._failures.items() if f.last - f.began >= FAILURE_REPORT_DELAY
             )
             succeeded = [_METHOD_VERBS[method] + "s" for method in sorted(self._succeeded)]
-        messages, reasons = {}, {}
+        messages, codes = {}, {}
         for _, (method, path), failure in reversed(persistent):
             messages[method] = (
                 f"cannot {_METHOD_VERBS[method]} {_short_path(path)} since {format_utc(failure.at)}: {failure.reason}"
             )
-            reasons[method] = failure.reason
+            codes[method] = failure.code
         if messages:
-            rejected = any(message in reason for reason in reasons.values() for message in _TOKEN_REJECTED)
-            access = ConsulAccess.DENIED if rejected else ConsulAccess.FAILING
+            access = ConsulAccess.DENIED if 403 in codes.values() else ConsulAccess.FAILING
             return Status("; ".join(messages[method] for method in sorted(messages)), access)
         return Status(f"{' and '.join(succeeded)} Consul" if succeeded else "has not reached Consul yet")
 
@@ -230,9 +229,8 @@ class Consul:
         if response.code in _EXPECTED_STATUSES:
             self.connection_status.record_success(method, endpoint)
         else:
-            self.connection_status.record_failure(
-                method, endpoint, f"{response.code} {' '.join(response.body.split())[:120]}"
-            )
+            reason = f"{response.code} {' '.join(response.body.split())[:120]}"
+            self.connection_status.record_failure(method, endpoint, reason, response.code)
         return response
 
     def _send(self, method: str, path: str, timeout: float | None, body: str | None) -> _Response:

@@ -111,7 +111,7 @@ def test_next_server_is_queried_after_a_malformed_response(body: Any) -> None:
 
 def test_unknown_management_token_is_reported() -> None:
     """This happens after an old snapshot is restored. The deploy then creates a new token."""
-    assert detect(FakeServer(403, b"ACL not found"), FakeServer(unreachable=True)) == (UNKNOWN_TOKEN_DRIFT,)
+    assert detect(FakeServer(403, b"any text"), FakeServer(unreachable=True)) == (UNKNOWN_TOKEN_DRIFT,)
 
 
 def test_drift_is_unknown_without_acls_or_complete_secrets() -> None:

@@ -175,19 +175,14 @@ def test_connection_error_is_reported_by_exception_name(server: Server, agent: A
 
 
 @pytest.mark.parametrize(
-    ("reason", "failure"),
-    [
-        ("403 ACL not found", ConsulAccess.DENIED),
-        ("403 Permission denied", ConsulAccess.DENIED),
-        ("500 No cluster leader", ConsulAccess.FAILING),
-    ],
+    ("code", "failure"), [(403, ConsulAccess.DENIED), (500, ConsulAccess.FAILING), (0, ConsulAccess.FAILING)]
 )
-def test_agent_failure_is_classified_by_errno(reason: str, failure: ConsulAccess) -> None:
+def test_agent_failure_is_classified_by_status_code(code: int, failure: ConsulAccess) -> None:
     now = 0.0
     connection = ConnectionStatus(lambda: now)
-    connection.record_failure("GET", ASSIGNMENT, reason)
+    connection.record_failure("GET", ASSIGNMENT, "any text", code)
     assert connection.status().errno == 0
     now = FAILURE_REPORT_DELAY
-    connection.record_failure("GET", ASSIGNMENT, reason)
+    connection.record_failure("GET", ASSIGNMENT, "any text", code)
     facts = bare_facts(status_errnos={"nexus-worker.service": connection.status().errno})
     assert agent_failures(facts) == {"nexus-worker.service": failure}
