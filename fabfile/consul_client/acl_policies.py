@@ -266,8 +266,9 @@ def _policy_names(token: Mapping[str, Any] | None) -> list[str]:
 
 def _has_only_policy(token: Mapping[str, Any] | None, policy: str) -> bool:
     """Return whether the token gets its permissions from this policy and from nothing else."""
-    other_links = ("Roles", "ServiceIdentities", "NodeIdentities")
-    return token is not None and _policy_names(token) == [policy] and not any(map(token.get, other_links))
+    # Every source of permissions is a list: roles, identities, templated policies, and whatever a later version adds.
+    sources = [name for name, value in (token or {}).items() if isinstance(value, list) and value]
+    return sources == ["Policies"] and _policy_names(token) == [policy]
 
 
 def _is_managed(entry: Mapping[str, Any]) -> bool:

@@ -109,6 +109,15 @@ def test_next_server_is_queried_after_a_malformed_response(body: Any) -> None:
     assert detect(malformed, FakeServer()) == ()
 
 
+@pytest.mark.parametrize("field", ["Roles", "NodeIdentities", "TemplatedPolicies", "FutureGrants"])
+def test_any_further_source_of_permissions_is_drift(field: str) -> None:
+    server = FakeServer()
+    server.tokens = [{**token, field: []} for token in server.tokens]
+    assert detect(server) == ()
+    server.tokens[0][field] = [{"Name": "more"}]
+    assert len(detect(server)) == 1
+
+
 def test_unknown_management_token_is_reported() -> None:
     """This happens after an old snapshot is restored. The deploy then creates a new token."""
     assert detect(FakeServer(403, b"any text"), FakeServer(unreachable=True)) == (UNKNOWN_TOKEN_DRIFT,)
