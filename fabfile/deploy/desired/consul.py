@@ -25,7 +25,7 @@ class ConsulView:
     Attributes:
         address: The host's address in the cluster network.
         managers: The addresses of all managers in the cluster network.
-        ui_config, grpc_tls, tls_block: Whether this version supports the key. Consul fails to start on an unknown key.
+        ui_config, grpc_tls, tls_block, rejoin_age: Whether this version has the key. An unknown one stops Consul.
     """
 
     version: str
@@ -39,6 +39,7 @@ class ConsulView:
     ui_config: bool
     grpc_tls: bool
     tls_block: bool
+    rejoin_age: bool
     timing: TimingProfile
 
 
@@ -72,6 +73,7 @@ def consul_view(
         ui_config=version >= (1, 9, 0),
         grpc_tls=version >= (1, 14, 0),
         tls_block=version >= (1, 12, 0),
+        rejoin_age=version >= (1, 16, 0),
         timing=timing,
     )
 

@@ -57,6 +57,12 @@ def test_tls_syntax_matches_consul_version(version: str, has_tls_block: bool) ->
     assert ("grpc_tls" in config) == has_tls_block
 
 
+@pytest.mark.parametrize(("version", "limit"), [("1.8.7", None), ("1.17.0", '"87600h"'), ("1.22.7", '"87600h"')])
+def test_manager_starts_after_a_long_outage(version: str, limit: str | None) -> None:
+    """Consul 1.8.7 has no such limit, and rejects the key."""
+    assert settings(consul_config("m1", version)).get("server_rejoin_age_max") == limit
+
+
 @each_host
 def test_secret_files_are_readable_only_by_consul(name: str) -> None:
     manifest = desired_manifest(name)
