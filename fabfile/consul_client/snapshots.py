@@ -35,7 +35,7 @@ from ..workspace.state import ENCRYPTED_SUFFIX, SNAPSHOT_DIRECTORY, SNAPSHOT_SUF
 from ..workspace.vault.credentials import snapshot_public_key
 from ..workspace.vault.store import Vault
 from .ownership import cluster_fingerprint
-from .snapshot_format import Snapshot, parse_snapshot
+from .snapshot_format import TOKEN, Snapshot, parse_snapshot
 from .stored_state import is_desired_state_key
 
 MAX_SNAPSHOTS_PER_REASON = 10
@@ -113,9 +113,11 @@ def open_own_snapshot(secrets: Secrets, content: bytes, name: str) -> Snapshot:
             "to continue without it: inv snapshot.restore none; see docs/guides/carry-over.md",
         )
     ownership = try_from_data(Ownership, snapshot.read_json(keys.OWNERSHIP))
-    origin = ownership.cluster if ownership else ""
-    # If the record had been deleted, only the encryption shows where the snapshot is from.
-    if origin == cluster_fingerprint(secrets) or (not origin and content.startswith(_AGE_HEADER)):
+    # If the record had been deleted, the managed tokens show where the snapshot is from. The encryption does not: any
+    # file on a manager is encrypted with this cluster's key when it is fetched.
+    accessors = {record.value.get("AccessorID") for record in snapshot.records_of_kind(TOKEN)}
+    has_own_token = any(token.accessor.encode() in accessors for token in secrets.tokens.values())
+    if ownership.cluster == cluster_fingerprint(secrets) if ownership else has_own_token:
         return snapshot
     raise RefusedError(
         Refusal.OTHER_CLUSTER,

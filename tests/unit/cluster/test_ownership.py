@@ -91,10 +91,13 @@ def test_another_clusters_snapshot_is_refused(stack: ExitStack, tmp_path: Path) 
     own, other = Site(stack, tmp_path / "own"), Site(stack, tmp_path / "other")
     plain = other.snapshot()
     other.delete_keys()
-    # A file that was copied to a manager is encrypted with this cluster's key when it is fetched.
-    for content in (plain, snapshots.encrypt_snapshot(own.secrets, plain), other.snapshot()):
-        with refused(Refusal.OTHER_CLUSTER):
-            own.restore(content)
+    for content in (plain, other.snapshot()):
+        # A file that was copied to a manager is encrypted with this cluster's key when it is fetched.
+        for file in (content, snapshots.encrypt_snapshot(own.secrets, content)):
+            with refused(Refusal.OTHER_CLUSTER):
+                own.restore(file)
+    own.delete_keys()
+    snapshots.open_own_snapshot(own.secrets, own.snapshot(), "file")
     with pytest.raises(NexusError, match="cannot be decrypted"):
         own.restore(snapshots.encrypt_snapshot(other.secrets, plain))
 
