@@ -34,6 +34,7 @@ from ..ssh.remote import Remote
 from ..workspace.state import ENCRYPTED_SUFFIX, SNAPSHOT_DIRECTORY, SNAPSHOT_SUFFIX
 from ..workspace.vault.credentials import snapshot_public_key
 from ..workspace.vault.store import Vault
+from .kv import KvStore
 from .ownership import cluster_fingerprint
 from .snapshot_format import TOKEN, Snapshot, parse_snapshot
 from .stored_state import is_desired_state_key
@@ -186,12 +187,9 @@ def _request(server: Remote, method: str, body: bytes | None) -> bytes:
     return response.body
 
 
-def is_empty_snapshot(archive: bytes) -> bool:
-    """Return whether the snapshot has no desired state and no user keys, as on newly installed managers."""
-    try:
-        return not any(map(is_desired_state_key, parse_snapshot(archive).keys))
-    except ValueError:  # possibly from a newer Consul, so err on the side of keeping it
-        return False
+def has_desired_state(servers: Sequence[Remote]) -> bool:
+    """Return whether Consul has desired state or user keys, unlike on new managers. Raises HostError."""
+    return any(map(is_desired_state_key, KvStore(servers).list_keys("")))
 
 
 def store_snapshot(managers: Sequence[Remote], secrets: Secrets, reason: str, archive: bytes) -> tuple[str, list[HostError]]:

@@ -169,7 +169,7 @@ def _save_snapshot(servers: Sequence[Remote], plan: ClusterPlan, progress: Progr
     """
     try:
         archive = snapshots.take_snapshot(servers)
-        if snapshots.is_empty_snapshot(archive):
+        if not snapshots.has_desired_state(servers):
             return
         name, errors = snapshots.store_snapshot(servers, plan.secrets, "deploy", archive)
     except HostError as error:

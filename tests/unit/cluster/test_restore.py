@@ -133,13 +133,12 @@ def test_forged_spec_is_marked_and_cannot_claim_a_volume(hosts: VolumeHosts, con
     assert f"kv put {keys.volume_key('data')}" in hosts.messages[-1]
 
 
-def test_snapshot_with_only_leadership_keys_is_empty(hosts: VolumeHosts, consul: RealConsul) -> None:
-    """A user's key makes it non-empty. An unreadable snapshot counts as non-empty, so that it is retained."""
+def test_leadership_keys_are_not_desired_state(hosts: VolumeHosts, consul: RealConsul) -> None:
+    assert not snapshots.has_desired_state([hosts.fleet["m1"]])
     set_keys(consul, {keys.EPOCH: 1, keys.HEARTBEAT: 2})
-    assert snapshots.is_empty_snapshot(snapshots.take_snapshot([hosts.fleet["m1"]]))
+    assert not snapshots.has_desired_state([hosts.fleet["m1"]])
     set_keys(consul, {"mine": 1})
-    assert not snapshots.is_empty_snapshot(snapshots.take_snapshot([hosts.fleet["m1"]]))
-    assert not snapshots.is_empty_snapshot(b"unknown format")
+    assert snapshots.has_desired_state([hosts.fleet["m1"]])
 
 
 def test_restore_refuses_unreachable_manager_that_is_alive(hosts: VolumeHosts, consul: RealConsul) -> None:
