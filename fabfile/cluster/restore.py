@@ -36,7 +36,7 @@ from ..ssh.remote import Remote
 from ..volumes.model import AWAITING_RESTORE
 from ..volumes.store import survey_volumes
 from ..workspace.state import StateDirectory
-from .restore_plan import build_restore_archive, disputed_volumes, snapshot_values
+from .restore_plan import build_restore_archive, disputed_volumes
 
 Log = Callable[[str], None]
 AUTO_RESTART_DELAY = 600  # seconds until a host restarts its orchestrator automatically
@@ -70,10 +70,10 @@ def restore_snapshot(fleet: Fleet, servers: Sequence[Remote], old: Snapshot | No
         sync_tokens(fleet.cluster, servers, secrets)
         if fleet.cluster.backups:  # the snapshot may name other repositories, or none
             publish_repositories(servers, fleet.cluster, round(time.time()))
-            if keys.DESIRED_SERVICES not in snapshot_values(current):
+            if keys.DESIRED_SERVICES not in current.values:
                 workers = fleet.select(host for host in fleet.cluster.hosts_with_role("worker") if host.name in hosts)
                 guard_recovered_volumes(servers, workers, log)
-    for volume in disputed_volumes(snapshot_values(parse_snapshot(archive))):
+    for volume in disputed_volumes(parse_snapshot(archive).values):
         record = json.dumps(to_data(VolumePlacement(host="HOST")))
         log(f"warning: the cluster's records and the workers disagree on which host has the volume {volume}")
         log(f"hint: find its data with inv volume.list, then run: inv consul -- kv put {keys.volume_key(volume)} '{record}'")

@@ -8,19 +8,20 @@ Workers and load balancers are not trusted. Their disks can keep what already ru
 outdated, but they never supply a specification or a route for another host.
 
 Consul applies the merged archive in one step. An old lock, an old epoch or an instance that no longer exists is
-therefore never visible, and an interrupted restore leaves either the old state or the new one.
+therefore never visible, and an interrupted restore leaves either the old state or the new one. The KV API cannot do
+this, because a transaction is limited to 64 keys and 512 KiB.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment, ReleaseAssignment, ReleaseRecord, ReleaseState
 from nexus_agents.protocol.backups import BackupPolicies
-from nexus_agents.protocol.codec import encode, try_decode, try_from_data
+from nexus_agents.protocol.codec import encode, try_decode
 from nexus_agents.protocol.jobs import JobState
 from nexus_agents.protocol.keys import DESIRED_SERVICES, EVENTS, REPORTS, ROOT
 from nexus_agents.protocol.ownership import Ownership, OwnershipState
@@ -69,7 +70,6 @@ RESTORE_EPOCH_GAP = 100  # allows for epochs issued by unreachable managers, or 
 MAX_ASSIGNMENT_BYTES = 300_000  # bytes per worker; the primary must be able to rewrite them in one transaction
 _NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")  # service and volume names, and revisions
 _NETWORK_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,252}")
-_ORCHESTRATOR_SESSION_PREFIX = b"nexus-orchestrator of "
 _MANAGEMENT_POLICY_ID = b"00000000-0000-0000-0000-000000000001"  # Consul's built-in global-management policy
 
 
@@ -267,17 +267,17 @@ def desired_services(values: KeyValues) -> Specs:
 
 def build_restore_archive(current: Snapshot, old: Snapshot | None, hosts: HostDiskStates) -> bytes:
     """Build the archive to give to Consul. If `old` is None, recover only from the state on the hosts' disks."""
-    before, restored = snapshot_values(current), snapshot_values(old or current)
-    after = merge_keys(before, restored, hosts) | _user_locks(current) | _restored_ownership(current, old or current)
+    saved = old or current
+    after = merge_keys(current.values, saved.values, hosts) | _user_locks(current) | _restored_ownership(current, saved)
     # New managers start their indexes at 1. Offset them, so that their changes sort after those in the snapshot.
-    offset = old.index if old and DESIRED_SERVICES not in before else 0
-    index, sessions = current.index + offset, _user_sessions(current)
-    records = [_with_kv_index(r, index) for r in current.records if r.kind not in (KEY, SESSION)]
-    records += [*sessions.values(), *(_restorable_acl_records(current, old) if old else ())]
-    events = _merge_events(current, old, offset) if old and offset else {}
-    records += [
-        events.get(key) or _kv_record(current, index, key, value, sessions.keys()) for key, value in sorted(after.items())
-    ]
+    offset = saved.index if old and DESIRED_SERVICES not in current.values else 0
+    index, lock = current.index + offset, current.keys.get(keys.PRIMARY_LOCK)
+    # The primary's session ends with its lock, in case an orchestrator has started during the restore.
+    ended = [r for r in current.records_of_kind(SESSION) if lock and r.value["ID"] == lock.value.get("Session")]
+    records = [_with_kv_index(r, index) for r in current.records if r.kind != KEY and r not in ended]
+    records += _restorable_acl_records(current, saved)
+    events = _merge_events(current, saved, offset) if offset else {}
+    records += [events.get(key) or _kv_record(current, index, key, value) for key, value in sorted(after.items())]
     meta = {**current.meta, "Index": current.meta.get("Index", 0) + offset}  # Consul continues from this index
     # Consul expects the table indexes last.
     return serialize_snapshot(meta, index, sorted(records, key=lambda r: r.kind == INDEX))
@@ -285,7 +285,7 @@ def build_restore_archive(current: Snapshot, old: Snapshot | None, hosts: HostDi
 
 def _restored_ownership(current: Snapshot, old: Snapshot) -> dict[str, bytes]:
     """Return the ownership record if the current one was deleted. Another copy's snapshot never grants ownership."""
-    saved, present = (try_from_data(Ownership, s.read_json(keys.OWNERSHIP)) for s in (old, current))
+    saved, present = (try_decode(Ownership, s.values.get(keys.OWNERSHIP)) for s in (old, current))
     if saved is None or present:
         return {}
     # Policy IDs are random, and neither a rotation nor a restore changes them.
@@ -307,38 +307,19 @@ def _merge_events(current: Snapshot, old: Snapshot, offset: int) -> dict[str, Sn
     return {key: r for key, r in old.keys.items() if key.startswith(EVENTS)} | shifted
 
 
-def _user_sessions(current: Snapshot) -> dict[bytes, SnapshotRecord]:
-    """Return all sessions except the orchestrators', by ID."""
+def _user_locks(current: Snapshot) -> dict[str, bytes]:
+    """Return the keys locked by users' programs, with their values. The programs still depend on them."""
     return {
-        r.value["ID"]: r
-        for r in current.records_of_kind(SESSION)
-        if not r.value["Name"].startswith(_ORCHESTRATOR_SESSION_PREFIX)
+        key: current.values[key] for key, r in current.keys.items() if r.value.get("Session") and key != keys.PRIMARY_LOCK
     }
 
 
-def _user_locks(current: Snapshot) -> dict[str, bytes]:
-    """Return the keys locked by users' programs, with their values. The programs still depend on them."""
-    sessions = _user_sessions(current)
-    return {key: r.value["Value"] or b"" for key, r in current.keys.items() if r.value.get("Session") in sessions}
-
-
-def snapshot_values(snapshot: Snapshot) -> dict[str, bytes]:
-    """Return the snapshot's KV store."""
-    return {key: record.value["Value"] or b"" for key, record in snapshot.keys.items()}
-
-
-def _kv_record(current: Snapshot, index: int, key: str, value: bytes, sessions: Collection[object]) -> SnapshotRecord:
+def _kv_record(current: Snapshot, index: int, key: str, value: bytes) -> SnapshotRecord:
     """Return the current record if it is unchanged, or a new one at `index` so that watches and CAS writes notice."""
-    existing = current.keys.get(key)
-    fields = (
-        existing.value
-        if existing
-        else {"CreateIndex": index, "Key": key.encode(), "Flags": 0, "LockIndex": 0, "Session": b""}
-    )
-    session = fields["Session"] if fields["Session"] in sessions else b""
-    if existing and (fields["Value"] or b"", fields["Session"]) == (value, session):
-        return existing
-    return SnapshotRecord.from_value(KEY, {**fields, "Value": value, "Session": session, "ModifyIndex": index})
+    if current.values.get(key) == value:
+        return current.keys[key]
+    fields = current.keys[key].value if key in current.keys else {"CreateIndex": index, "Key": key.encode()}
+    return SnapshotRecord.from_value(KEY, {**fields, "Value": value, "ModifyIndex": index})
 
 
 def _with_kv_index(record: SnapshotRecord, index: int) -> SnapshotRecord:
@@ -363,59 +344,35 @@ def _restorable_acl_records(current: Snapshot, old: Snapshot) -> list[SnapshotRe
         }  # tokens have no name
         for record in old.records_of_kind(kind):
             value = record.value
-            is_managed = value["Description"].startswith(MANAGED_PREFIX.encode()) or value.get("Name", b"").startswith(
-                b"nexus-"
-            )
+            name, description = value.get("Name", b""), value.get("Description", b"")
+            is_managed = description.startswith(MANAGED_PREFIX.encode()) or name.startswith(b"nexus-")
             allowed = _MANAGEMENT_POLICY_ID not in {link["ID"] for link in value.get("Policies") or ()}
-            if not is_managed and allowed and not {value[id_field], value.get("Name")} & present:
+            if not is_managed and allowed and not {value[id_field], name} & present:
                 restorable.append(record)
     return restorable
 
 
-@dataclass(frozen=True, slots=True)
-class SnapshotSummary:
-    """A summary of a snapshot's contents.
-
-    Attributes:
-        at: The Unix time of the newest worker report, or 0 without reports.
-        epoch: The newest epoch.
-        services: The revision of each service, by name.
-        keys: The number of keys that Nexus Ops does not manage.
-    """
-
-    at: float = 0.0
-    epoch: int = 0
-    services: Mapping[str, str] = field(default_factory=dict)
-    keys: int = 0
-
-
-def summarize_snapshot(snapshot: Snapshot) -> SnapshotSummary:
-    """Summarize a snapshot from its KV entries."""
-    values = snapshot_values(snapshot)
-    reports = [try_decode(WorkerReport, value) for key, value in values.items() if key.startswith(REPORTS)]
-    return SnapshotSummary(
-        max((float(report.at) for report in reports if report), default=0.0),
-        stored_epoch(values),
-        {name: spec.revision for name, spec in desired_services(values).items()},
-        sum(not key.startswith(ROOT) for key in values),
-    )
+def snapshot_time(values: KeyValues) -> float:
+    """Return the Unix time of the newest worker report, or 0 without reports."""
+    reports = (try_decode(WorkerReport, value) for key, value in values.items() if key.startswith(REPORTS))
+    return max((float(report.at) for report in reports if report), default=0.0)
 
 
 def describe_restore_changes(current: Snapshot, old: Snapshot) -> list[tuple[str, str]]:
     """Describe what a restore changes, as (action, subject) pairs. Empty if only the epoch changes."""
-    before, after = summarize_snapshot(current).services, summarize_snapshot(old).services
+    before, after = desired_services(current.values), desired_services(old.values)
     lines = [
         (action, f"service {', '.join(sorted(names))}")
         for action, names in (
             ("restore", after.keys() - before.keys()),
             ("remove", before.keys() - after.keys()),
-            ("revert", {n for n in after.keys() & before.keys() if after[n] != before[n]}),
+            ("revert", {n for n in after.keys() & before.keys() if after[n].revision != before[n].revision}),
         )
         if names
     ]
     locks = _user_locks(current)
     user_keys = [
-        {k: v for k, v in snapshot_values(s).items() if not k.startswith((ROOT, keys.SERVICE_FILES)) and k not in locks}
+        {k: v for k, v in s.values.items() if not k.startswith((ROOT, keys.SERVICE_FILES)) and k not in locks}
         for s in (current, old)
     ]
     for action, changed in (

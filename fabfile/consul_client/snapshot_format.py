@@ -1,8 +1,8 @@
 """Parse and serialize Consul snapshot archives.
 
 A snapshot is a tar.gz archive whose state file is a sequence of records. Each record is a type number followed by a msgpack
-value. Consul only ever adds type numbers, because snapshots must stay readable across versions. Records that are not
-modified are written back byte for byte. This module performs no I/O.
+value. Consul only ever adds type numbers, because snapshots must stay readable across versions. Only the types named below
+are decoded, and unmodified records are written back byte for byte. This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from typing import Any
 
 import msgpack
 
-NODE, KEY, SESSION, INDEX, TOKEN, POLICY, ROLE = 0, 2, 3, 16, 17, 19, 23
+KEY, SESSION, INDEX, TOKEN, POLICY, ROLE = _DECODED_KINDS = 2, 3, 16, 17, 19, 23
 MAX_UNPACKED_BYTES = 1 << 30
 _META_FILE, _STATE_FILE, _CHECKSUMS_FILE = "meta.json", "state.bin", "SHA256SUMS"
 
@@ -31,7 +31,7 @@ class SnapshotRecord:
 
     Attributes:
         kind: Consul's type number.
-        value: The decoded value, with Consul's field names. Strings are bytes.
+        value: The decoded value, with Consul's field names. Strings are bytes. Empty for an unknown type.
         data: The type number and the value, exactly as encoded in the file.
     """
 
@@ -44,7 +44,7 @@ class SnapshotRecord:
         return cls(kind, value, bytes([kind]) + _encode_msgpack(value))
 
 
-@dataclass(frozen=True)  # without slots, so that `keys` can be cached
+@dataclass(frozen=True)  # without slots, so that the properties can be cached
 class Snapshot:
     """A parsed snapshot.
 
@@ -63,16 +63,13 @@ class Snapshot:
         """The KV records by key. Keys that are not valid UTF-8 are never managed ones, and appear escaped."""
         return {r.value["Key"].decode("utf-8", "backslashreplace"): r for r in self.records_of_kind(KEY)}
 
+    @cached_property
+    def values(self) -> Mapping[str, bytes]:
+        """The KV store."""
+        return {key: record.value.get("Value") or b"" for key, record in self.keys.items()}
+
     def records_of_kind(self, kind: int) -> tuple[SnapshotRecord, ...]:
         return tuple(r for r in self.records if r.kind == kind)
-
-    def read_json(self, key: str) -> Any:
-        """Decode a key's value as JSON. Returns None if the key is missing or its value is invalid."""
-        record = self.keys.get(key)
-        try:
-            return json.loads(record.value["Value"] or b"null") if record else None
-        except (ValueError, RecursionError):
-            return None
 
 
 def parse_snapshot(archive: bytes) -> Snapshot:
@@ -111,7 +108,7 @@ def _parse_records(state: bytes) -> Iterator[SnapshotRecord]:
     unpacker.feed(state)
     kind, offset = 0, 0
     while True:
-        value = unpacker.unpack()
+        value = unpacker.unpack() if offset == 0 or kind in _DECODED_KINDS else unpacker.skip()
         yield SnapshotRecord(kind, value if isinstance(value, dict) else {}, state[offset : unpacker.tell()])
         if (offset := unpacker.tell()) == len(state):
             return

@@ -18,7 +18,7 @@ from pathlib import Path
 from pyrage import decrypt, encrypt, x25519
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import try_from_data
+from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.ownership import Ownership
 
 from ..common.atomic_write import write_atomically
@@ -107,13 +107,13 @@ def open_snapshot(secrets: Secrets | None, content: bytes, name: str) -> Snapsho
 def open_own_snapshot(secrets: Secrets, content: bytes, name: str) -> Snapshot:
     """Like `open_snapshot`, but also raise RefusedError unless it is from this cluster or a recovered copy of it."""
     snapshot = open_snapshot(secrets, content, name)
-    if snapshot.read_json(keys.FORMAT_0_HOSTS) is not None:
+    if keys.FORMAT_0_HOSTS in snapshot.values:
         raise RefusedError(
             Refusal.CLUSTER_FORMAT,
             f"{name} is from an older version of Nexus Ops, and cannot be restored",
             "to continue without it: inv snapshot.restore none; see docs/guides/carry-over.md",
         )
-    ownership = try_from_data(Ownership, snapshot.read_json(keys.OWNERSHIP))
+    ownership = try_decode(Ownership, snapshot.values.get(keys.OWNERSHIP))
     # If the record had been deleted, the managed tokens show where the snapshot is from. The encryption does not: any
     # file on a manager is encrypted with this cluster's key when it is fetched.
     accessors = {record.value.get("AccessorID") for record in snapshot.records_of_kind(TOKEN)}

@@ -48,7 +48,7 @@ from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
 from ..repository_snapshots import download_repository_snapshot, list_repository_snapshots
 from ..restore import restore_snapshot, volumes_to_restore
-from ..restore_plan import describe_restore_changes, snapshot_values, summarize_snapshot
+from ..restore_plan import describe_restore_changes, desired_services, snapshot_time, stored_epoch
 
 NO_SNAPSHOT = "none"  # the SNAPSHOT argument that restores without a snapshot
 _LISTED_FROM_REPOSITORIES = 10  # in the table; a repository retains about 200
@@ -203,7 +203,7 @@ def restore(
             content = path.read_bytes() if path.is_file() else _fetch_snapshot(cluster, managers, secrets, snapshot)
             old = snapshots.open_own_snapshot(secrets, content, snapshot)
         _show_restore_plan(cluster, managers, old, snapshot)
-        risks = fetch_restore_risks(managers, cluster, snapshot_values(old) if old else {})
+        risks = fetch_restore_risks(managers, cluster, old.values if old else {})
         show_risks(risks)
         accept_risks(risks, parse_comma_list("--accept-risk", accept_risk), yes=yes)
         confirm_by_name(f"Restore cluster {cluster.name}{describe_accepted(risks)}?", cluster.name, yes)
@@ -268,15 +268,11 @@ def _show_restore_plan(cluster: Cluster, managers: list[Remote], old: Snapshot |
     if old is None:
         print_message("no snapshot: the managers will recover the state from what the workers are running")
     else:
-        summary = summarize_snapshot(old)
+        at, services = snapshot_time(old.values), pluralize(len(desired_services(old.values)), "service")
         taken = (
-            f"{format_local_time(summary.at, '%Y-%m-%d %H:%M')} ({_format_age(time.time() - summary.at)} ago)"
-            if summary.at
-            else "an unknown time"
+            f"{format_local_time(at, '%Y-%m-%d %H:%M')} ({_format_age(time.time() - at)} ago)" if at else "an unknown time"
         )
-        print_message(
-            f"{name}: {cluster.name} as of {taken}, epoch {summary.epoch}, {pluralize(len(summary.services), 'service')}"
-        )
+        print_message(f"{name}: {cluster.name} as of {taken}, epoch {stored_epoch(old.values)}, {services}")
         lines = [*describe_restore_changes(parse_snapshot(snapshots.take_snapshot(managers)), old), *lines]
     for action, detail in (*lines, ("note", "failover is unavailable for a few seconds")):
         print_message(f"  {action:<11} {detail}")

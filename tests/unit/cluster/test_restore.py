@@ -97,9 +97,25 @@ def test_restore_reverts_desired_state_and_keeps_runtime_state(hosts: VolumeHost
     safety_snapshot = snapshots.open_snapshot(
         SECRETS_WITH_KEY, snapshots.local_snapshot_path(state, before).read_bytes(), before
     )
-    assert (safety_snapshot.read_json("mine"), safety_snapshot.read_json("more")) == (2, 1)
+    assert (safety_snapshot.values["mine"], safety_snapshot.values["more"]) == (b"2", b"1")
     assert [k.name for k in snapshots.list_remote_snapshots(servers)[0]] == [before]
     assert snapshots.download_snapshot(servers[0], before) == snapshots.local_snapshot_path(state, before).read_bytes()
+
+
+def test_restore_keeps_users_locks_and_ends_the_primarys(hosts: VolumeHosts, consul: RealConsul) -> None:
+    """It also restores more keys in one step than a transaction can hold."""
+    servers, many = [hosts.fleet["m1"]], {f"many/{number}": number for number in range(130)}
+    set_keys(consul, {**many, "locked": "old"})
+    old = parse_snapshot(snapshots.take_snapshot(servers))
+    consul.call("DELETE", "/v1/kv/?recurse")
+    sessions = {
+        key: consul.call("PUT", "/v1/session/create", {"Name": key})[2]["ID"] for key in ("locked", keys.PRIMARY_LOCK)
+    }
+    set_keys(consul, {f"{key}?acquire={session}": "new" for key, session in sessions.items()})
+    restore_snapshot(hosts.fleet, servers, old, SECRETS_WITH_KEY, hosts.messages.append)
+    assert read_keys(consul) == {**many, "locked": "new", keys.EPOCH: RESTORE_EPOCH_GAP}
+    assert [session["Name"] for session in consul.call("GET", "/v1/session/list")[2]] == ["locked"]
+    assert consul.call("GET", "/v1/kv/locked")[2][0]["Session"] == sessions["locked"]
 
 
 def test_new_managers_recover_assignments_from_workers(hosts: VolumeHosts, consul: RealConsul) -> None:

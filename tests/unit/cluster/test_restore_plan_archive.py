@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 
-from fabfile.cluster.restore_plan import build_restore_archive, describe_restore_changes, summarize_snapshot
+from fabfile.cluster.restore_plan import build_restore_archive, describe_restore_changes, snapshot_time
 from fabfile.consul_client.snapshot_format import (
     INDEX,
     KEY,
@@ -77,13 +77,14 @@ def test_running_cluster_does_not_get_pruned_events_back() -> None:
 
 
 def test_only_locks_of_current_sessions_survive() -> None:
-    """Users' locks are retained. Sessions from the snapshot and the orchestrators' sessions are dropped."""
+    """Users' locks are retained. Sessions from the snapshot and the primary's session are dropped."""
     sessions = session(b"s1", b"a program"), session(b"s2", b"nexus-orchestrator of m1")
-    current = snapshot(90, *sessions, key("a", b"1", session=b"s1"), key("new", b"1", session=b"s1"))
+    lock = key(keys.PRIMARY_LOCK, b"{}", session=b"s2")
+    current = snapshot(90, *sessions, lock, key("a", b"1", session=b"s1"), key("new", b"1", session=b"s1"))
     old = snapshot(50, session(b"s0", b"a program"), key("a", b"0", session=b"s0"), key("b", b"0", session=b"s0"))
     merged = parse_snapshot(build_restore_archive(current, old, {}))
     assert [r.value["ID"] for r in merged.records_of_kind(SESSION)] == [b"s1"]
-    assert [merged.keys[k].value["Session"] for k in ("a", "b", "new")] == [b"s1", b"", b"s1"]
+    assert [merged.keys[k].value.get("Session") for k in ("a", "b", "new")] == [b"s1", None, b"s1"]
     assert merged.keys["a"].value["Value"] == b"1"
     assert describe_restore_changes(current, old) == [("restore", "1 of your own keys: b")]
 
@@ -114,26 +115,6 @@ def test_policies_are_also_matched_by_name() -> None:
     ] == [b"3"]
 
 
-def test_summary_has_time_epoch_and_services() -> None:
-    """The time is that of the newest worker report."""
-    desired = json.dumps({"services": {"web": to_data(make_spec("web", revision="r1"))}}).encode()
-    summary = summarize_snapshot(
-        snapshot(
-            9,
-            key(keys.DESIRED_SERVICES, desired),
-            key(keys.EPOCH, b"4"),
-            key("mine", b""),
-            key(keys.report_key("w1"), b'{"at": 100.5, "epoch": 3}'),
-        )
-    )
-    assert (summary.at, summary.epoch, summary.services, summary.keys) == (
-        100.5,
-        4,
-        {"web": "r1"},
-        1,
-    )
-
-
 def test_restore_changes_list_services_and_user_keys() -> None:
 
     def snapshot_with(services: Mapping[str, str], *records: SnapshotRecord) -> Snapshot:
@@ -155,4 +136,4 @@ def test_restore_changes_list_services_and_user_keys() -> None:
 def test_invalid_report_time_cannot_block_a_restore() -> None:
     times = (b"100", b"1e300", b"Infinity", b"9" * 400)
     reports = [key(keys.report_key(f"w{n}"), b'{"at": %b}' % at) for n, at in enumerate(times)]
-    assert summarize_snapshot(snapshot(9, *reports)).at == 100
+    assert snapshot_time(snapshot(9, *reports).values) == 100

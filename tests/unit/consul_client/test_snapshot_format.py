@@ -27,7 +27,7 @@ ARCHIVE = serialize_snapshot(
 @given(st.dictionaries(st.text(max_size=40), SCALARS, max_size=20))
 def test_record_round_trips(value: dict[str, object]) -> None:
     """Strings are handled as bytes, so any content is preserved."""
-    written = SnapshotRecord.from_value(99, value)
+    written = SnapshotRecord.from_value(INDEX, value)
     (parsed,) = parse_snapshot(serialize_snapshot({}, 1, [written])).records
     assert parsed == written
 
@@ -43,9 +43,14 @@ def test_parsed_snapshot_exposes_keys_and_index() -> None:
     """A key that is not valid UTF-8 is escaped, and serializing reproduces the original bytes."""
     parsed = parse_snapshot(ARCHIVE)
     assert (parsed.index, parsed.meta["ID"]) == (17, "2-17")
-    assert (parsed.read_json(keys.EPOCH), parsed.read_json("none")) == (7, None)
-    assert list(parsed.keys) == [keys.EPOCH, "a\\xff"]
+    assert parsed.values == {keys.EPOCH: b"7", "a\\xff": b""}
     assert serialize_snapshot(parsed.meta, parsed.index, parsed.records) == ARCHIVE
+
+
+def test_record_of_an_unknown_type_is_copied_without_decoding() -> None:
+    """This one is a map with an integer key, which the known types never have."""
+    unknown = SnapshotRecord(99, {}, bytes([99]) + b"\x81\x01\x02")
+    assert parse_snapshot(serialize_snapshot({}, 1, [unknown, *KEYS])).records == (unknown, *KEYS)
 
 
 def test_archive_ends_with_exactly_two_empty_blocks() -> None:

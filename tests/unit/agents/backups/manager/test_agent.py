@@ -233,7 +233,7 @@ def test_the_agent_confirms_backups_assigns_drills_and_uploads_consul(cluster: C
     wait_for(lambda: cluster.state.status(CONSUL, "near").count == 2)
     with (cluster.directory / "download").open("wb") as file:
         cluster.restic(CONSUL).dump("latest", CONSUL_FILE, file)
-    assert parse_snapshot(Path(file.name).read_bytes()).read_json(keys.volume_key("other"))["host"] == "w2"
+    assert b'"w2"' in parse_snapshot(Path(file.name).read_bytes()).values[keys.volume_key("other")]
     wait_for(lambda: reason(cluster.state.status(CONSUL, "down")) is FailureReason.UNREACHABLE)
 
 
