@@ -11,7 +11,7 @@ from ..artifacts.model import ConfigurableProgram
 from ..config.model.cluster import BinarySource, Cluster, Host
 from ..console.output import print_message
 from ..deploy.data_risks import refuse_outdated_hosts
-from ..deploy.operations import DeployRequest, apply_deploy, build_request, confirm_deploy, prepare_deploy
+from ..deploy.operations import DeployRequest, apply_deploy, confirm_deploy, prepare_deploy
 from ..deploy.plan.compatibility import check_consul_version_change
 from ..deploy.plan.observe import probe_hosts
 from ..health.queries import fetch_consul_versions, manager_remotes
@@ -56,7 +56,7 @@ def run_upgrade(
     upgraded = replace(
         cluster.with_binary(program, desired), text=with_binary(cluster.text, cluster.source, program, desired)
     )
-    request = build_request(upgraded, DeployRequest(command=f"upgrade {program} {desired.version}", hosts=hosts, yes=yes))
+    request = DeployRequest(command=f"upgrade {program} {desired.version}", hosts=hosts, yes=yes)
     with Fleet(upgraded) as fleet:
         plan = prepare_deploy(fleet, request)
         if program == "consul" and plan.hosts:  # a resumed upgrade gets a snapshot too

@@ -49,6 +49,7 @@ from .release_commands import find_failed_releases, retry_failed_releases
 from .rollout.existing_backups import guard_existing_backups
 from .rollout.new_managers import require_no_orphaned_workers
 from .supply import plan_docker_installs, supply_hosts
+from .uploads.build_sources import build_and_pack_sources
 from .uploads.images import extract_assets
 from .uploads.model import with_rolled_back_versions
 from .uploads.prune import has_leftovers, prune_unused
@@ -64,10 +65,9 @@ from .wait import wait_for_services
 def prepare_application(
     fleet: Fleet, services: Services, facts: Mapping[str, Facts], published: Published, secrets: Secrets
 ) -> ApplicationPlan:
-    """Check the services, build their images, and plan the changes. Changes no host.
+    """Check the services, build their sources and images, and plan the changes. Changes no host.
 
     Args:
-        services: With their sources packed.
         facts: Those of the reachable hosts that are deployed, or are about to be.
         published: The state that the cluster flow leaves, if that runs first.
 
@@ -77,6 +77,7 @@ def prepare_application(
     cluster, hosts = fleet.cluster, [host for host in fleet.cluster.hosts if host.name in facts]
     check_application(cluster, services, facts, published)
     docker_installs = plan_docker_installs(fleet, services, hosts, facts)
+    services = build_and_pack_sources(cluster, services, print_message)
     services = build_source_variants(cluster, services, facts, published, print_message)
     services, images = resolve_service_images(fleet, services, hosts, facts, published, print_message)
     services = with_rolled_back_versions(with_secret_digests(services, secrets), published)

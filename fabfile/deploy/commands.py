@@ -24,7 +24,7 @@ from ..state.cache import read_cached_state
 from ..state.inventory import find_undeployed_edits
 from . import plan_file
 from .data_risks import accept_risks, describe_accepted, host_rollback_risks
-from .operations import DeployRequest, apply_deploy, build_request, confirm_deploy, prepare_deploy, run_deploy
+from .operations import DeployRequest, apply_deploy, confirm_deploy, prepare_deploy, run_deploy
 from .plan.model import DeployPlan, Observation
 from .plan.observe import probe_when_unlocked
 from .plan.resolve import resolve_rollback
@@ -115,7 +115,6 @@ def plan(
     """Show what deploy would change, as diffs."""
     file = plan_file.plan_output_path(out) if out else None
     cluster, request = _load_request(inventory_, hosts, env)
-    request = build_request(cluster, request)
     with Fleet(cluster) as fleet:
         deploy_plan = prepare_deploy(fleet, request, read_only=True)
     if json:
@@ -191,7 +190,6 @@ def deploy(
 
 def _deploy_saved_plan(cluster: Cluster, request: DeployRequest, file: str, saved: SavedPlan) -> None:
     plan_file.check_cluster(saved, cluster)
-    request = build_request(cluster, request)
     with Fleet(cluster) as fleet:
         current = prepare_deploy(fleet, request)
         plan_file.check_plan_current(file, saved, current)

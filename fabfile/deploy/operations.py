@@ -42,7 +42,6 @@ from .plan.planner import published_after
 from .plan.resolve import check_identity
 from .progress_views import ConsoleProgress, create_progress
 from .rollout.execute import refuse_unlisted_primary
-from .uploads.build_sources import build_and_pack_sources
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,7 +72,6 @@ class DeployRequest:
 
 def run_deploy(cluster: Cluster, request: DeployRequest) -> None:
     """Plan, confirm and apply a deploy. If another command gets in between, plan again and show that plan."""
-    request = build_request(cluster, request)
     accepted: Collection[str] | None = None
     while True:
         try:
@@ -90,21 +88,15 @@ def run_deploy(cluster: Cluster, request: DeployRequest) -> None:
             cluster = load_inventory(str(cluster.source))
 
 
-def build_request(cluster: Cluster, request: DeployRequest) -> DeployRequest:
-    """Check the secrets that the files refer to, and build and pack the sources. No host is contacted."""
-    require_secrets(cluster, request.services or Services())
-    if request.services is None:
-        return request
-    return replace(request, services=build_and_pack_sources(cluster, request.services, print_message))
-
-
 def prepare_deploy(fleet: Fleet, request: DeployRequest, *, read_only: bool = False) -> DeployPlan:
     """Observe the cluster and plan each flow. Changes no host, and raises NexusError if a precondition fails.
 
+    Builds are slow, so they come after the checks of secrets, hosts, downloads and packages.
+
     Args:
-        request: After `build_request`, if it has services.
         read_only: Do not wait for locks, and include the notes that a deploy without changes omits.
     """
+    require_secrets(fleet.cluster, request.services or Services())
     app = None if request.services is None else request.services.app
     required = (request.hosts or ()) if request.required_hosts is None else request.required_hosts
     observed = observe_cluster(fleet, required, print_message, app=app, read_only=read_only)

@@ -16,7 +16,7 @@ from ..console.output import print_message
 from ..consul_client.api import Consul, member_liveness, query_first_server
 from ..deploy.data_risks import refuse_outdated_hosts
 from ..deploy.file_edits import revert_on_failure
-from ..deploy.operations import DeployRequest, apply_deploy, build_request, confirm_deploy, prepare_deploy
+from ..deploy.operations import DeployRequest, apply_deploy, confirm_deploy, prepare_deploy
 from ..deploy.plan.model import DeployPlan
 from ..facts.managers import describe_fault_tolerance, running_managers
 from ..facts.paths import MESH_KEY_FILE
@@ -143,8 +143,7 @@ def _trust(cluster: Cluster, host: Host, fingerprint: str, yes: bool, command: s
     if host.has_role("manager"):
         next_step = "; next: inv host.add ADDRESS --roles manager" if managers % 2 == 0 else ""
         print_message(f"{managers} managers with {host.name}: {describe_fault_tolerance(managers)}{next_step}")
-    request = DeployRequest(command=f"{command} {host.ssh}", hosts=cluster.hosts, required_hosts=(host,), yes=yes)
-    return build_request(cluster, request)
+    return DeployRequest(command=f"{command} {host.ssh}", hosts=cluster.hosts, required_hosts=(host,), yes=yes)
 
 
 def _join(fleet: Fleet, plan: DeployPlan, request: DeployRequest, host: Host) -> None:

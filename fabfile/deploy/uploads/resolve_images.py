@@ -41,8 +41,8 @@ def resolve_service_images(
     Raises:
         NexusError: An image cannot be built or is not found.
     """
+    services, summary = pin_tags(fleet, services, facts, published, report)  # first, because it can fail and is fast
     services, plan = _resolve_local_images(fleet, services, selected, facts, published, report)
-    services, summary = pin_tags(fleet, services, facts, published, report)
     plan = replace(plan, summary_lines=(*plan.summary_lines, *summary))
     return with_registry_architectures(fleet, services, facts, published, report), plan
 

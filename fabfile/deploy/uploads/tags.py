@@ -16,7 +16,7 @@ from nexus_agents.protocol.spec import RolledBackVersion, ServiceSpec
 
 from ...common.errors import NexusError, parsing_host_data
 from ...common.formatting import Reporter, join_truncated
-from ...config.model.image import LOCAL_IMAGE_REGISTRY
+from ...config.inventory.registries import has_local_image
 from ...config.model.service import Published, Service, Services
 from ...facts.model import Facts
 from ...ssh.fleet import Fleet, for_each_host
@@ -92,7 +92,7 @@ def pin_tags(
 
 def _has_tag(service: Service) -> bool:
     image = service.image or "@"
-    return not ("@" in image or service.image_ids or image.startswith(f"{LOCAL_IMAGE_REGISTRY}/"))
+    return not ("@" in image or service.image_ids or has_local_image(service))
 
 
 def _deployed_pin(service: Service, published: Mapping[str, ServiceSpec]) -> _Pin | None:
