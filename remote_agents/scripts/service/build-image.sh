@@ -58,6 +58,10 @@ finish() {
   for id in $(docker image ls --quiet --no-trunc --filter dangling=true); do
     if grep -qsxF " ---> $(printf %.12s "${id#sha256:}")" "$work/log"; then touch "$records_dir/$id"; fi
   done
+  # BuildKit's history stores what the steps printed. buildx can remove a record since version 0.21.
+  for record in "$work"/buildx/refs/*/*/*; do
+    if [ -n "${BUILD_SECRET_0+set}" ]; then docker buildx history rm "${record##*/}" >/dev/null 2>&1 || :; fi
+  done
   docker image rm "$image.new" >/dev/null 2>&1 || :
   rm -rf "$work"
 }

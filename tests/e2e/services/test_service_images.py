@@ -124,6 +124,28 @@ def test_worker_builds_the_image_without_a_local_docker(services_lab: Lab) -> No
         assert "build." not in lab.run(host, "ls /var/lib/nexus-worker")
 
 
+def test_build_secret_is_in_no_image_output_or_file(services_lab: Lab) -> None:
+    lab, directory, env = services_lab, create_context(services_lab, "private"), {"DOCKER_HOST": "unix:///nonexistent"}
+    build = {"context": "private", "secrets": {"npm.rc": "BUILD_TOKEN"}}
+    set_services(lab, {"private": {"build": build, "port": 8093, "labels": {"host": "w1"}, "init": True}})
+
+    def set_step(command: str) -> None:
+        argv = json.dumps(["/bin/busybox", "sh", "-c", f"/bin/busybox {command}"])
+        (directory / "Dockerfile").write_text(f"{DOCKERFILE}RUN --mount=type=secret,id=npm.rc {argv}\n")
+
+    set_step("cat /run/secrets/npm.rc; exit 1")
+    assert "BUILD_TOKEN is not set" in lab.inv("deploy", "--yes", env=env).stderr
+    set_secret(lab, "BUILD_TOKEN", TOKEN)
+    failed = lab.inv("deploy", "--yes", env=env)
+    assert ("<npm.rc>" in failed.stderr, TOKEN in failed.stdout + failed.stderr) == (True, False), failed.stderr
+
+    set_step("wc -c </run/secrets/npm.rc >/www/index.html")
+    lab.inv_ok("deploy", "--yes", env=env)
+    assert index_pages(lab, "private") == {str(len(TOKEN))}
+    search = f"grep -rlsF -D skip {TOKEN} /var/lib/docker /var/lib/nexus* /etc /root /tmp /run/log"
+    assert lab.run("w1", search, check=False) == ""
+
+
 def test_image_volume_without_service_volume_is_reported(services_lab: Lab) -> None:
     """The image is not a well-known one, so the warning can only come from the worker that inspects it."""
     lab, image = services_lab, "lab/keeps:1"
