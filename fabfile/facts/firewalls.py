@@ -238,8 +238,15 @@ def _evaluate_chain(chains: Mapping[str, _Chain], name: str, cache: dict[str, _C
 
 
 def firewalld_commands() -> str:
-    """Return the shell commands that permanently admit the cluster network in firewalld."""
+    """Return the shell commands that permanently admit the cluster network in firewalld.
+
+    Docker cannot create its network if the bridge is in any zone but `docker`. Commands need the bridge without Docker too,
+    so the zone is created as Docker would. Trusting the subnet as a source instead would admit forged packets.
+    """
     return (
         f"firewall-cmd --permanent --add-port={MESH_PORT}/udp; "
-        f"firewall-cmd --permanent --zone=trusted --add-interface={MESH_DEVICE} --add-interface={BRIDGE_DEVICE}"
+        f"firewall-cmd --permanent --zone=trusted --add-interface={MESH_DEVICE}; "
+        "firewall-cmd --permanent --get-zones | grep -qw docker || firewall-cmd --permanent --new-zone=docker; "
+        "firewall-cmd --permanent --zone=docker --set-target=ACCEPT; "
+        f"firewall-cmd --permanent --zone=docker --add-interface={BRIDGE_DEVICE}"
     )

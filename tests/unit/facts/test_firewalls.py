@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -11,6 +13,7 @@ from fabfile.facts.firewalls import (
     detect_unmanaged_firewalls,
     find_default_deny_chains,
     firewall_warnings,
+    firewalld_commands,
 )
 from fabfile.facts.model import UnmanagedChain, UnmanagedFirewall
 from tests.support.samples.cluster import bare_facts
@@ -224,3 +227,9 @@ def test_arbitrary_output_never_raises(lines: list[str]) -> None:
     assert firewalls is None or all(isinstance(f, UnmanagedFirewall) for f in firewalls)
     chains = find_default_deny_chains([*lines, "firewalls known"])
     assert all(isinstance(c, UnmanagedChain) for c in chains or ())
+
+
+def test_firewalld_commands_leave_the_bridge_in_dockers_zone_and_match_the_guide() -> None:
+    commands = firewalld_commands().split("; ")
+    assert [command.split()[2] for command in commands if "nexus0" in command] == ["--zone=docker"]
+    assert "\n".join(commands) in (Path(__file__).parents[3] / "docs/guides/firewall.md").read_text()
