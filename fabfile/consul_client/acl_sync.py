@@ -173,9 +173,9 @@ def _first_ready_server(servers: Sequence[Remote]) -> Remote:
 def _reset_bootstrap(servers: Sequence[Remote], index: str) -> str:
     """Bootstrap again. The reset file goes to every server, because Consul reads (and deletes) only the leader's copy."""
     file = "/var/lib/consul/acl-bootstrap-reset"
-    script = f'umask 077; printf %s "$1" > {file}; chown consul: {file}'
+    as_consul = ["setpriv", "--reuid=consul", "--regid=consul", "--clear-groups"]  # root would follow that user's symlink
     for server in servers:
-        server.run(["sh", "-c", script, "sh", index])
+        server.run([*as_consul, "sh", "-c", f'umask 077; printf %s "$1" > {file}', "sh", index])
     try:
         return _request_bootstrap_token(servers[0])
     finally:

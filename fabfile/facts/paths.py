@@ -136,7 +136,6 @@ BACKUP_SERVER_UNIT = "nexus-backup-server.service"
 BACKUP_MANAGER_UNIT = "nexus-backup-manager.service"
 BACKUP_SCHEDULER_UNIT = "nexus-backup-scheduler.service"
 BACKUP_UNITS = (BACKUP_SERVER_UNIT, BACKUP_MANAGER_UNIT, BACKUP_SCHEDULER_UNIT)
-BACKUP_DIRECTORY_SCRIPT = "/usr/local/lib/nexus/backup-directory.sh"
 BACKUP_SERVER_SETTINGS_FILE = "/etc/nexus/backup-server.json"
 BACKUP_SERVER_KEY_FILE = "/etc/nexus/secret-backup-server-key"
 BACKUP_MANAGER_SETTINGS_FILE = "/etc/nexus/backup-manager.json"
@@ -148,7 +147,6 @@ BACKUP_TOKEN_FILE = "/etc/nexus/secret-backup-token"
 BACKUP_PATHS = (
     RESTIC_BINARY,
     REST_SERVER_BINARY,
-    BACKUP_DIRECTORY_SCRIPT,
     BACKUP_SERVER_SETTINGS_FILE,
     BACKUP_SERVER_KEY_FILE,
     BACKUP_MANAGER_SETTINGS_FILE,

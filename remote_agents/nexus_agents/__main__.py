@@ -9,6 +9,7 @@
 - `failure-log`: print the log lines that explain a failed version (`worker.health.failure_log`).
 - `bad-release`: publish and withdraw a broken version for a drill (`chaos.bad_release`).
 - `backups`, `dump`: back up, restore or drill a volume (`backups.main`), and print a dump (`backups.dump`).
+- `backup-directory`: prepare the backup server's directory (`backups.directory`).
 - `staging`: download and clean up for a restore or a restore drill (`backups.staging`).
 - `alert-sender`: make an outbound network call for the alerts agent (`alerts.sender`).
 """
@@ -85,6 +86,10 @@ def main(argv: list[str]) -> int:
         from .backups import main as backups_main
 
         return backups_main.main(argv[1:])
+    if argv[:1] == ["backup-directory"] and len(argv) == 4:
+        from .backups import directory
+
+        return directory.main(argv[1:])
     if argv[:1] == ["dump"] and len(argv) > 3:
         from .backups import dump
 

@@ -114,7 +114,7 @@ enter_store() {
 # Change to the directory where the volume's copies are created.
 open_store() {
   [ -n "$disk" ] || return 0
-  exists "$disk/$STORE" || mkdir -m 0700 "$disk/$STORE"
+  exists "$disk/$STORE" || (umask 077 && mkdir "$disk/$STORE") # `-m` may call chmod on the path
   enter_store "$1" || fail "$disk/$STORE is not a directory; delete it"
 }
 
@@ -244,7 +244,7 @@ unpack() {
   open_store "$1"
   trap 'delete ".incoming-$name-$id"; close_store "$name"' EXIT
   trap 'exit 129' HUP INT TERM PIPE
-  mkdir -m 0700 ".incoming-$1-$2"
+  (umask 077 && mkdir ".incoming-$1-$2")
   # Print a dot every 10 MB to show progress.
   tar --extract --file=- --gzip --checkpoint=1000 --checkpoint-action=dot --directory=".incoming-$1-$2" \
     --numeric-owner --same-owner --same-permissions --acls \
@@ -309,6 +309,20 @@ journal() {
   sync "$volumes"
 }
 
+# `copy_attributes FROM TO`: copy a directory's owner, mode, times and ACLs. Some versions of coreutils would follow a symlink.
+copy_attributes() {
+  python3 -I -S -c '
+import os, shutil, sys
+source, target = (os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW) for path in sys.argv[1:])
+os.fchown(target, os.fstat(source).st_uid, os.fstat(source).st_gid)
+for name in ("system.posix_acl_access", "system.posix_acl_default"):
+    try:
+        os.removexattr(target, name)
+    except OSError:  # it has none
+        pass
+shutil.copystat(source, target)' "$1" "$2"
+}
+
 # Move the old entries of a mount point out and the new ones in. Each phase is safe to repeat after an interruption.
 exchange() {
   read -r phase suffix <".exchange-$1"
@@ -318,15 +332,14 @@ exchange() {
   exists "$1.$suffix" || mkdir "$1.$suffix"
   { is_directory "$1.$suffix" && is_directory ".ready-$1"; } || fail "$resume_error"
   if [ "$phase" != "in" ]; then
-    chown --reference=.. "./$1.$suffix"
-    chmod --reference=.. "./$1.$suffix"
+    copy_attributes .. "$1.$suffix"
     if exists ".ready-$1/lost+found"; then excluded=$STORE; else excluded=lost+found; fi
     find .. -mindepth 1 -maxdepth 1 ! -name "$STORE" ! -name "$excluded" -exec mv -t "./$1.$suffix" {} +
     journal "$1" "in" "$suffix"
   fi
   delete ".ready-$1/$STORE"
   find ".ready-$1" -mindepth 1 -maxdepth 1 -exec mv -t .. {} +
-  cp -a ".ready-$1/." .. # it is empty now: this copies only its owner, mode and ACLs
+  copy_attributes ".ready-$1" ..
   sync -f .
   rm "$volumes/.exchange-$1"
   sync "$volumes"

@@ -148,4 +148,7 @@ def test_stored_epochs_are_printed_and_can_be_set(shell: str, root: Path, tmp_pa
         os.chown(epoch.parent, 65534, 65534)
         assert orchestrator(shell, tmp_path, root, "epoch", "108").returncode == 0
         assert (epoch.stat().st_uid, epoch.stat().st_gid) == (65534, 65534)
+        epoch.with_suffix(".new").symlink_to(tmp_path / "victim")
+        orchestrator(shell, tmp_path, root, "epoch", "109")
+        assert not (tmp_path / "victim").exists()
     assert orchestrator(shell, tmp_path, root, "state").stdout == f'{epoch.read_text()}{{"epoch":7}}\n\n\n'

@@ -178,6 +178,15 @@ def test_interrupted_restore_leaves_one_complete_version(tmp_path: Path, crash_a
     assert run(tmp_path, _DISK + steps, script_file("volume", tmp_path, programs)) == expected
 
 
+def test_restore_to_a_disk_copies_attributes_without_the_hosts_chown_and_chmod(tmp_path: Path) -> None:
+    for name in ("chown", "chmod"):
+        (tmp_path / name).symlink_to("/bin/false")
+    steps = """
+    chown 7:8 data; chmod 2750 data; volume unpack data x <"$root/backup" >&2; volume commit data x k >&2
+    stat -c '%u:%g %a' data.k data"""
+    assert run(tmp_path, _DISK + steps, script_file("volume", tmp_path, tmp_path)) == ["7:8 2750", "1000:1001 755"]
+
+
 def test_restore_is_refused_if_disk_is_not_mounted(tmp_path: Path) -> None:
     assert run(tmp_path, "touch .disk-data; refused unpack data x; volume layout data") == ["disk-missing"]
 

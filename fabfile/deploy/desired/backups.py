@@ -20,7 +20,6 @@ from nexus_agents.protocol.backups import (
 from nexus_agents.protocol.codec import to_data
 
 from ...artifacts.model import AgentProgram, Artifact, Program
-from ...common.scripts import load_shell_script
 from ...common.templates import render_template
 from ...config.model.cluster import Cluster, Host
 from ...config.model.secrets import Secrets
@@ -81,7 +80,6 @@ def _server_manifest(context: BackupContext, rest_server: Artifact) -> Manifest:
     key = server_key(backup_master_key(context.secrets), context.address)
     files = (
         _binary_file(paths.REST_SERVER_BINARY, rest_server),
-        text_file(paths.BACKUP_DIRECTORY_SCRIPT, load_shell_script("backup-directory"), "0755"),
         _settings_file(paths.BACKUP_SERVER_SETTINGS_FILE, paths.BACKUP_SERVER_KEY_FILE, settings),
         _secret_file(paths.BACKUP_SERVER_KEY_FILE, key, SERVER_ACCOUNT.name),
         _unit_file(context, paths.BACKUP_SERVER_UNIT, destination.path),

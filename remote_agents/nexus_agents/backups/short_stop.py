@@ -5,9 +5,10 @@ from __future__ import annotations
 import os
 import subprocess
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 
 from ..common.runtime import now, sleep, wall_time
+from ..common.untrusted_paths import renew_ctime
 from ..protocol.backups import FailureReason
 from ..worker.volumes.backup_stops import StopRequest, StopState, writes_to
 from .errors import BackupError
@@ -47,7 +48,10 @@ class ShortStop:
             withdrawn_at = self._wait_until_stopped()
             try:
                 # restic skips a file with the same ctime, although its content can have changed after the first pass.
-                self._find_recent("-type", "f", "-execdir", "touch", "-c", "-h", "-a", "{}", "+")
+                root = str(self._source.directory())
+                for path in self._find_recent("-type", "f", "-print0").split(b"\0")[:-1]:
+                    with suppress(OSError):
+                        renew_ctime(root, os.fsdecode(path))
                 before = self._list_recent()
                 self.recent_bytes = sum(int(line.split()[0]) for line in before)
                 yield

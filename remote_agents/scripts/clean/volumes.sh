@@ -27,7 +27,7 @@ volumes() {
   rmdir "$root$directory" 2>/dev/null || :
 }
 
-# Print the directories in which this host has stored backups: see backup-directory.sh.
+# Print the directories in which this host has stored backups: see nexus_agents/backups/directory.py.
 backup_directories() {
   { cat "$state/backup-directories" 2>/dev/null || :; echo /var/lib/nexus-backups; } | sort -u
 }

@@ -37,9 +37,9 @@ state() {
 set_epoch() {
   directory=$root/var/lib/nexus-orchestrator
   mkdir -p "$directory"
-  echo "$1" >"$directory/epoch.new"
-  chown --reference="$directory" "$directory/epoch.new"
-  mv "$directory/epoch.new" "$directory/epoch"
+  cd "$directory"
+  # Write as the directory's owner, because root would follow a symlink that the owner has created.
+  echo "$1" | setpriv --reuid "$(stat -c %u .)" --regid "$(stat -c %g .)" --keep-groups sh -c 'cat >epoch.new && mv epoch.new epoch'
 }
 
 main() {

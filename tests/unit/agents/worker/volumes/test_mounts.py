@@ -230,6 +230,9 @@ def test_container_user_owns_new_volume(
     _, command = values(render_volumes_unit(container) or "", "ExecStart")
     args = [arg.replace("/var/lib/nexus-volumes", str(data.parent)) for arg in argv(command)]
     monkeypatch.chdir(tmp_path)
+    (tmp_path / "chown").write_text('#!/bin/sh\nexec /bin/chown -RL "$2" "$3" "$4"\n')  # follows links, like uutils 0.8.0
+    (tmp_path / "chown").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     monkeypatch.setattr(users, "DOCKER", str(tmp_path / "docker"))
     assert main(args[len(AGENTS_COMMAND) :]) == 0
     assert {(p.lstat().st_uid, p.lstat().st_gid) for p in (data, *data.iterdir())} == {owner}
