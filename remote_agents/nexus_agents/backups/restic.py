@@ -56,7 +56,7 @@ _MESSAGE_REASONS = {
     FailureReason.OTHER: r"\b(write|open|mkdir) /\S+: no space left",  # on this host, not in the repository
     FailureReason.FULL: r"\((507|413)\)|insufficient storage|no space left|quota (was )?exceeded|cap exceeded|free drive",
     FailureReason.NO_BUCKET: r"bucket does not exist|NoSuchBucket",
-    FailureReason.DENIED: r"\(40[13]\)|access denied|access key|signature we calculated",
+    FailureReason.DENIED: r"\(40[13]\)|access denied|not authorized to perform|access key|signature we calculated",
     FailureReason.UNREACHABLE: r"dial tcp|connection re|timeout|timed out|broken pipe|\(50[0234]\)|tls:|\": EOF",
     FailureReason.DAMAGED: (
         r"verification failed|invalid data|not found in|unknown blob|damaged|too short|<data/\w+>.* does not exist"

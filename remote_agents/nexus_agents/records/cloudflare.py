@@ -50,7 +50,7 @@ class _ApiError:
 @dataclass(frozen=True, slots=True)
 class _Envelope:
     success: bool
-    errors: tuple[_ApiError, ...] = ()
+    errors: tuple[_ApiError, ...] | None = None
     result: Any = None
 
 
@@ -148,7 +148,7 @@ class CloudflareClient:
             envelope = decode(_Envelope, text)
             if envelope.success:
                 return from_data(result_type, envelope.result)
-            cause = "; ".join(error.message for error in envelope.errors)
+            cause = "; ".join(error.message for error in envelope.errors or ())
         except ProtocolError:
             cause = "unexpected response"
         raise ProviderError(f"Cloudflare: HTTP {response.status}: {cause}")

@@ -73,6 +73,7 @@ def test_only_address_is_changed_in_place_and_stays_proxied() -> None:
     [
         ({"success": False, "errors": [{"code": 9109, "message": "Invalid access token"}]}, "Invalid access token"),
         ({"success": True, "result": []}, "shop.test"),
+        ({"success": True, "errors": None, "result": []}, "shop.test"),
         ({"success": True, "result": None}, "unexpected"),
         ("Bad gateway", "unexpected"),
     ],
