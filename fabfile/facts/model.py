@@ -238,6 +238,8 @@ class Facts:
         ipv6_addresses: The permanent global IPv6 addresses.
         lacks: What the cluster network needs and the host does not have: programs such as `wg`, and `wireguard` if
             there is neither the kernel module nor wireguard-go.
+        os_like: The IDs of the distributions from which this one is derived.
+        selinux: Whether SELinux is enforcing.
     """
 
     machine: str
@@ -283,6 +285,8 @@ class Facts:
     routes: tuple[Route, ...] = ()
     ipv6_addresses: tuple[str, ...] = ()
     lacks: frozenset[str] = frozenset()
+    os_like: frozenset[str] = frozenset()
+    selinux: bool = False
 
     @property
     def arch(self) -> Arch | None:

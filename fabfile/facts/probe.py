@@ -90,6 +90,8 @@ def _parse_facts(lines: list[str], contents: Mapping[str, bytes]) -> Facts:
         os_id=values.get("os.ID", "unknown"),
         os_version=values.get("os.VERSION_ID", ""),
         os_name=values.get("os.PRETTY_NAME", "unknown"),
+        os_like=frozenset(values.get("os.ID_LIKE", "").split()),
+        selinux=values.get("selinux") == "1",
         cpus=_parse_count(values["cpus"]),
         memory_kb=_parse_count(values["memory_kb"]),
         disk_kb=_disk_kb(values.get("disk", "0 0")),

@@ -23,7 +23,8 @@ machine() {
   printf 'bits '
   getconf LONG_BIT 2>/dev/null || say 64
   printf 'python '
-  python3 -V 2>/dev/null || say
+  /usr/bin/python3 -V 2>/dev/null || say   # the units call this path
+  if [ -e "$root/sys/fs/selinux/enforce" ]; then say "selinux $(cat "$root/sys/fs/selinux/enforce")"; fi
   stat -f -c 'disk %a %S' "$root/var/lib"
   programs=$root/usr/local/bin
   if cd -P "$programs" 2>/dev/null; then programs=$PWD; fi   # it may be a symlink into another mount
@@ -51,7 +52,7 @@ machine() {
     FILENAME ~ /passwd$/ { sub(/:.*/, ""); users = users " " $0 }
     # The items that the last deploy installed. The plan compares them and removes those that are no longer desired.
     FILENAME ~ /manifest$/ { print "current-manifest " $0 }
-    FILENAME ~ /os-release$/ && /^(ID|VERSION_ID|PRETTY_NAME)=/ { gsub(/"/, ""); sub(/=/, " "); print "os." $0 }
+    FILENAME ~ /os-release$/ && /^(ID|ID_LIKE|VERSION_ID|PRETTY_NAME)=/ { gsub(/"/, ""); sub(/=/, " "); print "os." $0 }
     END {
       print "users" users; print "cpus", cpus + 0; printf "memory_kb %.0f\n", memory
       for (dir in options) if (options[dir] ~ /,noexec,/) print "noexec", dir, mount[dir]

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import shutil
 import subprocess
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
+from fabfile.common.errors import InputError
+from fabfile.deploy.plan.checks import check_host_requirements
 from fabfile.facts.manifest import Account, Directory, File, Manifest, Unit
 from fabfile.facts.model import Facts, LeftoverFault, UnitFact
 from fabfile.facts.probe import parse_probe_output
@@ -72,6 +76,30 @@ def test_probe_reports_os_accounts_and_resources(shell: str, root: Path) -> None
     assert facts.disk_kb > 0
     assert abs(facts.now - root.stat().st_mtime) < 300
     assert facts.python >= (3,)
+
+
+@pytest.mark.parametrize(
+    ("release", "enforce", "problem"),
+    [
+        (
+            'ID="ol"\nID_LIKE="fedora"\nPRETTY_NAME="Oracle Linux 9.5"',
+            "1",
+            "Oracle Linux 9.5 is not supported",
+        ),
+        ('ID="rocky"\nID_LIKE="rhel centos fedora"\nVERSION_ID="10.0"', "0", "Ubuntu or Debian image"),
+        ("ID=fedora", "0", "Ubuntu or Debian image"),
+        ("ID=debian", "1", "SELinux is enforcing"),
+        ("ID=ubuntu\nID_LIKE=debian", "0", ""),
+    ],
+)
+def test_red_hat_systems_and_enforcing_selinux_are_refused(
+    shell: str, root: Path, release: str, enforce: str, problem: str
+) -> None:
+    (root / "etc/os-release").write_text(f"{release}\n")
+    (root / "sys/fs/selinux").mkdir(parents=True)
+    (root / "sys/fs/selinux/enforce").write_text(enforce)
+    with pytest.raises(InputError, match=problem) if problem else nullcontext():
+        check_host_requirements({"w1": dataclasses.replace(probe(shell, root, HCL), systemd=252, python=(3, 12), noexec={})})
 
 
 @pytest.mark.parametrize(

@@ -27,6 +27,7 @@ from ...network.peers import deployed_peers
 _DATACENTER_PATTERN = re.compile(rb'^datacenter\s*=\s*"([\w-]+)"', re.MULTILINE)
 MIN_PYTHON_VERSION = (3, 10)
 MIN_SYSTEMD_VERSION = 245  # Debian 11 has 247, Ubuntu 20.04 has 245
+_RED_HAT_FAMILY = frozenset({"rhel", "centos", "fedora"})  # in ID or ID_LIKE of /etc/os-release
 BIN_DIRECTORY = "/usr/local/bin"  # systemd runs Consul and Caddy from here
 DPKG_DIRECTORY = "/var/lib/dpkg"  # dpkg runs package scripts from here
 _CONSUL_CONFIG = f"{CONSUL_CONFIG_DIRECTORY}/consul.hcl"
@@ -46,11 +47,16 @@ def check_host_requirements(facts: Mapping[str, Facts]) -> None:
 
 
 def _unmet_requirements(fact: Facts) -> Iterator[str]:
+    if {fact.os_id, *fact.os_like} & _RED_HAT_FAMILY:
+        yield f"{fact.os_name} is not supported, like all Red Hat systems; use your provider's Ubuntu or Debian image"
+        return
+    if fact.selinux:  # the binaries are hard links into /var/lib, and have its label
+        yield "SELinux is enforcing, which is not supported: it would prevent Consul and Caddy from starting"
     if fact.arch is None:
         yield f"unsupported architecture {fact.machine} (supported: amd64, arm64, armv7)"
     if fact.python < MIN_PYTHON_VERSION:
         version = ".".join(map(str, fact.python)) or "none"
-        yield f"requires python3 3.10 or newer, found {version}"
+        yield f"requires python3 3.10 or newer as /usr/bin/python3, found {version}"
     if fact.systemd < MIN_SYSTEMD_VERSION:
         yield f"requires systemd {MIN_SYSTEMD_VERSION} or newer, found {fact.systemd or 'none'}"
     if mount := fact.noexec.get(BIN_DIRECTORY):

@@ -106,9 +106,9 @@ def test_all_unmet_requirements_are_reported_together() -> None:
         )
     assert list(caught.value.problems) == [
         "a: unsupported architecture riscv64 (supported: amd64, arm64, armv7)",
-        "b: requires python3 3.10 or newer, found 3.9.2",
+        "b: requires python3 3.10 or newer as /usr/bin/python3, found 3.9.2",
         "b: requires systemd 245 or newer, found 241",
-        "c: requires python3 3.10 or newer, found none",
+        "c: requires python3 3.10 or newer as /usr/bin/python3, found none",
         "c: requires systemd 245 or newer, found none",
         "c: /etc/consul.d/consul.hcl exists and is not a regular file",
     ]
