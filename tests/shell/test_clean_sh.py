@@ -570,6 +570,15 @@ def test_installed_wireguard_is_purged_unless_another_interface_uses_it(shell: s
 
 
 @pytest.mark.usefixtures("deployed")
+def test_firewall_is_removed_before_nftables_is_purged(shell: str, root: Path) -> None:
+    (state_dir(root) / "packages").write_text("nftables\n")
+    log = install_fakes(root, nft="", wg="", dpkg="")
+    run(shell, root, "clean", "keep")
+    calls = log.read_text().splitlines()
+    assert calls.index("nft delete table inet nexus") < calls.index("dpkg --purge nftables")
+
+
+@pytest.mark.usefixtures("deployed")
 def test_managed_ufw_rules_are_removed(shell: str, root: Path) -> None:
     """A preexisting rule whose comment was overwritten gets its original comment back."""
     (state_dir(root) / "origin/ufw").write_text("Added user rules:\nufw allow 22/tcp\nufw allow 80/tcp comment 'my web'\n")

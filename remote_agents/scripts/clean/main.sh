@@ -58,6 +58,7 @@ clean() {
   remove_docker
   remove_network
   remove_firewall
+  remove_network_packages                    # after the firewall, whose removal needs nft
   remove_files
   restore_other_files
   reload_units

@@ -17,7 +17,6 @@ remove_network() {
     [ -z "$range" ] || live ip route delete unreachable "$range" metric 1000 2>/dev/null || :
   fi
   remove /var/lib/nexus-mesh
-  remove_network_packages
 }
 
 # $state/packages lists the packages that install-packages.sh was about to install.
