@@ -1,4 +1,4 @@
-"""The virtual machine joins a container node's cluster, with the kernel's WireGuard and netem.
+"""The virtual machine joins a container node's cluster, with the kernel's WireGuard, AppArmor and netem.
 
 QEMU lets the machine send nothing to the outside, so a pair of TUN devices links the two hosts through an SSH session.
 """
@@ -39,6 +39,20 @@ threading.Thread(target=send, daemon=True).start()
 while header := sys.stdin.buffer.read(4):
     os.write(device, header + sys.stdin.buffer.read(int.from_bytes(header[2:], "big") - 4))
 """
+# Grants what the profile of AppArmor 5 and Ubuntu 25.04 does. That profile itself needs a newer parser than Debian 12 has.
+_WG_PROFILE = """
+include <tunables/global>
+profile wg /usr/bin/wg flags=(attach_disconnected) {
+  include <abstractions/base>
+  /etc/{hosts,host.conf,gai.conf,nsswitch.conf,resolv.conf} r,
+  /etc/wireguard/{,**} rw,
+  /usr/bin/wg mr,
+  capability net_admin net_bind_service,
+  network netlink raw,
+  network inet,
+  network inet6,
+}
+"""
 _SERVER = {
     "command": ["busybox", "httpd", "-f", "-p", "8080", "-h", "/usr/bin"],
     "port": 8080,
@@ -68,6 +82,8 @@ def joined(fresh_lab: Lab, machine: VirtualMachine) -> Iterator[Lab]:
     lab = fresh_lab
     if machine.ssh("test -e /etc/nexus").returncode == 0:
         machine.inv_ok("destroy", "--cluster", vm.NAME, "--volumes", "--yes", timeout=LIMIT)
+    machine.run(vm.NAME, "apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq apparmor")
+    machine.run(vm.NAME, "apparmor_parser --replace", stdin=_WG_PROFILE)
     inventory = yaml.safe_load(lab.inventory.read_text())
     inventory |= {"network_range": LAB_RANGE, "hosts": {"m1": inventory["hosts"]["m1"]}}
     lab.inventory.write_text(yaml.safe_dump(inventory))
@@ -90,6 +106,14 @@ def test_machine_uses_the_kernel_module(joined: Lab, machine: VirtualMachine) ->
     assert MESH_DEVICE in machine.run(vm.NAME, "ip -o link show type wireguard")
     assert machine.run(vm.NAME, "pgrep -x wireguard-go", check=False) == ""
     assert joined.inv("plan", timeout=LIMIT).returncode == 0
+
+
+def test_mesh_starts_and_reloads_under_the_apparmor_profile_of_wg(joined: Lab, machine: VirtualMachine) -> None:
+    machine.run(vm.NAME, "systemctl reload nexus-mesh")
+    assert machine.run(vm.NAME, "journalctl --quiet --boot | grep 'DENIED.*profile=\"wg\"'", check=False) == ""
+    # The profile is enforced: wg cannot open the key itself.
+    assert "Permission denied" in machine.ssh(f"wg set {MESH_DEVICE} private-key /etc/nexus/secret-mesh-key").stderr
+    joined.eventually("m1", f"curl -fsS -m 10 -o /dev/null {instance(joined, 'on-vm').url('/curl')}", LIMIT)
 
 
 def test_instances_download_a_large_file_from_each_other_by_name(joined: Lab, machine: VirtualMachine) -> None:
