@@ -66,11 +66,12 @@ def provide(docker: Engine, name: str, node: str) -> None:
     docker.run("exec", compose.container_name(node), "docker", "tag", image, name)
 
 
-def _tag(name: str, *inputs: str) -> str:
+def recipe_tag(name: str, *inputs: str) -> str:
+    """Return the tag under which the image built from these inputs is cached."""
     return f"nexus-lab-base:{name}-{hashlib.sha256(repr(inputs).encode()).hexdigest()[:12]}"
 
 
-def _exists(docker: Engine, tag: str) -> bool:
+def image_exists(docker: Engine, tag: str) -> bool:
     return bool(docker.run("images", "--quiet", tag).strip())
 
 
@@ -90,8 +91,8 @@ def _debian(docker: Engine) -> str:
         apt.read_os_release()["VERSION_CODENAME"],
         "-",
     ]
-    tag = _tag("debian", *command)
-    if not _exists(docker, tag):
+    tag = recipe_tag("debian", *command)
+    if not image_exists(docker, tag):
         log("building the base image (once; about a minute)")
         if shutil.which("mmdebstrap") is None:
             apt.install_packages(["mmdebstrap"], log)
@@ -103,8 +104,8 @@ def _python(docker: Engine) -> str:
     base = _debian(docker)
     files = ROOT.glob("examples/**/requirements.txt")
     requirements = sorted({line for file in files for line in file.read_text().splitlines()})
-    tag = _tag("python", base, _PYTHON_STEPS, *requirements)
-    if _exists(docker, tag):
+    tag = recipe_tag("python", base, _PYTHON_STEPS, *requirements)
+    if image_exists(docker, tag):
         return tag
     version = docker.run("run", "--rm", base, "python", "--version").split()[1]
     # pip evaluates environment markers for its own interpreter, so it may omit what the image's Python needs.
