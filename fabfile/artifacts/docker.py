@@ -8,8 +8,8 @@ import shutil
 import subprocess
 import tempfile
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Any
 
@@ -23,6 +23,7 @@ _SHOW_OUTPUT_AFTER_SECONDS = 5.0  # faster builds print nothing
 _ERROR_TAIL_LINES = 20  # lines of output to show for a failed build
 # Followed by the secret's position. Values reach Docker's client in its environment, never in a file or an argument.
 _SECRET_VARIABLE = "BUILD_SECRET_"
+_RETAINED_IMAGES = 5  # per repository: the current and the rollback version, with room for failed deploys
 _DOCKER_HINT = "check that Docker is installed and running on this machine: docker info"
 
 
@@ -124,6 +125,33 @@ def inspect_all_images() -> list[Any]:
         return list(json.loads(_run_docker("image", "inspect", "--", *ids))) if ids else []
     except ValueError as error:
         raise NexusError("cannot parse the output of docker image inspect") from error
+
+
+def retain_image(image: str, name: str) -> None:
+    """Give an image a tag of its own, and remove the oldest tags of that repository. Raises NexusError.
+
+    The containerd store deletes an image when a newer build takes its last tag, but a new worker may need it for a rollback.
+    """
+    _run_docker("tag", "--", image, name)
+    newest_first = _run_docker("image", "ls", "--format", "{{.Repository}}:{{.Tag}}", name.rpartition(":")[0])
+    if old := set(newest_first.decode().split()[_RETAINED_IMAGES:]) - {name}:
+        with suppress(NexusError):  # a local container uses it
+            _run_docker("image", "rm", "--", *old)
+
+
+@contextmanager
+def temporary_tag(image: str, name: str) -> Iterator[str]:
+    """Tag an image that has another tag, and yield `name`. Raises NexusError."""
+    _run_docker("tag", "--", image, name)
+    try:
+        yield name
+    finally:
+        _run_docker("image", "rm", "--no-prune", "--", name)
+
+
+def push_image(name: str) -> str:
+    """Return the output of `docker push`. Raises NexusError."""
+    return _run_docker("push", "--", name).decode("utf-8", "replace")
 
 
 def save_image(image: str, file: Path) -> None:

@@ -1,8 +1,7 @@
-"""Stream a saved image to hosts, omitting the layers they already have.
+"""Read the output of `docker save`, and write archives for `docker load` that omit the layers a host already has.
 
-The output of `docker save` is split into layers. `docker load` looks up each layer in its store before it opens the
-layer's file, so the file of a known layer can be omitted (moby, image/tarexport/load.go, unchanged from 20.10 to 29).
-With the containerd image store, Docker requires every layer.
+An archive is an OCI image layout, whose specification allows a blob to be omitted if the receiver has it. The classic image
+store finds such a layer by the digest of its content, and the containerd store by the digest of its compressed blob.
 """
 
 from __future__ import annotations
@@ -12,96 +11,164 @@ import hashlib
 import io
 import json
 import posixpath
+import shutil
 import tarfile
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from threading import Lock
-from typing import IO
+from typing import IO, Any
 
 from ..common.errors import NexusError
 from ..config.model.image import LocalImage
 
+_MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json"
+_CONTENT_DIGEST = "containerd.io/uncompressed"  # the annotation in which BuildKit also records this
 _CHUNK_SIZE = 1 << 17
 _MAX_JSON_BYTES = 8 << 20  # for the manifest and the configuration, which are read into memory
-_GZIP_MAGIC = b"\x1f\x8b\x08"
+_COMPRESSIONS = {b"\x1f\x8b\x08": "+gzip", b"\x28\xb5\x2f": "+zstd"}  # by the first bytes of a blob
 _GZIP_LEVEL = 1  # the fastest level, which outruns most networks; higher levels gain little on most layers
 
 
+@dataclass(frozen=True, slots=True)
+class Layer:
+    """A layer of an image.
+
+    Attributes:
+        content: The digest of its uncompressed content.
+        digest: The digest of its blob. The blob's fields are empty for a layer in the classic store, which has no blobs.
+        size: The bytes of its blob.
+    """
+
+    content: str
+    digest: str = ""
+    size: int = 0
+    media_type: str = ""
+
+    @classmethod
+    def from_descriptor(cls, item: Any) -> Layer:
+        """Parse an entry of an archive's manifest. Raises LookupError, TypeError or ValueError if it is malformed."""
+        return cls(str(item["annotations"][_CONTENT_DIGEST]), str(item["digest"]), int(item["size"]), str(item["mediaType"]))
+
+    def descriptor(self) -> dict[str, object]:
+        """Return its entry in a manifest."""
+        blob = {"mediaType": self.media_type, "digest": self.digest or self.content, "size": self.size}
+        return {**blob, "annotations": {_CONTENT_DIGEST: self.content}}
+
+
+@dataclass(frozen=True, slots=True)
 class ImageArchive:
-    """The output of `docker save`. Each layer is compressed once, next to that file, and shared by all hosts.
+    """The upper layers of an image, as files that all hosts share.
 
     Attributes:
         config: The image's configuration, as JSON.
+        blobs: The last layers of the image in order, each with its file.
     """
 
-    def __init__(self, image: LocalImage, file: Path) -> None:
-        """Read the manifest in `file`. Raises NexusError if the file is not an archive of `image`."""
-        self.image, self._file, self._lock = image, file, Lock()
-        try:
-            with _LimitedFile(file) as limited, tarfile.open(fileobj=limited, mode="r:") as tar:
-                self.config, self._layers = self._read_manifest(tar)
-                for name in self._layers.values():  # an archive from a worker may be forged
-                    _open_member(tar, _resolve_member(tar, name))
-        except (tarfile.TarError, LookupError, ValueError, TypeError, AttributeError) as error:
-            raise NexusError(f"cannot read the output of docker save {image.local_name}: {error}") from error
-
-    def _read_manifest(self, tar: tarfile.TarFile) -> tuple[bytes, dict[str, str]]:
-        """Return the image's configuration and a mapping from each layer to its file in the archive."""
-        for item in json.loads(_read_member(tar, "manifest.json")):
-            config = _read_member(tar, item["Config"])
-            if tuple(json.loads(config)["rootfs"]["diff_ids"]) == self.image.layers:
-                return config, dict(zip(self.image.layers, item["Layers"], strict=True))
-        raise ValueError("the image's layers are missing")
+    image: LocalImage
+    config: bytes
+    blobs: tuple[tuple[Layer, Path], ...]
 
     def has_valid_layers(self) -> bool:
-        """Return whether the content of each layer matches its digest. The containerd image store saves it compressed."""
-        with suppress(tarfile.TarError, gzip.BadGzipFile, EOFError, zlib.error), tarfile.open(self._file, "r:") as tar:
-            for layer, name in self._layers.items():
-                reader, digest = _open_member(tar, _resolve_member(tar, name)), hashlib.sha256()
-                is_compressed = reader.read(len(_GZIP_MAGIC)) == _GZIP_MAGIC
-                reader.seek(0)
-                content = gzip.GzipFile(fileobj=reader, mode="rb") if is_compressed else reader
-                while chunk := content.read(_CHUNK_SIZE):
-                    digest.update(chunk)
-                if f"sha256:{digest.hexdigest()}" != layer:
-                    return False
-            return True
+        """Return whether the content of each layer matches its digest. This rejects layers compressed with zstd."""
+        with suppress(gzip.BadGzipFile, EOFError, zlib.error):
+            return all(_digest(gzip.GzipFile(file)) == layer.content for layer, file in self.blobs)
         return False
 
-    def upload_size(self, existing_layers: int) -> int:
-        """Return the bytes to upload to a host that already has the first `existing_layers` layers."""
-        return sum(self._compress_layer(layer).stat().st_size for layer in self._missing_layers(existing_layers))
+    def upload_size(self, existing: Sequence[Layer]) -> int:
+        """Return the bytes of the blobs that `stream` sends."""
+        return sum(layer.size for layer in dict(self._missing(existing)))
 
-    def stream(self, existing_layers: int) -> Iterator[bytes]:
-        """Yield a tar.gz for `docker load`, omitting the first `existing_layers` layers. It can be called repeatedly."""
-        layers = [_layer_file_name(layer) for layer in self.image.layers]
-        manifest = {"Config": "config.json", "RepoTags": [self.image.name], "Layers": layers}
-        yield _compressed_member("manifest.json", json.dumps([manifest]).encode())
-        yield _compressed_member("config.json", self.config)
-        for layer in self._missing_layers(existing_layers):
-            with self._compress_layer(layer).open("rb") as reader:
-                while chunk := reader.read(_CHUNK_SIZE):
-                    yield chunk
-        yield _gzip(bytes(2 * tarfile.BLOCKSIZE))
+    def manifest(self, existing: Sequence[Layer]) -> bytes:
+        """Return the manifest in `stream`. Its digest becomes the image's ID in the containerd store."""
+        layers = [layer.descriptor() for layer in (*existing, *(layer for layer, _ in self._missing(existing)))]
+        config = _descriptor("application/vnd.oci.image.config.v1+json", self.config)
+        return json.dumps({"schemaVersion": 2, "mediaType": _MANIFEST_TYPE, "config": config, "layers": layers}).encode()
 
-    def _missing_layers(self, existing_layers: int) -> list[str]:
-        return list(dict.fromkeys(self.image.layers[existing_layers:]))
+    def stream(self, existing: Sequence[Layer]) -> Iterator[bytes]:
+        """Yield a tar file for `docker load`.
 
-    def _compress_layer(self, layer: str) -> Path:
-        """Compress a layer as a separate gzip member. Concatenated members form a valid gzip stream."""
-        compressed = self._file.with_name(f"{_layer_file_name(layer)}.gz")
-        with self._lock:
-            if not compressed.exists():
-                temporary = compressed.with_suffix(".half")
-                with tarfile.open(self._file, "r:") as tar, gzip.open(temporary, "wb", compresslevel=_GZIP_LEVEL) as writer:
-                    member = _resolve_member(tar, self._layers[layer])
-                    writer.write(_tar_header(_layer_file_name(layer), member.size))
-                    _copy(_open_member(tar, member), writer)
-                    writer.write(bytes(-member.size % tarfile.BLOCKSIZE))
-                temporary.rename(compressed)
-        return compressed
+        Args:
+            existing: The first layers of the image as the host has them. They must include all that `blobs` lacks.
+        """
+        manifest, name = self.manifest(existing), self.image.name
+        entry = _descriptor(_MANIFEST_TYPE, manifest) | {"annotations": {"io.containerd.image.name": name}}
+        paths = [_blob_path(layer["digest"]) for layer in json.loads(manifest)["layers"]]
+        config_path = _blob_path(_digest(io.BytesIO(self.config)))
+        for path, content in {
+            "oci-layout": b'{"imageLayoutVersion": "1.0.0"}',
+            "index.json": json.dumps({"schemaVersion": 2, "manifests": [entry]}).encode(),
+            "manifest.json": json.dumps([{"Config": config_path, "RepoTags": [name], "Layers": paths}]).encode(),
+            _blob_path(entry["digest"]): manifest,
+            config_path: self.config,
+        }.items():
+            yield _tar_header(path, len(content)) + content + bytes(-len(content) % tarfile.BLOCKSIZE)
+        for layer, file in dict(self._missing(existing)).items():
+            yield _tar_header(_blob_path(layer.digest), layer.size)
+            with file.open("rb") as reader:
+                yield from iter(partial(reader.read, _CHUNK_SIZE), b"")
+            if padding := -layer.size % tarfile.BLOCKSIZE:
+                yield bytes(padding)
+        yield bytes(2 * tarfile.BLOCKSIZE)
+
+    def _missing(self, existing: Sequence[Layer]) -> Sequence[tuple[Layer, Path]]:
+        return self.blobs[len(existing) + len(self.blobs) - len(self.image.layers) :]
+
+
+# Writes all but a number of an image's first layers to an empty directory. Raises NexusError.
+Export = Callable[[int, Path], ImageArchive]
+
+
+def read_saved_image(image: LocalImage, file: Path, skip: int) -> ImageArchive:
+    """Extract all but the first `skip` layers from the output of `docker save`, next to `file`.
+
+    Raises:
+        NexusError: The file is not an archive of `image`.
+    """
+    try:
+        with _LimitedFile(file) as limited, tarfile.open(fileobj=limited, mode="r:") as tar:
+            config, names = _read_manifest(tar, image)
+            pairs = zip(image.layers[skip:], names[skip:], strict=True)
+            members = {content: _resolve_member(tar, name) for content, name in pairs}
+        blobs: dict[str, tuple[Layer, Path]] = {}
+        with tarfile.open(file, "r:") as tar:
+            for content, member in members.items():
+                with _open_member(tar, member) as reader:
+                    blobs[content] = describe_blob(content, _compress(reader, file.with_name(f"{file.name}.{len(blobs)}")))
+    except (tarfile.TarError, LookupError, ValueError, TypeError, AttributeError) as error:
+        raise NexusError(f"cannot read the output of docker save {image.local_name}: {error}") from error
+    return ImageArchive(image, config, tuple(blobs[content] for content in image.layers[skip:]))
+
+
+def describe_blob(content: str, file: Path) -> tuple[Layer, Path]:
+    """Return an entry of `ImageArchive.blobs` for the layer whose uncompressed digest is `content`."""
+    with file.open("rb") as reader:
+        media_type = f"application/vnd.oci.image.layer.v1.tar{_compression(reader)}"
+        return Layer(content, _digest(reader), file.stat().st_size, media_type), file
+
+
+def _read_manifest(tar: tarfile.TarFile, image: LocalImage) -> tuple[bytes, list[str]]:
+    """Return the image's configuration and the names of its layers' files."""
+    for item in json.loads(_read_member(tar, "manifest.json")):
+        config = _read_member(tar, item["Config"])
+        if tuple(json.loads(config)["rootfs"]["diff_ids"]) == image.layers:
+            return config, item["Layers"]
+    raise ValueError("the image's layers are missing")
+
+
+def _compress(reader: IO[bytes], file: Path) -> Path:
+    """Write a layer to `file`. The containerd store has already compressed it."""
+    with file.open("wb") if _compression(reader) else gzip.GzipFile(file, "wb", _GZIP_LEVEL, mtime=0) as writer:
+        shutil.copyfileobj(reader, writer, _CHUNK_SIZE)
+    return file
+
+
+def _compression(reader: IO[bytes]) -> str:
+    start = reader.read(3)
+    reader.seek(0)
+    return _COMPRESSIONS.get(start, "")
 
 
 class _LimitedFile(io.FileIO):
@@ -116,16 +183,20 @@ class _LimitedFile(io.FileIO):
         return super().read(size)
 
 
-def _layer_file_name(layer: str) -> str:
-    return f"{layer.removeprefix('sha256:')}.tar"
+def _digest(reader: io.IOBase | IO[bytes]) -> str:
+    digest = hashlib.sha256()
+    with reader:
+        while chunk := reader.read(_CHUNK_SIZE):
+            digest.update(chunk)
+    return f"sha256:{digest.hexdigest()}"
 
 
-def _compressed_member(name: str, content: bytes) -> bytes:
-    return _gzip(_tar_header(name, len(content)) + content + bytes(-len(content) % tarfile.BLOCKSIZE))
+def _descriptor(media_type: str, content: bytes) -> dict[str, Any]:
+    return {"mediaType": media_type, "digest": _digest(io.BytesIO(content)), "size": len(content)}
 
 
-def _gzip(content: bytes) -> bytes:
-    return gzip.compress(content, _GZIP_LEVEL, mtime=0)
+def _blob_path(digest: str) -> str:
+    return f"blobs/{digest.replace(':', '/')}"
 
 
 def _tar_header(name: str, size: int) -> bytes:
@@ -152,8 +223,3 @@ def _read_member(tar: tarfile.TarFile, name: str) -> bytes:
     if member.size > _MAX_JSON_BYTES:
         raise ValueError(f"{name!r} is too large")
     return _open_member(tar, member).read()
-
-
-def _copy(reader: IO[bytes], writer: gzip.GzipFile) -> None:
-    while chunk := reader.read(_CHUNK_SIZE):
-        writer.write(chunk)

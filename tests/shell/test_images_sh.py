@@ -19,7 +19,8 @@ for last; do :; done
 file=$HAS/$(printf %s "$last" | tr / +)
 case "$1 $2" in
   "info --format") echo "$STORE" ;;
-  "image ls") printf 'i1\\ni2\\ni1\\n' ;;
+  "image ls") printf 'i1\\n%s\\ni1\\n' "sha256:$(printf {} | sha256sum | cut -c-64)" ;;
+  "load --quiet") touch "$HAS/new:1"; cat "$HAS/../output" ;;
   "info ") [ ! -e "$HAS/../down" ] ;;
   "image inspect") [ "$4" != '{{.Id}}' ] || exec stat -c id-%i- "$file"
     [ "$3" != --format ] || { echo '["a","b"]'; exit 1; }; [ -e "$file" ] ;;
@@ -45,12 +46,22 @@ def run(shell: str, host: Path, *args: str, store: str = "[]") -> ScriptResult:
     return result
 
 
-def test_missing_images_store_type_and_layers_are_reported(shell: str, host: Path) -> None:
+def test_missing_images_and_layers_are_reported(shell: str, host: Path) -> None:
+    """The containerd store's blobs are only known from the recorded manifest of an image that still exists."""
     (host / "has/r.test+app:1").touch()
     assert run(shell, host, "missing", "r.test/app:1", "r.test/app:2").lines == ("missing r.test/app:2",)
-    driver_status = '[["driver-type","io.containerd.snapshotter.v1"]]'
-    assert run(shell, host, "missing", store=driver_status).lines == ("containerd yes",)
     assert run(shell, host, "layers").lines == ('["a","b"]',)
+    (host / "output").write_text("Loaded image: new:1")
+    run(shell, host, "load", "new:1", "{}")
+    run(shell, host, "load", "removed:1", '{"layers": []}')
+    assert run(shell, host, "layers", store='[["driver-type","io.containerd.snapshotter.v1"]]').lines == ("{}",)
+
+
+def test_image_that_was_not_unpacked_is_removed_although_docker_succeeds(shell: str, host: Path) -> None:
+    (host / "output").write_text("Loaded image: new:1\nError unpacking image new:1: no space left on device")
+    env = {"HAS": f"{host}/has", "LOG": f"{host}/log"}
+    result = call(shell, script_file("images", host, host / "bin"), host, "load", "new:1", "{}", env=env)
+    assert (result.code, "no space left" in result.err, list((host / "has").iterdir())) == (1, True, [])
 
 
 def test_registry_credentials_exist_only_during_their_pull(shell: str, host: Path) -> None:

@@ -22,10 +22,11 @@ from typing import IO
 
 from nexus_agents.protocol.source_manifest import parse_record, split_records
 
-from ...artifacts.image_archive import ImageArchive
+from ...artifacts.image_archive import Export, ImageArchive, read_saved_image
 from ...artifacts.source_store import DamagedObjectError, SourceStore
 from ...common.errors import HostError, parsing_host_data
-from ...config.model.image import WORKER_BUILD_TAG
+from ...common.scripts import load_python_script
+from ...config.model.image import WORKER_BUILD_TAG, LocalImage
 from ...ssh.errors import command_error
 from ...ssh.execute import CommandLimits
 from ...ssh.remote import Remote
@@ -39,38 +40,42 @@ _MIN_FREE_BYTES = 1 << 26
 _CHUNK_SIZE = 1 << 20
 
 
-def download_image(remote: Remote, name: str, build: str, directory: Path) -> ImageArchive:
-    """Download the image `name` into an empty directory. The result can only be loaded under that name.
+def remote_image(remote: Remote, name: str, build: str) -> tuple[LocalImage, Export]:
+    """Inspect the image `name`, and return it with a function that downloads it. It can only be loaded under that name.
 
     Args:
         build: The ID of the build. If it is that of a build on a worker, it says nothing about the content, and the host
             is trusted.
 
     Raises:
-        NexusError: The download failed, or the image does not match `build`.
+        NexusError: The host failed, or the image does not match `build`. The function raises it for the same reasons.
     """
-    host, file, is_verifiable = remote.host.name, directory / "saved.tar", WORKER_BUILD_TAG not in build
+    host, is_verifiable = remote.host.name, WORKER_BUILD_TAG not in build
     result = remote.run(["docker", "image", "inspect", "--", name], timeout=_INSPECT_TIMEOUT, repeat=True)
     if result.code:
         raise command_error(remote.host, result)
     with parsing_host_data(host, f"the image {name}"):
         [inspected] = json.loads(result.stdout)
         image = replace(parse_local_image(image_repository(name), inspected), name=name)
-        if not all(re.fullmatch(f"sha256:{_SHA256}", layer) for layer in image.layers):  # they become file names here
+        if not all(re.fullmatch(f"sha256:{_SHA256}", layer) for layer in image.layers):  # they become paths in an archive
             raise ValueError("invalid layer digest")
         if is_verifiable and not has_content_digest(parse_local_image(name, inspected), build):
             raise _mismatch(host)
-    argv = ["sh", "-c", 'docker save -- "$1" | gzip -1', "save", name]
-    with _download(remote, argv, (), directory) as reader, file.open("wb") as writer:
-        while chunk := reader.read(_CHUNK_SIZE):
-            _write(host, writer, directory, chunk)
-    with parsing_host_data(host, f"the image {name}"):
-        archive = ImageArchive(image, file)
-        if not archive.has_valid_layers():
-            raise _mismatch(host)
-        if is_verifiable:
-            archive.config = verified_image_config(archive.config, inspected)
-    return archive
+
+    def download(skip: int, directory: Path) -> ImageArchive:
+        file, omit = directory / "saved.tar", 'python3 -I -c "$2" "$3"' if skip else "cat"
+        script = f'docker save -- "$1" | {omit} | gzip -1'
+        argv = ["sh", "-c", script, "save", name, load_python_script("omit_layers"), str(skip)]
+        with _download(remote, argv, (), directory) as reader, file.open("wb") as writer:
+            while chunk := reader.read(_CHUNK_SIZE):
+                _write(host, writer, directory, chunk)
+        with parsing_host_data(host, f"the image {name}"):
+            archive = read_saved_image(image, file, skip)
+            if not archive.has_valid_layers():
+                raise _mismatch(host)
+            return replace(archive, config=verified_image_config(archive.config, inspected)) if is_verifiable else archive
+
+    return image, download
 
 
 def download_source(remote: Remote, store: SourceStore, source: SourceUpload) -> None:

@@ -6,13 +6,17 @@ import json
 import tempfile
 from base64 import b64encode
 from collections import deque
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cache, partial
 from itertools import chain
 from pathlib import Path
+from threading import Lock
 
 from ...artifacts import docker
 from ...artifacts.build_context import read_context
-from ...artifacts.image_archive import ImageArchive
+from ...artifacts.image_archive import Export, ImageArchive, Layer
+from ...artifacts.image_export import export_image
 from ...common.errors import HostError, NexusError, parsing_host_data
 from ...common.formatting import format_bytes, sanitize_line
 from ...common.scripts import load_shell_script
@@ -27,17 +31,14 @@ from ...ssh.execute import CommandLimits, CommandResult
 from ...ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
 from ...ssh.remote import Remote
 from ..progress import ProgressListener, run_with_progress
-from .downloads import download_image
-from .model import ImageAssets, assets_to_extract, count_shared_layers, image_repository
+from .downloads import remote_image
+from .model import ImageAssets, assets_to_extract, image_repository, shared_layers
 
 _DOCKER_TIMEOUT = 180.0  # seconds; a Docker daemon that has just started first reads its images
 _LOAD_LIMIT = CommandLimits(idle_timeout=7200, total_timeout=7200)  # `docker load` prints nothing until the upload ends
 _EXTRACT_LIMIT = CommandLimits(idle_timeout=1800, total_timeout=1800)  # a pull prints nothing until it ends
 _BUILD_LIMIT = CommandLimits(idle_timeout=3600, total_timeout=7200, max_output_bytes=0)
 _ERROR_TAIL_LINES = 20  # lines of output to show for a failed build
-# $1: the file that marks the image as managed by Nexus Ops, so that it can be pruned later
-_LOAD_SCRIPT = 'gzip -dc | docker load --quiet || exit 1; if [ -d "${1%/*/*}" ]; then mkdir -p "${1%/*}"; touch "$1"; fi'
-_MANAGED_IMAGES_DIRECTORY = "/var/lib/nexus-worker/images"
 
 
 def find_missing_images(
@@ -60,16 +61,12 @@ def upload_images(fleet: Fleet, images: ImagePlan, progress: ProgressListener) -
         with tempfile.TemporaryDirectory(prefix="nexus-image-") as directory:
             if item.build:
                 _build_on_worker(fleet[item.origin], item.name, item.build, Path(directory), progress)
-            if item.copies:
-                progress.wave(f"image {image_repository(item.name)} from {item.origin}", item.copies)
-                archive = download_image(fleet[item.origin], item.name, item.build_id, Path(directory))
-                upload_image(fleet, archive, item.copies, progress)
+        if item.copies:
+            progress.wave(f"image {image_repository(item.name)} from {item.origin}", item.copies)
+            upload_image(fleet, *remote_image(fleet[item.origin], item.name, item.build_id), item.copies, progress)
     for image, hosts in images.uploads:
         progress.wave(f"image {image.local_name}", hosts)
-        with tempfile.TemporaryDirectory(prefix="nexus-image-") as directory:
-            file = Path(directory) / "saved.tar"
-            docker.save_image(image.id, file)
-            upload_image(fleet, ImageArchive(image, file), hosts, progress)
+        upload_image(fleet, image, partial(export_image, image), hosts, progress)
 
 
 def _build_on_worker(remote: Remote, name: str, build: WorkerBuild, temporary: Path, progress: ProgressListener) -> None:
@@ -111,56 +108,76 @@ def _build_on_worker(remote: Remote, name: str, build: WorkerBuild, temporary: P
     progress.done(host, f"built {title}")
 
 
-def upload_image(fleet: Fleet, archive: ImageArchive, hosts: Iterable[str], progress: ProgressListener) -> None:
-    """Load an image on these hosts, sending only the layers that each lacks. Raises MultipleErrors if any host fails."""
-    image = archive.image
+def upload_image(fleet: Fleet, image: LocalImage, export: Export, hosts: Iterable[str], progress: ProgressListener) -> None:
+    """Load an image on these hosts, sending only the layers that each lacks.
 
-    def work(remote: Remote) -> str:
-        _run_images_script(remote, "start")
-        name, existing_layers = remote.host.name, _count_existing_layers(remote, image)
-        progress.step(
-            name,
-            f"uploading {format_bytes(archive.upload_size(existing_layers))}"
-            + (f", reusing {existing_layers} layers" if existing_layers else ""),
-        )
-        _load_image(remote, image, archive, existing_layers)
-        return f"{image.local_name} uploaded ({format_bytes(archive.upload_size(existing_layers))})"
+    Raises:
+        MultipleErrors: Some hosts failed.
+        NexusError: `export` failed.
+    """
+    remotes, lock = [fleet[host] for host in hosts], Lock()
+    found, _ = for_each_host(remotes, lambda remote: _find_existing_layers(remote, image))  # the upload reports any error
+    with tempfile.TemporaryDirectory(prefix="nexus-image-") as directory:
+        archive = cache(lambda skip: export(skip, Path(tempfile.mkdtemp(dir=directory))))
+        shared = archive(min(len(found.get(remote.host.name, ())) for remote in remotes))
 
-    run_with_progress([fleet[host] for host in hosts], work, progress, MAX_PARALLEL_UPLOADS)
+        def work(remote: Remote) -> str:
+            sent, existing = shared, found.get(remote.host.name, ())
+            result = _load_image(remote, sent, existing, progress)
+            # The host may have lost layers since it was queried, or its Docker may require all of them.
+            if result.code and existing and not (result.connection_lost or _is_disk_full(result)):
+                with lock:
+                    sent, existing = archive(0), ()
+                result = _load_image(remote, sent, existing, progress)
+            if result.code:
+                raise _upload_error(remote.host, image, result)
+            return f"{image.local_name} uploaded ({format_bytes(sent.upload_size(existing))})"
+
+        run_with_progress(remotes, work, progress, MAX_PARALLEL_UPLOADS)
 
 
-def _count_existing_layers(remote: Remote, image: LocalImage) -> int:
-    """Return how many of the image's layers do not need to be uploaded."""
-    if "containerd yes" in _run_images_script(remote, "missing"):
-        return 0
+def _find_existing_layers(remote: Remote, image: LocalImage) -> Sequence[Layer]:
+    """Return the first layers of the image as the host has them. Raises HostError."""
     with parsing_host_data(remote.host.name, "its list of images"):
-        return count_shared_layers(image.layers, [json.loads(line) or () for line in _run_images_script(remote, "layers")])
+        images = [
+            [*map(Layer.from_descriptor, item["layers"])] if isinstance(item, dict) else [*map(Layer, item or ())]
+            for item in map(json.loads, _run_images_script(remote, "layers"))
+        ]
+        return shared_layers(image.layers, images)
 
 
-def _load_image(remote: Remote, image: LocalImage, archive: ImageArchive, existing_layers: int) -> None:
-    """Load the image on the host. If a partial upload fails, send all layers: the shared ones may have been removed."""
-    file = f"{_MANAGED_IMAGES_DIRECTORY}/{image.name.replace('/', '+')}"
-    result = remote.run(
-        ["sh", "-c", _LOAD_SCRIPT, "load", file],
-        _RestartableStream(archive, existing_layers),
-        limit=_LOAD_LIMIT,
-        repeat=True,
-    )
-    if result.code and existing_layers and not result.connection_lost:
-        return _load_image(remote, image, archive, 0)
-    if result.code:
-        raise command_error(remote.host, result)
-    return None
+def _load_image(
+    remote: Remote, archive: ImageArchive, existing: Sequence[Layer], progress: ProgressListener
+) -> CommandResult:
+    reused = f", reusing {len(existing)} layers" if existing else ""
+    progress.step(remote.host.name, f"uploading {format_bytes(archive.upload_size(existing))}{reused}")
+    arguments = ["", "load", archive.image.name, archive.manifest(existing).decode()]
+    argv = ["sh", "-c", load_shell_script("images"), "images", *arguments]
+    return remote.run(argv, _RestartableStream(archive, existing), limit=_LOAD_LIMIT, repeat=True)
 
 
+def _is_disk_full(result: CommandResult) -> bool:
+    return "no space left on device" in result.stderr.lower()
+
+
+def _upload_error(host: Host, image: LocalImage, result: CommandResult) -> HostError:
+    if _is_disk_full(result):
+        hint = "no service was changed; free disk space on the host (docker system df), then run the command again"
+        return HostError(host.name, f"not enough disk space for the image {image.local_name}", hint)
+    error = command_error(host, result)
+    hint = error.hint or "no service was changed; run the command again"
+    return HostError(host.name, f"the upload of the image {image.local_name} failed: {error.reason}", hint)
+
+
+@dataclass(frozen=True, slots=True)
 class _RestartableStream:
     """An image stream that restarts on each iteration, so that the upload can be repeated after a lost connection."""
 
-    def __init__(self, archive: ImageArchive, existing_layers: int) -> None:
-        self._archive, self._existing_layers = archive, existing_layers
+    archive: ImageArchive
+    existing: Sequence[Layer]
 
     def __iter__(self) -> Iterator[bytes]:
-        return self._archive.stream(self._existing_layers)
+        return self.archive.stream(self.existing)
 
 
 def prune_images(remote: Remote, app: str, needed: Iterable[str]) -> list[str]:

@@ -11,12 +11,14 @@ import json
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from itertools import takewhile
 from types import MappingProxyType
 from typing import Any, Literal
 
 from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.spec import ServiceSpec
 
+from ...artifacts.image_archive import Layer
 from ...common.errors import RefusedError
 from ...common.refusals import Refusal
 from ...config.inventory.registries import has_local_image
@@ -281,20 +283,16 @@ def check_image_arch(image: LocalImage, service: Service, architectures: Collect
         )
 
 
-def count_shared_layers(layers: Sequence[str], images: Iterable[Sequence[str]]) -> int:
-    """Return how many of these layers, starting at the base, already exist on a host that has these images.
+def shared_layers(layers: Sequence[str], images: Iterable[Sequence[Layer]]) -> Sequence[Layer]:
+    """Return those of these layers, starting at the base, that already exist on a host that has these images.
 
     Docker identifies a layer together with all layers below it, so only a common prefix counts.
     """
-    longest = 0
-    for other in images:
-        shared = 0
-        for layer, other_layer in zip(layers, other, strict=False):
-            if layer != other_layer:
-                break
-            shared += 1
-        longest = max(longest, shared)
-    return longest
+    prefixes = (
+        [layer for layer, _ in takewhile(lambda pair: pair[0].content == pair[1], zip(image, layers, strict=False))]
+        for image in images
+    )
+    return max(prefixes, key=len, default=[])
 
 
 def with_images(services: Services, images: Mapping[str, str]) -> Services:

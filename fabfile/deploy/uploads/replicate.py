@@ -7,31 +7,29 @@ Each image or source comes from this machine if it has it, and otherwise from an
 from __future__ import annotations
 
 import os
-import tempfile
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from typing import Literal
 
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ...artifacts import docker
 from ...artifacts.binaries import cache_dir
-from ...artifacts.image_archive import ImageArchive
+from ...artifacts.image_export import export_image
 from ...artifacts.source_store import SourceStore
 from ...common.errors import HostError, MultipleErrors, NexusError
 from ...common.formatting import format_bytes
 from ...config.model.cluster import Host
-from ...config.model.image import WORKER_BUILD_TAG, LocalImage
+from ...config.model.image import LOCAL_IMAGE_REGISTRY, WORKER_BUILD_TAG, LocalImage
 from ...config.model.service import Published, Services
 from ...facts.model import Facts
 from ...ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet
 from ...ssh.remote import Remote
 from ..progress import ProgressListener, run_with_progress
-from .downloads import download_image, download_source
+from .downloads import download_source, remote_image
 from .images import find_missing_images, upload_image
 from .model import SourceUpload, has_content_digest, parse_local_image, sources_of
 from .replication_plan import (
@@ -120,7 +118,9 @@ def _find_present(
 
 def _find_local_images(artifacts: Iterable[Artifact]) -> dict[Artifact, LocalImage]:
     """Return the images that this machine's Docker still has, possibly without a tag."""
-    images, found = [a for a in artifacts if a.kind == "image" and WORKER_BUILD_TAG not in a.build], {}
+    # A manager supplies the names, which become tags on this machine.
+    managed = (a for a in artifacts if a.kind == "image" and a.name.startswith(f"{LOCAL_IMAGE_REGISTRY}/"))
+    images, found = [a for a in managed if WORKER_BUILD_TAG not in a.build], {}
     with suppress(NexusError):  # this machine may have no Docker
         for entry in docker.inspect_all_images() if images else ():
             with suppress(LookupError, TypeError, AttributeError):  # such as an image without layers
@@ -156,18 +156,17 @@ def _make_copy(fleet: Fleet, copy: Copy, progress: ProgressListener, lost: set[s
         lost: The hosts that have become unreachable. They are skipped, and this function adds to them.
     """
     pending, uploads, title = set(copy.targets), 0, copy.artifact.title
-    fetch = _fetch_image if copy.artifact.kind == "image" else _fetch_source
+    copy_to = _copy_image if copy.artifact.kind == "image" else _copy_source
     progress.wave(title, copy.targets)
     for origin in (*([None] if copy.is_local else []), *copy.origins):
         targets = [host for host in copy.targets if host in pending - lost]
         if not targets or uploads == _MAX_UPLOADS or origin in lost:
             continue
         try:
-            with fetch(fleet, copy, origin, progress) as upload:
-                uploads += 1
-                upload(targets)
+            copy_to(fleet, copy, origin, targets, progress)
             pending.difference_update(targets)
         except MultipleErrors as error:  # already reported for each target
+            uploads += 1
             failed = {e.host for e in error.errors if isinstance(e, HostError)}
             pending.difference_update(set(targets) - failed)
             lost.update(host for host in failed if fleet[host].is_disconnected)
@@ -179,29 +178,20 @@ def _make_copy(fleet: Fleet, copy: Copy, progress: ProgressListener, lost: set[s
     return pending
 
 
-@contextmanager
-def _fetch_image(
-    fleet: Fleet, copy: Copy, origin: str | None, progress: ProgressListener
-) -> Iterator[Callable[[Sequence[str]], None]]:
-    """Save the image from a host, or else from the local Docker, and yield a function that uploads it to hosts."""
+def _copy_image(fleet: Fleet, copy: Copy, origin: str | None, targets: Sequence[str], progress: ProgressListener) -> None:
+    """Upload the image from a host, or else from the local Docker."""
     artifact = copy.artifact
-    with tempfile.TemporaryDirectory(prefix="nexus-image-") as directory:
-        if origin:
-            progress.step(origin, f"downloading the {artifact.title}")
-            archive = download_image(fleet[origin], artifact.name, artifact.build, Path(directory))
-        elif image := _find_local_images([artifact]).get(artifact):
-            docker.save_image(image.id, Path(directory, "saved.tar"))
-            archive = ImageArchive(image, Path(directory, "saved.tar"))
-        else:
-            raise NexusError("it was removed from Docker")
-        yield partial(upload_image, fleet, archive, progress=progress)
+    if origin:
+        progress.step(origin, f"downloading the {artifact.title}")
+        upload_image(fleet, *remote_image(fleet[origin], artifact.name, artifact.build), targets, progress)
+    elif image := _find_local_images([artifact]).get(artifact):
+        upload_image(fleet, image, partial(export_image, image), targets, progress)
+    else:
+        raise NexusError("it was removed from Docker")
 
 
-@contextmanager
-def _fetch_source(
-    fleet: Fleet, copy: Copy, origin: str | None, progress: ProgressListener
-) -> Iterator[Callable[[Sequence[str]], None]]:
-    """Download the source from a host, if one is given, and yield a function that uploads it to hosts."""
+def _copy_source(fleet: Fleet, copy: Copy, origin: str | None, targets: Sequence[str], progress: ProgressListener) -> None:
+    """Download the source from a host, if one is given, and upload it."""
     artifact, store, need = copy.artifact, SourceStore(cache_dir(os.environ)), copy.needs[0]
     kind: Literal["source", "static"] = "static" if artifact.kind == "static" else "source"
     source = SourceUpload(need.service, artifact.name.partition("/")[2], kind=kind, variant=artifact.build, app=need.app)
@@ -213,4 +203,4 @@ def _fetch_source(
         if origin:
             progress.step(origin, f"downloading the {artifact.title}")
             download_source(fleet[origin], store, source)
-        yield lambda hosts: run_with_progress([fleet[host] for host in hosts], work, progress, MAX_PARALLEL_UPLOADS)
+        run_with_progress([fleet[host] for host in targets], work, progress, MAX_PARALLEL_UPLOADS)

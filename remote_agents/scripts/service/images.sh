@@ -1,10 +1,10 @@
 #!/bin/sh
 # Query, pull and prune the container images that deploys install on a host.
 #
-# usage: images.sh ROOT missing IMAGE…   print `missing IMAGE` for each missing image, and `containerd yes` if Docker uses
-#                                        the containerd image store
-#        images.sh ROOT start            start Docker if it is installed but not running
-#        images.sh ROOT layers           print one JSON list of layers per image, base layer first
+# usage: images.sh ROOT missing IMAGE…   print `missing IMAGE` for each missing image
+#        images.sh ROOT layers           print one line of JSON for each image whose layers an upload can reuse: the list of
+#                                        its layers, or with the containerd image store its manifest
+#        images.sh ROOT load IMAGE JSON  load the archive on stdin, whose manifest is JSON
 #        images.sh ROOT pull IMAGE KEY   pull the image if it is missing, with the credentials for registry KEY if a deploy
 #                                        installed them
 #        images.sh ROOT prune APP IMAGE… remove unneeded managed images and print `removed IMAGE` for each; the given images
@@ -18,9 +18,6 @@ export PATH
 
 missing() {
   for image; do docker image inspect "$image" >/dev/null 2>&1 || printf 'missing %s\n' "$image"; done
-  if docker info --format '{{json .DriverStatus}}' 2>/dev/null | grep -q io.containerd.snapshotter; then
-    echo "containerd yes"
-  fi
 }
 
 # An instance's unit starts Docker automatically, but the image is needed earlier. The next Docker command reports a failure.
@@ -28,10 +25,33 @@ start() {
   if [ -z "$root" ]; then systemctl start docker.service >/dev/null 2>&1 || :; fi
 }
 
+# The containerd store has no API for the blobs of an image. Its ID is the digest of its manifest, which `load` has recorded.
 layers() {
+  start
   ids=$(docker image ls --quiet --no-trunc | sort -u)
-  # shellcheck disable=SC2086 # one argument per ID; ignore an image that was just removed
-  if [ -n "$ids" ]; then docker image inspect --format '{{json .RootFS.Layers}}' $ids || :; fi
+  [ -n "$ids" ] || return 0
+  if docker info --format '{{json .DriverStatus}}' | grep -q io.containerd.snapshotter; then
+    find "$records_dir" -type f ! -empty -exec sha256sum {} + 2>/dev/null | while read -r digest file; do
+      case $ids in *"$digest"*) cat "$file" && echo ;; esac
+    done
+  else
+    # shellcheck disable=SC2086 # one argument per ID; ignore an image that was just removed
+    docker image inspect --format '{{json .RootFS.Layers}}' $ids || :
+  fi
+}
+
+# With the containerd store, Docker exits with 0 and keeps the name even if it cannot unpack the image.
+load() {
+  if output=$(docker load --quiet 2>&1) && [ "$output" = "${output#*Error unpacking}" ]; then
+    if [ -d "${records_dir%/*}" ]; then
+      mkdir -p "$records_dir"
+      printf %s "$2" >"$records_dir/$(printf %s "$1" | tr / +)"
+    fi
+  else
+    case $output in *"Error unpacking"*) docker image rm "$1" >/dev/null 2>&1 || : ;; esac
+    printf '%s\n' "$output" >&2
+    return 1
+  fi
 }
 
 # Use a temporary Docker configuration, so that the credentials are neither in an argument nor in the host's own settings.

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import http.client
+import os
 import subprocess
 import threading
+from pathlib import Path
 
 import pytest
 
+from fabfile.artifacts import docker
+from fabfile.artifacts.image_export import export_image
 from fabfile.chaos.runner.load import LoadTarget, fetch, make_tls_context
+from fabfile.deploy.uploads.model import parse_local_image
 from tests.e2e.support.built_images import create_context, image_id, index_pages
 from tests.e2e.support.cluster_state import WORKERS
 from tests.e2e.support.instances import instances
@@ -109,6 +114,44 @@ def test_no_asset_is_missing_during_rollout(pages_lab: Lab) -> None:
     assert {*browsers.pages} == {"one", "two"}
 
 
+def test_only_the_changed_layer_leaves_the_local_docker(pages_lab: Lab, tmp_path: Path) -> None:
+    image = parse_local_image("pages", docker.inspect_image("pages"))
+    archive = export_image(image, len(image.layers) - 1, tmp_path)
+    assert (len(archive.blobs), archive.has_valid_layers(), (tmp_path / "saved.tar").exists()) == (1, True, False)
+
+
+@pytest.mark.parametrize(
+    ("fault", "undo", "message"),
+    [
+        (
+            "mount -t tmpfs -o size=1m full /var/lib/docker/tmp",
+            "umount /var/lib/docker/tmp",
+            "not enough disk space for the image pages",
+        ),
+        (
+            "nft 'add table inet cut; add chain inet cut cut { type filter hook input priority 0; }; "
+            "add rule inet cut cut tcp dport 22 ct original bytes > 2000000 reject with tcp reset'",
+            "nft delete table inet cut",
+            "the upload of the image pages failed",
+        ),
+    ],
+    ids=["full", "interrupted"],
+)
+def test_failed_upload_leaves_the_old_version_serving(pages_lab: Lab, fault: str, undo: str, message: str) -> None:
+    lab, filler = pages_lab, pages_lab.inventory.parent / "pages/www/filler"
+    before = index_pages(lab, "pages")
+    write_version(lab, "large")
+    filler.write_bytes(os.urandom(8 << 20))
+    lab.run(WORKERS[0], fault)
+    try:
+        result = lab.inv("deploy", "--yes")
+    finally:
+        lab.run(WORKERS[0], undo)
+        filler.unlink()
+    assert (result.returncode, message in result.stderr) == (1, True), result.stderr
+    assert index_pages(lab, "pages") == before == {get("/")[1].decode().strip()}
+
+
 def test_worker_gets_only_a_verified_image_from_its_peers(pages_lab: Lab) -> None:
     """This machine no longer has the earlier version, and the first origin offers other content under its name."""
     lab, (forger, honest, target) = pages_lab, WORKERS
@@ -118,7 +161,7 @@ def test_worker_gets_only_a_verified_image_from_its_peers(pages_lab: Lab) -> Non
     name, genuine = lab.run(
         running.host, f"docker inspect -f '{{{{.Config.Image}}}} {{{{.Image}}}}' {running.container}"
     ).split()
-    subprocess.run(["docker", "image", "rm", "--force", "pages"], check=True)
+    subprocess.run(["docker", "image", "rm", "--force", genuine], check=True)
     write_version(lab, "forged")
     lab.deploy()
     lab.eventually(target, f"docker image rm {name}")

@@ -6,13 +6,16 @@ import gzip
 import hashlib
 import io
 import json
+import subprocess
+import sys
 import tarfile
 from pathlib import Path
 
 import pytest
 
-from fabfile.artifacts.image_archive import ImageArchive
+from fabfile.artifacts.image_archive import Layer, read_saved_image
 from fabfile.common.errors import NexusError
+from fabfile.common.scripts import load_python_script
 from fabfile.config.model.image import LocalImage
 
 LAYERS = [b"lowest" * 100, b"middle" * 300, b"lowest" * 100]
@@ -45,26 +48,33 @@ def write_saved_image(directory: Path, oci: bool) -> Path:
 @pytest.mark.parametrize("oci", [True, False])
 @pytest.mark.parametrize("layers_on_host", [0, 1, 2, 3])
 def test_stream_contains_only_layers_missing_on_host(oci: bool, layers_on_host: int, tmp_path: Path) -> None:
-    """The manifest still lists every layer, and the stream is reproducible."""
-    archive = ImageArchive(IMAGE, write_saved_image(tmp_path, oci))
-    stream = b"".join(archive.stream(layers_on_host))
-    assert b"".join(archive.stream(layers_on_host)) == stream
-    with tarfile.open(fileobj=io.BytesIO(gzip.decompress(stream))) as tar:
+    """The saved image comes from a host, which omits the layers that all receivers have."""
+    file, skip = write_saved_image(tmp_path, oci), min(layers_on_host, 2)
+    argv = [sys.executable, "-c", load_python_script("omit_layers"), str(skip)]
+    file.write_bytes(subprocess.run(argv, input=file.read_bytes(), capture_output=True, check=True).stdout)
+    assert (LAYERS[1] in file.read_bytes()) == (skip < 2)
+    archive = read_saved_image(IMAGE, file, skip)
+    existing = [Layer(digest, f"sha256:{n}", n, "type") for n, digest in enumerate(DIGESTS[:layers_on_host])]
+    with tarfile.open(fileobj=io.BytesIO(b"".join(archive.stream(existing))), mode="r:") as tar:
         members = {member.name: (tar.extractfile(member) or io.BytesIO()).read() for member in tar}
-    [item] = json.loads(members.pop("manifest.json"))
+    [item], [entry] = json.loads(members.pop("manifest.json")), json.loads(members.pop("index.json"))["manifests"]
     assert (item["RepoTags"], members.pop(item["Config"])) == (["nexus.invalid/app:1"], CONFIG)
-    assert members == dict(zip(item["Layers"][layers_on_host:], LAYERS[layers_on_host:], strict=True))
-    assert 0 <= archive.upload_size(layers_on_host) <= len(stream)
+    manifest = json.loads(members.pop(f"blobs/sha256/{entry['digest'][7:]}"))
+    assert [*map(Layer.from_descriptor, manifest["layers"])][:layers_on_host] == existing
+    del members["oci-layout"]
+    expected = dict(zip(item["Layers"][layers_on_host:], LAYERS[layers_on_host:], strict=True))
+    assert {name: gzip.decompress(blob) for name, blob in members.items()} == expected
+    assert archive.upload_size(existing) == sum(map(len, members.values()))
 
 
 def test_mismatched_or_unreadable_archive_is_refused(tmp_path: Path) -> None:
     """The saved archive must have the same layers as the image that was inspected."""
     other = LocalImage("app:1", "sha256:1", "nexus.invalid/app:1", "amd64", DIGESTS[:1])
     with pytest.raises(NexusError, match="docker save app:1: the image's layers are missing"):
-        ImageArchive(other, write_saved_image(tmp_path, oci=True))
+        read_saved_image(other, write_saved_image(tmp_path, oci=True), 0)
     (tmp_path / "saved.tar").write_bytes(b"not a tar")
     with pytest.raises(NexusError, match="cannot read"):
-        ImageArchive(IMAGE, tmp_path / "saved.tar")
+        read_saved_image(IMAGE, tmp_path / "saved.tar", 0)
 
 
 @pytest.mark.parametrize(
@@ -82,4 +92,4 @@ def test_forged_archive_is_refused_before_any_upload(name: str, kind: bytes, siz
     with tarfile.open(file, "a") as tar:
         tar.addfile(info, io.BytesIO(CONFIG.ljust(size)))
     with pytest.raises(NexusError, match="cannot read"):
-        ImageArchive(IMAGE, file)
+        read_saved_image(IMAGE, file, 0)

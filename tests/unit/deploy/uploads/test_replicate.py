@@ -25,7 +25,7 @@ from fabfile.config.model.versions import ServiceVersions
 from fabfile.deploy.plan.model import Supply
 from fabfile.deploy.progress_views import ConsoleProgress
 from fabfile.deploy.supply import supply_hosts
-from fabfile.deploy.uploads.downloads import download_image, download_source
+from fabfile.deploy.uploads.downloads import download_source, remote_image
 from fabfile.deploy.uploads.model import SourceUpload, parse_local_image
 from fabfile.deploy.uploads.replicate import plan_replication
 from fabfile.deploy.uploads.replication_plan import (
@@ -152,11 +152,12 @@ def download(tmp_path: Path, config: str = SAVED, layer: bytes = LAYER, headers:
             info = tarfile.TarInfo(name)
             info.size = len(content)
             tar.addfile(info, BytesIO(content))
-    archive = download_image(cast(Remote, host), IMAGE, IMAGE, tmp_path)
-    with tarfile.open(fileobj=BytesIO(b"".join(archive.stream(0)))) as tar:
+    _, export = remote_image(cast(Remote, host), IMAGE, IMAGE)
+    with tarfile.open(fileobj=BytesIO(b"".join(export(0, tmp_path).stream(())))) as tar:
         files = {member.name: cast(Any, tar.extractfile(member)).read() for member in tar}
-    assert json.loads(files["manifest.json"])[0]["RepoTags"] == [IMAGE]
-    return bytes(files["config.json"])
+    [item] = json.loads(files["manifest.json"])
+    assert item["RepoTags"] == [IMAGE]
+    return bytes(files[item["Config"]])
 
 
 @pytest.mark.parametrize("layer", [LAYER, gzip.compress(LAYER, mtime=0)], ids=["plain", "compressed"])

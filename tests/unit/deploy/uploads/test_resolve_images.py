@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 import re
 import tarfile
@@ -208,16 +209,18 @@ def test_upload_skips_shared_layers_and_falls_back_to_all(dockers: DockerPair) -
     (dockers.remote / "held").touch()
     (dockers.remote / "image.json").write_text('["sha256:aa", "sha256:cc"]\n')
     upload_images(dockers.fleet, images, NullProgress())
-    assert "save -- sha256:1" in log(dockers.local)
-    assert loaded(dockers) == ["manifest.json", "config.json", "bb.tar"]
+    assert "save -- sha256:1" in log(dockers.local)  # this Docker cannot push
+    assert f"tag -- sha256:1 {images.uploads[0][0].name}-amd64" in log(dockers.local)  # so that the next build retains it
+    assert loaded(dockers) == [b"upper"]
     (dockers.remote / "refuses").touch()
     upload_images(dockers.fleet, images, NullProgress())
-    assert loaded(dockers) == ["manifest.json", "config.json", "aa.tar", "bb.tar"]
+    assert loaded(dockers) == [b"lower", b"upper"]
 
 
-def loaded(dockers: DockerPair) -> list[str]:
+def loaded(dockers: DockerPair) -> list[bytes]:
     with tarfile.open(dockers.remote / "loaded.tar") as tar:
-        return tar.getnames()
+        files = [(tar.extractfile(member) or BytesIO()).read() for member in tar]
+    return [gzip.decompress(file) for file in files if not file.startswith((b"{", b"["))]
 
 
 def test_pull_always_pins_tag_to_one_digest(dockers: DockerPair, monkeypatch: pytest.MonkeyPatch) -> None:
