@@ -22,7 +22,8 @@ from fabfile.chaos.runner.load import LoadTarget
 from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import BinarySource, Cluster
 from fabfile.lab.compose import SPARE
-from tests.bench.change import django_site, peers, report
+from fabfile.workspace.hosts_file import load_hosts_file
+from tests.bench.change import django_site, image_step, peers, report
 from tests.bench.change.report import NEIGHBORS, NOMAD, NeighborResult, Run, SiteResult
 from tests.bench.harness import machine, tools
 from tests.bench.harness.measure import Progress, run
@@ -88,6 +89,9 @@ def measure(cluster: Cluster, runs: int, deploys: int, progress: Progress) -> li
                 progress(f"bench.change: {name}")
                 with deployer as deploy:
                     results[name] = SiteBench(_SITE, deploy, _target("site", port), uploaded).measure(runs, progress)
+            progress("bench.change: the image step")
+            own_cluster, _ = load_hosts_file(str(_WORK / "hosts.yml"), {"NEXUS_STATE": str(_WORK / "state")}, _WORK)
+            images = image_step.measure(own_cluster, host, _SITE, runs, uploaded, progress)
             progress(f"bench.change: {NEIGHBORS} other applications")
             neighbors = _measure_neighbors(services(f"v{deploys}", with_site=True))
             open_for = time.monotonic() - opened_at if websocket.echoes("open") else None
@@ -101,6 +105,7 @@ def measure(cluster: Cluster, runs: int, deploys: int, progress: Progress) -> li
         f"{head}\n{site}",
         report.site_table(results),
         report.goals(results, deploys, series, open_for, neighbors),
+        report.image_section(images),
         report.NOTES,
     ]
 

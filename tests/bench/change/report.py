@@ -25,6 +25,8 @@ NOTES = f"""\
 - Nexus Ops: `inv service.deploy` with `source`, behind its load balancer with TLS. After the switch, the command watches
   the new version for 5 s.
 - Finally, {NEIGHBORS} other applications with one service each are deployed, three at a time, while the site is under load.
+- The image is the lab node's plus the site. Only its transfer is timed, over open SSH connections: the deploy's upload step,
+  against `docker push` to a registry on this machine and `docker pull` through an SSH tunnel, as Kamal does.
 - Docker Compose: `up --build -d` with `DOCKER_HOST=ssh://…`, the packages in a cached layer, and no proxy. It stops the old
   container first and does not wait for the new one.
 - Nomad: `raw_exec` with one canary, `auto_promote` and `auto_revert`, tuned for speed, behind a Caddy that a template
@@ -79,6 +81,28 @@ class NeighborResult:
     alone: Sequence[float]
     beside: Sequence[float]
     responses: Sequence[Response]
+
+
+@dataclass(frozen=True, slots=True)
+class ImageResult:
+    """The (seconds, bytes) of each transfer of a one-line change to an image of `size` bytes."""
+
+    size: int
+    own: Sequence[tuple[float, int]]
+    registry: Sequence[tuple[float, int]]
+
+
+def image_section(result: ImageResult) -> str:
+    """Render the table and the goals of the image step."""
+    seconds, sizes = ([[run[field] for run in runs] for runs in (result.own, result.registry)] for field in (0, 1))
+    rows = [["transfer, s", *map(_spread, seconds)], ["uploaded, kB", *(f"{median(runs) / 1e3:,.0f}" for runs in sizes)]]
+    extra, ratio = (median(sizes[0]) - median(sizes[1])) / 1e6, median(seconds[0]) / median(seconds[1])
+    return (
+        table((f"one-line change to an image of {result.size / 1e6:.0f} MB", NEXUS, "docker-registry"), rows)
+        + "\n"
+        + goal_line("image change, MB uploaded beyond the registry's (at most 1)", 1, extra, more_is_better=False)
+        + goal_line("image change, time relative to the registry (at most 1.5)", 1.5, ratio, more_is_better=False)
+    )
 
 
 def failures(responses: Sequence[Response]) -> str:
