@@ -29,6 +29,7 @@ HOSTS = {"server": FIRST, "w1": SECOND}  # the name in hosts.yml -> the lab node
 PUBLISHED = "127.0.7.6"  # the load balancer, as this machine reaches it
 WEB, API = LoadTarget(PUBLISHED, ADDRESS[FIRST], port=80, tls=False), LoadTarget(PUBLISHED, "api.lab.test")
 TOKEN, BUILD_TOKEN = "runtime-7f3a9c", "build-4e1d8b"
+WITHOUT_DOCKER = "DOCKER_HOST=unix:///nonexistent"
 DOCKERFILE = """\
 FROM scratch
 COPY busybox /bin/busybox
@@ -172,6 +173,7 @@ def test_backup_to_the_other_host_restores(fresh_lab: Lab, operator: Operator) -
             {"source": "web-data", "target": "/data", "backup": {"every": "1d", "keep": "7d", "live": True}}
         ]
     operator.run("nexus deploy --yes")
+    assert page(API) == "one"  # the rollback outlasts a deploy
     operator.run("nexus volume.backup web-data --yes")
     in_container(fresh_lab, FIRST, "web", "echo damaged >/data/file")
     operator.run("nexus volume.restore web-data --yes")
@@ -179,14 +181,17 @@ def test_backup_to_the_other_host_restores(fresh_lab: Lab, operator: Operator) -
 
 
 def test_worker_builds_with_a_secret_and_stores_it_nowhere(fresh_lab: Lab, operator: Operator) -> None:
-    """The deploy installs buildx. containerd stores every layer unpacked, so a search of its files covers them."""
+    """The deploy installs buildx. containerd stores every layer unpacked, so a search of its files covers them.
+
+    The workers also build the other services. Those are new versions, which ends the rollback.
+    """
     operator.run("mkdir private; cp busybox private")
     operator.write("private/Dockerfile", SECRET_DOCKERFILE)
     with editing(operator, "services.yml") as project:
         build = {"context": "private", "secrets": ["BUILD_TOKEN"]}
         project["services"]["private"] = {"build": build, "port": 8080, "labels": {"host": "w1"}}
     operator.run("nexus secrets.set BUILD_TOKEN", BUILD_TOKEN)
-    assert BUILD_TOKEN not in operator.run("DOCKER_HOST=unix:///nonexistent nexus deploy --yes --verbose")
+    assert BUILD_TOKEN not in operator.run(f"{WITHOUT_DOCKER} nexus deploy --yes --verbose")
     checksum = hashlib.sha256(BUILD_TOKEN.encode()).hexdigest()
     assert in_container(fresh_lab, SECOND, "private", "cat /checksum").startswith(checksum)
     search = "grep -rlsF -D skip -f - /var/lib /var/log /var/tmp /etc /home /root /run /tmp"
@@ -214,9 +219,9 @@ def test_needrestart_defers_the_units_and_no_request_fails(fresh_lab: Lab, opera
 def test_reboot(fresh_lab: Lab, operator: Operator) -> None:
     operator.run("nexus host.reboot all --allow-downtime --yes")
     wait_healthy(operator)
-    assert (page(WEB), page(API)) == ("two", "one")
+    assert (page(WEB), page(API)) == ("two", "two")
     assert in_container(fresh_lab, FIRST, "web", "cat /data/file") == "saved"
-    operator.run("nexus plan && nexus verify")
+    operator.run(f"{WITHOUT_DOCKER} nexus plan && nexus verify")
 
 
 def test_destroy_leaves_ufw_and_name_resolution_working(fresh_lab: Lab, operator: Operator) -> None:
