@@ -63,9 +63,7 @@ def remote_image(remote: Remote, name: str, build: str) -> tuple[LocalImage, Exp
             raise _mismatch(host)
 
     def download(skip: int, directory: Path) -> ImageArchive:
-        file, omit = directory / "saved.tar", 'python3 -I -c "$2" "$3"' if skip else "cat"
-        script = f'docker save -- "$1" | {omit} | gzip -1'
-        argv = ["sh", "-c", script, "save", name, load_python_script("omit_layers"), str(skip)]
+        file, argv = directory / "saved.tar", ["python3", "-I", "-c", load_python_script("save_image"), name, str(skip)]
         with _download(remote, argv, (), directory) as reader, file.open("wb") as writer:
             while chunk := reader.read(_CHUNK_SIZE):
                 _write(host, writer, directory, chunk)

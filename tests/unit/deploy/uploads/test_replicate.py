@@ -76,7 +76,7 @@ class LocalHost(SourceHost):
         (root / "docker").chmod(0o755)
 
     def run(self, argv: list[str], stdin: Iterable[bytes] = (), *_: Any, **options: Any) -> CommandResult:
-        if argv[0] == "python3":
+        if argv[0] == "python3" and IMAGE not in argv:
             return super().run(argv, stdin, **options)
         argv, env = [f"{self.root}{a}" if a.startswith("/var/") else a for a in argv], {"PATH": f"{self.root}:/usr/bin:/bin"}
         result = subprocess.run(argv, input=b"".join(stdin), env=env, capture_output=True, check=False)
