@@ -144,13 +144,18 @@ def _remove(directory: Path, version: Path) -> None:
 
 
 def _make_world_readable(directory: Path) -> None:
-    """Make the files readable by any user that the instance may run as. Only the execute permission is preserved."""
+    """Make the files readable by any user that the instance may run as. Only the execute permission is preserved.
+
+    Special files are removed: an image's device node would give access to that device on the host.
+    """
     directory.chmod(0o755)
     for root, directories, names in os.walk(directory):
         for path in (Path(root, name) for name in (*directories, *names)):
             mode = path.lstat().st_mode
-            if not stat.S_ISLNK(mode):
+            if stat.S_ISDIR(mode) or stat.S_ISREG(mode):
                 path.chmod(0o755 if stat.S_ISDIR(mode) or mode & 0o111 else 0o644)
+            elif not stat.S_ISLNK(mode):
+                path.unlink()
 
 
 def _list_files(directory: Path) -> dict[str, Path]:

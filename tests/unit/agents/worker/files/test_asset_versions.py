@@ -66,6 +66,12 @@ def store(tmp_path: Path) -> AssetStore:
 
 
 @pytest.mark.linux
+def test_special_files_of_an_image_are_removed(store: AssetStore) -> None:
+    asset_versions.import_version(store.directory, "a", "sha256:a", lambda path: os.mkfifo(path / "pipe"), lambda _: False)
+    assert not list(store.directory.rglob("pipe"))
+
+
+@pytest.mark.linux
 def test_each_version_has_files_of_all_versions(store: AssetStore) -> None:
     """Files of later versions are added to the existing directory, because it is mounted."""
     store.add_version("a", app_1_js="old", css__app_1_js="old")
