@@ -24,7 +24,7 @@ from .project_paths import ProjectPaths, scan_file
 
 _HINT = "see build in services.yml"
 _BUILDKIT_SYNTAX = re.compile(
-    r"(ONBUILD\s+)?(RUN\s+--|(COPY|ADD)\s+(--\S+\s+)*--(?!from=|chown=)|(RUN|COPY|ADD)\s.*<<-?[\"']?[a-z_])"
+    r"(ONBUILD\s+)?(RUN\s+--|(COPY|ADD)\s+(--\S+\s+)*--(?!from=|chown=)|(RUN|COPY|ADD)\s.*<<-?\s*[\"'\\]?[a-z_])"
     r"|FROM\s.*\$\{?(TARGET|BUILD)(PLATFORM|OS|ARCH|VARIANT)\b|FROM\s+--platform=\S*\$"
     r"|ARG\s.*\b((TARGET|BUILD)(PLATFORM|OS|VARIANT)|BUILDARCH)\b"  # `build_options` sets only TARGETARCH
     r"|(?!RUN|CMD|ENTRYPOINT|HEALTHCHECK).*\$\{\w+[#%/]",  # pattern substitution by the builder, not by a shell

@@ -83,6 +83,8 @@ def test_digest_covers_content_modes_and_settings_but_not_times(tmp_path: Path) 
         ("COPY --from=a --chmod=755 c d", True),
         ("RUN --mount=type=cache,target=/c make", True),
         ("RUN <<EOF", True),
+        ("RUN cat << EOF", True),
+        ("COPY <<\\EOF /a", True),
         ("FROM --platform=$BUILDPLATFORM golang", True),
         ("FROM base-${TARGETARCH}", True),
         ("ARG TARGETARCH", False),
