@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import tempfile
@@ -16,7 +17,7 @@ from typing import IO, Any
 from ..common.errors import NexusError
 from ..common.formatting import Reporter, sanitize_line
 from ..common.redaction import Redactor
-from ..config.model.image import ImageBuild, docker_arch, host_arch
+from ..config.model.image import ImageBuild, LocalImage, docker_arch, host_arch
 from .build_context import needs_buildkit
 
 _SHOW_OUTPUT_AFTER_SECONDS = 5.0  # faster builds print nothing
@@ -24,6 +25,7 @@ _ERROR_TAIL_LINES = 20  # lines of output to show for a failed build
 # Followed by the secret's position. Values reach Docker's client in its environment, never in a file or an argument.
 _SECRET_VARIABLE = "BUILD_SECRET_"
 _RETAINED_IMAGES = 5  # per repository: the current and the rollback version, with room for failed deploys
+_COLOR = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")  # and the other control sequences that progress bars use
 _DOCKER_HINT = "check that Docker is installed and running on this machine: docker info"
 
 
@@ -65,7 +67,7 @@ def build_options(build: ImageBuild, arch: str) -> list[str]:
 
 def printable_line(line: str, secrets: Mapping[str, str]) -> str:
     """Return a line of a build's output without control characters, and with each secret replaced by its ID."""
-    return sanitize_line(Redactor({value: name for name, value in secrets.items()}).redact_text(line) if secrets else line)
+    return sanitize_line(Redactor({value: name for name, value in secrets.items()}).redact_known(_COLOR.sub("", line)))
 
 
 def _run_build(argv: Sequence[str], tag: str, env: Mapping[str, str], secrets: Mapping[str, str], report: Reporter) -> None:
@@ -127,13 +129,14 @@ def inspect_all_images() -> list[Any]:
         raise NexusError("cannot parse the output of docker image inspect") from error
 
 
-def retain_image(image: str, name: str) -> None:
-    """Give an image a tag of its own, and remove the oldest tags of that repository. Raises NexusError.
+def retain_image(image: LocalImage) -> None:
+    """Give an image a tag of its own, and remove the oldest tags of its repository and architecture. Raises NexusError.
 
     The containerd store deletes an image when a newer build takes its last tag, but a new worker may need it for a rollback.
     """
-    _run_docker("tag", "--", image, name)
-    newest_first = _run_docker("image", "ls", "--format", "{{.Repository}}:{{.Tag}}", name.rpartition(":")[0])
+    name, pattern = f"{image.name}-{image.arch}", f"{image.name.rpartition(':')[0]}:*-{image.arch}"
+    _run_docker("tag", "--", image.id, name)
+    newest_first = _run_docker("image", "ls", "--format", "{{.Repository}}:{{.Tag}}", pattern)
     if old := set(newest_first.decode().split()[_RETAINED_IMAGES:]) - {name}:
         with suppress(NexusError):  # a local container uses it
             _run_docker("image", "rm", "--", *old)

@@ -36,7 +36,7 @@ def export_image(image: LocalImage, skip: int, directory: Path) -> ImageArchive:
 
     A daemon that cannot reach this machine's loopback interface, such as Docker Desktop's, has to save the whole image.
     """
-    docker.retain_image(image.id, f"{image.name}-{image.arch}")
+    docker.retain_image(image)
     if sys.platform == "linux":
         with suppress(NexusError, LookupError):
             return _push(image, skip, directory)
@@ -109,7 +109,9 @@ class _Handler(BaseHTTPRequestHandler):
         self._respond(HTTPStatus.ACCEPTED, {"Location": self._start_upload(), "Range": "0-0"})
 
     def do_PATCH(self) -> None:
-        size = self._append_body(self.server.uploads[self.path]).stat().st_size
+        # Without an entry, a concurrent request cannot complete the upload while it is being written.
+        file = self.server.uploads[self.path] = self._append_body(self.server.uploads.pop(self.path))
+        size = file.stat().st_size
         self._respond(HTTPStatus.ACCEPTED, {"Location": self.path, "Range": f"0-{max(size - 1, 0)}"})
 
     def do_PUT(self) -> None:
@@ -132,7 +134,8 @@ class _Handler(BaseHTTPRequestHandler):
         with file.open("ab") as writer:
             for size in self._body_sizes():
                 for offset in range(0, size, _CHUNK_SIZE):
-                    writer.write(self.rfile.read(min(size - offset, _CHUNK_SIZE)))
+                    if not writer.write(self.rfile.read(min(size - offset, _CHUNK_SIZE))):
+                        raise EOFError
         return file
 
     def _body_sizes(self) -> Iterator[int]:

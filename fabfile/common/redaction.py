@@ -32,12 +32,16 @@ class Redactor:
         forms = {form: name for value, name in secrets.items() for form in _encoded_forms(value)}
         self._forms = sorted(forms.items(), key=lambda pair: -len(pair[0]))
 
-    def redact_text(self, text: str) -> str:
-        """Replace known secrets with their labels, and mask anything else that looks like a secret."""
+    def redact_known(self, text: str) -> str:
+        """Replace known secrets with their labels."""
         for form, name in self._forms:
             if form in text:
                 text = text.replace(form, f"<{name}>")
-        text = _URL_PASSWORD.sub(r"\1<hidden>\3", _PEM_PRIVATE_KEY.sub("<private key>", text))
+        return text
+
+    def redact_text(self, text: str) -> str:
+        """Replace known secrets with their labels, and mask anything else that looks like a secret."""
+        text = _URL_PASSWORD.sub(r"\1<hidden>\3", _PEM_PRIVATE_KEY.sub("<private key>", self.redact_known(text)))
         return _SECRET_OPTION.sub(_mask_match, _SECRET_ASSIGNMENT.sub(_mask_match, text))
 
     def redact_json(self, value: Any) -> Any:
