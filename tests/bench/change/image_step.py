@@ -71,9 +71,9 @@ def measure(
                 progress(f"  image step: {own[-1][0]:.2f} s; registry: {peer[-1][0]:.2f} s")
             return ImageResult(int(docker.inspect_image(_REPOSITORY)["Size"]), own[1:], peer[1:])
         finally:
-            listed = "docker images --format '{{.Repository}}:{{.Tag}}' | grep " + _REPOSITORY
-            subprocess.run(f"{listed} | xargs -r docker rmi", shell=True, capture_output=True, check=False)  # noqa: S602
-            run_on_node(host.name, f"{listed} | xargs -r docker rmi")
+            remove = f"docker images | awk '/{_REPOSITORY}/ {{print $3}}' | sort -u | xargs -r docker rmi --force"
+            subprocess.run(["sh", "-c", remove], capture_output=True, check=False)
+            run_on_node(host.name, f"{remove} || true")
 
 
 @contextmanager
