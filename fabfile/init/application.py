@@ -14,31 +14,26 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from nexus_agents.protocol.spec import PortProtocol
-
 from ..common.errors import InputError
 from ..common.secret_detection import has_private_name
-from ..config.services.keys.image import database_data_directory
-from ..config.services.keys.secrets import all_secret_names, decode_secret
+from ..config.services.keys.secrets import all_secret_names
 from ..config.services.parser import parse_services
-from ..config.services.private_names import looks_private
 from ..config.yaml.document import parse_yaml
-from ..config.yaml.file_reader import describe_read_error, null_reader
-from ..config.yaml.interpolation import InterpolationError, Interpolator
+from ..config.yaml.file_reader import null_reader
 from ..config.yaml.variables import DOTENV_FILE, VariableResolver
-from ..importers.convert import convert_drafts, read_drafts
+from ..importers.convert import convert_drafts
 from ..importers.files import open_project_files
 from ..importers.formats.compose_merge import BASE_FILE_NAMES
 from ..importers.formats.procfile import read_procfile
 from ..importers.model import LOOPBACK_ONLY, ProjectDraft, ServiceDraft, as_mapping
-from ..importers.ports import read_nginx_domains
-from ..importers.values import as_list, try_interpolate
-from ..importers.writer import list_required_variables, render_services_file, render_value, secret_names
-from .dockerfiles import MANIFESTS, copied_paths, generate_dockerfile, is_http_port, parse_dockerfile
-from .model import Application, to_name
+from ..importers.writer import list_required_variables, render_services_file, render_value
+from ..workspace.services_file import SERVICES_FILE
+from .compose import builds_image, read_compose_project
+from .dockerfiles import MANIFESTS, copied_paths, generate_dockerfile, parse_dockerfile
+from .model import ANY_DOMAIN, Application, to_name
+from .repository import Repository
+from .secrets import collect_secrets, secret_files
 
-SERVICES_FILE = "services.yml"
-ANY_DOMAIN = "*"
 _DEFAULT_PORT = 8080
 _SITE_DIRECTORIES = ("dist", "_site", "build", "public", "site")
 # The package, the page that is only an input of its build, and the build's output directory.
@@ -58,15 +53,6 @@ _PRIVATE_SUFFIX = re.compile(
 _PROJECT_FILES = ("hosts.yml", SERVICES_FILE)  # editing them must not create a new version of the application
 _ENV_FILES = (DOTENV_FILE, ".env.local")
 _PACKAGES = (".venv", "venv", "node_modules")
-_WEB_NAMES = ("nginx", "proxy", "frontend", "web", "app")  # the outermost layer first
-# Variables whose value only the application itself must know, unlike the key of an external service.
-_SIGNING_KEYS = ("SECRET_KEY", "DJANGO_SECRET_KEY", "SECRET_KEY_BASE", "SESSION_SECRET")
-_DATABASE_PASSWORD = re.compile(r"(POSTGRES|MYSQL|MARIADB|MONGO_INITDB)(_ROOT)?_PASSWORD")
-# Data stores, brokers, mail catchers and debuggers. Compose files publish them for development, often without a password.
-_DEVELOPMENT_PORTS = (1025, 1433, 3306, 5005, 5432, 5672, 6379, 8025, 9092, 9200, 9229, 9230, 11211, 15672, 27017)
-_DATABASE_CONSOLE = re.compile(
-    r"(.*/)?(adminer|phpmyadmin|pgadmin4|pgweb|mongo-express|redis-commander|redisinsight)([:@].*)?"
-)
 # Debug modes of Flask and Django. Their error pages show source code and settings, and Flask's has a Python console.
 _DEBUG_MODE = re.compile(r"""(?m)^DEBUG\s*=\s*True|^[^#\n]*(\.run\(.*debug\s*=\s*True|FLASK_DEBUG[=: '"]+(1|[Tt]rue))""")
 _DEBUG_MODE_FILES = ("*.py", "*/app.py", "*/settings.py", "Dockerfile", "Procfile")
@@ -94,6 +80,8 @@ class _Detector:
         self._names = sorted(os.listdir(directory))
         self._files = open_project_files(directory)
         self._lookup = VariableResolver(environment, self._files.read)
+        self._repository = Repository(directory, environment)
+        self._read, self._domains_of = self._repository.read, self._repository.domains_of
         self._app = Application("")
         self._generated: list[str] = []  # the secrets for which app.json requests a random value
 
@@ -136,27 +124,17 @@ class _Detector:
         origin = f" from {app.found}" if app.found else ""
         title = f"Generated{origin} by nexus init. `nexus service.keys` lists all settings."
         app.files[SERVICES_FILE] = "\n".join(render_services_file(project, app.found, title).lines) + "\n"
-        self._collect_secrets(project)
+        app.random_secrets += self._generated
+        collect_secrets(self._repository, project, app)
         self._summarize(project)
         if any(note.kind == "decide" and note.key != "domain" for note in result.notes):
             app.notes.append(f"review the comments in {SERVICES_FILE}: they list the differences from {app.found}")
         return app
 
-    def _read(self, name: str) -> str:
-        try:
-            return self._files.read(name).decode("utf-8-sig", "replace")
-        except FileNotFoundError:
-            return ""
-        except OSError as error:
-            raise InputError([f"{name}: {describe_read_error(error)}"], "fix it, then run this command again") from None
-
-    def _domains_of(self, keys: Mapping[str, object]) -> list[str]:
-        return [str(try_interpolate(name, self._lookup)) for name in as_list(keys.get("domain"))]
-
     def _detect(self) -> tuple[str, ProjectDraft]:
         for name in BASE_FILE_NAMES:
             if name in self._names:
-                return name, self._compose(name)
+                return name, read_compose_project(self._repository, name, self._domain, self._app)
         if "Procfile" in self._names and not parse_dockerfile(self._read("Dockerfile")).command:
             return "Procfile", self._procfile()
         if "Dockerfile" in self._names:
@@ -175,51 +153,6 @@ class _Detector:
 
     def _single(self, name: str, **keys: object) -> ProjectDraft:
         return ProjectDraft([ServiceDraft(name, {**keys, "domain": self._domain})])
-
-    def _compose(self, name: str) -> ProjectDraft:
-        project = read_drafts({name: self._read(name)}, self._files, self._lookup)
-        for other in self._names:
-            if other != name and re.fullmatch(r"(docker-)?compose[.-].+\.ya?ml", other):
-                command = f"inv service.import {name},{other} --output {SERVICES_FILE} --yes"
-                self._app.notes.append(f"{other} was not read; to include it: {command}")
-        for draft in project.services:
-            _unpublish_development_ports(draft)
-        if routed := [
-            draft for draft in project.services if "domain" in draft.keys and not self._is_local_tool(draft, project)
-        ]:
-            self._replace_domain(routed)
-        elif web := _find_web_service(project, include_private=self._domain != ANY_DOMAIN):
-            draft, port = web
-            draft.listen_port = port
-            names, with_tls = read_nginx_domains(draft, self._files.read)
-            draft.keys["domain"] = names if names and self._domain == ANY_DOMAIN else self._domain
-            if with_tls and port != 443:
-                self._app.steps.append(
-                    f"Remove TLS and redirects to HTTPS from {', '.join(with_tls)}: the load balancer does both"
-                )
-        return project
-
-    def _is_local_tool(self, draft: ServiceDraft, project: ProjectDraft) -> bool:
-        """Return whether a service has only private names, and is not clearly the application. It must not become public."""
-        if not all(map(looks_private, self._domains_of(draft.keys))):
-            return False
-        if _DATABASE_CONSOLE.fullmatch(str(draft.keys.get("image", ""))):
-            return True
-        others = [other for other in project.services if other is not draft and not _is_database(other)]
-        if not others or draft.name in _WEB_NAMES:
-            return False
-        sites = [other for other in others if "domain" in other.keys or any(port.public for port in other.exposed_ports)]
-        return not _builds_image(draft) or any(_web_rank(site) <= _web_rank(draft) for site in sites)
-
-    def _replace_domain(self, routed: list[ServiceDraft]) -> None:
-        """Replace the main domain of a proxy's configuration if --domain names another, or if it works only locally."""
-        names = [name for draft in routed for name in self._domains_of(draft.keys)]
-        if self._domain in names or (self._domain == ANY_DOMAIN and not all(n.endswith("localhost") for n in names)):
-            return
-        old = min(routed, key=_web_rank).keys["domain"]
-        for route in (route for draft in routed for route in (draft.keys, *draft.keys.get("routes", ()))):
-            if route.get("domain") == old:
-                route["domain"] = self._domain
 
     def _dockerfile(self) -> ProjectDraft:
         stage = parse_dockerfile(self._read("Dockerfile"))
@@ -309,11 +242,11 @@ class _Detector:
                 self._app.ignore[".nexusignore"] = (*(f"/{name}" for name in _PROJECT_FILES), *_ENV_FILES, *_PACKAGES)
             build = draft.keys.get("build")
             options = {"context": build} if isinstance(build, str) else as_mapping(build)
-            if _builds_image(draft) and _is_project_root(options.get("context", ".")):
+            if builds_image(draft) and _is_project_root(options.get("context", ".")):
                 dockerfiles.append(str(options.get("dockerfile", "Dockerfile")))
         if dockerfiles:
             compose = [name for name in BASE_FILE_NAMES if name in self._names]  # it can contain passwords
-            self._exclude_from_images(dockerfiles, [".git", *_ENV_FILES, *compose, *_secret_files(project).values()])
+            self._exclude_from_images(dockerfiles, [".git", *_ENV_FILES, *compose, *secret_files(project).values()])
 
     def _exclude_from_images(self, dockerfiles: list[str], private: list[str]) -> None:
         """Exclude the private paths from the build context, except those that a COPY or a `!` pattern names."""
@@ -332,29 +265,6 @@ class _Detector:
             for name in private
             if name in needed and os.path.lexists(self._directory / name)
         ]
-
-    def _collect_secrets(self, project: ProjectDraft) -> None:
-        internal = {
-            name
-            for draft in project.services
-            for variable, name in draft.keys.get("secrets", {}).items()
-            if variable in _SIGNING_KEYS or (_is_database(draft) and _DATABASE_PASSWORD.fullmatch(variable))
-        }
-        for name in secret_names(project):
-            if value := self._secret_value(project, name):
-                self._app.secrets[name] = value
-            elif name in internal or name in self._generated:
-                self._app.random_secrets.append(name)
-            else:
-                self._app.missing_secrets.append(name)
-
-    def _secret_value(self, project: ProjectDraft, name: str) -> str:
-        """Return the value that the secret has in the project, or an empty string if it has no valid one."""
-        with suppress(OSError, ValueError, InterpolationError):
-            if path := _secret_files(project).get(name):
-                return decode_secret(self._files.read(path))
-            return decode_secret(Interpolator(self._lookup).interpolate(project.secret_values.get(name, "")).encode())
-        return ""
 
     def _files_with_debug_mode(self) -> list[str]:
         texts = dict(self._app.files)
@@ -385,16 +295,6 @@ class _Detector:
             app.notes.append(f"no web service was found; to serve one, set its port and domain: {domain} in {SERVICES_FILE}")
 
 
-def _unpublish_development_ports(draft: ServiceDraft) -> None:
-    is_console = _DATABASE_CONSOLE.fullmatch(str(draft.keys.get("image", "")))
-    for n, port in enumerate(draft.exposed_ports):
-        if port.public and (is_console or (port.container in _DEVELOPMENT_PORTS and port.host not in (80, 443))):
-            draft.exposed_ports[n] = port.unpublished()
-            draft.note_decision(
-                "ports", f"{port.container} is now reachable only within the cluster; publish opens it again"
-            )
-
-
 def _file_names(path: Path) -> list[str]:
     return [file.name for file in (path.rglob("*") if path.is_dir() else [path])]
 
@@ -407,15 +307,6 @@ def _is_within(path: str, parent: str) -> bool:
     return Path(path.lstrip("/")).is_relative_to(parent)
 
 
-def _secret_files(project: ProjectDraft) -> dict[str, str]:
-    """Return the secrets' files that are in the project directory, by name.
-
-    services.yml does not show where a value came from, so a downloaded project could otherwise take any local file.
-    """
-    paths = {name: posixpath.normpath(path) for name, path in project.secret_paths.items()}
-    return {name: path for name, path in paths.items() if re.fullmatch(r"\.?\w[\w ./@+-]*", path)}
-
-
 def _volume_entries(paths: Iterable[str]) -> list[str]:
     """Give each path its own volume, even if their shortened names are equal."""
     volumes: dict[str, str] = {}
@@ -425,42 +316,3 @@ def _volume_entries(paths: Iterable[str]) -> list[str]:
             name += f"-{len(volumes) + 1}"
         volumes[name] = path
     return [f"{name}:{path}" for name, path in volumes.items()]
-
-
-def _builds_image(draft: ServiceDraft) -> bool:
-    return (
-        "build" in draft.keys and not isinstance(draft.keys["build"], list) and not {"static", "command"} & draft.keys.keys()
-    )
-
-
-def _is_database(draft: ServiceDraft) -> bool:
-    return bool(database_data_directory(str(draft.keys.get("image", ""))))
-
-
-def _web_rank(draft: ServiceDraft) -> tuple[int, bool]:
-    """Sort the application before tools such as a database's web interface."""
-    return (*_WEB_NAMES, draft.name).index(draft.name), not _builds_image(draft)
-
-
-def _find_web_service(project: ProjectDraft, *, include_private: bool) -> tuple[ServiceDraft, int] | None:
-    """Return the service and container port that visitors most likely use.
-
-    Args:
-        include_private: Also consider the application's ports that were unpublished or limited to one address.
-    """
-    candidates = [
-        (draft, port)
-        for draft in project.services
-        if not (_is_database(draft) or draft.is_disabled or {"schedule", "domain"} & draft.keys.keys())
-        for port in draft.exposed_ports
-        if port.protocol == PortProtocol.TCP
-        if port.public
-        or (include_private and (draft.name in _WEB_NAMES or _builds_image(draft) or len(project.services) == 1))
-        if port.host == 443 or is_http_port(port.host or 0) or is_http_port(port.container) or draft.name == "web"
-    ]
-    if not candidates:
-        return None
-    draft, port = min(
-        candidates, key=lambda c: (c[1].host != 80, c[1].host != 443, _web_rank(c[0]), not is_http_port(c[1].container))
-    )
-    return draft, port.container

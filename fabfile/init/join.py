@@ -21,8 +21,7 @@ from ..importers.writer import render_application_keys
 from ..ssh.fleet import Fleet
 from ..state.discovery import discover_cluster
 from ..workspace.services_file import SERVICES_FILE, load_application
-from .application import ANY_DOMAIN
-from .model import Application, Request
+from .model import ANY_DOMAIN, Application, Request
 
 
 def find_cluster(request: Request, servers: Cluster, env: Mapping[str, str]) -> Cluster:

@@ -19,6 +19,7 @@ from ..config.yaml import validators
 from ..facts.model import Facts
 from ..ssh.settings import parse_jump_host
 
+ANY_DOMAIN = "*"
 _USAGE_HINT = "for example: inv init root@203.0.113.10 --domain app.example.org"
 
 

@@ -30,9 +30,9 @@ from ..workspace.services_file import load_application
 from ..workspace.state import StateDirectory
 from ..workspace.vault.service_secrets import load_service_secrets, set_secret
 from . import inventory, join
-from .application import ANY_DOMAIN, describe_application
+from .application import describe_application
 from .files import plan_ignore_files, writing
-from .model import Application, FileChange, Proposal, Request
+from .model import ANY_DOMAIN, Application, FileChange, Proposal, Request
 
 # The usual hints of these refusals name `trust`, which needs a hosts.yml.
 _TRUST_HINTS = {

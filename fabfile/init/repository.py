@@ -1,0 +1,77 @@
+"""Read the repository that `init` inspects."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
+
+from ..common.errors import InputError
+from ..config.yaml.file_reader import describe_read_error
+from ..config.yaml.variables import VariableResolver
+from ..importers.files import open_project_files
+from ..importers.values import as_list, try_interpolate
+
+_SOURCE_FILE = re.compile(r".*\.(py|[cm]?[jt]s|[jt]sx|rb|go|php|prisma)|(database|storage|cable)\.yml")
+_NOT_DEPLOYED_CODE = re.compile(
+    r"\..*|node_modules|venv|env|site-packages|vendor|dist|build|public|static|assets|docs?|examples?|__tests__|tests?|spec|e2e"
+    r"|(tests?|conftest|development)\.\w+|test_.*|.*[._](test|spec|min)\.\w+"
+)
+_MAX_SOURCE_FILES, _MAX_SOURCE_BYTES = 5000, 200_000  # a larger file is generated
+
+
+class Repository:
+    """The files in a project directory. Links that leave the project are not followed.
+
+    Attributes:
+        names: The sorted entries of the directory itself.
+        lookup: The variables of the operator's environment and of `.env`.
+    """
+
+    def __init__(self, directory: Path, environment: Mapping[str, str]) -> None:
+        self.directory, self.environment = directory, environment
+        self.names = sorted(os.listdir(directory))
+        self.files = open_project_files(directory)
+        self.lookup = VariableResolver(environment, self.files.read)
+
+    def read(self, name: str) -> str:
+        """Return a file's text, or an empty string if it is missing. Raises InputError if it is unreadable."""
+        try:
+            return self.files.read(name).decode("utf-8-sig", "replace")
+        except (FileNotFoundError, NotADirectoryError):
+            return ""
+        except OSError as error:
+            raise InputError([f"{name}: {describe_read_error(error)}"], "fix it, then run this command again") from None
+
+    def has(self, name: str) -> bool:
+        """Return whether a file exists."""
+        return os.path.isfile(self.directory / name)
+
+    @cached_property
+    def sources(self) -> Mapping[str, str]:
+        """The application's own code by path, nearest to the top first, without comment lines, tests and packages."""
+        texts: dict[str, str] = {}
+        for name in sorted(self._source_names(), key=lambda name: (name.count("/"), name))[:_MAX_SOURCE_FILES]:
+            with suppress(InputError, OSError):  # an unreadable file is no reason to refuse the project
+                if (self.directory / name).stat().st_size <= _MAX_SOURCE_BYTES:
+                    texts[name] = re.sub(r"(?m)^[ \t]*(#|//|\*).*", "", self.read(name))
+        return texts
+
+    def _source_names(self) -> Iterator[str]:
+        for parent, directories, names in os.walk(self.directory):
+            directories[:] = [name for name in directories if not _NOT_DEPLOYED_CODE.fullmatch(name)]
+            for name in names:
+                if _SOURCE_FILE.fullmatch(name) and not _NOT_DEPLOYED_CODE.fullmatch(name):
+                    yield Path(parent, name).relative_to(self.directory).as_posix()
+
+    def search(self, pattern: str) -> Iterator[tuple[str, re.Match[str]]]:
+        """Yield each match of a multiline regular expression in `sources`, with the path of its file."""
+        compiled = re.compile(pattern, re.MULTILINE)
+        return ((name, match) for name, text in self.sources.items() for match in compiled.finditer(text))
+
+    def domains_of(self, keys: Mapping[str, object]) -> list[str]:
+        """Return the domains of a service or a route, with their variables substituted."""
+        return [str(try_interpolate(name, self.lookup)) for name in as_list(keys.get("domain"))]
