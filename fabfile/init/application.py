@@ -22,6 +22,7 @@ from ..config.yaml.document import parse_yaml
 from ..config.yaml.file_reader import null_reader
 from ..config.yaml.variables import DOTENV_FILE, VariableResolver
 from ..importers.convert import convert_drafts
+from ..importers.dockerfile import copied_paths, parse_dockerfile
 from ..importers.files import open_project_files
 from ..importers.formats.compose_merge import BASE_FILE_NAMES
 from ..importers.formats.procfile import read_procfile
@@ -29,7 +30,7 @@ from ..importers.model import LOOPBACK_ONLY, ProjectDraft, ServiceDraft, as_mapp
 from ..importers.writer import list_required_variables, render_services_file, render_value
 from ..workspace.services_file import SERVICES_FILE
 from .compose import builds_image, read_compose_project
-from .dockerfiles import MANIFESTS, copied_paths, generate_dockerfile, parse_dockerfile
+from .dockerfiles import MANIFESTS, generate_dockerfile
 from .model import ANY_DOMAIN, Application, to_name
 from .repository import Repository
 from .secrets import collect_secrets, secret_files

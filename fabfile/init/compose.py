@@ -9,10 +9,10 @@ from nexus_agents.protocol.spec import PortProtocol
 from ..config.services.keys.image import database_data_directory
 from ..config.services.private_names import looks_private
 from ..importers.convert import read_drafts
+from ..importers.dockerfile import is_http_port
 from ..importers.model import ProjectDraft, ServiceDraft
 from ..importers.ports import read_nginx_domains
 from ..workspace.services_file import SERVICES_FILE
-from .dockerfiles import is_http_port
 from .model import ANY_DOMAIN, Application
 from .repository import Repository
 

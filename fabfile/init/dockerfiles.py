@@ -1,4 +1,4 @@
-"""Read a project's Dockerfile, or generate one for its Procfile.
+"""Generate a Dockerfile for a project's Procfile.
 
 Packages that were installed on the operator's machine may be for another system or architecture. An image is built for the
 hosts' platform, and also contains the runtime.
@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection
-from dataclasses import dataclass, replace
 
 from ..common.errors import InputError
 
@@ -30,70 +29,6 @@ _NODE_INSTALLS = {
     "yarn.lock": "corepack enable && yarn install --frozen-lockfile",
     "package-lock.json": "npm ci",
 }
-_WEB_SERVER_IMAGE = re.compile(r"(.*/)?((nginx|httpd|caddy)([:@].*)?|(php|wordpress):.*apache.*)")
-
-
-@dataclass(frozen=True, slots=True)
-class Stage:
-    """What a Dockerfile declares for a build stage. `ports` are TCP ports, and `command` joins ENTRYPOINT and CMD."""
-
-    base: str = ""
-    ports: tuple[int, ...] = ()
-    volumes: tuple[str, ...] = ()
-    command: str = ""
-
-    @property
-    def http_port(self) -> int | None:
-        """The port that most likely serves HTTP, or None if nothing indicates one."""
-        if self.ports:
-            return min(self.ports, key=lambda port: not is_http_port(port))
-        if match := re.search(r"""(?:--port[=\s"',]+|0\.0\.0\.0:)([1-9][0-9]{1,3})\b""", self.command):
-            return int(match[1])
-        return 80 if _WEB_SERVER_IMAGE.fullmatch(self.base) else None
-
-
-def is_http_port(port: int) -> bool:
-    """Return whether web applications commonly use the port."""
-    return port in (80, 2368, 4200, 4321, 5173, 5678, 8501, 8888) or any(
-        first <= port < first + count for first, count in ((3000, 10), (4000, 10), (5000, 10), (8000, 100))
-    )
-
-
-def _instructions(text: str) -> list[str]:
-    """Return one line per instruction, without comments and the content of here-documents."""
-    text = re.sub(r"\\[ \t]*\r?\n", " ", re.sub(r"(?m)^\s*#.*\n", "", text))
-    return re.sub(r"""(?ms)<<-?["']?(\w+)\b.*?^\t*\1\r?$""", "", text).splitlines()
-
-
-def copied_paths(text: str) -> list[str]:
-    """Return the paths that a Dockerfile's COPY and ADD instructions take from the build context."""
-    copies = (line for line in _instructions(text) if re.match(r"(?i)\s*(COPY|ADD)\s(?!.*--from)", line))
-    return [word.rstrip("*") for line in copies for word in re.findall(r'[^\s",\[\]]+', line)[1:-1] if word[:2] != "--"]
-
-
-def parse_dockerfile(text: str) -> Stage:
-    """Return the last stage, including what it inherits from earlier ones. The base image is not inspected."""
-    stages: dict[str, Stage] = {}
-    variables: dict[str, str] = {}
-    name, stage = "", Stage()
-    for line in _instructions(text):
-        line = re.sub(r"\$\{?(\w+)(?::-([^}]*))?\}?", lambda match: variables.get(match[1], match[2] or match[0]), line)
-        instruction, *words = line.split() or [""]
-        rest = " ".join(words)
-        match instruction.upper():
-            case "FROM" if words := [word.lower() for word in words if not word.startswith("--")]:
-                stages[name] = stage
-                name, stage = words[-1] if len(words) > 1 else "", stages.get(words[0], Stage(words[0]))
-            case "ARG" | "ENV":
-                variables.update(re.findall(r"""(\w+)[= ]["']?([^\s"']+)""", rest))
-            case "EXPOSE":
-                ports = [int(port[1]) for word in words if (port := re.fullmatch(r'"?([0-9]{1,5})(/tcp)?"?', word))]
-                stage = replace(stage, ports=(*stage.ports, *ports))
-            case "VOLUME":
-                stage = replace(stage, volumes=(*stage.volumes, *re.findall(r'(?<![^\s"])/[^\s",\]]+', rest)))
-            case "CMD" | "ENTRYPOINT":
-                stage = replace(stage, command=f"{stage.command} {rest}")
-    return stage
 
 
 def generate_dockerfile(names: Collection[str], read: Callable[[str], str]) -> str | None:

@@ -12,9 +12,9 @@ import yaml
 
 from fabfile.artifacts.dockerignore import is_excluded
 from fabfile.common.errors import InputError
+from fabfile.importers.dockerfile import parse_dockerfile
 from fabfile.importers.model import LOOPBACK_ONLY
 from fabfile.init.application import describe_application
-from fabfile.init.dockerfiles import parse_dockerfile
 from fabfile.init.files import plan_ignore_files, writing
 from fabfile.init.model import Application
 

@@ -1,0 +1,89 @@
+"""Read what a Dockerfile declares about its image."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from dataclasses import dataclass, replace
+
+_WEB_SERVER_IMAGE = re.compile(r"(.*/)?((nginx|httpd|caddy)([:@].*)?|(php|wordpress):.*apache.*)")
+
+
+@dataclass(frozen=True, slots=True)
+class Stage:
+    """What a Dockerfile declares for a build stage. A string is empty if the stage does not set it.
+
+    Attributes:
+        ports: The exposed TCP ports.
+        command: The text of ENTRYPOINT and CMD, joined.
+        entrypoint: The text after ENTRYPOINT, which is a JSON list or a command line.
+    """
+
+    base: str = ""
+    ports: tuple[int, ...] = ()
+    volumes: tuple[str, ...] = ()
+    command: str = ""
+    workdir: str = ""
+    user: str = ""
+    entrypoint: str = ""
+
+    @property
+    def http_port(self) -> int | None:
+        """The port that most likely serves HTTP, or None if nothing indicates one."""
+        if self.ports:
+            return min(self.ports, key=lambda port: not is_http_port(port))
+        if match := re.search(r"""(?:--port[=\s"',]+|0\.0\.0\.0:)([1-9][0-9]{1,3})\b""", self.command):
+            return int(match[1])
+        return 80 if _WEB_SERVER_IMAGE.fullmatch(self.base) else None
+
+
+def is_http_port(port: int) -> bool:
+    """Return whether web applications commonly use the port."""
+    return port in (80, 2368, 4200, 4321, 5173, 5678, 8501, 8888) or any(
+        first <= port < first + count for first, count in ((3000, 10), (4000, 10), (5000, 10), (8000, 100))
+    )
+
+
+def _instructions(text: str) -> list[str]:
+    """Return one line per instruction, without comments and the content of here-documents."""
+    text = re.sub(r"\\[ \t]*\r?\n", " ", re.sub(r"(?m)^\s*#.*\n", "", text))
+    return re.sub(r"""(?ms)<<-?["']?(\w+)\b.*?^\t*\1\r?$""", "", text).splitlines()
+
+
+def copied_paths(text: str) -> list[str]:
+    """Return the paths that a Dockerfile's COPY and ADD instructions take from the build context."""
+    copies = (line for line in _instructions(text) if re.match(r"(?i)\s*(COPY|ADD)\s(?!.*--from)", line))
+    return [word.rstrip("*") for line in copies for word in re.findall(r'[^\s",\[\]]+', line)[1:-1] if word[:2] != "--"]
+
+
+def parse_dockerfile(text: str, target: str = "") -> Stage:
+    """Return the stage `target` or the last one, including what it inherits. The base image is not inspected."""
+    stages: dict[str, Stage] = {}
+    variables: dict[str, str] = {}
+    name, stage = "", Stage()
+    for line in _instructions(text):
+        line = re.sub(r"\$\{?(\w+)(?::-([^}]*))?\}?", lambda match: variables.get(match[1], match[2] or match[0]), line)
+        instruction, *words = line.split() or [""]
+        rest = " ".join(words)
+        match instruction.upper():
+            case "FROM" if words := [word.lower() for word in words if not word.startswith("--")]:
+                if name and name == target.lower():
+                    break
+                stages[name] = stage
+                name, stage = words[-1] if len(words) > 1 else "", stages.get(words[0], Stage(words[0]))
+            case "ARG" | "ENV":
+                variables.update(re.findall(r"""(\w+)[= ]["']?([^\s"']+)""", rest))
+            case "EXPOSE":
+                ports = [int(port[1]) for word in words if (port := re.fullmatch(r'"?([0-9]{1,5})(/tcp)?"?', word))]
+                stage = replace(stage, ports=(*stage.ports, *ports))
+            case "VOLUME":
+                stage = replace(stage, volumes=(*stage.volumes, *re.findall(r'(?<![^\s"])/[^\s",\]]+', rest)))
+            case "CMD":
+                stage = replace(stage, command=f"{stage.command} {rest}")
+            case "ENTRYPOINT":
+                stage = replace(stage, command=f"{stage.command} {rest}", entrypoint="" if rest == "[]" else rest)
+            case "WORKDIR":
+                stage = replace(stage, workdir=posixpath.normpath(posixpath.join(stage.workdir or "/", rest.strip("\"'"))))
+            case "USER":
+                stage = replace(stage, user=rest.strip("\"'"))
+    return stage
