@@ -1,12 +1,15 @@
-"""Convert image build settings."""
+"""Convert image build settings, and apply what the Dockerfile declares."""
 
 from __future__ import annotations
 
 import posixpath
 from collections.abc import Mapping
+from pathlib import PurePosixPath
 from typing import Any
 
-from .model import SUPPORTS_IMAGE_BUILDS, ServiceDraft
+from .checks import set_image_check
+from .dockerfile import Stage, parse_dockerfile
+from .model import SUPPORTS_IMAGE_BUILDS, ProjectFiles, ServiceDraft, as_mapping
 from .secrets import is_secret
 
 _BUILD_DEFAULTS = (("context", "."), ("dockerfile", "Dockerfile"))
@@ -42,6 +45,35 @@ def is_build_context(draft: ServiceDraft, path: str) -> bool:
     build = draft.keys.get("build", "")
     context = build.get("context", ".") if isinstance(build, Mapping) else build
     return bool(build) and posixpath.normpath(str(context)) == posixpath.normpath(path)
+
+
+def read_stage(build: Any, project_files: ProjectFiles) -> Stage:
+    """Return the stage that a `build` value selects. It is empty if there is no build or no readable Dockerfile."""
+    settings = {"context": build} if isinstance(build, str) else as_mapping(build)
+    path = posixpath.join(str(settings.get("context") or "."), str(settings.get("dockerfile") or "Dockerfile"))
+    try:
+        text = project_files.read(posixpath.normpath(path)).decode("utf-8-sig", "replace") if settings else ""
+    except OSError:
+        return Stage()
+    return parse_dockerfile(text, str(settings.get("target") or ""))
+
+
+def apply_dockerfile(draft: ServiceDraft, project_files: ProjectFiles) -> None:
+    """Use the image's HEALTHCHECK unless the service has a check, and add a step if the image lacks mounted code."""
+    if not draft.builds_image or not (stage := read_stage(draft.keys["build"], project_files)).base:
+        return
+    command = [*draft.keys.get("entrypoint", ()), *draft.keys.get("args", ())]
+    # A worker that shares the web server's image would fail its check. Docker only reports that; the cluster restarts it.
+    is_worker = command and not (draft.exposed_ports or draft.listen_port or {"port", "domain"} & draft.keys.keys())
+    if not is_worker and not {"check", "schedule"} & draft.keys.keys():
+        set_image_check(draft, stage.healthcheck, {})
+    for target in map(posixpath.normpath, draft.code_mounts):
+        uses = [*(command or [stage.command]), str(draft.keys.get("working_dir", stage.workdir))]
+        is_needed = not stage.code_paths or any(target in text for text in uses)
+        if is_needed and not any(PurePosixPath(path).is_relative_to(target) for path in stage.code_paths):
+            draft.steps.append(
+                f"Add `COPY . {target}` to the Dockerfile: the code was mounted there, and is not in the image"
+            )
 
 
 def _build_args_without_secrets(draft: ServiceDraft, args: Mapping[str, Any], key: str) -> dict[str, str]:

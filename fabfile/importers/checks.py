@@ -6,9 +6,11 @@ could not reach a port that listens only on 127.0.0.1.
 
 from __future__ import annotations
 
+import json
 import math
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 from voluptuous import Invalid
@@ -16,6 +18,7 @@ from voluptuous import Invalid
 from ..common.formatting import quote_value
 from ..config.yaml.validators import duration_validator
 from .model import ServiceDraft
+from .values import escape_interpolation
 
 DOCKER_CHECK_DEFAULTS: Mapping[str, float] = {"interval": 30, "timeout": 30, "start_period": 0, "retries": 3}
 _LIMITS = {"interval": (1, 3600), "timeout": (0.1, 300), "start_period": (0, 3600)}  # of services.yml, in seconds
@@ -48,6 +51,23 @@ def set_docker_check(draft: ServiceDraft, argv: Sequence[str], settings: Mapping
     draft.keys["check"] = check
     if (match := _LOCAL_PORT.search(" ".join(argv))) and 0 < (port := int(match[1] or 80)) < 65536:
         draft.checked_port = port
+
+
+def set_image_check(draft: ServiceDraft, instruction: str, overrides: Mapping[str, Any]) -> bool:
+    """Set `check` from the text after a Dockerfile's HEALTHCHECK, and return whether that has a command.
+
+    Args:
+        overrides: Settings as for `set_docker_check`, which take precedence over the instruction's options.
+    """
+    if not (match := re.fullmatch(r"(?i)((?:--\S+\s+)*)CMD\s*(.+)", instruction)):
+        return False
+    argv = ["sh", "-c", match[2]]
+    with suppress(ValueError):
+        argv = [str(word) for word in json.loads(match[2])] if match[2].startswith("[") else argv
+    settings = {name.replace("-", "_"): value for name, value in re.findall(r"--([\w-]+)=(\S+)", match[1])}
+    settings |= {name: value for name, value in overrides.items() if value}
+    set_docker_check(draft, [escape_interpolation(word) for word in argv], settings, "HEALTHCHECK")
+    return True
 
 
 def _number(draft: ServiceDraft, name: str, value: Any, key: str) -> float:

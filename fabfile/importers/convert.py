@@ -26,18 +26,18 @@ from ..config.services.root_access import find_root_access
 from ..config.yaml.document import YamlDocument, parse_yaml
 from ..config.yaml.file_reader import PathRefusedError
 from ..config.yaml.variables import VariableResolver
-from . import networks, ports, secrets
+from . import networks, ports, safety, secrets
+from .builds import apply_dockerfile
 from .formats.compose import read_compose
 from .formats.compose_merge import encode_merge_tags, find_base_file
 from .formats.kamal import read_kamal, replace_erb
 from .formats.procfile import read_procfile
-from .model import ImportNote, ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
+from .model import ACCESS_KEYS, ImportNote, ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
 from .mounts import declare_writers
 from .values import as_list, empty_if_unset, required_variables, try_interpolate
 from .writer import list_ignored_keys, list_next_steps, list_required_variables, render_services_file
 
 SUPPORTED_FORMATS_HINT = "specify a Compose file, a Kamal deploy.yml or a Procfile"
-_ACCESS_KEYS = ("allow_from", "forward_auth", "basic_auth")
 _ARGV_KEYS = ("args", "entrypoint", "release")  # lists from which a single item cannot be removed
 
 
@@ -95,6 +95,9 @@ def convert_drafts(
         causes = [note.text for note in project.notes if note.key == "include"]
         raise InputError([f"{source}: no services found", *causes], SUPPORTED_FORMATS_HINT)
     _deduplicate_names(project)
+    for draft in project.services:
+        safety.close_development_access(draft)
+        apply_dockerfile(draft, project_files)
     networks.declare_networks(project)
     ports.convert_ports(project, project_files.read, lookup)
     _resolve_wildcard_domains(project.services)
@@ -102,6 +105,7 @@ def convert_drafts(
     if project.unset_is_empty:
         _default_unset_variables(project, lookup)
     for draft in project.services:
+        safety.review_variables(draft, lookup)
         _close_private_domains(draft, lookup, chosen_domain)
         _check_build_context(draft, project_files, refused)
         if draft.is_container and project.from_docker:
@@ -338,7 +342,7 @@ def _deny_access_on_error(draft: ServiceDraft, path: KeyPath, reason: str) -> bo
     if len(path) > 2 and path[0] == "routes" and isinstance(path[1], int):
         routes, path = draft.keys.get("routes", [])[path[1] :], path[2:]
     key = str(path[0]) if path else ""
-    if key not in _ACCESS_KEYS or not routes or "domain" not in routes[0]:
+    if key not in ACCESS_KEYS or not routes or "domain" not in routes[0]:
         return False
     routes[0].pop(key, None)
     draft.deny_access(routes[0], key, reason)
@@ -405,7 +409,7 @@ def _close_private_domains(draft: ServiceDraft, lookup: VariableResolver, chosen
     for route in (draft.keys, *draft.keys.get("routes", ())):
         names = [str(name) for name in as_list(route.get("domain"))]
         private = [name for name in names if name != chosen_domain and looks_private(str(try_interpolate(name, lookup)))]
-        if not private or any(route.get(key) for key in _ACCESS_KEYS):
+        if not private or any(route.get(key) for key in ACCESS_KEYS):
             continue
         reason = f"any client could request the private name {', '.join(private)}"
         if public := [name for name in names if name not in private]:

@@ -6,6 +6,10 @@ import posixpath
 import re
 from dataclasses import dataclass, replace
 
+# Files that a development image copies to install packages, while the code itself is mounted.
+_SETUP_FILE = re.compile(
+    r"(.*/)?(requirements.*|(Gem|Pip)file.*|package.*|go\.\*|.*\.(txt|json|toml|lock|ya?ml|mod|sum|sh)\*?)"
+)
 _WEB_SERVER_IMAGE = re.compile(r"(.*/)?((nginx|httpd|caddy)([:@].*)?|(php|wordpress):.*apache.*)")
 
 
@@ -17,6 +21,8 @@ class Stage:
         ports: The exposed TCP ports.
         command: The text of ENTRYPOINT and CMD, joined.
         entrypoint: The text after ENTRYPOINT, which is a JSON list or a command line.
+        healthcheck: The text after HEALTHCHECK, without substituted variables.
+        code_paths: The absolute destinations of COPY and ADD, except for those of package lists and shell scripts.
     """
 
     base: str = ""
@@ -26,6 +32,8 @@ class Stage:
     workdir: str = ""
     user: str = ""
     entrypoint: str = ""
+    healthcheck: str = ""
+    code_paths: tuple[str, ...] = ()
 
     @property
     def http_port(self) -> int | None:
@@ -61,8 +69,8 @@ def parse_dockerfile(text: str, target: str = "") -> Stage:
     stages: dict[str, Stage] = {}
     variables: dict[str, str] = {}
     name, stage = "", Stage()
-    for line in _instructions(text):
-        line = re.sub(r"\$\{?(\w+)(?::-([^}]*))?\}?", lambda match: variables.get(match[1], match[2] or match[0]), line)
+    for original in _instructions(text):
+        line = re.sub(r"\$\{?(\w+)(?::-([^}]*))?\}?", lambda match: variables.get(match[1], match[2] or match[0]), original)
         instruction, *words = line.split() or [""]
         rest = " ".join(words)
         match instruction.upper():
@@ -84,6 +92,12 @@ def parse_dockerfile(text: str, target: str = "") -> Stage:
                 stage = replace(stage, command=f"{stage.command} {rest}", entrypoint="" if rest == "[]" else rest)
             case "WORKDIR":
                 stage = replace(stage, workdir=posixpath.normpath(posixpath.join(stage.workdir or "/", rest.strip("\"'"))))
+            case "HEALTHCHECK" if words:
+                stage = replace(stage, healthcheck=original.split(None, 1)[-1].strip())
+            case "COPY" | "ADD" if paths := [word for word in re.findall(r'[^\s",\[\]]+', rest) if word[:2] != "--"]:
+                if not all(map(_SETUP_FILE.fullmatch, paths[:-1])):
+                    path = posixpath.normpath(posixpath.join(stage.workdir or "/", paths[-1]))
+                    stage = replace(stage, code_paths=(*stage.code_paths, path))
             case "USER":
                 stage = replace(stage, user=rest.strip("\"'"))
     return stage

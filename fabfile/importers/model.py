@@ -12,6 +12,7 @@ from typing import Any, Literal
 
 from nexus_agents.protocol.spec import PortProtocol
 
+from ..config.services.keys.image import database_data_directory
 from ..config.services.keys.table import SERVICE_KEYS
 from ..config.yaml.file_reader import FileReader, null_reader
 
@@ -20,6 +21,7 @@ from ..config.yaml.file_reader import FileReader, null_reader
 # needless: the setting does not apply to a cluster, or its effect is built in
 NoteKind = Literal["decide", "lost", "needless"]
 LOOPBACK_ONLY = ("127.0.0.1",)  # an `allow_from` value that blocks all remote clients
+ACCESS_KEYS = ("allow_from", "forward_auth", "basic_auth")
 SUPPORTED_KEYS = frozenset(key.name for key in SERVICE_KEYS)
 SUPPORTS_IMAGE_BUILDS = {"build", "local"} <= SUPPORTED_KEYS  # `build` alone could be the build command of a `source`
 
@@ -100,6 +102,9 @@ class ServiceDraft:
         new_volumes: The names of volumes that start empty, but had data in the previous setup.
         host_paths: The files and directories that must exist on the host.
         links: Compose's `SERVICE[:NAME]` entries, which are applied once all services are read.
+        code_mounts: The paths in the container at which the build context was mounted.
+        missing_env_files: The required environment files that do not exist.
+        steps: What the operator must do before the first deploy, as sentences without a period.
     """
 
     name: str
@@ -113,6 +118,24 @@ class ServiceDraft:
     new_volumes: list[str] = field(default_factory=list)
     host_paths: list[str] = field(default_factory=list)
     links: list[str] = field(default_factory=list)
+    code_mounts: list[str] = field(default_factory=list)
+    missing_env_files: list[str] = field(default_factory=list)
+    steps: list[str] = field(default_factory=list)
+
+    @property
+    def builds_image(self) -> bool:
+        """Whether `build` describes an image, and not a command."""
+        return isinstance(self.keys.get("build"), (str, Mapping)) and not {"static", "command"} & self.keys.keys()
+
+    @property
+    def is_database(self) -> bool:
+        """Whether the service runs a well-known data store."""
+        return bool(database_data_directory(str(self.keys.get("image", ""))))
+
+    @property
+    def image_name(self) -> str:
+        """The last component of the image's name, without its tag."""
+        return str(self.keys.get("image", "")).partition("@")[0].rpartition("/")[2].partition(":")[0]
 
     @property
     def is_container(self) -> bool:

@@ -14,6 +14,7 @@ from typing import Any
 
 from ..config.model.service import Services, host_path, writes_data
 from ..config.services.keys.files import MAX_FILE_BYTES, MAX_FILES
+from ..config.services.keys.image import database_data_directory
 from ..config.services.keys.source import is_reserved_mount_path
 from ..config.yaml.file_reader import PathRefusedError
 from .builds import is_build_context
@@ -100,7 +101,17 @@ def add_mount(
         draft.new_volumes.append(source)
 
 
-def find_writable_directories(mounts: Iterable[tuple[str, Any]]) -> dict[str, str]:
+def add_database_volume(draft: ServiceDraft) -> None:
+    """Give a well-known data store a volume if it has none."""
+    directory = database_data_directory(str(draft.keys.get("image", "")))
+    if directory and not draft.keys.get("volumes"):
+        draft.note_decision(
+            "volumes", f"its data was stored in the container and lost with it; it now uses the volume {draft.name}"
+        )
+        draft.keys["volumes"] = [f"{draft.name}:{directory}"]
+
+
+def find_writable_directories(mounts: Iterable[tuple[str, Any]], project_files: ProjectFiles) -> dict[str, str]:
     """Map each project directory that a service writes to, to the first such service.
 
     All services that mount the directory then share that service's volume.
@@ -111,9 +122,18 @@ def find_writable_directories(mounts: Iterable[tuple[str, Any]]) -> dict[str, st
     owners: dict[str, str] = {}
     for service, entry in mounts:
         source, target, read_only = _parse_mount(ServiceDraft(service), entry, "")
-        if source.startswith(".") and not read_only and not _CONFIG_TARGET.search(target):
-            owners.setdefault(posixpath.normpath(source), service)
+        path = posixpath.normpath(source)
+        is_writable = source.startswith((".", "~")) and not read_only
+        if is_writable and not (_CONFIG_TARGET.search(target) and _config_files(path, project_files)):
+            owners.setdefault(path, service)
     return owners
+
+
+def _config_files(path: str, project_files: ProjectFiles) -> list[str]:
+    try:
+        return [file for file in project_files.list_files(path) if not _NON_CONFIG_FILE.fullmatch(file)]
+    except PathRefusedError:
+        return []
 
 
 def declare_writers(project: ProjectDraft, accepted: Services) -> None:
@@ -195,6 +215,7 @@ def _add_project_mount(
         draft.note_decision(
             key, f"{source} is the build context, so the image replaces the mount at {target}; writes do not persist"
         )
+        draft.code_mounts.append(target)
         return
     if path in (".", "..") or (not read_only and path in _CODE_DIRECTORIES):
         draft.note_unsupported(key, f"{source} is application code, mounted at {target}; include it in the image instead")
@@ -211,7 +232,7 @@ def _add_project_mount(
         return
     name = re.sub(r"[^A-Za-z0-9]+", "-", re.sub(r"\$\{(\w*)[^}]*\}", r"\1", path)).strip("-").lower()
     name = name if name.startswith(volume_prefix) else f"{volume_prefix}-{name}".strip("-")
-    files = [file for file in project_files.list_files(path) if not _NON_CONFIG_FILE.fullmatch(file)]
+    files = _config_files(path, project_files)
     if (read_only and not is_written) or (files and _CONFIG_TARGET.search(target)):
         _add_directory_files(draft, path, target, files, project_files, key)
         if not read_only:

@@ -14,7 +14,6 @@ from typing import Any
 
 from nexus_agents.protocol.spec import PortMapping, PortProtocol
 
-from ..config.services.keys.image import database_data_directory
 from ..config.services.keys.ports import MAX_PORTS_IN_RANGE, reserved_for
 from ..config.yaml.file_reader import FileReader
 from ..config.yaml.interpolation import VariableLookup
@@ -185,7 +184,7 @@ def _assign_domains(services: Iterable[ServiceDraft], read: FileReader) -> None:
         https_only = not any(exposed.host == 80 for exposed in web)
         draft.note_decision(
             "ports",
-            f"{_format_port_list(web)}: the load balancers use these ports; they serve {name} over HTTPS "
+            f"{format_port_list(web)}: the load balancers use these ports; they serve {name} over HTTPS "
             f"and connect to the service over {'HTTPS' if https_only else 'plain HTTP'}",
         )
         if https_only:
@@ -210,8 +209,7 @@ def _main_port(draft: ServiceDraft, lookup: VariableLookup) -> int | None:
     listed = [port.container for port in tcp]
     checked = [draft.checked_port] if draft.checked_port in listed else []
     primary = [port for port in listed if port not in _SECONDARY_PORTS]
-    image = str(draft.keys.get("image", "")).partition("@")[0].rpartition("/")[2].partition(":")[0]
-    guessed = [*_ports_from_env(draft, lookup), _HTTP_PORT_BY_IMAGE.get(image), draft.checked_port]
+    guessed = [*_ports_from_env(draft, lookup), _HTTP_PORT_BY_IMAGE.get(draft.image_name), draft.checked_port]
     return next(filter(None, (draft.listen_port, *web, *checked, *primary, *guessed, *listed)), None)
 
 
@@ -242,13 +240,8 @@ def _ports_to_publish(draft: ServiceDraft) -> list[ExposedPort]:
     def withhold(matches: Callable[[ExposedPort], object]) -> str:
         withheld = list(filter(matches, remaining))
         remaining[:] = [port for port in remaining if not matches(port)]
-        return _format_port_list(withheld) if withheld else ""
+        return format_port_list(withheld) if withheld else ""
 
-    if database_data_directory(str(draft.keys.get("image", ""))) and (ports := withhold(lambda port: port.public)):
-        draft.note_decision(
-            "ports",
-            f"{ports} was public and is now reachable only within the cluster. Set publish: {ports} to open it again",
-        )
     if "domain" in draft.keys:
         withhold(_is_web_port)  # the load balancers serve the domain on these
         if withhold(lambda port: port.public and port.unpublished() == ExposedPort(draft.keys.get("port", 0))):
@@ -264,5 +257,6 @@ def _ports_to_publish(draft: ServiceDraft) -> list[ExposedPort]:
     return remaining
 
 
-def _format_port_list(ports: list[ExposedPort]) -> str:
+def format_port_list(ports: list[ExposedPort]) -> str:
+    """Format ports as a YAML list, for a note."""
     return "[" + ", ".join(map(str, format_port_entries(ports))) + "]"

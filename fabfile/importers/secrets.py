@@ -21,14 +21,31 @@ from ..config.yaml.file_reader import FileReader
 from ..config.yaml.interpolation import VariableLookup
 from ..config.yaml.variables import load_env_file
 from .model import ProjectDraft, ServiceDraft
+from .safety import (
+    internal_secrets,
+    is_database_password,
+    is_guessable,
+    is_placeholder,
+    is_signing_key,
+    is_weak,
+    requests_replacement,
+)
 from .values import escape_interpolation, single_variable_name, try_interpolate
 
 _SECRET_NAME = re.compile(
-    r"(.*[_.-])?([A-Z0-9]*(PASS(WORD|WD|PHRASE|CODE)?|PWD|SECRETS?|TOKEN|CREDENTIALS?|APIKEY)"
+    r"(.*[_.-])?([A-Z0-9]*(PASS(WORD|WD|PHRASE|CODE)?|PWD|SECRETS?|TOKEN|CREDENTIALS?"
+    r"|(API|APP|AUTH|ACCESS|SECRET|PRIVATE|MASTER|LICENSE|ENCRYPTION|SIGNING|SHARED)KEY)|PSK"
     r"|(API|AUTH|ACCESS|BOT)_TOKENS|PW|DSN|SALT|JWT|KEYS?|KEY_BASE)"
     r"([_-]?([0-9]+|HASH|BASE64|VALUE))?",
     re.IGNORECASE,
 )
+# Names whose value is not the password of another service in the project, even if both have the same placeholder.
+_STANDALONE_NAME = re.compile(
+    r"(?!(.*_)?(DB|DATABASE|POSTGRES|MYSQL|MARIADB|MONGO(DB)?|REDIS|MINIO|S3|AWS)_)"
+    r"(.*(ADMIN|SUPERUSER|SMTP|MAIL).*|.*(KEY|KEY_BASE|TOKEN|SECRET|SALT|DSN))",
+    re.IGNORECASE,
+)
+_IDENTIFIER_NAME = re.compile(r"(.*_)?(USER|USERNAME|NAME|DB|DATABASE)", re.IGNORECASE)
 _DATABASE_URL_NAME = re.compile(
     r"(.*_)?(DATABASE|DB|POSTGRES(QL)?|PG|MYSQL|MONGO(DB)?|AMQP|RABBITMQ|SMTP)_(URL|URI)", re.IGNORECASE
 )
@@ -62,6 +79,8 @@ _MYSQL_PROGRAM = re.compile(r"(.*/)?(mysql|mariadb)[a-z-]*")
 def is_secret(name: str, value: str) -> bool:
     """Return whether a variable looks like a password or key, based on its name and value."""
     if _NON_SECRET_VALUE.fullmatch(value):
+        return not value and is_signing_key(name)
+    if value.startswith("/run/secrets/"):
         return False
     has_secret_name = _SECRET_NAME.fullmatch(name) and not _NON_SECRET_NAME.fullmatch(name)
     if has_secret_name and ("PASS" in name.upper() or not _FILE_PATH.fullmatch(value)):
@@ -92,6 +111,12 @@ def extract_secrets(project: ProjectDraft, lookup: VariableLookup) -> None:
         lookup: The operator's variables. A variable with a harmless name may expand to a URL that contains a password.
     """
     names = _SecretNames(project, lookup)
+    for draft in project.services:
+        # A weak database password will be replaced, so a URL from `.env` must refer to it, and not contain a copy.
+        for variable, value in draft.env.items():
+            url = try_interpolate(value, lookup) if single_variable_name(value) else ""
+            if (match := _URL_WITH_PASSWORD.search(url)) and _percent_decode(match[2]) in names.weak_database_passwords:
+                draft.env[variable] = escape_interpolation(url)
     candidates = [
         (draft, variable, value)
         for draft in project.services
@@ -108,8 +133,9 @@ def extract_secrets(project: ProjectDraft, lookup: VariableLookup) -> None:
         if not _extract_embedded_secrets(draft, variable, value, names):
             _extract_from_variable(draft, variable, value, names)
     for draft in project.services:
+        draft.rewrite_env(lambda _, value: names.replace_in_connection_string(value))
         for variable, value in draft.variables.items():
-            if names.contains_known_secret(value):
+            if names.contains_known_secret(value) and not requests_replacement(value):
                 _extract_from_variable(draft, variable, value, names)
     for draft in project.services:
         for key in ("args", "command", "entrypoint", "release"):
@@ -118,6 +144,23 @@ def extract_secrets(project: ProjectDraft, lookup: VariableLookup) -> None:
         check = draft.keys.get("check")
         if isinstance(check, dict) and "exec" in check:
             check["exec"] = _extract_from_argv(draft, check["exec"], names, "check")
+    names.note_shared_values()
+    _describe_values(project, lookup)
+
+
+def _describe_values(project: ProjectDraft, lookup: VariableLookup) -> None:
+    """Add a hint to each secret whose value in the input must not be reused, or is easy to overlook."""
+    internal = internal_secrets(project)
+    for name, text in project.secret_values.items():
+        value = try_interpolate(text, lookup)
+        if (variable := single_variable_name(text)) and value == text:
+            continue
+        if name in internal and is_weak(value):
+            project.secrets[name] = "use a new random value: the old one is short or well known"
+        elif is_guessable(value, project) and "://" not in value:
+            project.secrets[name] = "use a new value: the old one is a placeholder"
+        elif variable and not lookup(variable):
+            project.secrets[name] = f"the old value is the default of {variable} in the input"
 
 
 def _is_unset_database_url(value: str, lookup: VariableLookup) -> bool:
@@ -271,7 +314,7 @@ def _to_shell_variable(draft: ServiceDraft, value: str, option: str, names: _Sec
 
 
 class _SecretNames:
-    """A one-to-one mapping between secret values and their names in the vault."""
+    """The names in the vault. Equal values share one, except for placeholders that have different purposes."""
 
     def __init__(self, project: ProjectDraft, lookup: VariableLookup) -> None:
         self._drafts, self.lookup = project, lookup
@@ -280,6 +323,34 @@ class _SecretNames:
         # The values of these secrets are unknown, so no variable may share a name with them.
         self._reserved = {name for draft in project.services for name in draft.keys.get("secret_files", {}).values()}
         self._reserved |= {name for draft in project.services for name in draft.build_secrets} - {*existing}
+        self._variables: dict[str, dict[str, str]] = {}  # literal value -> variable -> name
+        self._identifiers = {
+            text for draft in project.services for name, text in draft.variables.items() if _IDENTIFIER_NAME.fullmatch(name)
+        }
+        passwords = [
+            (try_interpolate(text, lookup), variable, text, draft.name)
+            for draft in project.services
+            for variable, text in draft.env.items()
+            if is_database_password(draft, variable) and is_secret(variable, text)
+        ]
+        self.weak_database_passwords: dict[str, str] = {}  # value -> name
+        for value, variable, text, service in passwords:
+            if is_weak(value) and "${" not in value:
+                self.weak_database_passwords.setdefault(value, self.name_for(variable, text, service))
+
+    def replace_in_connection_string(self, text: str) -> str:
+        """Replace the weak database passwords in `Password=X;` and `user:X@tcp(db)` with references."""
+        for value, name in self.weak_database_passwords.items():
+            pattern = rf"((?i:password|pwd)=|\w:(?=\S*@)){re.escape(value)}(?=[;&@\s]|$)"
+            text = re.sub(pattern, rf"\1${{secret:{name}}}", text)
+        return text
+
+    def note_shared_values(self) -> None:
+        """Report the variables that had equal values, because nothing shows whether they must stay equal."""
+        for names in (names for names in self._variables.values() if len(names) > 1):
+            distinct = list(dict.fromkeys(names.values()))
+            result = f"share the secret {distinct[0]}" if len(distinct) == 1 else f"use {len(distinct)} separate secrets"
+            self._drafts.add_note("decide", "secrets", f"{', '.join(names)} had the same value, and now {result}")
 
     def contains_known_secret(self, value: str) -> bool:
         return bool(self.known_secrets_in(value))
@@ -287,15 +358,27 @@ class _SecretNames:
     def known_secrets_in(self, value: str) -> list[str]:
         """Return the known secrets that the value contains, longest first.
 
-        Short or purely alphabetic secrets are ignored, because they often also occur as a user name or similar.
+        Short or purely alphabetic secrets are ignored, because they often also occur as a user name or similar. So are
+        weak ones that are known to be such a name, which must not change when the password is replaced.
         """
-        found = [secret for secret in self._by_value if len(secret) >= 8 and not secret.isalpha() and secret in value]
+        values = dict.fromkeys(key.rpartition(_SECRET_MARKER)[2] for key in self._by_value)
+        secrets = [secret for secret in values if not (secret in self._identifiers and is_weak(secret))]
+        found = [secret for secret in secrets if len(secret) >= 8 and not secret.isalpha() and secret in value]
         return sorted(found, key=len, reverse=True)
 
     def name_for(self, variable: str, value: str, service: str) -> str:
         """Return the vault name for `value`, and choose an unused one if the value is new."""
         original, source_variable = value, single_variable_name(value)
         value = f"${{{source_variable}}}" if source_variable else value
+        resolved = try_interpolate(original, self.lookup)
+        is_database_copy = resolved in self.weak_database_passwords
+        if is_signing_key(variable) or _STANDALONE_NAME.fullmatch(variable):
+            others = {name for draft in self._drafts.services for name, text in draft.env.items() if text == value}
+            is_ambiguous = is_signing_key(variable) or self._by_value.get(value, variable) != variable or others - {variable}
+            if not source_variable and (is_database_copy or (is_ambiguous and is_placeholder(value))):
+                value = f"{variable}{_SECRET_MARKER}{value}"
+        elif is_database_copy:
+            self._by_value.setdefault(value, self.weak_database_passwords[resolved])
         if value not in self._by_value and (other := self._equivalent_name(source_variable or variable, value)):
             self._by_value[value] = other
         if value not in self._by_value:
@@ -307,6 +390,8 @@ class _SecretNames:
             self._by_value[value] = name if re.match("[A-Za-z_]", name) else f"_{name}"
             self._drafts.secrets[self._by_value[value]] = _value_hint(value)
         name = self._by_value[value]
+        if original and (not source_variable or is_database_copy):
+            self._variables.setdefault(resolved, {})[source_variable or variable] = name
         if self._drafts.secret_values.get(name) in (None, f"${{{name}}}"):  # prefer a literal or a default
             self._drafts.secret_values[name] = original
         return name
@@ -315,7 +400,7 @@ class _SecretNames:
         """Return `name` if it is used for both `${NAME}` and a literal value that may be equal to it."""
         known = next((known_value for known_value, known_name in self._by_value.items() if known_name == name), "")
         literal = known if value == f"${{{name}}}" else value if known == f"${{{name}}}" else None
-        return name if literal and self.lookup(name) in (None, literal) else ""
+        return name if literal and self.lookup(name) in (None, literal.rpartition(_SECRET_MARKER)[2]) else ""
 
 
 def _value_hint(value: str) -> str:
@@ -330,14 +415,18 @@ def _value_hint(value: str) -> str:
     )
 
 
-def import_env_file(draft: ServiceDraft, name: str, read: FileReader, lookup: VariableLookup) -> None:
+def import_env_file(
+    draft: ServiceDraft, name: str, read: FileReader, lookup: VariableLookup, required: bool = False
+) -> None:
     """Add an environment file to the service.
 
     The file's values are stored in Consul, so its passwords are copied to `env`. There they later become secrets, which
-    override the file.
+    override the file. A `required` file that does not exist is added to `missing_env_files`.
     """
     variables, error = load_env_file(name, read, lookup)
     if error:
+        if required and error.is_missing:
+            draft.missing_env_files.append(name)
         draft.note_decision(
             "env_file",
             f"{name} {error.reason}. List its passwords under secrets, save the rest "
@@ -352,8 +441,7 @@ def import_env_file(draft: ServiceDraft, name: str, read: FileReader, lookup: Va
     }
     draft.env = {**texts, **draft.env}
     draft.env_from_files |= {key: escape_interpolation(value) for key, value in values.items() if key not in secret_values}
-    if values:
-        draft.keys.setdefault("env_file", []).append(name)
+    draft.keys.setdefault("env_file", []).append(name)
     if secret_values:
         draft.note_decision(
             "env_file", f"the passwords in {name} now come from the vault; you can remove them from the file"

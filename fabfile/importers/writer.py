@@ -174,7 +174,18 @@ def list_next_steps(project: ProjectDraft) -> list[str]:
         for file in (*draft.keys.get("files", ()), *draft.keys.get("env_file", ()), *_required_directories(draft))
     ]:
         steps.append(f"put {', '.join(dict.fromkeys(files))} next to this file")
-    return steps
+    if missing := dict.fromkeys(name for draft in project.services for name in draft.missing_env_files):
+        steps.append(f"create {', '.join(missing)} and import again: the variables are missing from this file")
+    return steps + [step[0].lower() + step[1:] for step in list_service_steps(project)]
+
+
+def list_service_steps(project: ProjectDraft) -> list[str]:
+    """Return the `steps` of the enabled services, each followed by the services that it applies to."""
+    services: dict[str, list[str]] = {}
+    for draft in project.services:
+        for step in () if draft.is_disabled else draft.steps:
+            services.setdefault(step, []).append(draft.name)
+    return [f"{step} ({', '.join(names)})" for step, names in services.items()]
 
 
 def _required_directories(draft: ServiceDraft) -> list[str]:

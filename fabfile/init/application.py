@@ -27,7 +27,7 @@ from ..importers.files import open_project_files
 from ..importers.formats.compose_merge import BASE_FILE_NAMES
 from ..importers.formats.procfile import read_procfile
 from ..importers.model import LOOPBACK_ONLY, ProjectDraft, ServiceDraft, as_mapping
-from ..importers.writer import list_required_variables, render_services_file, render_value
+from ..importers.writer import list_required_variables, list_service_steps, render_services_file, render_value
 from ..workspace.services_file import SERVICES_FILE
 from .compose import builds_image, read_compose_project
 from .dockerfiles import MANIFESTS, generate_dockerfile
@@ -127,6 +127,7 @@ class _Detector:
         app.files[SERVICES_FILE] = "\n".join(render_services_file(project, app.found, title).lines) + "\n"
         app.random_secrets += self._generated
         collect_secrets(self._repository, project, app)
+        app.steps += list_service_steps(project)
         self._summarize(project)
         if any(note.kind == "decide" and note.key != "domain" for note in result.notes):
             app.notes.append(f"review the comments in {SERVICES_FILE}: they list the differences from {app.found}")

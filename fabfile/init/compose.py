@@ -2,37 +2,40 @@
 
 from __future__ import annotations
 
+import posixpath
 import re
 
 from nexus_agents.protocol.spec import PortProtocol
 
-from ..config.services.keys.image import database_data_directory
+from ..common.errors import InputError
 from ..config.services.private_names import looks_private
+from ..config.yaml.document import parse_yaml
 from ..importers.convert import read_drafts
 from ..importers.dockerfile import is_http_port
-from ..importers.model import ProjectDraft, ServiceDraft
+from ..importers.formats.compose_merge import encode_merge_tags
+from ..importers.model import ProjectDraft, ServiceDraft, as_mapping
 from ..importers.ports import read_nginx_domains
-from ..workspace.services_file import SERVICES_FILE
+from ..importers.safety import close_development_access, is_console
+from ..importers.values import as_list, single_variable_name
 from .model import ANY_DOMAIN, Application
 from .repository import Repository
 
 _WEB_NAMES = ("nginx", "proxy", "frontend", "web", "app")  # the outermost layer first
-# Data stores, brokers, mail catchers and debuggers. Compose files publish them for development, often without a password.
-_DEVELOPMENT_PORTS = (1025, 1433, 3306, 5005, 5432, 5672, 6379, 8025, 9092, 9200, 9229, 9230, 11211, 15672, 27017)
-_DATABASE_CONSOLE = re.compile(
-    r"(.*/)?(adminer|phpmyadmin|pgadmin4|pgweb|mongo-express|redis-commander|redisinsight)([:@].*)?"
-)
+_OTHER_FILE = re.compile(r"(docker-)?compose[.-](.+)\.ya?ml")
+_PRODUCTION_NAMES = ("prod", "production", "deploy")
+_EXAMPLE_SUFFIXES = ("example", "sample", "template", "dist")
 
 
 def read_compose_project(repository: Repository, name: str, domain: str, app: Application) -> ProjectDraft:
-    """Read a Compose file, and give the domain to its web service. Notes and steps are added to `app`."""
-    project = read_drafts({name: repository.read(name)}, repository.files, repository.lookup)
-    for other in repository.names:
-        if other != name and re.fullmatch(r"(docker-)?compose[.-].+\.ya?ml", other):
-            command = f"inv service.import {name},{other} --output {SERVICES_FILE} --yes"
-            app.notes.append(f"{other} was not read; to include it: {command}")
+    """Read a Compose file with its production override, and give the domain to the web service.
+
+    Notes and steps are added to `app`. Raises InputError if a file is invalid, or if an environment file is missing.
+    """
+    names = _choose_files(repository, name, app)
+    project = read_drafts({file: repository.read(file) for file in names}, repository.files, repository.lookup)
+    _require_env_files(repository, project)
     for draft in project.services:
-        _unpublish_development_ports(draft)
+        close_development_access(draft)
     if routed := [
         draft for draft in project.services if "domain" in draft.keys and not _is_local_tool(repository, draft, project)
     ]:
@@ -47,12 +50,46 @@ def read_compose_project(repository: Repository, name: str, domain: str, app: Ap
     return project
 
 
+def _choose_files(repository: Repository, base: str, app: Application) -> list[str]:
+    """Return the Compose files that describe production, in merge order."""
+    others = {name: match[2] for name in repository.names if (match := _OTHER_FILE.fullmatch(name))}
+    names = [base]
+    if production := next((name for kind in _PRODUCTION_NAMES for name in others if others[name] == kind), None):
+        development, services = (
+            [*map(as_mapping, as_mapping(as_mapping(parse_yaml(text, merges=True).value).get("services")).values())]
+            for text in (encode_merge_tags(repository.read(name)) for name in (base, production))
+        )
+        # Merging a self-contained file would add the commands and mounts for development.
+        is_self_contained = (
+            len(services) >= min(2, len(development))
+            and all({"image", "build", "extends"} & service.keys() for service in services)
+            and any({"ports", "labels"} & service.keys() for service in services)
+        )
+        names = [production] if is_self_contained else [base, production]
+        app.notes.append(f"{production} was read {'instead' if is_self_contained else 'on top'} of {base}")
+    if unread := [name for name in others if name != production]:
+        app.notes.append(f"not read: {', '.join(unread)}")
+    return names
+
+
+def _require_env_files(repository: Repository, project: ProjectDraft) -> None:
+    """Raise InputError if an environment file is missing. Its passwords can become secrets only while it is converted."""
+    missing = dict.fromkeys(name for draft in project.services if not draft.is_disabled for name in draft.missing_env_files)
+    problems = []
+    for name in missing:
+        directory, file = posixpath.split(name)
+        patterns = (f"{file}.%s", f"{file}-%s", f"%s{file}", f"%s.{file}", f"{file[1:]}.%s", ".env.%s")
+        examples = (posixpath.join(directory, p.replace("%s", suffix)) for p in patterns for suffix in _EXAMPLE_SUFFIXES)
+        example = next(filter(repository.has, examples), None)
+        problems.append(f"env_file {name} does not exist; {f'copy {example} to it' if example else 'create it'}")
+    if problems:
+        raise InputError(problems, "fill in the values, then run this command again; signing keys can stay empty")
+
+
 def _is_local_tool(repository: Repository, draft: ServiceDraft, project: ProjectDraft) -> bool:
     """Return whether a service has only private names, and is not clearly the application. It must not become public."""
     if not all(map(looks_private, repository.domains_of(draft.keys))):
         return False
-    if _DATABASE_CONSOLE.fullmatch(str(draft.keys.get("image", ""))):
-        return True
     others = [other for other in project.services if other is not draft and not is_database(other)]
     if not others or draft.name in _WEB_NAMES:
         return False
@@ -69,28 +106,28 @@ def replace_domain(repository: Repository, routed: list[ServiceDraft], domain: s
     for route in (route for draft in routed for route in (draft.keys, *draft.keys.get("routes", ()))):
         if route.get("domain") == old:
             route["domain"] = domain
+    if domain != ANY_DOMAIN and (variable := single_variable_name(str(as_list(old)[0]))):
+        for draft in routed:
+            _set_variable(draft, variable, domain)
 
 
-def _unpublish_development_ports(draft: ServiceDraft) -> None:
-    is_console = _DATABASE_CONSOLE.fullmatch(str(draft.keys.get("image", "")))
-    for n, port in enumerate(draft.exposed_ports):
-        if port.public and (is_console or (port.container in _DEVELOPMENT_PORTS and port.host not in (80, 443))):
-            draft.exposed_ports[n] = port.unpublished()
-            draft.note_decision(
-                "ports", f"{port.container} is now reachable only within the cluster; publish opens it again"
-            )
+def _set_variable(draft: ServiceDraft, variable: str, value: str) -> None:
+    """Substitute one variable in a service's environment and domains."""
+    reference = re.compile(rf"(?<!\$)\$\{{{variable}(:?[-?][^${{}}]*)?\}}")
+    draft.rewrite_env(lambda _, text: reference.sub(value, text))
+    for route in (route for route in (draft.keys, *draft.keys.get("routes", ())) if "domain" in route):
+        names = list(dict.fromkeys(reference.sub(value, str(name)) for name in as_list(route["domain"])))
+        route["domain"] = names if len(names) > 1 else names[0]
 
 
 def builds_image(draft: ServiceDraft) -> bool:
     """Return whether the service's `build` describes an image, and not a command."""
-    return (
-        "build" in draft.keys and not isinstance(draft.keys["build"], list) and not {"static", "command"} & draft.keys.keys()
-    )
+    return draft.builds_image
 
 
 def is_database(draft: ServiceDraft) -> bool:
     """Return whether the service runs a well-known data store."""
-    return bool(database_data_directory(str(draft.keys.get("image", ""))))
+    return draft.is_database
 
 
 def _web_rank(draft: ServiceDraft) -> tuple[int, bool]:
@@ -107,7 +144,7 @@ def _find_web_service(project: ProjectDraft, *, include_private: bool) -> tuple[
     candidates = [
         (draft, port)
         for draft in project.services
-        if not (is_database(draft) or draft.is_disabled or {"schedule", "domain"} & draft.keys.keys())
+        if not (is_database(draft) or is_console(draft) or draft.is_disabled or {"schedule", "domain"} & draft.keys.keys())
         for port in draft.exposed_ports
         if port.protocol == PortProtocol.TCP
         if port.public

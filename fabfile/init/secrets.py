@@ -9,31 +9,34 @@ from contextlib import suppress
 from ..config.services.keys.secrets import decode_secret
 from ..config.yaml.interpolation import InterpolationError, Interpolator
 from ..importers.model import ProjectDraft
+from ..importers.safety import internal_secrets, is_guessable, is_weak
 from ..importers.writer import secret_names
-from .compose import is_database
 from .model import Application
 from .repository import Repository
-
-# Variables whose value only the application itself must know, unlike the key of an external service.
-_SIGNING_KEYS = ("SECRET_KEY", "DJANGO_SECRET_KEY", "SECRET_KEY_BASE", "SESSION_SECRET")
-_DATABASE_PASSWORD = re.compile(r"(POSTGRES|MYSQL|MARIADB|MONGO_INITDB)(_ROOT)?_PASSWORD")
 
 
 def collect_secrets(repository: Repository, project: ProjectDraft, app: Application) -> None:
     """Add each secret to `app` as one to store, to generate or to request. It may already list some to generate."""
-    internal = {
-        name
-        for draft in project.services
-        for variable, name in draft.keys.get("secrets", {}).items()
-        if variable in _SIGNING_KEYS or (is_database(draft) and _DATABASE_PASSWORD.fullmatch(variable))
-    }
+    internal = internal_secrets(project)
     for name in (name for name in secret_names(project) if name not in app.random_secrets):
-        if value := _secret_value(repository, project, name):
-            app.secrets[name] = value
-        elif name in internal:
+        value = _secret_value(repository, project, name)
+        if name in internal and is_weak(value):
             app.random_secrets.append(name)
-        else:
+            if value:
+                _report_replacement(project, name, app)
+        elif is_guessable(value, project):
             app.missing_secrets.append(name)
+        else:
+            app.secrets[name] = value
+
+
+def _report_replacement(project: ProjectDraft, name: str, app: Application) -> None:
+    """Report a replaced value. If only a database receives it, its clients have the old one in their code or files."""
+    app.notes.append(f"{name} was short or well known, so it gets a random value")
+    users = [draft for draft in project.services if name in secret_names(ProjectDraft([draft]))]
+    clients = ProjectDraft([draft for draft in project.services if not draft.is_database])
+    if clients.services and not {*secret_names(ProjectDraft(users))} & {*secret_names(clients)}:
+        app.steps.append(f"Add {name} to the secrets of the services that use {users[0].name}, and make them read it")
 
 
 def _secret_value(repository: Repository, project: ProjectDraft, name: str) -> str:

@@ -6,17 +6,16 @@ Two kinds of service are skipped: those that the cluster replaces, such as rever
 
 from __future__ import annotations
 
-import posixpath
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ...config.services.keys.image import database_data_directory
 from ...config.services.suggestions import suggested_name
 from ...config.yaml.document import YamlDocument
 from ...config.yaml.interpolation import VariableLookup
+from ..builds import read_stage
 from ..model import ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
-from ..mounts import find_writable_directories
+from ..mounts import add_database_volume, find_writable_directories
 from ..networks import add_aliases
 from ..ports import parse_port_entry
 from ..tracking import TrackedMapping, consume, report_unread_keys, track
@@ -43,7 +42,6 @@ from .compose_networks import apply_links, apply_network_definitions
 from .proxy_labels import apply_traefik_middlewares, read_nginx_proxy_env
 
 _TEMPLATE_SERVICE_NAME = re.compile(r"(.*[_-])?(base|common|defaults?|shared|template)([_-].*)?")
-_DOCKERFILE_FROM = re.compile(r"^FROM\s+(?:--\S+\s+)*(\S+)", re.MULTILINE | re.IGNORECASE)
 _SHELL_ENTRYPOINT = re.compile(r"(\S*/)?(ba|da|a)?sh -[a-z]*c")
 _WEB_SERVER_PROXIES = ("caddy",)  # also web servers: an image built from one probably serves its own pages
 
@@ -62,9 +60,12 @@ def read_compose(trees: Sequence[YamlDocument], project_files: ProjectFiles, loo
     read_top_level_keys(tracked, project, project_files)
     names = unique_names(services, _service_name)
     writable_directories = find_writable_directories(
-        (names[name], interpolate_mount(entry, lookup))
-        for name, service in services.items()
-        for entry in as_list(as_mapping(service).get("volumes"))
+        [
+            (names[name], interpolate_mount(entry, lookup))
+            for name, service in services.items()
+            for entry in as_list(as_mapping(service).get("volumes"))
+        ],
+        project_files,
     )
     skipped = {name: reason for name in services if (reason := _skip_reason(name, services, project_files))}
     drafts = {name: ServiceDraft(names[name]) for name in services if name not in skipped}
@@ -146,8 +147,8 @@ def _service_name(compose_name: str) -> str:
 
 def _read_service(draft: ServiceDraft, service: Mapping[str, Any], context: ComposeContext) -> None:
     consume(service.get("depends_on"))  # converted once all services are known
-    # `volumes` adds to `tmpfs`, the build context determines which mounts are redundant, and `profiles` overrides `scale`.
-    for key in sorted(service, key=lambda key: (key not in ("build", "tmpfs"), key == "profiles")):
+    # Other keys depend on the build and the image, `volumes` adds to `tmpfs`, and `profiles` overrides `scale`.
+    for key in sorted(service, key=lambda key: (key not in ("build", "image", "tmpfs"), key == "profiles")):
         if not any(key in table for table in (EQUIVALENT_KEYS, IGNORED_KEYS, KEY_HANDLERS, UNSUPPORTED_KEYS)):
             continue
         value = service[key]
@@ -167,20 +168,14 @@ def _read_service(draft: ServiceDraft, service: Mapping[str, Any], context: Comp
     if args and entrypoint and ("\n" in args[0] or _SHELL_ENTRYPOINT.fullmatch(" ".join(entrypoint))):
         entrypoint += draft.keys.pop("args")
     read_nginx_proxy_env(draft)
-    image = str(draft.keys.get("image", ""))
-    directory = database_data_directory(image)
-    if directory and not draft.keys.get("volumes"):
-        draft.note_decision(
-            "volumes", f"its data was stored in the container and lost with it; it now uses the volume {draft.name}"
-        )
-        draft.keys["volumes"] = [f"{draft.name}:{directory}"]
+    add_database_volume(draft)
 
 
 def _skip_reason(name: str, services: Mapping[str, Any], project_files: ProjectFiles) -> str:
     """Return why the service is not imported, or an empty string if it is."""
     service = as_mapping(services[name])
     built = service.get("build") is not None
-    image = _image_basename(_base_image(service["build"], project_files) if built else str(service.get("image") or ""))
+    image = _image_basename(read_stage(service["build"], project_files).base if built else str(service.get("image") or ""))
     if image in _WEB_SERVER_PROXIES and (built or not _is_edge_proxy(service)):
         return ""
     return REDUNDANT_IMAGES.get(image) or _template_skip_reason(name, services)
@@ -188,21 +183,6 @@ def _skip_reason(name: str, services: Mapping[str, Any], project_files: ProjectF
 
 def _image_basename(image: str) -> str:
     return image.partition("@")[0].rpartition("/")[2].partition(":")[0]
-
-
-def _base_image(build: Any, project_files: ProjectFiles) -> str:
-    """Return the image in the last FROM line of the build's Dockerfile, or an empty string."""
-    settings = {"context": build} if isinstance(build, str) else as_mapping(build)
-    if not settings:
-        return ""
-    path = posixpath.normpath(
-        posixpath.join(str(settings.get("context") or "."), str(settings.get("dockerfile") or "Dockerfile"))
-    )
-    try:
-        images = _DOCKERFILE_FROM.findall(project_files.read(path).decode(errors="replace"))
-    except OSError:
-        return ""
-    return str(images[-1]) if images else ""
 
 
 def _is_edge_proxy(service: Mapping[str, Any]) -> bool:

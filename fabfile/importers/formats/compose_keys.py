@@ -17,12 +17,13 @@ from ...common.formatting import quote_value
 from ...config.yaml.file_reader import PathRefusedError
 from ...config.yaml.interpolation import VariableLookup
 from ...config.yaml.variables import DOTENV_FILE
-from ..builds import BUILD_KEYS, read_build
-from ..checks import DOCKER_CHECK_DEFAULTS, set_docker_check
+from ..builds import BUILD_KEYS, read_build, read_stage
+from ..checks import DOCKER_CHECK_DEFAULTS, set_docker_check, set_image_check
 from ..model import ExposedPort, ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
 from ..mounts import add_mount
 from ..networks import add_aliases, set_hostname
 from ..ports import parse_port_entry
+from ..safety import is_database_password, is_signing_key
 from ..secrets import import_env_file, is_secret
 from ..tracking import consume, ignore_keys
 from ..values import (
@@ -176,7 +177,7 @@ def _read_healthcheck(draft: ServiceDraft, value: Any, context: ComposeContext) 
         draft.set_key("check", "ttl")
     elif argv := _healthcheck_argv(test):
         set_docker_check(draft, argv, settings, "healthcheck")
-    else:
+    elif not set_image_check(draft, read_stage(draft.keys.get("build"), context.files).healthcheck, settings):
         draft.note_unsupported("healthcheck", "the image's own test cannot be imported; copy its command to check.exec")
 
 
@@ -192,22 +193,25 @@ def _read_environment(draft: ServiceDraft, value: Any, context: ComposeContext) 
     unset = []
     for name, text in as_key_values(value).items():
         source_variable = name if text is None else _optional_secret_name(name, text)
+        is_unset = source_variable and context.lookup(source_variable) is None
+        # Without its signing key, an application may fall back to an insecure default.
+        is_optional = is_unset and not is_signing_key(name) and not is_database_password(draft, name)
         may_be_omitted = context.has_dotenv or not is_secret(name, f"${{{source_variable}}}")
-        if source_variable and may_be_omitted and context.lookup(source_variable) is None:
+        if is_optional and may_be_omitted and text != f"${{{source_variable}}}":
             unset.append(name)
-        else:
-            draft.env[name] = f"${{{name}}}" if text is None else text
-            if source_variable and text is not None and context.lookup(source_variable) is None:
-                draft.note_decision(
-                    "environment", f"{name} was optional, but a secret cannot be empty; remove it if you do not use it"
-                )
+            continue
+        draft.env[name] = f"${{{name}}}" if text is None else text
+        if is_optional:
+            draft.note_decision(
+                "environment", f"{name} was optional, but a secret cannot be empty; remove it if you do not use it"
+            )
     if unset:
         draft.note_decision("environment", f"skipped {', '.join(unset)}: passed through only if set, and not set in .env")
 
 
 def _optional_secret_name(variable: str, value: str) -> str:
-    """Return NAME if the variable is a secret with the value `${NAME:-}`, which may be empty."""
-    match = re.fullmatch(r"\$\{([A-Za-z_][A-Za-z0-9_]*):?-\}", value)
+    """Return NAME if the variable is a secret with the value `${NAME}` or `${NAME:-}`, which may be empty."""
+    match = re.fullmatch(r"\$\{([A-Za-z_][A-Za-z0-9_]*)(?::?-)?\}", value)
     return match[1] if match and is_secret(variable, value) else ""
 
 
@@ -459,8 +463,8 @@ def _read_env_file_key(draft: ServiceDraft, value: Any, context: ComposeContext)
     """Read `env_file`. Passwords in the files become secrets, because the other values are stored in Consul."""
     for entry in as_list(value):
         name = str(interpolate_mount(as_mapping(entry).get("path") or entry, context.lookup)).removeprefix("./")
-        draft.note_ignored(*ignore_keys(as_mapping(entry), "env_file", "required"))  # a missing file is reported anyway
-        import_env_file(draft, name, context.files.read, context.lookup)
+        is_required = is_true(as_mapping(entry).get("required", True))
+        import_env_file(draft, name, context.files.read, context.lookup, required=is_required)
 
 
 def _read_x_ports(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:

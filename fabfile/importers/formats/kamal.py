@@ -21,7 +21,7 @@ from ...config.yaml.file_reader import describe_read_error
 from ...config.yaml.interpolation import VariableLookup
 from ..builds import read_build
 from ..model import SUPPORTS_IMAGE_BUILDS, ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
-from ..mounts import add_mount
+from ..mounts import add_database_volume, add_mount, find_writable_directories
 from ..networks import join_network
 from ..ports import parse_port_entry
 from ..values import (
@@ -82,9 +82,10 @@ _ROLE_KEYS = ("hosts", "cmd", "env", "options", "proxy", "labels", "asset_path",
 _IGNORED_BUILDER_KEYS = ("arch", "driver", "local", "remote", "cache", "multiarch")
 _DEFAULT_STOP_TIMEOUT = 30  # seconds; Kamal's default
 
-_IGNORED_PROXY_KEYS = ("ssl", "ssl_redirect", "forward_headers", "logging", "buffering", "run", "exclude_metrics_paths")
+_IGNORED_PROXY_KEYS = ("ssl_redirect", "forward_headers", "logging", "buffering", "run", "exclude_metrics_paths")
 _PROXY_KEYS = {
     "app_port",
+    "ssl",
     "healthcheck",
     "host",
     "hosts",
@@ -245,8 +246,10 @@ def _read_role(
     if settings.get("cmd"):
         draft.keys["args"] = to_argv(settings["cmd"], for_shell=True)
     _read_env(draft, as_mapping(top.get("env")), as_mapping(settings.get("env")))
-    for volume in as_list(top.get("volumes")):
-        add_mount(draft, try_interpolate(volume, lookup), project_files, draft.name)
+    volumes = [try_interpolate(volume, lookup) for volume in as_list(top.get("volumes"))]
+    shared = find_writable_directories([(str(top.get("service", "app")).lower(), v) for v in volumes], project_files)
+    for volume in volumes:
+        add_mount(draft, volume, project_files, draft.name, writable_directories=shared)
     timeouts = [settings.get("stop_timeout"), *(top.get(key) for key in ("stop_timeout", "drain_timeout", "stop_wait_time"))]
     draft.keys["stop_timeout"] = next(filter(None, timeouts), _DEFAULT_STOP_TIMEOUT)
     read_docker_options(draft, as_mapping(settings.get("options")), project_files, lookup, draft.name)
@@ -358,6 +361,8 @@ def _read_proxy(
             f"custom certificate ({ssl.get('certificate_pem')}): save it next to this file, and "
             f"set tls: {{certificate: FILE, key: {key}}}",
         )
+    elif hosts and "*" not in hosts and not is_true(proxy.get("ssl", "true")):
+        draft.note_decision("proxy.ssl", "was off, but the load balancers obtain a certificate and serve HTTPS")
     run = as_mapping(proxy.get("run"))
     if not is_true(run.get("publish", "true")) or run.get("bind_ips"):
         for route in (draft.keys, *draft.keys.get("routes", ())):
@@ -402,6 +407,7 @@ def _read_accessory(
     _read_env(draft, as_mapping(settings.get("env")))
     _read_accessory_mounts(draft, settings, project_files, lookup)
     read_docker_options(draft, as_mapping(settings.get("options")), project_files, lookup, draft.name)
+    add_database_volume(draft)
     if settings.get("proxy"):
         _read_proxy(draft, as_mapping(settings["proxy"]), {})
     for key in sorted(settings.keys() - _ACCESSORY_KEYS):

@@ -229,7 +229,7 @@ def test_shared_password_becomes_one_secret() -> None:
     app = {"image": "app", "environment": {"PGPASSWORD": PASSWORD}}
     result = convert_files({"c.yml": json.dumps({"services": {"db": db, "app": app}})}, ProjectFiles(), {})
     assert parse_result(result).service("app").secrets == {"PGPASSWORD": "POSTGRES_PASSWORD"}
-    assert result.next_steps == ("inv secrets.set POSTGRES_PASSWORD",)
+    assert [step.split()[2] for step in result.next_steps] == ["POSTGRES_PASSWORD"]
 
 
 def test_env_file_is_kept_and_its_passwords_become_secrets() -> None:
@@ -286,7 +286,7 @@ def test_only_password_part_of_url_becomes_secret(value: str, expected: str) -> 
     assert expected in result.text
     web = parse_result(result, U="u").service("web")
     assert (list(web.secret_env), web.secrets) == (["SOURCE_URL"], {})
-    assert [step.split()[-1] for step in result.next_steps if "secrets.set" in step] == sorted(
+    assert [step.split()[2] for step in result.next_steps if "secrets.set" in step] == sorted(
         part.partition(":")[0] for part in web.secret_env["SOURCE_URL"][1::2]
     )
 

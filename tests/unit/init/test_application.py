@@ -271,7 +271,6 @@ def test_template_of_a_bundler_is_built_instead_of_served(tmp_path: Path, packag
     [
         ("app.py", '    app.run(host="0.0.0.0", debug=True)', "app.py"),
         ("shop/settings.py", "DEBUG = True", "shop/settings.py"),
-        ("compose.yml", "services: {web: {build: ., ports: ['80:80'], environment: [FLASK_DEBUG=1]}}", "services.yml"),
         ("app.py", "# app.run(debug=True)\nDEBUG = False", None),
     ],
 )

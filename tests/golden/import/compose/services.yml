@@ -7,6 +7,8 @@
 #   put settings.toml next to this file
 #
 # proxy: skipped: the load balancers replace it. Set domain and path on each service to match its configuration
+# secrets: POSTGRES_PASSWORD, DATABASE_PASSWORD, CACHE_REQUIREPASS had the same value, and now share the secret
+#   POSTGRES_PASSWORD
 # variables: PUBLIC_NAME: not set, so empty as in Compose; set values in .env next to this file
 #
 # Ignored (not needed or built in): deploy.resources.reservations.memory, labels (traefik), logging, name, restart,
@@ -41,6 +43,7 @@ services:
     init: false
 
   admin:
+    # environment: ADMIN_TOKEN was optional, but a secret cannot be empty; remove it if you do not use it
     image: example/admin:2
     env:
       NOTES: http://web:3000

@@ -9,7 +9,7 @@
 #
 # volumes: shop_storage, shop-db-data start empty; each stays on the first worker that runs a service with that volume
 #
-# Ignored (not needed or built in): aliases, builder.arch, proxy.ssl, registry.
+# Ignored (not needed or built in): aliases, builder.arch, registry.
 
 services:
   shop:
