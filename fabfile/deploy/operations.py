@@ -31,6 +31,7 @@ from ..workspace.vault.service_secrets import require_secrets
 from ..workspace.vault.store import Vault
 from .application_flow import apply_application, prepare_application
 from .cluster_flow import apply_cluster, prepare_cluster
+from .container_data import fetch_container_risks, replaced_specs
 from .data_risks import accept_risks, describe_accepted, fetch_deploy_risks
 from .plan.application import outdated_checkout_risks
 from .plan.dns import diff_records, route_domains
@@ -40,8 +41,9 @@ from .plan.observe import fetch_adoptions, fetch_workload, observe_cluster
 from .plan.placement import check_placement, fit_handover
 from .plan.planner import published_after
 from .plan.resolve import check_identity
-from .progress_views import ConsoleProgress, create_progress
+from .progress_views import ConsoleProgress, JsonProgress, create_progress
 from .rollout.execute import refuse_unlisted_primary
+from .views import show_risks
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -147,6 +149,9 @@ def _with_effects(fleet: Fleet, plan: DeployPlan, read_only: bool) -> DeployPlan
     if plan.has_changes:
         outdated = outdated_checkout_risks(application) if application else ()
         plan = replace(plan, data_risks=(*fetch_deploy_risks(servers, plan), *outdated))
+    if application:  # the retry of a failed version replaces containers too
+        in_containers = fetch_container_risks(fleet, plan.observed.facts, list(replaced_specs(application)))
+        plan = replace(plan, data_risks=(*plan.data_risks, *in_containers))
     if read_only or (hosts and hosts.host_changes) or (application and (application.changes or application.retries)):
         workload = fetch_workload(servers, plan.observed)
         plan = replace(plan, placement_notes=check_placement(plan, after, workload))
@@ -164,6 +169,8 @@ def confirm_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> No
         if plan.hosts:
             refuse_unlisted_primary(fleet, plan.hosts)
         request.progress.plan(plan, diffs=not request.yes)
+    elif not isinstance(request.progress, JsonProgress):
+        show_risks(plan.data_risks)
     accept_risks(plan.data_risks, request.accepted_risks, yes=request.yes)
     if plan.has_changes:
         targets = ", ".join(plan.changed_hosts) or f"the {_subject(plan)}"
@@ -172,7 +179,8 @@ def confirm_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> No
         if application.failed_releases:
             confirm(f"Retry the failed release command of {', '.join(application.failed_releases)}?", request.yes)
         if application.retries:
-            confirm(f"Retry the failed version of {', '.join(application.retries)}?", request.yes)
+            accepted = describe_accepted(plan.data_risks)
+            confirm(f"Retry the failed version of {', '.join(application.retries)}{accepted}?", request.yes)
 
 
 def apply_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> None:

@@ -29,6 +29,7 @@ from ..console.options import parse_comma_list
 from ..console.output import confirm, print_json, print_message
 from ..consul_client.api import query_first_server
 from ..consul_client.published_services import read_deployed_services
+from ..deploy.container_data import fetch_container_risks
 from ..deploy.data_risks import accept_risks, describe_accepted, fetch_spec_risks
 from ..deploy.file_edits import revert_on_failure
 from ..deploy.operations import DeployRequest, run_deploy
@@ -270,6 +271,7 @@ def rollback(
         planned = query_first_server(servers, lambda consul: plan_service_rollback(consul, name))
         services = read_deployed_services(servers)
         risks = () if planned.is_running else fetch_spec_risks(servers, planned.spec, services)
+        risks += () if planned.is_running else fetch_container_risks(fleet, facts, [planned.application.specs[name]])
         show_risks(risks)
         accept_risks(risks, parse_comma_list("--accept-risk", accept_risk), yes=yes)
         if planned.is_running:

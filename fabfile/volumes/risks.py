@@ -33,6 +33,7 @@ class RiskKind(StrEnum):
     REMOVE = "remove"
     DETACH = "detach"
     SHARE = "share"
+    NO_VOLUME = "no-volume"  # a container that is replaced has a database outside every volume
     BACKUP_OFF = "backup-off"
     BACKUP_KEEP = "backup-keep"
     BACKUP_EVERY = "backup-every"

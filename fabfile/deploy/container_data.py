@@ -1,0 +1,79 @@
+"""Find the databases that a change would delete, because they are inside a container and outside every volume."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterator, Mapping
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.spec import ServiceSpec
+
+from ..common.errors import parsing_host_data
+from ..common.formatting import join_truncated, sanitize_line
+from ..common.scripts import load_python_script
+from ..console.output import print_warnings
+from ..facts.model import Facts
+from ..ssh.errors import command_error
+from ..ssh.fleet import Fleet, for_each_host
+from ..ssh.remote import Remote
+from ..volumes.risks import DataRisk, RiskKind
+from .plan.model import ApplicationPlan
+
+_MAX_NAMES = 3
+_MAX_PATH_LENGTH = 200
+
+
+def replaced_specs(plan: ApplicationPlan) -> Iterator[ServiceSpec]:
+    """Yield the deployed specs of the services that may lose an instance: by an update, a removal, scaling or a move."""
+    updated = plan.updated_services
+    for name, old in plan.before.specs.items():
+        new = plan.after.specs.get(name)
+        if (
+            new is None
+            or name in updated
+            or not new.labels.items() <= old.labels.items()
+            or (not new.replicas.all and (old.replicas.all or new.replicas.max < old.replicas.max))
+        ):
+            yield old
+
+
+def fetch_container_risks(fleet: Fleet, facts: Mapping[str, Facts], specs: Collection[ServiceSpec]) -> tuple[DataRisk, ...]:
+    """Inspect the running containers of these services on the reachable workers, and return a risk per affected service.
+
+    A worker that cannot be inspected causes a warning, because the deploy may be what repairs it.
+    """
+    services = {keys.instance_id(spec.name): spec.name for spec in specs if spec.image and not spec.is_job}
+    if not services:
+        return ()
+    workers = [host for host in fleet.cluster.hosts_with_role("worker") if host.name in facts]
+    found, errors = for_each_host(fleet.select(workers), lambda remote: _find_databases(remote, list(services)))
+    print_warnings(f"{error.host}: its containers were not checked for databases: {error.reason}" for error in errors)
+    risks = []
+    for prefix, service in sorted(services.items()):
+        places = {
+            f"{container} on {host}": paths
+            for host, containers in found.items()
+            for container, paths in sorted(containers.items())
+            if paths and container.partition(".")[0] == prefix
+        }
+        if places:
+            # A saved plan compares the message, so only the hint names the containers, which can move.
+            names = join_truncated(sorted({path for paths in places.values() for path in paths}), _MAX_NAMES)
+            message = f"{service} would lose a database that is outside every volume: {names}"
+            hint = f"to keep it, copy it from {join_truncated(places, _MAX_NAMES)} into a new volume before you accept"
+            risks.append(DataRisk(RiskKind.NO_VOLUME, (service,), message, f"{hint}: docs/guides/data-risks.md"))
+    return tuple(risks)
+
+
+def _find_databases(remote: Remote, containers: list[str]) -> dict[str, list[str]]:
+    """Return the printable paths by container. Raises HostError."""
+    script = f"{load_python_script('find_databases')}\nmain({containers!r})\n"
+    result = remote.run(["python3", "-I", "-"], [script.encode()], repeat=True)
+    if result.code:
+        raise command_error(remote.host, result)
+    with parsing_host_data(remote.host.name, "the list of databases"):
+        return {_printable(name): list(map(_printable, paths)) for name, paths in json.loads(result.stdout).items()}
+
+
+def _printable(name: str) -> str:
+    return sanitize_line(name[:_MAX_PATH_LENGTH].encode(errors="replace").decode())

@@ -1,0 +1,104 @@
+"""Find the databases that services have written inside their containers, where they are lost with the container.
+
+Sent on stdin, followed by a line `main(["nexus-svc-web", …])` with the container names, without a slot. Prints a JSON object
+with the paths by container. Nothing is written to the host.
+
+A container is untrusted: its symlinks are not followed, only regular files are opened, and only their headers are read.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import signal
+import stat
+import subprocess
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack
+from typing import Any
+
+from nexus_agents.common.unix_http import request
+
+SOCKET = "/run/docker.sock"
+TIMEOUT = 30  # seconds for all containers
+MAX_PATHS, MAX_PATH_LENGTH = 20, 200  # per container
+HEADER = re.compile(
+    rb"SQLite format 3\0|\x37\x7f\x06[\x82\x83]"  # SQLite and its write-ahead log
+    rb"|REDIS\d{4}|VALKEY\d{3}|H:2,|.{8}DUCK"  # Redis, Valkey, H2 and DuckDB
+    rb"|.{16}(\xed\xda\x0c\xed|\xde\xc0\xef\xbe)",  # Bolt and LMDB
+    re.S,
+)
+# Files that identify a data directory.
+MARKER = re.compile(
+    r"/(global/pg_control|ibdata1|aria_log_control|WiredTiger\.wt"  # PostgreSQL, MySQL, MariaDB and MongoDB
+    r"|MANIFEST-\d{6}|KEYREGISTRY|segments_[0-9a-z]{1,4}"  # LevelDB, RocksDB, Badger and Lucene
+    r"|appendonly\.aof[\w.]*)$"  # Redis
+)
+# Temporary files, caches, and the databases of package managers and headless browsers.
+DISPOSABLE = re.compile(
+    r"^/(dev|proc|sys|run|var/run|var/lib/(rpm|dnf))/|/([._]?caches?|\w+_cache|te?mp|\.npm|\.pki|\.mozilla|chromium)/", re.I
+)
+
+
+def read_header(root: str, path: str, since: float) -> bytes | None:
+    """Return the first bytes of a regular file below `root` that was modified at or after the Unix time `since`."""
+    with ExitStack() as stack:
+        try:
+            # O_PATH does not open the file itself, so a FIFO cannot block and a device has no effect.
+            descriptor = os.open(root, os.O_PATH)
+            stack.callback(os.close, descriptor)
+            for name in path.strip("/").split("/"):
+                descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=descriptor)
+                stack.callback(os.close, descriptor)
+            status = os.fstat(descriptor)
+            if not stat.S_ISREG(status.st_mode) or status.st_mtime < since:
+                return None
+            with open(f"/proc/self/fd/{descriptor}", "rb", buffering=0) as file:
+                return file.read(32)
+        except OSError:  # it has been deleted, or a parent is now a symlink
+            return None
+
+
+def find_databases(root: str, paths: Iterable[str], since: float, target: str = "") -> Iterator[str]:
+    """Yield the database files and data directories among `paths`. The container has `root` at `target`."""
+    for path in paths:
+        if not DISPOSABLE.search(target + path) and (header := read_header(root, path, since)) is not None:
+            if marker := MARKER.search(path):
+                yield f"{target}{path[: marker.start()]}/"
+            elif HEADER.match(header):
+                yield target + re.sub("-wal$", "", path)
+
+
+def query(url: str) -> Any:
+    """Return Docker's response, or None if the container has been removed."""
+    status, body = request(SOCKET, "GET", url, timeout=TIMEOUT)
+    if status not in (200, 404):
+        raise SystemExit(f"Docker: {body[:200].decode(errors='replace')}")
+    return json.loads(body) if status == 200 else None
+
+
+def inspect(container: Any) -> list[str]:
+    """Return the databases of a running container. Files from the image are older than the container."""
+    url, since = f"/containers/{container['Id']}", container["Created"]
+    if not (details := query(f"{url}/json")):
+        return []
+    changed = (change["Path"] for change in query(f"{url}/changes") or ())
+    found = set(find_databases(f"/proc/{details['State']['Pid']}/root", changed, since))
+    for mount in details["Mounts"]:
+        # An image's VOLUME is not among the changes, but Docker removes it with the container.
+        if mount["Type"] == "volume" and not mount["Name"].startswith("nexus-"):
+            root = mount["Source"]
+            files = (f"{directory[len(root) :]}/{name}" for directory, _, names in os.walk(root) for name in names)
+            found.update(find_databases(root, files, since, mount["Destination"]))
+    return [path[:MAX_PATH_LENGTH] for path in sorted(found)[:MAX_PATHS]]
+
+
+def main(names: list[str]) -> None:
+    signal.signal(signal.SIGALRM, lambda *_: sys.exit(f"timed out after {TIMEOUT} s"))
+    signal.alarm(TIMEOUT)
+    # A request would start a stopped Docker through its socket.
+    is_running = subprocess.run(["systemctl", "is-active", "--quiet", "docker.service"], check=False).returncode == 0
+    containers = {name[1:]: item for item in (query("/containers/json") if is_running else ()) for name in item["Names"]}
+    print(json.dumps({name: inspect(item) for name, item in containers.items() if name.partition(".")[0] in names}))
