@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 
+from invoke.exceptions import Exit
+
 from nexus_agents.protocol.applications import DEFAULT_APP
 
 from ..common.errors import OutdatedPlanError, RefusedError
@@ -18,12 +20,14 @@ from ..config.model.application import with_application
 from ..config.model.cluster import Cluster, Host
 from ..config.model.service import Published, Services
 from ..config.services.warnings import find_backup_warnings
+from ..console.activity import Activity
 from ..console.inputs import load_inventory
 from ..console.output import confirm, print_message, print_warnings
 from ..facts.identity import read_identities
 from ..facts.managers import running_managers
 from ..health.dns_wait import report_records
 from ..health.endpoints import endpoint_lines
+from ..health.url_checks import UrlFinding, UrlProblem, check_urls, url_targets
 from ..health.wait import poll_services
 from ..ssh.fleet import Fleet
 from ..state.operations import push_inventory
@@ -188,10 +192,11 @@ def apply_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> None
 
     Raises:
         OutdatedPlanError: Another command got in between. The affected flow has changed nothing.
-        Exit: A service did not become ready.
+        Exit: A service did not become ready, or its URL responds with a server error.
         NexusError: Another step failed.
     """
     progress, unpublished = request.progress, None
+    findings: list[UrlFinding] = []
     if plan.hosts and plan.hosts.has_changes:
         with progress.running():
             unpublished = apply_cluster(fleet, plan, plan.hosts, request.command, progress)
@@ -200,10 +205,12 @@ def apply_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> None
     if application := plan.application:
         apply_application(fleet, plan, application, request.command, progress, hosts=unpublished, awaited=request.awaited)
         if plan.has_changes:
-            _show_endpoints(fleet, application)
+            findings = _check_endpoints(fleet, application)
         elif application.failed_releases or application.updated_services:
             return
-    print_message(f"{_describe_result(plan)} ({progress.seconds:.1f} s)")
+    print_message(f"{_describe_result(plan, findings)} ({progress.seconds:.1f} s)")
+    if application and any(_is_failure(application, finding) for finding in findings):
+        raise Exit(code=1)
 
 
 def _subject(plan: DeployPlan) -> str:
@@ -214,22 +221,38 @@ def _subject(plan: DeployPlan) -> str:
     return "services" if name == DEFAULT_APP else f"application {name}"
 
 
-def _describe_result(plan: DeployPlan) -> str:
+def _describe_result(plan: DeployPlan, findings: Collection[UrlFinding]) -> str:
     count = len(plan.hosts.host_plans if plan.hosts else plan.observed.facts)
     if plan.has_changes:
         changed = f"{len(plan.changed_hosts)} of {count} hosts" if plan.hosts and plan.changed_hosts else _subject(plan)
+        if urls := {(finding.target.route.domain, finding.target.route.path) for finding in findings}:
+            return f"deployed: {changed} changed, but {pluralize(len(urls), 'URL')} did not pass the check"
         return f"deployed: {changed} changed, verified"
     if plan.hosts:
         return f"nothing changed: {pluralize(count, 'host')} match{'es' * (count == 1)} {plan.cluster.source.name}"
     return "nothing changed: the cluster matches services.yml"
 
 
-def _show_endpoints(fleet: Fleet, plan: ApplicationPlan) -> None:
+def _check_endpoints(fleet: Fleet, plan: ApplicationPlan) -> list[UrlFinding]:
+    """Print the URLs and ports, request the URLs of the services that are not stopped, and print and return the problems."""
     cluster = fleet.cluster
     if cluster.dns and (domains := route_domains(plan.after.routes, cluster.dns.zones)):
         report_records(poll_services(fleet), cluster.dns, domains, print_message)
-    if any(route.domain != "*" for service in plan.new_services for route in service.all_routes):
-        needs = "a certificate" if cluster.dns else "its DNS record and a certificate"
-        print_message(f"HTTPS was not checked: a new domain needs {needs}.")
     if lines := endpoint_lines(cluster, plan.services):
         print_message("".join(f"\n  {line}" for line in lines) + "\n")
+    stopped = {name for name, spec in plan.after.specs.items() if spec.replicas.is_zero and not spec.is_static_site}
+    routes = [route for route in plan.after.routes if route.service not in stopped]
+    with Activity("requesting the URLs"):
+        findings = check_urls(url_targets(cluster, plan.facts, routes, plan.before.routes))
+    for finding in findings:
+        print_message(f"{'error' if _is_failure(plan, finding) else 'warning'}: {finding.line}")
+    return findings
+
+
+def _is_failure(plan: ApplicationPlan, finding: UrlFinding) -> bool:
+    """Return whether a service that this deploy has changed is broken for everyone.
+
+    Every other problem can be intended, or depend on where the operator is, and must not fail each deploy of a pipeline.
+    """
+    is_changed = finding.target.is_new or finding.target.route.service in plan.updated_services
+    return is_changed and finding.problem is UrlProblem.SERVER_ERROR

@@ -1,4 +1,4 @@
-"""List the URLs and published ports of services. They come from the configuration, and are not requested."""
+"""List the URLs and published ports of services. They come from the configuration; `url_checks` requests them."""
 
 from __future__ import annotations
 

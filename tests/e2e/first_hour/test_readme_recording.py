@@ -54,7 +54,7 @@ def test_init_deploy_and_host_failure_in_a_terminal(user: NewUser) -> None:
     )
     deploy = record(user, "nexus deploy", "^cluster shop")
     assert f"  web  https://{DOMAIN}/" in [line.plain for line in deploy]
-    assert any("HTTPS was not checked" in line.plain for line in deploy)
+    assert any("changed, verified" in line.plain for line in deploy)
     scale = record(user, "nexus service.scale web 2 --yes", "^web: ")
     assert "web: 2 instances" in scale[-1].plain
     eventually(site_is_served)

@@ -76,3 +76,16 @@ def test_database_in_a_container_is_a_risk_and_can_be_kept(cluster: Lab, tmp_pat
     in_container(cluster, "busybox touch /data/users")
     configure(cluster, volumes=["data:/data"], env={"VERSION": "4"})
     assert cluster.data_risks() == []
+
+
+def test_error_status_is_reported_although_the_check_passes(cluster: Lab) -> None:
+    script = cluster.inventory.with_name("pages") / "www/cgi-bin/broken"
+    script.parent.mkdir()
+    script.write_text('#!/bin/busybox sh\nprintf "Status: 500 Broken\\r\\n\\r\\n"\n')
+    script.chmod(0o755)
+    for path, code, report in (("/missing", 0, "warning: {}: status 404"), ("/cgi-bin/broken", 1, "error: {}: status 500")):
+        configure(cluster, volumes=["data:/data"], path=path)
+        result = cluster.inv("deploy", "--yes")
+        print(result.stderr)
+        assert (result.returncode, "verified" in result.stderr) == (code, False)
+        assert report.format(f"https://{WEB['domain']}{path}") in result.stderr

@@ -1,0 +1,254 @@
+"""Request the URLs of routes from the operator's machine, and explain why one does not work.
+
+The health checks run inside the cluster, so they cannot see DNS, a provider's firewall, a certificate, or an application
+that rejects its public name.
+"""
+
+from __future__ import annotations
+
+import http.client
+import socket
+import ssl
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import Future, wait
+from contextlib import closing
+from dataclasses import dataclass
+from functools import partial
+from ipaddress import ip_address, ip_network
+from threading import Thread
+from typing import TypeVar
+from urllib.parse import urljoin, urlsplit
+
+from nexus_agents.protocol.codec import StrEnum
+from nexus_agents.protocol.routes import Route
+
+from ..common.formatting import join_truncated, sanitize_line
+from ..common.tls import verifying_context
+from ..config.model.cluster import Cluster
+from ..config.services.keys.certificates import PRIVATE_SUFFIXES
+from ..facts.model import Facts
+from .endpoints import public_address, route_url
+
+T = TypeVar("T")
+_TIMEOUT = 4.0  # seconds for a lookup, a connection or a response; TCP resends a lost SYN after 1 and 3
+_CERTIFICATE_WAIT = 20.0  # seconds; a public CA usually needs 5 to 10
+_SETTLE_WAIT = 2.0  # seconds for the load balancers to apply a change
+_DEADLINE = 40.0  # seconds for everything, even if a server sends its headers slowly
+_MAX_REDIRECTS = 5
+_TEST_NETWORK = ip_network("198.18.0.0/15")
+
+
+class UrlProblem(StrEnum):
+    """The reasons why a URL does not work. The values are the messages, which end with the next step."""
+
+    NO_RECORD = "{domain} does not resolve yet; create a DNS record for {balancer}, which the certificate needs too"
+    WRONG_RECORD = (
+        "{domain} resolves to {detail}, not to the load balancer; point its DNS record to {balancer}. "
+        "For a CDN set `trusted_proxies` in hosts.yml, and for another address of the host set `public`"
+    )
+    CLOSED_PORT = "this machine cannot connect to {detail}; allow TCP ports 80 and 443 in your provider's firewall"
+    NO_CERTIFICATE = "no valid certificate yet ({detail}); if that lasts, see docs/runbook/certificate-errors.md"
+    NO_RESPONSE = "no response ({detail}); see {logs}"
+    REDIRECT_LOOP = "redirects in a loop; make the application trust the X-Forwarded-Proto header"
+    REJECTED = "status {detail}; if the application has a list of allowed hosts, add {domain}, or see {logs}"
+    NOT_FOUND = "status {detail}; unless the service has no page at this path, see {logs}"
+    UNAVAILABLE = "status {detail}; see inv status"
+    SERVER_ERROR = "status {detail}; see {logs}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UrlTarget:
+    """A route to request.
+
+    Attributes:
+        balancer: The address to connect to if DNS does not lead to a load balancer.
+        addresses: All known addresses of the load balancers.
+        is_new: Whether the route has just been added or changed, so that it is worth waiting for.
+        has_public_ca: Whether the certificate is verified. A public CA issues it only once DNS is correct.
+        uses_dns: False in a lab, whose names do not exist.
+        has_proxy: Whether other addresses in DNS are assumed to be those of a CDN.
+    """
+
+    route: Route
+    balancer: str
+    addresses: frozenset[str] = frozenset()
+    port: int = 443
+    is_new: bool = False
+    has_public_ca: bool = False
+    uses_dns: bool = False
+    has_proxy: bool = False
+
+    @property
+    def host(self) -> str:
+        """The name to request."""
+        return self.route.domain.replace("*", "www") if self.uses_tls else _bracketed(self.balancer)
+
+    @property
+    def uses_tls(self) -> bool:
+        return self.route.domain != "*"
+
+
+@dataclass(frozen=True, slots=True)
+class UrlFinding:
+    """A problem of a URL. `detail` is the status, address or error that the message names."""
+
+    target: UrlTarget
+    problem: UrlProblem
+    detail: str = ""
+
+    @property
+    def line(self) -> str:
+        target, route = self.target, self.target.route
+        logs = f"inv service.logs {route.service}"
+        text = self.problem.value.format(domain=target.host, balancer=target.balancer, detail=self.detail, logs=logs)
+        return sanitize_line(f"{route_url(route.domain, route.path, target.host)}: {text}")
+
+
+def url_targets(
+    cluster: Cluster, facts: Mapping[str, Facts], routes: Sequence[Route], previous: Sequence[Route]
+) -> list[UrlTarget]:
+    """Return a target for each route, given the routes before the deploy. Resolves the load balancers' names."""
+    balancers = sorted(cluster.hosts_with_role("loadbalancer"), key=lambda host: host.name not in facts)
+    if not (balancers and routes):
+        return []
+    names = [public_address(cluster, host).strip("[]") for host in balancers]
+    resolved = _in_parallel((partial(resolve, name) for name in names), _TIMEOUT)
+    addresses = {ip for found in resolved for ip in found or ()}
+    for host in balancers:
+        own = facts[host.name].external_addresses() if host.name in facts else ()
+        addresses.update(ip for ip in (*host.public, host.advertise, *own) if ip)
+    first = resolved[0] or []
+    is_lab = cluster.is_lab or any(ip_address(ip).is_loopback or ip_address(ip) in _TEST_NETWORK for ip in first)
+    public = () if is_lab else sorted(balancers[0].public, key=lambda ip: ":" in ip)
+    return [
+        UrlTarget(
+            route=route,
+            balancer=(*public, *first, names[0])[0],
+            addresses=frozenset(addresses),
+            port=80 if route.domain == "*" else 443,
+            is_new=route not in previous,
+            has_public_ca=_has_public_ca(cluster, route),
+            uses_dns=not is_lab and "*" not in route.domain,
+            has_proxy=bool(cluster.trusted_proxies),
+        )
+        for route in routes
+    ]
+
+
+def _has_public_ca(cluster: Cluster, route: Route) -> bool:
+    name = route.domain
+    is_private = "." not in name or name.endswith(PRIVATE_SUFFIXES) or name.replace(".", "").isdigit()
+    return not (is_private or cluster.internal_ca or cluster.acme_authority or route.custom_certificate)
+
+
+def resolve(name: str) -> list[str]:
+    """Return the addresses of a name, or none. IPv4 comes first, because many operators lack IPv6."""
+    try:
+        return sorted({str(entry[4][0]) for entry in socket.getaddrinfo(name, None)}, key=lambda ip: (":" in ip, ip))
+    except (OSError, UnicodeError):
+        return []
+
+
+def check_urls(targets: Sequence[UrlTarget], lookup: Callable[[str], list[str]] = resolve) -> list[UrlFinding]:
+    """Request the targets in parallel, and return their problems in the same order."""
+    results = _in_parallel((partial(_check, target, lookup) for target in targets), _DEADLINE)
+    return [
+        finding
+        for target, findings in zip(targets, results, strict=True)
+        for finding in ([UrlFinding(target, UrlProblem.NO_RESPONSE, "timed out")] if findings is None else findings)
+    ]
+
+
+def _in_parallel(calls: Iterable[Callable[[], T]], timeout: float) -> list[T | None]:
+    """Return each result, or None if it is late. The threads are daemons, because a lookup cannot be interrupted."""
+
+    def run(call: Callable[[], T], future: Future[T]) -> None:
+        try:
+            future.set_result(call())
+        except BaseException as error:
+            future.set_exception(error)
+
+    futures: list[Future[T]] = []
+    for call in calls:
+        futures.append(Future())
+        Thread(target=run, args=(call, futures[-1]), daemon=True).start()
+    wait(futures, timeout)
+    return [future.result() if future.done() else None for future in futures]
+
+
+def _check(target: UrlTarget, lookup: Callable[[str], list[str]]) -> list[UrlFinding]:
+    """Check the DNS record, and then the page: where the record points if it is correct, or else at the load balancer."""
+    findings, records = [], lookup(target.host) if target.uses_dns else []
+    foreign = [ip for ip in records if ip not in target.addresses]
+    if target.uses_dns and not records:
+        findings.append(UrlFinding(target, UrlProblem.NO_RECORD))
+    elif foreign and not target.has_proxy:
+        findings.append(UrlFinding(target, UrlProblem.WRONG_RECORD, join_truncated(foreign, 2)))
+    is_resolved = bool(records) and not findings
+    address = records[0] if is_resolved else target.balancer
+    expects_certificate = is_resolved or not target.has_public_ca
+    waits = {UrlProblem.SERVER_ERROR: _SETTLE_WAIT}
+    if target.is_new:
+        waits |= dict.fromkeys((UrlProblem.CLOSED_PORT, UrlProblem.NOT_FOUND, UrlProblem.UNAVAILABLE), _SETTLE_WAIT)
+        waits[UrlProblem.NO_CERTIFICATE] = _CERTIFICATE_WAIT if expects_certificate else 0
+    context, started_at = _tls_context(verify=target.has_public_ca and is_resolved), time.monotonic()
+    while (found := _request(target, address, context)) and time.monotonic() - started_at < waits.get(found.problem, 0):
+        time.sleep(0.25)
+    if found and not (findings and found.problem is UrlProblem.NO_CERTIFICATE and not expects_certificate):
+        findings.append(found)
+    return findings
+
+
+def _tls_context(*, verify: bool) -> ssl.SSLContext:
+    if verify:
+        return verifying_context()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # the request contains no credentials
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
+
+
+def _request(target: UrlTarget, address: str, context: ssl.SSLContext) -> UrlFinding | None:
+    """Send a GET and follow its redirects within the same origin. No body is read."""
+    origin, path = f"{'https' if target.uses_tls else 'http'}://{target.host}", target.route.path
+    for _ in range(_MAX_REDIRECTS):
+        with closing(http.client.HTTPConnection(target.host, 80)) as connection:
+            problem = UrlProblem.CLOSED_PORT
+            try:
+                connection.sock = socket.create_connection((address, target.port), _TIMEOUT)
+                if target.uses_tls:
+                    problem = UrlProblem.NO_CERTIFICATE
+                    connection.sock = context.wrap_socket(connection.sock, server_hostname=target.host)
+                problem = UrlProblem.NO_RESPONSE
+                connection.request("GET", path, headers={"Host": target.host, "User-Agent": "nexus-ops", "Accept": "*/*"})
+                with connection.getresponse() as response:
+                    status, headers = response.status, response.headers
+                location = urlsplit(urljoin(origin + path, headers.get("Location", "")))
+            except (OSError, http.client.HTTPException, ValueError) as error:
+                if problem is UrlProblem.CLOSED_PORT:
+                    return UrlFinding(target, problem, f"{_bracketed(address)}:{target.port}")
+                reason = getattr(error, "verify_message", "") or getattr(error, "reason", "") or error
+                return UrlFinding(target, problem, str(reason)[:80])
+        is_redirect = status // 100 == 3 and "Location" in headers and f"{location.scheme}://{location.netloc}" == origin
+        if not is_redirect or "Set-Cookie" in headers:  # without the cookie, the next response would be misleading
+            found = _status_problem(target.route, status)
+            return UrlFinding(target, found, str(status)) if found else None
+        path = (location.path or "/") + (f"?{location.query}" if location.query else "")
+    return UrlFinding(target, UrlProblem.REDIRECT_LOOP)
+
+
+def _status_problem(route: Route, status: int) -> UrlProblem | None:
+    """Evaluate a status. A login prompt, a configured restriction and a maintenance page are correct responses."""
+    if status < 400 or status == 401 or (status == 403 and route.is_restricted):
+        return None
+    if status == 503 and route.maintenance_page is not None:
+        return None
+    if status in (500, 502):
+        return UrlProblem.SERVER_ERROR
+    if status > 502:
+        return UrlProblem.UNAVAILABLE
+    return UrlProblem.REJECTED if status in (400, 403, 421) else UrlProblem.NOT_FOUND
+
+
+def _bracketed(address: str) -> str:
+    return f"[{address}]" if ":" in address else address

@@ -1,0 +1,90 @@
+"""The URLs of a deploy are requested, and each kind of failure is told apart."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from threading import Thread
+from typing import Any
+
+import pytest
+
+from fabfile.health import url_checks
+from fabfile.health.url_checks import UrlProblem, UrlTarget, check_urls, url_targets
+from nexus_agents.protocol.routes import Route
+from tests.support.local_servers import free_ports
+from tests.support.samples.cluster import CLUSTER
+
+LOCAL, OTHER = "127.0.0.1", "198.18.0.9"
+SITE = Route(service="web", domain="example.org")
+
+
+class Handler(BaseHTTPRequestHandler):
+    """Responds to `/STATUS`, and redirects from `/302/PATH` to `/PATH` and from `/301` to itself."""
+
+    def do_GET(self) -> None:
+        self.send_response(int(self.path[1:4]))
+        self.send_header("Location", self.path[4:] or self.path)
+        self.end_headers()
+
+    def log_message(self, *_: Any) -> None:
+        pass
+
+
+@pytest.fixture
+def target(monkeypatch: pytest.MonkeyPatch) -> Iterator[UrlTarget]:
+    """A server without TLS."""
+    monkeypatch.setattr(url_checks, "_SETTLE_WAIT", 0)
+    with ThreadingHTTPServer((LOCAL, 0), Handler) as server:
+        Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        route = Route(service="web", domain="*", path="/500")
+        yield UrlTarget(route=route, balancer=LOCAL, addresses=frozenset([LOCAL]), port=server.server_port)
+        server.shutdown()
+
+
+def problems(target: UrlTarget, *records: str) -> list[UrlProblem]:
+    findings = check_urls([target], lambda _: list(records))
+    assert all(finding.line.startswith("http") for finding in findings)
+    return [finding.problem for finding in findings]
+
+
+@pytest.mark.parametrize(
+    ("route", "expected"),
+    [
+        ({"path": "/200"}, []),
+        ({"path": "/401"}, []),
+        ({"path": "/403", "allow_from": ("10.0.0.0/8",)}, []),
+        ({"path": "/503", "maintenance": True}, []),
+        ({"path": "/400"}, [UrlProblem.REJECTED]),
+        ({"path": "/404"}, [UrlProblem.NOT_FOUND]),
+        ({"path": "/503"}, [UrlProblem.UNAVAILABLE]),
+        ({"path": "/302/500"}, [UrlProblem.SERVER_ERROR]),
+        ({"path": "/301"}, [UrlProblem.REDIRECT_LOOP]),
+    ],
+)
+def test_status_is_evaluated(target: UrlTarget, route: dict[str, Any], expected: list[UrlProblem]) -> None:
+    assert problems(replace(target, route=replace(target.route, **route))) == expected
+
+
+def test_page_is_requested_at_the_load_balancer_without_a_correct_record(target: UrlTarget) -> None:
+    target = replace(target, uses_dns=True)
+    assert problems(target) == [UrlProblem.NO_RECORD, UrlProblem.SERVER_ERROR]
+    assert problems(target, OTHER) == [UrlProblem.WRONG_RECORD, UrlProblem.SERVER_ERROR]
+    assert problems(replace(target, balancer=OTHER, addresses=frozenset(), has_proxy=True), LOCAL) == [
+        UrlProblem.SERVER_ERROR
+    ]
+
+
+def test_certificate_is_expected_only_with_a_correct_record(target: UrlTarget) -> None:
+    target = replace(target, route=SITE, uses_dns=True, has_public_ca=True)
+    assert problems(target, LOCAL) == [UrlProblem.NO_CERTIFICATE]
+    assert problems(target) == [UrlProblem.NO_RECORD]
+    assert problems(replace(target, port=free_ports(1)[0]), LOCAL) == [UrlProblem.CLOSED_PORT]
+
+
+@pytest.mark.parametrize(("address", "uses_dns"), [("127.0.7.6", False), (OTHER, False), ("192.0.2.1", True)])
+def test_names_of_a_lab_are_not_resolved(address: str, uses_dns: bool) -> None:
+    cluster = replace(CLUSTER, hosts=tuple(replace(host, ssh=address) for host in CLUSTER.hosts))
+    [target] = url_targets(cluster, {}, [SITE], [])
+    assert (target.balancer, target.uses_dns, target.is_new) == (address, uses_dns, True)
