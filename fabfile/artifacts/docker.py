@@ -8,24 +8,25 @@ import re
 import shutil
 import subprocess
 import tempfile
-import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Any
 
 from ..common.errors import NexusError
-from ..common.formatting import Reporter, sanitize_line
+from ..common.formatting import Reporter, sanitize_line, shorten, strip_terminal_codes
 from ..common.redaction import Redactor
 from ..config.model.image import ImageBuild, LocalImage, docker_arch, host_arch
 from .build_context import needs_buildkit
 
-_SHOW_OUTPUT_AFTER_SECONDS = 5.0  # faster builds print nothing
-_ERROR_TAIL_LINES = 20  # lines of output to show for a failed build
+_ERROR_TAIL_LINES = 12  # lines of output to show for a failed build
+_MAX_LINE_LENGTH = 150
 # Followed by the secret's position. Values reach Docker's client in its environment, never in a file or an argument.
 _SECRET_VARIABLE = "BUILD_SECRET_"
 _RETAINED_IMAGES = 5  # per repository: the current and the rollback version, with room for failed deploys
-_COLOR = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")  # and the other control sequences that progress bars use
+_STEP = re.compile(r"Step \d+/\d+ : | > \[")  # the classic builder, and BuildKit's summary of a failure
+# Layer IDs, and BuildKit's rules and excerpt of the Dockerfile.
+_NOISE = re.compile(r" ---> |Removing intermediate container |-*$|Dockerfile:\d+$| +\d+ \|( >>> | {5}|$)")
 _DOCKER_HINT = "check that Docker is installed and running on this machine: docker info"
 
 
@@ -38,7 +39,7 @@ def build_image(build: ImageBuild, context: Path, tag: str, arch: str, secrets: 
         context: The result of `check_context`.
         arch: The architecture of the target hosts.
         secrets: The values of the build's secrets, by ID.
-        output: Receives the output of a slow build.
+        output: Receives each line of output.
 
     Raises:
         NexusError: The build failed. The message includes the last lines of output.
@@ -67,14 +68,21 @@ def build_options(build: ImageBuild, arch: str) -> list[str]:
 
 def printable_line(line: str, secrets: Mapping[str, str]) -> str:
     """Return a line of a build's output without control characters, and with each secret replaced by its ID."""
-    return sanitize_line(Redactor({value: name for name, value in secrets.items()}).redact_known(_COLOR.sub("", line)))
+    redactor = Redactor({value: name for name, value in secrets.items()})
+    return sanitize_line(redactor.redact_known(strip_terminal_codes(line)))
+
+
+def failure_excerpt(lines: Iterable[str]) -> list[str]:
+    """Return the failed step and the end of its output, from the printable lines of a failed build."""
+    useful = [shorten(line, _MAX_LINE_LENGTH) for line in lines if not _NOISE.match(line)]
+    start = max((index + 1 for index, line in enumerate(useful) if _STEP.match(line)), default=0)
+    return [*useful[:start][-1:], *useful[start:][-_ERROR_TAIL_LINES:]]
 
 
 def _run_build(argv: Sequence[str], tag: str, env: Mapping[str, str], secrets: Mapping[str, str], report: Reporter) -> None:
-    """Run a build. Its output is shown only once it proves slow, so that a fully cached build stays quiet."""
+    """Run a build, and report each line of its output."""
     env = {**os.environ, **env}
     lines: list[str] = []
-    printed, started = 0, time.monotonic()
     try:
         process = subprocess.Popen(argv, env=env, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
     except OSError as error:
@@ -83,14 +91,10 @@ def _run_build(argv: Sequence[str], tag: str, env: Mapping[str, str], secrets: M
         assert process.stdout is not None  # noqa: S101
         for line in process.stdout:
             lines.append(printable_line(line.decode("utf-8", "replace").rstrip(), secrets))
-            if time.monotonic() - started > _SHOW_OUTPUT_AFTER_SECONDS:
-                for text in lines[printed:]:
-                    report(f"  {text}")
-                printed = len(lines)
+            report(lines[-1])
     if process.returncode:
-        last = [line for line in lines[max(printed, len(lines) - _ERROR_TAIL_LINES) :] if line]
         hint = "docker build runs on this machine; see build in services.yml"
-        raise NexusError("\n".join([f"building the image {tag} failed", *last]), hint)
+        raise NexusError("\n".join([f"building the image {tag} failed", *failure_excerpt(lines)]), hint)
 
 
 def local_arch() -> str:

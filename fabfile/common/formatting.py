@@ -23,6 +23,7 @@ def quote_value(value: object) -> str:
 
 # Control characters (terminals interpret them and XML forbids them), bidirectional and zero-width marks, lone surrogates,
 # and the two noncharacters that XML forbids.
+_TERMINAL_CODE = re.compile(r"\x1b(\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(\x07|\x1b\\)|[ -/]*[0-~])|\x08")  # ECMA-48
 _INVISIBLE = re.compile(
     "[\x00-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ud800-\udfff\ufeff\ufff9-\ufffb\ufffe\uffff"
     "\U000e0000-\U000e007f]"
@@ -38,6 +39,16 @@ def sanitize(text: str) -> str:
 def sanitize_line(text: str) -> str:
     """Make text safe for one terminal line: replace whitespace with spaces and escape other invisible characters."""
     return _INVISIBLE.sub(lambda match: " " if match[0] in _WHITESPACE else _escape_char(match[0]), text)
+
+
+def strip_terminal_codes(line: str) -> str:
+    """Return a line of a program's output without escape sequences, and with only a progress bar's last state."""
+    return _TERMINAL_CODE.sub("", line).rstrip().rpartition("\r")[2]
+
+
+def shorten(text: str, limit: int) -> str:
+    """Limit text to `limit` characters by omitting its middle, because a long command's error comes at the end."""
+    return text if len(text) <= limit else f"{text[: limit // 2]}…{text[-((limit - 1) // 2) :]}"
 
 
 def _escape_char(char: str) -> str:

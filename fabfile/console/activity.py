@@ -11,17 +11,19 @@ import os
 import sys
 import threading
 import time
+from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 
 from rich.cells import cell_len, set_cell_size
 
-from ..common.formatting import Reporter, join_truncated, sanitize, sanitize_line
+from ..common.formatting import Reporter, join_truncated, sanitize, sanitize_line, shorten, strip_terminal_codes
 from .verbosity import is_verbose
 
 HEARTBEAT_INTERVAL = 15.0  # seconds of silence after which a log gets a line
 _REDRAW_INTERVAL = 0.2  # seconds; a shorter activity is never drawn
 _MAX_ROWS = 12
+_MAX_LOG_LINE = 150  # characters
 _SPINNER = "|/-\\"
 _CURSOR_UP, _ERASE_LINE = "\x1b[1A", "\x1b[2K"
 
@@ -82,7 +84,7 @@ class Activity:
                 self._draw(_fit_block(f"{spinner} {title}", self._rows, size))
             elif time.monotonic() - self._printed_at >= self._heartbeat:
                 rows = join_truncated((f"{name} {text}".strip() for name, text in self._rows.items()), 1)
-                print_line(sanitize_line(f"… {title}{': ' if rows else ''}{rows}"))
+                print_line(shorten(sanitize_line(f"… {title}{': ' if rows else ''}{rows}"), _MAX_LOG_LINE))
 
     def _refresh_until_stopped(self) -> None:
         while not self._stopped.wait(_REDRAW_INTERVAL):
@@ -98,6 +100,8 @@ class Activity:
 
 def _fit_block(title: str, rows: Mapping[str, str], size: os.terminal_size) -> list[str]:
     """Return sanitized lines that neither wrap nor scroll, because either would make them impossible to erase."""
+    if list(rows) == [""]:  # a program's latest output
+        title, rows = f"{title}: {rows['']}", {}
     name_width, limit = max(map(len, rows), default=0), max(min(_MAX_ROWS, size.lines - 2), 0)
     body = ["    " + f"{name:<{name_width}}  {text}".strip() for name, text in rows.items()]
     if len(body) > limit:
@@ -139,14 +143,19 @@ def print_line(text: str, success: bool = False) -> None:
 
 
 @contextmanager
-def collapsed_output(title: str) -> Iterator[Reporter]:
-    """Yield a receiver for a program's output. Only the latest line is shown, unless the block fails or with --verbose."""
+def collapsed_output(title: str, replay: int | None = None) -> Iterator[Reporter]:
+    """Yield a receiver for a program's output. Only the latest line is shown, except with --verbose.
+
+    Args:
+        replay: How many of the last lines are printed if the block fails. None prints all.
+    """
     if is_verbose():
         yield print_line
         return
-    lines: list[str] = []
+    lines: deque[str] = deque(maxlen=replay)
 
     def receive(line: str) -> None:
+        line = strip_terminal_codes(line)
         lines.append(line)
         if line.strip():
             activity.update({"": line.strip()})
@@ -156,5 +165,5 @@ def collapsed_output(title: str) -> Iterator[Reporter]:
             yield receive
         except Exception:
             for line in lines:
-                print_line(line)
+                print_line(shorten(line, _MAX_LOG_LINE))
             raise

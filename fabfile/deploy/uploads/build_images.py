@@ -120,7 +120,7 @@ class ImageBuilder:
             builds[arch] = self._try_foreign(service.name, build, directory, tag, arch) or leave_to_worker(arch)
         if native in pending or not pending:
             self.report(f"{service.name}: building {reference}")
-            with collapsed_output(f"building {service.name}") as output:
+            with collapsed_output(f"building {service.name}", replay=0) as output:
                 image_id = docker.build_image(build, directory, reference, native, secrets, output)
             image = self._inspect(reference, image_id)
             model.check_image_arch(image, service, architectures)

@@ -30,6 +30,7 @@ from ...console.activity import collapsed_output
 from ...console.verbosity import is_verbose
 from .model import with_source_digests
 
+_ERROR_TAIL_LINES = 20
 _STDERR = 2
 _PACK_HINT = "paths are relative to the directory of services.yml; use .nexusignore to exclude files"
 _OUTPUT_POLL_INTERVAL = 0.2  # seconds
@@ -154,17 +155,18 @@ def _describe_error(path: str, error: ValueError | OSError) -> str:
 
 
 def _run_build(argv: Sequence[str], directory: Path, report: Reporter) -> None:
-    """Run a build command. Its output goes to stderr if it fails, or with --verbose."""
+    """Run a build command. The end of its output goes to stderr if it fails, and all of it with --verbose."""
     report(f"build: {' '.join(argv)}")
     started_at = time.monotonic()
-    with collapsed_output("build") as output:
+    with collapsed_output("build", replay=_ERROR_TAIL_LINES) as output:
         try:
             code = _run_with_output(argv, directory, output)
         except OSError as error:
             raise NexusError(f"build: {argv[0]}: {(error.strerror or str(error)).lower()}", "nothing was changed") from error
         if code:
             raise NexusError(
-                f"build: {' '.join(argv)} failed with exit code {code}", "nothing was changed; see its output above"
+                f"build: {' '.join(argv)} failed with exit code {code}",
+                "nothing was changed; --verbose shows all output",
             )
     report(f"build: done ({time.monotonic() - started_at:.1f} s)")
 

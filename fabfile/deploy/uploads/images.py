@@ -18,7 +18,7 @@ from ...artifacts.build_context import read_context
 from ...artifacts.image_archive import Export, ImageArchive, Layer
 from ...artifacts.image_export import export_image
 from ...common.errors import HostError, NexusError, parsing_host_data
-from ...common.formatting import format_bytes, sanitize_line
+from ...common.formatting import format_bytes, sanitize_line, shorten
 from ...common.scripts import load_shell_script
 from ...config.inventory.registries import docker_auth_key, image_registry
 from ...config.model.cluster import Host
@@ -38,7 +38,8 @@ _DOCKER_TIMEOUT = 180.0  # seconds; a Docker daemon that has just started first 
 _LOAD_LIMIT = CommandLimits(idle_timeout=7200, total_timeout=7200)  # `docker load` prints nothing until the upload ends
 _EXTRACT_LIMIT = CommandLimits(idle_timeout=1800, total_timeout=1800)  # a pull prints nothing until it ends
 _BUILD_LIMIT = CommandLimits(idle_timeout=3600, total_timeout=7200, max_output_bytes=0)
-_ERROR_TAIL_LINES = 20  # lines of output to show for a failed build
+_RETAINED_LINES = 1000  # of a build's output, to find the step that failed
+_MAX_STEP_LENGTH = 60
 
 
 def find_missing_images(
@@ -76,12 +77,12 @@ def _build_on_worker(remote: Remote, name: str, build: WorkerBuild, temporary: P
         raise NexusError(f"the build context of {title} changed after the plan was made", "run the command again")
     context.pack(file)
     progress.wave(f"build {title}", [host])
-    tail: deque[str] = deque(maxlen=_ERROR_TAIL_LINES)
+    tail: deque[str] = deque(maxlen=_RETAINED_LINES)
 
     def on_line(line: str) -> None:
         tail.append(docker.printable_line(line, build.secrets))
         if line.startswith("Step ") or (line.startswith("#") and " [" in line[:6]):  # the classic builder, and BuildKit
-            progress.step(host, tail[-1])
+            progress.step(host, shorten(tail[-1], _MAX_STEP_LENGTH))
 
     script = ["sh", "-c", load_shell_script("build-image"), "build-image", ""]
     arguments = [name, docker_arch(build.arch), str(int(build.needs_buildkit))]
@@ -94,11 +95,11 @@ def _build_on_worker(remote: Remote, name: str, build: WorkerBuild, temporary: P
             limit=_BUILD_LIMIT,
         )
     if result.code:
-        progress.failed(host, "the build failed")
         if result.connection_lost or not tail:
             raise command_error(remote.host, result)
-        lines = [f"building the image {title} on {host} failed", *tail, sanitize_line(result.stderr.strip())]
-        is_killed = any("code: 137" in line for line in tail)
+        excerpt = docker.failure_excerpt(tail)
+        lines = [f"building the image {title} on {host} failed", *excerpt, sanitize_line(result.stderr.strip())]
+        is_killed = any("code: 137" in line for line in excerpt)
         raise NexusError(
             "\n".join(filter(None, lines)),
             f"{host} has too little free memory; enable emulation in this machine's Docker, so that it builds the image"

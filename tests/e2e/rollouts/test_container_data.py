@@ -8,10 +8,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from rich.text import Text
 
 from tests.e2e.support.backups import write_project
 from tests.e2e.support.built_images import DOCKERFILE, create_context
 from tests.e2e.support.lab import Lab
+from tests.support.terminal_recording import run_in_terminal
 
 HOST = "lb1"
 WEB = {"build": "pages", "port": 8093, "check": "/index.html", "domain": "pages.lab.test"}
@@ -89,3 +91,14 @@ def test_error_status_is_reported_although_the_check_passes(cluster: Lab) -> Non
         print(result.stderr)
         assert (result.returncode, "verified" in result.stderr) == (code, False)
         assert report.format(f"https://{WEB['domain']}{path}") in result.stderr
+
+
+def test_failed_build_is_readable_in_a_terminal(cluster: Lab) -> None:
+    dockerfile = cluster.inventory.with_name("pages") / "Dockerfile"
+    script = f"busybox seq 100; busybox sleep 1; echo broken-$((6 * 7)) >&2; exit 3 # {'x' * 900}"
+    dockerfile.write_text(f'{DOCKERFILE}RUN ["/bin/busybox", "sh", "-c", "{script}"]\n')
+    code, screen = run_in_terminal(
+        cluster.argv("deploy", "--yes"), cluster.env(), dockerfile.parent, timeout=120, columns=80
+    )
+    print(text := Text.from_ansi(screen).plain)
+    assert (code, text.count("broken-42"), "\\x1b" in text, len(text) < 1500) == (1, 1, False, True)

@@ -65,7 +65,7 @@ def test_build_output_is_shown_only_after_a_failure(tmp_path: Path, capfd: pytes
     assert capfd.readouterr().err == ""
     with pytest.raises(NexusError, match="exit code 3"):
         _run_build([*argv, "3"], tmp_path, print)
-    assert capfd.readouterr().err.split() == ["line"] * 20000 + ["last"]
+    assert capfd.readouterr().err.split() == ["line"] * 19 + ["last"]
 
 
 def test_build_does_not_wait_for_its_daemon(tmp_path: Path) -> None:
