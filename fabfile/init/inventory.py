@@ -159,7 +159,7 @@ def _join(ports: Collection[int]) -> str:
     return ", ".join(map(str, sorted(ports)))
 
 
-def render_hosts_file(name: str, hosts: Sequence[Host], key: str) -> str:
+def render_hosts_file(name: str, hosts: Sequence[Host], key: str, *, with_backups: bool = False) -> str:
     """Render hosts.yml. `key` is the path of the SSH key, or an empty string."""
     lines = ["# The servers of this cluster. `nexus host.keys` lists all settings.", f"cluster: {render_value(name)}", ""]
     if key:
@@ -173,4 +173,10 @@ def render_hosts_file(name: str, hosts: Sequence[Host], key: str) -> str:
         keys = ("ssh", "user", "port", "roles", "advertise", "firewall_coexist")
         entry = {key: value for key in keys if (value := getattr(host, key))}
         lines.append(f"  {render_value(host.name)}: {render_value(entry)}")
+    if with_backups:
+        lines += [
+            "",
+            "# Two, so that every volume has a copy on another host. Only a bucket survives the loss of all hosts.",
+        ]
+        lines += ["backups:", *(f"  copy{n}: {render_value({'host': host.name})}" for n, host in enumerate(hosts[-2:], 1))]
     return "\n".join(lines) + "\n"

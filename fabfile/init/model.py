@@ -58,7 +58,7 @@ class Application:
     """What is needed to deploy the application in a directory.
 
     Attributes:
-        found: The name of the file that describes it, or an empty string for the example service.
+        found: The file that describes it or the kind of its code, or an empty string for the example service.
         name: Its name on the cluster, which also selects its secrets.
         files: The content of each file to create, by name.
         ignore: The patterns that each ignore file must have, by name.
@@ -68,6 +68,8 @@ class Application:
         domains: The domains that it serves. `*` is any domain or address.
         notes: What the operator should know.
         steps: What the operator must do before the first deploy.
+        development_data: The database files that must not be deployed if the repository has them.
+        has_backups: Whether any of its volumes has a backup policy.
     """
 
     found: str
@@ -80,6 +82,32 @@ class Application:
     domains: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     steps: list[str] = field(default_factory=list)
+    development_data: list[str] = field(default_factory=list)
+    has_backups: bool = False
+
+
+@dataclass(slots=True)
+class Settings:
+    """What all processes of an application get. Values use the syntax of services.yml.
+
+    Attributes:
+        secrets: The name of the secret for each variable.
+        generated: The secrets that get a random value.
+        volumes: The directories that must persist.
+        links: The target of each symbolic link that the image needs, by path.
+    """
+
+    env: dict[str, str] = field(default_factory=dict)
+    secrets: dict[str, str] = field(default_factory=dict)
+    generated: list[str] = field(default_factory=list)
+    volumes: list[str] = field(default_factory=list)
+    links: dict[str, str] = field(default_factory=dict)
+
+    def generate(self, name: str) -> None:
+        """Set a variable to a random secret of the same name."""
+        if name not in self.secrets:
+            self.secrets[name] = name
+            self.generated.append(name)
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ import socket
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 from ..common.errors import HostError, InputError, MultipleErrors, NexusError, RefusedError
@@ -51,7 +52,8 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
         NexusError: The application cannot be converted, or a host is unreachable, unconfirmed or unsuitable.
     """
     directory = request.directory
-    application = describe_application(directory, env, domain=request.domain)  # fails before any prompt
+    describe = partial(describe_application, directory, env, domain=request.domain)
+    application = describe(workers=len(request.targets), can_back_up=len(request.targets) > 1)  # fails before any prompt
     is_new = not os.path.lexists(directory / HOSTS_FILE)
     cluster, hosts = _new_cluster(request, env) if is_new else _existing_cluster(request, env)
     try:
@@ -63,17 +65,20 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
             _adapt_hints(error)
         raise
     files = {}
+    if is_new and not (members := inventory.find_members(hosts, facts)):
+        proposed = inventory.propose_hosts(hosts, facts, _ssh_addresses(cluster))
+        files[HOSTS_FILE], cluster = _render(request, proposed, env, with_backups=application.has_backups)
+    else:
+        cluster = join.find_cluster(request, cluster, env) if is_new else cluster
+        application = describe(workers=len(cluster.hosts_with_role("worker")), can_back_up=bool(cluster.backups))
     with suppress(InputError):  # the steps list the errors of an existing services.yml
         application.name = load_application(directory).name
-    if is_new and (members := inventory.find_members(hosts, facts)):
-        cluster = join.find_cluster(request, cluster, env)
-        facts = {host.name: members[host.name] for host in cluster.hosts if host.name in members}
-        join.add_application(request, cluster, application)
-    elif is_new:
-        files[HOSTS_FILE], cluster = _render(request, inventory.propose_hosts(hosts, facts, _ssh_addresses(cluster)), env)
-    else:
+    if not is_new:
         pull_state(cluster)
         resolve_cluster_id(cluster, StateDirectory(cluster.state).cluster_id, read_identities(facts))
+    elif members:
+        facts = {host.name: members[host.name] for host in cluster.hosts if host.name in members}
+        join.add_application(request, cluster, application)
     _drop_stored_secrets(cluster, application)
 
     patterns = {**application.ignore, ".gitignore": (".nexus/", ".env", *application.ignore.get(".gitignore", ()))}
@@ -107,11 +112,13 @@ def apply(proposal: Proposal) -> None:
         undo.pop_all()
 
 
-def _render(request: Request, hosts: Sequence[Host], env: Mapping[str, str]) -> tuple[str, Cluster]:
+def _render(
+    request: Request, hosts: Sequence[Host], env: Mapping[str, str], *, with_backups: bool = False
+) -> tuple[str, Cluster]:
     key, home = request.key, home_directory(env)
     if Path(key).is_relative_to(home):  # undo the shell's expansion, so that the file also works on other machines
         key = f"~/{Path(key).relative_to(home)}"
-    text = inventory.render_hosts_file(request.name, hosts, key)
+    text = inventory.render_hosts_file(request.name, hosts, key, with_backups=with_backups)
     return text, load_hosts_text(text, request.directory / HOSTS_FILE, env, request.directory)[0]
 
 

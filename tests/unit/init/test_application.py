@@ -21,7 +21,7 @@ from fabfile.init.model import Application
 
 def describe(directory: Path, files: dict[str, str], **options: Any) -> tuple[Application, dict[str, Any]]:
     for name, text in files.items():
-        (directory / name).parent.mkdir(exist_ok=True)
+        (directory / name).parent.mkdir(exist_ok=True, parents=True)
         (directory / name).write_text(text)
     app = describe_application(directory, {}, **options)
     return app, yaml.safe_load(app.files.get("services.yml", "services: {}"))["services"]
@@ -131,7 +131,8 @@ def test_dockerfile(tmp_path: Path) -> None:
 def test_procfile_with_dependencies_runs_in_an_image(tmp_path: Path, files: dict[str, str], base: str) -> None:
     app, services = describe(tmp_path, {**files, "Procfile": "web: serve $PORT\nrelease: migrate up\nqueue: work hard"})
     assert parse_dockerfile(app.files["Dockerfile"]).base == base
-    assert services == {
+    assert describe(tmp_path, {"Dockerfile": app.files["Dockerfile"]})[1] == services
+    assert {name: {key: keys[key] for key in keys.keys() - {"env"}} for name, keys in services.items()} == {
         "web": {
             "build": ".",
             "args": ["sh", "-c", "exec serve $PORT"],
@@ -141,7 +142,6 @@ def test_procfile_with_dependencies_runs_in_an_image(tmp_path: Path, files: dict
         },
         "queue": {"build": ".", "args": ["work", "hard"]},
     }
-    assert describe(tmp_path, {"Dockerfile": app.files["Dockerfile"]})[1] == services
 
 
 def test_procfile_without_dependencies_needs_no_docker(tmp_path: Path) -> None:
@@ -151,8 +151,8 @@ def test_procfile_without_dependencies_needs_no_docker(tmp_path: Path) -> None:
 
 
 def test_procfile_in_another_language_needs_a_dockerfile(tmp_path: Path) -> None:
-    with pytest.raises(InputError, match="Gemfile"):
-        describe(tmp_path, {"Procfile": "web: bin/rails server", "Gemfile": "", "package.json": "{}"})
+    with pytest.raises(InputError, match="Cargo"):
+        describe(tmp_path, {"Procfile": "web: target/release/shop", "Cargo.toml": "", "package.json": "{}"})
 
 
 def test_site_in_the_project_directory_publishes_only_web_files(tmp_path: Path) -> None:
@@ -165,7 +165,7 @@ def test_site_directory(tmp_path: Path) -> None:
 
 
 def test_example_does_not_publish_an_existing_directory(tmp_path: Path) -> None:
-    assert describe(tmp_path, {"hello/private.py": ""})[1]["hello"]["source"] == "./hello-example"
+    assert describe(tmp_path, {"hello/private.txt": ""})[1]["hello"]["source"] == "./hello-example"
 
 
 def test_existing_services_file_is_only_reviewed(tmp_path: Path) -> None:
@@ -248,12 +248,6 @@ def test_secrets_in_app_json_are_generated(tmp_path: Path) -> None:
     assert any("REGION" in note for note in app.notes)
 
 
-@pytest.mark.parametrize(("requirement", "is_noted"), [("psycopg[binary]", True), ("#psycopg[binary]", False)])
-def test_database_note_ignores_comments(tmp_path: Path, requirement: str, is_noted: bool) -> None:
-    app, _ = describe(tmp_path, {"Procfile": "web: serve", "requirements.txt": requirement})
-    assert any("databases" in note for note in app.notes) == is_noted
-
-
 def test_django_must_allow_the_domain(tmp_path: Path) -> None:
     app, _ = describe(tmp_path, {"Procfile": "web: serve", "manage.py": ""}, domain="example.org")
     [step] = app.steps
@@ -263,7 +257,8 @@ def test_django_must_allow_the_domain(tmp_path: Path) -> None:
 @pytest.mark.parametrize(("package", "output"), [("react-scripts", "./build"), ("@vue/cli-service", "./dist")])
 def test_template_of_a_bundler_is_built_instead_of_served(tmp_path: Path, package: str, output: str) -> None:
     files = {"package.json": f'{{"dependencies": {{"{package}": "5"}}}}', "public/index.html": "<div id=root></div>"}
-    assert describe(tmp_path, files)[1]["web"] == {"static": output, "build": ["npm", "run", "build"], "domain": "*"}
+    expected = {"static": output, "build": ["npx", package, "build"], "domain": "*", "spa": True}
+    assert describe(tmp_path, files)[1]["web"] == expected
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,212 @@
+"""Write the services for code that has no description of its deployment, or only a Dockerfile or a Procfile."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, replace
+from typing import NoReturn
+
+from ..common.errors import InputError
+from ..common.templates import render_template
+from ..config.yaml.file_reader import null_reader
+from ..importers.dockerfile import Stage, parse_dockerfile
+from ..importers.formats.procfile import read_procfile
+from ..importers.model import ProjectDraft, ServiceDraft
+from ..workspace.services_file import SERVICES_FILE
+from . import production, sites, stacks
+from .compose import is_database
+from .databases import database_of_image
+from .model import Application, Settings
+from .packages import PYTHON_MANIFESTS, read_dependencies
+from .production import Code
+from .repository import Repository
+from .stacks import Recipe, Stack
+
+DJANGO_SETTINGS, RAILS_MASTER_KEY = "nexus_settings.py", "config/master.key"
+OTHER_MANIFESTS = ("Gemfile", "Cargo.toml", "composer.json", "pom.xml", "build.gradle", "build.gradle.kts", "mix.exs")
+_DEFAULT_PORT = 8080
+_DOCKERFILE_PATTERNS = ("Dockerfile.prod*", "Containerfile", *(f"{'*/' * depth}Dockerfile" for depth in (1, 2, 3)))
+_NOT_THE_APPLICATION = re.compile(
+    r"(^|/)(\.\w+|node_modules|venv|vendor|tests?|e2e|docs?|examples?|dev\w*|nginx|db|deb\w*|rpm)/"
+)
+_SERVER_CODE = r"""^(from|import) (flask|fastapi|django)\b|<\?php|(require\(|from )["']express["']"""
+_KEEPS_CLIENTS_IN_MEMORY = frozenset(("express-session", "socket.io", "flask-socketio"))
+
+
+def require_dockerfile(reason: str, alternative: str = "") -> NoReturn:
+    """Raise InputError for code that `init` cannot build."""
+    raise InputError([reason], f"add a Dockerfile{alternative and ' or '}{alternative}, then run this command again")
+
+
+@dataclass(frozen=True, slots=True)
+class CodeReader:
+    """One inspection of the code. Files, notes and steps are added to `app`.
+
+    Attributes:
+        workers: The number of workers in the cluster.
+        development: The services of a Compose file that does not have the application itself.
+    """
+
+    repository: Repository
+    domain: str
+    workers: int
+    app: Application
+    development: ProjectDraft
+
+    def read(self) -> tuple[str, ProjectDraft] | None:
+        """Return what was found and its services, or None if there is no code to run.
+
+        Raises:
+            InputError: The code needs a Dockerfile, or one of several must be chosen.
+        """
+        repository, dependencies = self.repository, read_dependencies(self.repository)
+        stack = next((stack for stack in stacks.FRAMEWORKS if stack.matches(repository, dependencies)), None)
+        if not (repository.has("Dockerfile") or repository.has("Procfile")):
+            site = sites.find_hugo_site(repository, self.domain, self.app)
+            if site := site or (None if stack else sites.find_bundled_site(repository, dependencies, self.app)):
+                return site[0], ProjectDraft([ServiceDraft("web", {**site[1], "domain": self.domain})])
+        if not (stack or any(map(repository.has, OTHER_MANIFESTS))):
+            stack = next((stack for stack in stacks.LANGUAGES if stack.matches(repository, dependencies)), None)
+        recipe = stack.inspect(repository, dependencies) if stack else Recipe()
+        dockerfile = self._find_dockerfile(can_generate=bool(recipe.command))
+        text = repository.read(dockerfile) if dockerfile else stacks.GENERATED_HEADER
+        is_generated, stage = text.startswith(stacks.GENERATED_HEADER), parse_dockerfile(text)
+        # A Go project's Procfile names a binary that only a buildpack creates.
+        has_procfile = repository.has("Procfile") and not stage.command and not (is_generated and stack is stacks.GO)
+        if not (dockerfile or recipe.command or (has_procfile and stack)):
+            return self._without_image(stack)
+        code = Code(
+            repository=repository,
+            dependencies=dependencies,
+            stack=stack,
+            dockerfile=dockerfile or "Dockerfile",
+            stage=Stage(workdir=stacks.WORKING_DIRECTORY) if is_generated else stage,
+            is_generated=is_generated,
+        )
+        if has_procfile:
+            return "Procfile", self._for_production(code, replace(recipe, command=()), self._procfile(code))
+        found = f"a {stack.name} application" if stack and not dockerfile else dockerfile
+        return found, self._for_production(code, recipe, self._web_service(code, recipe))
+
+    def _without_image(self, stack: Stack | None) -> tuple[str, ProjectDraft] | None:
+        """Refuse server code, so that its templates and sources do not become a static site."""
+        if manifest := next(filter(self.repository.has, OTHER_MANIFESTS), ""):
+            require_dockerfile(f"{manifest}: init cannot build this kind of project")
+        if self.repository.has("Procfile") and stack is None:
+            return "Procfile", self._procfile(None)
+        if stack in stacks.FRAMEWORKS:
+            require_dockerfile(f"found {stack and stack.name}, but not the file that starts the server")
+        for path, _ in self.repository.search(_SERVER_CODE):
+            alternative = "a requirements.txt" if path.endswith(".py") and stack is None else ""
+            require_dockerfile(f"{path} is server code, but init cannot build it from this directory", alternative)
+        return None
+
+    def _find_dockerfile(self, *, can_generate: bool) -> str:
+        """Return the application's Dockerfile, or an empty string. Raises InputError if one of several must be chosen."""
+        repository, top = self.repository, self.repository.directory
+        if repository.has("Dockerfile"):
+            return "Dockerfile"
+        found = (path.relative_to(top).as_posix() for pattern in _DOCKERFILE_PATTERNS for path in sorted(top.glob(pattern)))
+        stages = {name: parse_dockerfile(repository.read(name)) for name in found if not _NOT_THE_APPLICATION.search(name)}
+        names = [name for name, stage in stages.items() if stage.command or stage.http_port]
+        names = [name for name in names if "prod" in name] or names
+        if len(names) > 1 and not can_generate:
+            hint = "write a Compose file that builds them, or run this command in the directory of one"
+            raise InputError([f"there are several Dockerfiles: {', '.join(names)}"], hint)
+        if len(names) > 1:
+            self.app.notes.append(f"{', '.join(names)}: not used; to build one of them, set build.dockerfile")
+        return names[0] if len(names) == 1 else ""
+
+    def _build_key(self, code: Code) -> str | dict[str, str]:
+        """Return `build`. A Dockerfile is built in its own directory if the manifests are there."""
+        parent, manifests = (
+            code.dockerfile.rpartition("/")[0],
+            (*PYTHON_MANIFESTS, *OTHER_MANIFESTS, "package.json", "go.mod"),
+        )
+        if parent and not code.stack and any(self.repository.has(f"{parent}/{name}") for name in manifests):
+            return parent
+        return "." if code.dockerfile == "Dockerfile" else {"dockerfile": code.dockerfile}
+
+    def _web_service(self, code: Code, recipe: Recipe) -> ProjectDraft:
+        port = code.stage.http_port or recipe.port
+        if not (port or code.is_generated or any(self.repository.search(r"(?i:env)\w*(\.\w+)?\W{1,3}PORT\b"))):
+            step = f"Change port in {SERVICES_FILE} unless the program listens on $PORT or on that port (no EXPOSE found)"
+            self.app.steps.append(step)
+        if others := re.findall(r"(?m)^(?!web:)([\w-]+):", self.repository.read("Procfile")):
+            self.app.notes.append(f"the image's own command is used, so these Procfile entries are not: {', '.join(others)}")
+        keys = {"build": self._build_key(code), "port": port or (code.stack.port if code.stack else _DEFAULT_PORT)}
+        return ProjectDraft([ServiceDraft("web", {**keys, "domain": self.domain})], from_docker=not code.is_generated)
+
+    def _procfile(self, code: Code | None) -> ProjectDraft:
+        """Return one service per process, which runs in the image of `code` or else directly on the workers."""
+        text = self.repository.read("Procfile")
+        if code is None:
+            text = re.sub(r"(?<=[\s:])python(?=\s)", "python3", text)  # Debian and Ubuntu have no `python`
+            for program in dict.fromkeys(re.findall(r"(?m)^[\w-]+:\s*(node|ruby|php|java|gunicorn|uvicorn)\s", text)):
+                self.app.steps.append(f"Install {program} on every worker: there is no requirements.txt or package.json")
+        # Next to a Procfile, .env is for local development, and could turn on a debug mode.
+        project = read_procfile(text, null_reader, self.repository.lookup)
+        project.notes = [note for note in project.notes if note.key != "source"]
+        for draft in project.services:
+            if code:
+                del draft.keys["source"]
+                draft.keys |= {"build": self._build_key(code), "args": draft.keys.pop("command")}
+            if draft.name == "web":
+                draft.keys["domain"] = self.domain
+                draft.notes = [note for note in draft.notes if note.key != "domain"]
+        if code is None:
+            stage = Stage(workdir="/run/source")
+            plain = Code(repository=self.repository, dependencies=frozenset(), stack=None, dockerfile="", stage=stage)
+            _apply(production.configure(plain, self.domain, {}, self.app)[0], project, [])
+        return project
+
+    def _for_production(self, code: Code, recipe: Recipe, project: ProjectDraft) -> ProjectDraft:
+        """Complete the application's processes in `project`, and add its databases."""
+        known = [(draft, database_of_image(str(draft.keys.get("image")))) for draft in self.development.services]
+        images = {database.name: str(draft.keys["image"]) for draft, database in known if database}
+        if context := self._build_key(code) if isinstance(self._build_key(code), str) else "":
+            code = replace(code, repository=Repository(self.repository.directory / str(context), {}))
+        settings, databases = production.configure(code, self.domain, images, self.app)
+        for draft in (draft for draft, database in known if not database):
+            if is_database(draft):
+                databases.append(draft)
+                self.app.steps.append(f"Give the application the address of the service {draft.name}")
+            else:
+                self.app.notes.append(f"the Compose file's {draft.name} is not deployed")
+        if code.stack is stacks.RAILS and self.repository.has(RAILS_MASTER_KEY):
+            settings.secrets["RAILS_MASTER_KEY"] = "RAILS_MASTER_KEY"
+            project.secret_paths["RAILS_MASTER_KEY"] = RAILS_MASTER_KEY
+        settings.volumes[:0] = code.stage.volumes
+        _apply(settings, project, databases)
+        for web in (draft for draft in project.services if "domain" in draft.keys):
+            production.add_release(code, recipe, web, self.app)
+            # Replicas that migrate when they start would do so at the same time.
+            is_understood = code.is_generated or (databases and ("release" in web.keys or not recipe.release))
+            if self.workers > 1 and is_understood and not (settings.volumes or _KEEPS_CLIENTS_IN_MEMORY & code.dependencies):
+                web.keys["replicas"] = 2
+        if code.is_generated and code.stack:
+            self._generate_files(code.stack, recipe, settings)
+        project.services += databases
+        return project
+
+    def _generate_files(self, stack: Stack, recipe: Recipe, settings: Settings) -> None:
+        values = {
+            name: re.sub(r"\$\{\w+\}", "build", value) for name, value in settings.env.items() if name not in stack.env
+        }
+        values |= {name: "build" for name in settings.secrets if "PUBLIC_" not in name}
+        variables = "".join(
+            f"{name}='{value}' " for name, value in values.items() if re.fullmatch(r"[\w./:@*,+?=-]+", value)
+        )
+        files = {"Dockerfile": stack.render(replace(recipe, links=settings.links, build_variables=variables))}
+        if stack is stacks.DJANGO:
+            module = stacks.django_settings_module(self.repository)
+            files[DJANGO_SETTINGS] = render_template("init/django_settings.py.j2", module)
+        self.app.files |= {name: text for name, text in files.items() if name not in self.repository.names}
+
+
+def _apply(settings: Settings, project: ProjectDraft, databases: list[ServiceDraft]) -> None:
+    for draft in project.services:
+        draft.env |= settings.env
+        keys = {"secrets": dict(settings.secrets), "depends_on": [database.name for database in databases]}
+        draft.keys |= {key: value for key, value in keys.items() if value}
+        production.add_volumes(draft, settings.volumes, "web")

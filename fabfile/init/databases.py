@@ -1,0 +1,157 @@
+"""Add the database servers that an application uses, and connect it to them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from copy import deepcopy
+from dataclasses import dataclass
+from typing import Any
+
+from ..config.services.keys.image import database_data_directory
+from ..importers.model import ServiceDraft
+from .model import Settings
+from .variables import Variables
+
+_ACCOUNT = "app"  # the name of the user and of its database
+_MYSQL_ROOT = "MYSQL_PWD=$$MYSQL_ROOT_PASSWORD"
+# Redis has no client command that loads a dump. The rewrite then stores the loaded data in its append-only file.
+_REDIS_RESTORE = """\
+cat >/data/dump.rdb
+redis-cli -e debug reload nosave
+redis-cli -e bgrewriteaof
+until redis-cli info persistence | grep -q aof_rewrite_in_progress:0; do sleep 1; done
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Database:
+    """A database server. `keys` and `env` are those of its service.
+
+    Attributes:
+        images: A pattern for the names of compatible images.
+        drivers: The dependencies that show its use, each with the suffix of SQLAlchemy's URL scheme for it.
+        password: The name of the secret with which the application logs in.
+        prefixes: A pattern for the start of the variables that describe a connection.
+    """
+
+    name: str
+    service: str
+    image: str
+    images: str
+    scheme: str
+    port: int
+    drivers: Mapping[str, str]
+    password: str
+    prefixes: str
+    keys: Mapping[str, Any]
+    env: Mapping[str, str]
+
+
+POSTGRES = Database(
+    name="PostgreSQL",
+    service="db",
+    image="postgres:17",
+    images="postgres|postgis|pgvector|timescaledb",
+    scheme="postgresql",
+    port=5432,
+    drivers={"asyncpg": "+asyncpg", "psycopg": "+psycopg", "psycopg2": "+psycopg2", "psycopg2-binary": "+psycopg2"}
+    | dict.fromkeys(("pg", "pg-promise", "postgres", "lib/pq", "jackc/pgx", "driver/postgres"), ""),
+    password="DB_PASSWORD",  # noqa: S106
+    prefixes="(SQLALCHEMY_)?DATABASE_|DB_|POSTGRES(QL)?_|PG_?",
+    keys={
+        "secrets": {"POSTGRES_PASSWORD": "DB_PASSWORD"},
+        "check": {"exec": ["pg_isready", "-h", "127.0.0.1"]},  # the temporary server of the first start has no TCP port
+        "backup": ["pg_dump", "-U", _ACCOUNT, "--clean", "--if-exists"],
+        "restore": ["psql", "-U", _ACCOUNT, "-q", "-v", "ON_ERROR_STOP=1"],
+    },
+    env={"POSTGRES_USER": _ACCOUNT},
+)
+MYSQL = Database(
+    name="MySQL",
+    service="db",
+    image="mysql:8.4",
+    images="mysql|mariadb|percona",
+    scheme="mysql",
+    port=3306,
+    drivers={"aiomysql": "+aiomysql", "pymysql": "+pymysql", "mysql-connector-python": "+mysqlconnector"}
+    | dict.fromkeys(("mysqlclient", "mysql", "mysql2", "trilogy", "go-sql-driver/mysql", "driver/mysql"), ""),
+    password="DB_PASSWORD",  # noqa: S106
+    prefixes="(SQLALCHEMY_)?DATABASE_|DB_|MYSQL_",
+    keys={
+        "secrets": {"MYSQL_PASSWORD": "DB_PASSWORD", "MYSQL_ROOT_PASSWORD": "DB_ROOT_PASSWORD"},
+        "check": {"exec": ["mysqladmin", "ping", "-h", "127.0.0.1"], "start_period": "5m"},
+        "backup": ["sh", "-c", f"{_MYSQL_ROOT} mysqldump -uroot --single-transaction --routines --events {_ACCOUNT}"],
+        "restore": ["sh", "-c", f"{_MYSQL_ROOT} mysql -uroot {_ACCOUNT}"],
+    },
+    env={"MYSQL_USER": _ACCOUNT, "MYSQL_DATABASE": _ACCOUNT},
+)
+REDIS = Database(
+    name="Redis",
+    service="redis",
+    image="redis:7",
+    images="redis|valkey",
+    scheme="redis",
+    port=6379,
+    drivers=dict.fromkeys(
+        ("redis", "django-redis", "rq", "ioredis", "bull", "bullmq", "sidekiq", "redis/go-redis", "go-redis/redis"), ""
+    ),
+    password="REDIS_PASSWORD",  # noqa: S106
+    prefixes="REDIS_|(CELERY_)?BROKER_",
+    keys={
+        "args": [
+            "sh",
+            "-c",
+            'exec redis-server --appendonly yes --enable-debug-command local --requirepass "$$REDISCLI_AUTH"',
+        ],
+        "user": "redis",
+        "secrets": {"REDISCLI_AUTH": "REDIS_PASSWORD"},
+        "check": {"exec": ["redis-cli", "-e", "ping"]},
+        "backup": ["redis-cli", "-e", "--rdb", "-"],
+        "restore": ["sh", "-ec", _REDIS_RESTORE],
+    },
+    env={},
+)
+DATABASES = (POSTGRES, MYSQL, REDIS)
+
+
+def database_of_image(image: str) -> Database | None:
+    """Return the database that an image is compatible with."""
+    return next((d for d in DATABASES if re.fullmatch(rf"(.*/)?({d.images})([:@].*)?", image)), None)
+
+
+def connect(database: Database, variables: Variables, dependencies: frozenset[str], settings: Settings) -> bool:
+    """Set the variables through which the application finds the database. Returns False if it is not known to read any."""
+    password, prefix = f"${{{database.password}}}", f"({database.prefixes})"
+    urls, hosts = variables.matching(f"{prefix}(URL|URI|DSN)"), variables.matching(f"{prefix}(HOST|HOSTNAME|SERVER)")
+    if database is REDIS:
+        url = f"redis://:{password}@{database.service}:{database.port}/0"
+    elif "go-sql-driver/mysql" in dependencies and database is MYSQL:
+        url = f"{_ACCOUNT}:{password}@tcp({database.service}:{database.port})/{_ACCOUNT}?parseTime=true"
+    else:
+        url = f"{_scheme(database, dependencies)}://{_ACCOUNT}:{password}@{database.service}:{database.port}/{_ACCOUNT}"
+        url += "?sslmode=disable" * ("lib/pq" in dependencies)  # its default is `require`; the mesh is encrypted
+    settings.env |= dict.fromkeys(urls, url) | dict.fromkeys(hosts, database.service)
+    if hosts:
+        settings.env |= dict.fromkeys(variables.matching(f"{prefix}PORT"), str(database.port))
+        settings.secrets |= dict.fromkeys(variables.matching(f"{prefix}(PASSWORD|PASS|PWD)"), database.password)
+        if database is not REDIS:
+            settings.env |= dict.fromkeys(variables.matching(f"{prefix}(USER|USERNAME|NAME|DB|DATABASE)"), _ACCOUNT)
+    return bool(urls or hosts)
+
+
+def _scheme(database: Database, dependencies: frozenset[str]) -> str:
+    if {"sqlalchemy", "flask-sqlalchemy", "sqlmodel"} & dependencies and "django" not in dependencies:
+        return database.scheme + next((suffix for name, suffix in database.drivers.items() if name in dependencies), "")
+    if "rails" in dependencies and database is MYSQL:
+        return "trilogy" if "trilogy" in dependencies else "mysql2"
+    return database.scheme
+
+
+def service_for(database: Database, image: str) -> ServiceDraft:
+    """Return the database's service. `image` is one that the project names, or empty."""
+    # The commands suit every PostgreSQL image, but not MariaDB, Valkey or an old Redis.
+    image = image if image and database is POSTGRES else database.image
+    volume = f"{database.service}-data:{database_data_directory(image)}"
+    keys = {"image": image, "port": database.port, "volumes": [volume], **deepcopy(dict(database.keys))}
+    return ServiceDraft(database.service, keys, dict(database.env))

@@ -1,0 +1,79 @@
+"""Read a project's manifests and lock files: its dependencies, and how to install them."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from ..importers.model import as_mapping
+from .repository import Repository
+
+_REQUIREMENTS = ("requirements.txt", "requirements/production.txt", "requirements/prod.txt")
+PYTHON_MANIFESTS = (*_REQUIREMENTS, "pyproject.toml", "Pipfile")
+_PIP = "pip install --no-cache-dir"
+# The file that selects a package manager, the files that it needs, and its command.
+_PYTHON_INSTALLS = (
+    ("uv.lock", ".", f"{_PIP} uv && uv export -q --frozen --no-dev --no-hashes -o /tmp/r.txt && {_PIP} -r /tmp/r.txt"),
+    ("poetry.lock", "pyproject.toml poetry.lock", f"{_PIP} poetry && POETRY_VIRTUALENVS_CREATE=0 poetry install --no-root"),
+    ("Pipfile", "Pipfile*", f"{_PIP} pipenv && pipenv install --system"),
+    ("pyproject.toml", "pyproject.toml", f"{_PIP} uv && uv pip install --system -r pyproject.toml"),
+)
+_NODE_MANAGERS = {"pnpm-lock.yaml": "pnpm", "yarn.lock": "yarn", "bun.lock": "bun", "bun.lockb": "bun"}
+
+
+def read_json(repository: Repository, name: str) -> Mapping[str, Any]:
+    """Return the object in a JSON file, or an empty one if the file is missing or invalid."""
+    try:
+        return as_mapping(json.loads(repository.read(name)))
+    except ValueError:
+        return {}
+
+
+def package_scripts(repository: Repository) -> dict[str, str]:
+    """Return the scripts in package.json, by name."""
+    return {name: str(text) for name, text in as_mapping(read_json(repository, "package.json").get("scripts")).items()}
+
+
+def python_requirements(repository: Repository) -> str:
+    """Return the text of the Python manifests in lower case, without comments."""
+    text = "\n".join(map(repository.read, (*PYTHON_MANIFESTS, "requirements/base.txt", "requirements/common.txt")))
+    return re.sub(r"#.*", "", text.replace("\0", "")).lower().replace("_", "-")  # `pip freeze` on Windows writes UTF-16
+
+
+def read_dependencies(repository: Repository) -> frozenset[str]:
+    """Return the direct dependencies in all languages. A Go module is named by its last two parts, such as `lib/pq`."""
+    package = read_json(repository, "package.json")
+    python = re.findall(r"""(?m)(?:^\W*?|["'])([a-z][a-z0-9.-]*)\s*(?=[\[<>=~!;"'@]|$)""", python_requirements(repository))
+    ruby = re.findall(r"""(?m)^\s*gem\s+["']([\w-]+)""", repository.read("Gemfile"))
+    go = re.findall(r"(?m)([\w.-]+/[\w.-]+?)(?:/v\d+)? v\S+\s*$", repository.read("go.mod"))
+    return frozenset(
+        (*python, *ruby, *go, *as_mapping(package.get("dependencies")), *as_mapping(package.get("devDependencies")))
+    )
+
+
+def python_install(repository: Repository) -> tuple[str, str]:
+    """Return the files to copy into an image before its dependencies are installed, and the command for that."""
+    for name in filter(repository.has, _REQUIREMENTS):
+        needs_project = "/" in name or re.search(
+            r"(?m)^(-[rce]|--(requirement|constraint|editable)|\.)", repository.read(name)
+        )
+        return "." if needs_project else name, f"{_PIP} -r {name}"
+    return next((install[1:] for install in _PYTHON_INSTALLS if repository.has(install[0])), _PYTHON_INSTALLS[-1][1:])
+
+
+def node_manager(repository: Repository) -> str:
+    """Return the package manager that wrote the lock file."""
+    return next((manager for lock, manager in _NODE_MANAGERS.items() if repository.has(lock)), "npm")
+
+
+def node_install(repository: Repository) -> str:
+    """Return the command that installs the locked dependencies in an official Node.js image."""
+    manager = node_manager(repository)
+    if manager == "npm":
+        return "npm ci" if repository.has("package-lock.json") else "npm install"
+    # Corepack runs the version that package.json names. Without one, the images already have Yarn 1.
+    program = "corepack" if "packageManager" in read_json(repository, "package.json") and manager != "bun" else manager
+    setup = {"yarn": "", "corepack": "npm install -g --force corepack && "}.get(program, f"npm install -g {program} && ")
+    return f"{setup}{manager} install --frozen-lockfile"

@@ -1,0 +1,160 @@
+"""Configure an application's code for production: its databases, variables, volumes and migration."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+import shlex
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+
+from ..importers.dockerfile import Stage
+from ..importers.formats.processes import MIGRATION_COMMAND
+from ..importers.model import ServiceDraft
+from . import databases, storage
+from .databases import Database
+from .model import Application, Settings, to_name
+from .repository import Repository
+from .stacks import DJANGO, RAILS, Recipe, Stack
+from .storage import DATA_DIRECTORY, DataPath
+from .variables import Variables, choose_values, find_fixed_signing_keys, read_variables
+
+_SQLITE_URL = f"sqlite:///{DATA_DIRECTORY}/db.sqlite3"
+_UNSUPPORTED_DRIVERS = frozenset(("mongodb", "mongoose", "pymongo", "motor", "mongoid", "go.mongodb.org/mongo-driver"))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Code:
+    """An application's code and the image that contains it.
+
+    Attributes:
+        dockerfile: The path of the Dockerfile, whose last stage is `stage`.
+        is_generated: Whether `init` writes that file, and can therefore change paths and settings in the image.
+    """
+
+    repository: Repository
+    dependencies: frozenset[str]
+    stack: Stack | None
+    dockerfile: str
+    stage: Stage
+    is_generated: bool = False
+
+    @property
+    def has_django_settings(self) -> bool:
+        """Whether the image has the generated settings, which replace the keys, paths and hosts in the code."""
+        return self.is_generated and self.stack is DJANGO
+
+
+def configure(code: Code, domain: str, images: Mapping[str, str], app: Application) -> tuple[Settings, list[ServiceDraft]]:
+    """Return the settings for all of the application's processes, and the services of its databases.
+
+    Args:
+        images: The database images that the project uses in development, by `Database.name`.
+    """
+    stack, variables = code.stack, read_variables(code.repository, code.dockerfile)
+    implied = ("DATABASE_URL",) * (code.has_django_settings or stack is RAILS) + (
+        "ALLOWED_HOSTS",
+    ) * code.has_django_settings
+    variables = replace(variables, names=tuple(dict.fromkeys((*variables.names, *implied))))
+    settings, services = Settings(env=dict(stack.env if stack else {})), []
+    if stack and stack.signing_key:
+        settings.generate(stack.signing_key)
+    for database in _find_databases(code, variables, images):
+        is_connected = databases.connect(database, variables, code.dependencies, settings)
+        if is_connected or database.name in images:
+            services.append(databases.service_for(database, images.get(database.name, "")))
+        if not is_connected and (database is not databases.REDIS or database.name in images):
+            app.steps.append(f"Connect the application to {database.name}: no variable such as DATABASE_URL was found")
+    if _UNSUPPORTED_DRIVERS & code.dependencies:
+        app.steps.append("Add MongoDB as a service with a volume, or give the application the address of an existing one")
+    has_server = any(service.name == databases.POSTGRES.service for service in services)
+    if not has_server and (code.has_django_settings or _reads_sqlite_url(code, variables)):
+        settings.env |= dict.fromkeys(variables.matching("(SQLALCHEMY_)?DATABASE_UR[LI]"), _SQLITE_URL)
+        settings.volumes.append(DATA_DIRECTORY)
+    keep_files(code, settings, app, with_sqlite=not (has_server or settings.volumes))
+    choose_values(variables, domain, settings, app)
+    if not code.has_django_settings and (files := find_fixed_signing_keys(code.repository)):
+        settings.generate("SECRET_KEY")
+        app.steps.append(
+            f"Read the signing key in {', '.join(files)} from the variable SECRET_KEY: its value is in the code"
+        )
+    app.random_secrets += [*settings.generated, *(name for draft in services for name in draft.keys["secrets"].values())]
+    return settings, services
+
+
+def _find_databases(code: Code, variables: Variables, images: Mapping[str, str]) -> Iterable[Database]:
+    """Return at most one SQL server, and Redis. What the project names takes precedence over its drivers."""
+    adapter = storage.rails_production_database(code.repository)[0]
+    provider = (match[1] for _, match in code.repository.search(r'provider *= *"(postgresql|mysql|sqlite)"'))
+    named = {adapter.replace("trilogy", "mysql").removesuffix("2") or next(provider, "")} - {""}
+    schemes = {value[:5] for value in variables.examples.values() if "://" in value}
+    candidates = [
+        d for d in databases.DATABASES if d.name in images or d.scheme in named or d.drivers.keys() & code.dependencies
+    ]
+    sql = [d for d in candidates if d is not databases.REDIS and (not named or d.scheme in named)]
+    sql.sort(key=lambda d: (d.name not in images, d.scheme[:5] not in schemes))
+    return [*sql[:1], *(d for d in candidates if d is databases.REDIS)]
+
+
+def _reads_sqlite_url(code: Code, variables: Variables) -> bool:
+    """Return whether a variable can select the SQLite file, in the URL syntax of SQLAlchemy and Django."""
+    has_default = any(code.repository.search("sqlite:///")) or any("sqlite:///" in v for v in variables.examples.values())
+    return has_default and bool(variables.matching("(SQLALCHEMY_)?DATABASE_UR[LI]"))
+
+
+def keep_files(code: Code, settings: Settings, app: Application, *, with_sqlite: bool) -> None:
+    """Give each database file and upload directory that is outside `settings.volumes` a volume, or else a step."""
+    working_directory = code.stage.workdir or "/"
+    files = storage.find_sqlite_files(code.repository, working_directory) if with_sqlite else []
+    uploads = storage.find_upload_directories(code.repository, working_directory)
+    app.development_data += [data.local for data in files if data.local]
+    if code.has_django_settings:
+        if uploads:
+            settings.volumes.append(DATA_DIRECTORY)
+            app.notes.append(f"uploads are stored in {DATA_DIRECTORY}/media; Django serves them only if a view does")
+        return
+    for data in sorted((*files, *uploads), key=lambda data: len(data.directory)):
+        if any(data.path.startswith(f"{volume.rstrip('/')}/") or data.path == volume for volume in settings.volumes):
+            continue
+        if data.directory:
+            settings.volumes.append(data.directory)
+        elif code.is_generated and data in files:
+            settings.links[data.path] = f"{DATA_DIRECTORY}/{(data.local or data.path[1:]).replace('/', '-')}"
+            settings.volumes.append(DATA_DIRECTORY)
+        elif data.path or not settings.volumes:
+            app.steps.append(_volume_step(data))
+
+
+def _volume_step(data: DataPath) -> str:
+    return (
+        f"Store {data.path or 'uploads'} (see {data.source}) in a directory of its own, and mount a volume there, such as "
+        f"volumes: [data:{DATA_DIRECTORY}]; otherwise each restart deletes the data"
+    )
+
+
+def add_volumes(draft: ServiceDraft, paths: Iterable[str], owner: str) -> None:
+    """Give each path its own volume, named after the service `owner`, even if their shortened names are equal."""
+    volumes: dict[str, str] = {}
+    for path in dict.fromkeys(map(posixpath.normpath, paths)):
+        name = f"{owner}-{to_name(path)}"
+        while name in volumes:
+            name += f"-{len(volumes) + 1}"
+        volumes[name] = path
+    if volumes:
+        draft.keys.setdefault("volumes", []).extend(f"{name}:{path}" for name, path in volumes.items())
+
+
+def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application) -> None:
+    """Run the migration before each new version. An entrypoint would get it as arguments, and may ignore them."""
+    if not recipe.release or "release" in web.keys:
+        return
+    if not code.stage.entrypoint:
+        web.keys["release"] = list(recipe.release)
+        return
+    paths = [word.split("/") for word in re.findall(r"[\w./-]+", code.stage.command)]
+    copied_from = ("/".join(parts[n:]) for parts in paths for n in range(len(parts)) if parts[n].strip("."))
+    texts = (code.stage.command, *map(code.repository.read, filter(code.repository.has, copied_from)))
+    if not any(MIGRATION_COMMAND.search(text) or "db upgrade" in text for text in texts):
+        app.steps.append(
+            f"Make the image migrate its database, or set release in services.yml: {shlex.join(recipe.release)}"
+        )

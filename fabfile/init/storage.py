@@ -1,0 +1,124 @@
+"""Find the files that an application writes, which a container would lose at each restart: SQLite databases and uploads.
+
+The search only reads literal paths. A deploy also inspects the containers that it replaces.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from .packages import python_requirements
+from .repository import Repository
+
+DATA_DIRECTORY = "/data"  # for the files whose location `init` can choose
+_PART = r"""["'`][\w./-]+["'`]"""
+_PARTS = rf"(?:{_PART}\s*[,/+]\s*)*"  # as in `join(base, "data", …)` and `BASE / "data" / …`
+_SQLITE = rf"""({_PARTS})["'`](?:sqlite[\w+]*:(?:///)?|file:)?([\w./-]*\w\.(?:db|sqlite3?))["'`?]"""
+_UPLOADS = (
+    rf"""(?i:upload\w*?(?:dir|folder|path|dest)\w*|MEDIA_ROOT|multer\(\{{\s*dest|destination\b)[^\n]*?[:=(,][^\n"'`]*"""
+    rf"""({_PARTS})["'`]([\w./-]*(?i:upload|media|file|image|photo|avatar|attachment)[\w./-]*)["'`]"""
+)
+_ACCEPTS_UPLOADS = (
+    r"\bmulter\.diskStorage|secure_filename\(|models\.(File|Image)Field\(|SaveUploadedFile\(|\bmulter\(\{\s*dest"
+)
+_DATA_OR_PLACEHOLDER = re.compile(r"\.\w*(keep|ignore)|.*\.(db|sqlite3?)(-\w+)?")
+
+
+@dataclass(frozen=True, slots=True)
+class DataPath:
+    """A database file or a directory of uploads.
+
+    Attributes:
+        path: Its absolute path in the container, or an empty string if it is unknown.
+        local: Its path in the repository, or an empty string if it is outside.
+        source: The file that names it.
+        directory: Where a volume can be mounted without hiding any code, or an empty string.
+    """
+
+    path: str
+    local: str
+    source: str
+    directory: str
+
+
+def find_sqlite_files(repository: Repository, working_directory: str) -> list[DataPath]:
+    """Return the SQLite databases of the production configuration."""
+    found: dict[str, DataPath] = {}
+    for source, name in _sqlite_names(repository):
+        path, local = _resolve(name, working_directory)
+        parent, local_parent = posixpath.dirname(path), posixpath.dirname(local)
+        # A volume at /etc, or at a directory with code or migrations, would hide the files of later versions.
+        is_system = not local and parent.count("/") == 1 and parent != DATA_DIRECTORY
+        is_shared = is_system or f"{working_directory}/".startswith(f"{parent.rstrip('/')}/")
+        names = _file_names(repository, local_parent) if local_parent else ()
+        has_files = not all(map(_DATA_OR_PLACEHOLDER.fullmatch, names))
+        found.setdefault(path, DataPath(path, local, source, "" if is_shared or has_files else parent))
+    return list(found.values())
+
+
+def find_upload_directories(repository: Repository, working_directory: str) -> list[DataPath]:
+    """Return the directories of uploads, or one entry without a path if the code accepts files but names no directory."""
+    names = [(source, _joined(source, match)) for source, match in repository.search(_UPLOADS)]
+    if re.search(r"(?m)^\s*config\.active_storage\.service = :local", repository.read("config/environments/production.rb")):
+        names.append(("config/storage.yml", "storage"))
+    found: dict[str, DataPath] = {}
+    for source, name in names:
+        path, local = _resolve(name, working_directory)
+        has_code = any(file.startswith(f"{local}/") for file in repository.sources) if local else False
+        if not path.startswith("/tmp/") and "." not in posixpath.basename(path):  # noqa: S108
+            found.setdefault(path, DataPath(path, local, source, "" if has_code else path))
+    unknown = [DataPath("", "", source, "") for source, _ in repository.search(_ACCEPTS_UPLOADS)]
+    return list(found.values()) or unknown[:1]
+
+
+def rails_production_database(repository: Repository) -> tuple[str, str]:
+    """Return the adapter and the settings of Rails's production database. Both are empty without config/database.yml."""
+    text = re.sub(r"#.*", "", repository.read("config/database.yml"))
+    section = "".join(re.findall(r"(?ms)^production:.*?(?=^\w|\Z)", text))
+    return next(iter(re.findall(r"adapter: *(\w+)", section + text)), ""), section
+
+
+def _sqlite_names(repository: Repository) -> Iterator[tuple[str, str]]:
+    adapter, section = rails_production_database(repository)
+    if adapter:
+        yield from (("config/database.yml", name) for name in re.findall(r"database: *([\w./-]+\.sqlite3?)", section))
+    elif next(repository.search(r"(?i)sqlite"), None):
+        for source, match in repository.search(_SQLITE):
+            if not re.search(r"^django\.|test", match[2]):
+                yield source, _joined(source, match, _sqlite_base(repository, source, match))
+
+
+def _sqlite_base(repository: Repository, source: str, match: re.Match[str]) -> str:
+    """Return the directory to which a library resolves a relative path."""
+    requirements, line = python_requirements(repository), _line_before(match)
+    if source.endswith(".prisma") or re.search(r"flask-sqlalchemy *[=~]= *2", requirements):
+        return posixpath.dirname(source)
+    is_anchored = re.search(r"(?i)base_?dir|join|connect\(", line)
+    return "instance" if "instance_path" in line or ("flask-sqlalchemy" in requirements and not is_anchored) else ""
+
+
+def _line_before(match: re.Match[str]) -> str:
+    return match.string[: match.start(2)].rpartition("\n")[2]
+
+
+def _joined(source: str, match: re.Match[str], base: str = "") -> str:
+    """Return the path that the literals in a match spell, relative to the repository unless it is absolute."""
+    parts = [*re.findall(r"[\w./-]+(?=[\"'`])", match[1]), match[2]]
+    if "sqlite3" in parts:  # the driver's name in Go's sql.Open
+        parts = parts[-1:]
+    if re.search(r"__dirname|__file__|root_path", _line_before(match)):
+        return posixpath.join(posixpath.dirname(source), *(part.lstrip("/") for part in parts))
+    return posixpath.join(base, *parts)
+
+
+def _resolve(name: str, working_directory: str) -> tuple[str, str]:
+    path = posixpath.normpath(posixpath.join(working_directory, name))
+    local = posixpath.relpath(path, working_directory)
+    return path, "" if local.startswith("..") else local
+
+
+def _file_names(repository: Repository, directory: str) -> list[str]:
+    return [file.name for file in (repository.directory / directory).rglob("*") if file.is_file()]

@@ -1,0 +1,125 @@
+"""Find the environment variables that an application reads, and choose their values for production."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from ..common.formatting import join_truncated
+from ..config.yaml.variables import load_env_file
+from ..importers.model import as_mapping
+from ..importers.safety import is_signing_key
+from ..importers.secrets import is_secret
+from ..importers.values import escape_interpolation
+from .model import ANY_DOMAIN, Application, Settings
+from .packages import read_json
+from .repository import Repository
+
+_EXAMPLE_FILES = (".env.production.example", ".env.example", ".env.sample", ".env.template", ".env.dist", "example.env")
+_NAME = r"([A-Z][A-Z0-9_]+)"
+_READS = (
+    rf"""(?i:env\w*(?:\.\w+)?|(?<![.\w])config)\s*[\[(]\s*["']{_NAME}["']""",
+    rf"process\.env\.{_NAME}",
+    r"""["']((?:DATABASE|REDIS)_(?:URL|DSN))["']""",  # in a table of settings, or passed to a function of its own
+)
+_DESTRUCTURING = r"\{([^{}]*)\}\s*=\s*process\.env"
+_PYDANTIC_SETTINGS = r"\(BaseSettings\):\n((?:[ \t].*\n|\n)*)"
+_READS_WITHOUT_DEFAULT = (
+    rf"""environ\[["']{_NAME}["']\](?! *=[^=])""",
+    rf"""(?:ENV\.fetch|(?<![.\w])(?:config|env))\(["']{_NAME}["'](?:, *cast=\S+?)?\)(?! *(?:\{{|do\b))""",
+)
+_SET_BY_THE_PLATFORM = re.compile(r"PORT|PATH|HOME|HOST|(NODE|RAILS|RACK)_ENV|DJANGO_SETTINGS_MODULE|NEXUS_\w+")
+_DEBUG = re.compile(r"(\w+_)?DEBUG")
+_OWN_ORIGIN = re.compile(r"(\w+_)?((SITE|BASE|APP|PUBLIC|ROOT|AUTH|NEXTAUTH)_(URL|ROOT)|CSRF_TRUSTED_ORIGINS)|ORIGIN")
+_NOT_FOR_PRODUCTION = re.compile(
+    r"(?i)localhost|127\.0\.0\.1|example|\b(dev|development|debug|local|test|console)\b|your|change|fix.?me|xxx|\*\*|<.*>"
+)
+_FIXED_SIGNING_KEY = (
+    r"""(?:SECRET_KEY["'\]]*|\.secret_key|(?:[sS]ession\(\{[^}]*?\b|JWT_|jwt)(?i:secret)) *[:=] *["'`][^"'`\n]"""
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Variables:
+    """The variables of an application.
+
+    Attributes:
+        examples: The values in its example file, whose path is `example_file`.
+        names: All that it is known to read, including the examples.
+        required: Those that it reads without a default.
+        declared: Those in app.json, which requests a random value for the ones in `generated`.
+    """
+
+    example_file: str
+    examples: Mapping[str, str]
+    names: tuple[str, ...]
+    required: frozenset[str]
+    declared: frozenset[str]
+    generated: frozenset[str]
+
+    def matching(self, pattern: str) -> list[str]:
+        """Return the names that match a regular expression."""
+        return [name for name in self.names if re.fullmatch(pattern, name)]
+
+
+def read_variables(repository: Repository, dockerfile: str) -> Variables:
+    """Read the code, app.json, and the example file at the top or next to the Dockerfile."""
+    files = (posixpath.join(parent, name) for parent in (posixpath.dirname(dockerfile), "") for name in _EXAMPLE_FILES)
+    file = next(filter(repository.has, files), "")
+    entries = load_env_file(file, repository.files.read, lambda _: "")[0] if file else {}
+    examples = {name: entry.value or "" for name, entry in entries.items()}
+    declared = as_mapping(read_json(repository, "app.json").get("env"))
+    names = [*examples, *(name for name in declared if name.isascii() and name.isidentifier())]
+    names += (match[1] for pattern in _READS for _, match in repository.search(pattern))
+    for _, match in repository.search(_DESTRUCTURING):
+        names += re.findall(rf"(?:^|,)\s*{_NAME}", match[1])
+    for _, match in repository.search(_PYDANTIC_SETTINGS):
+        names += map(str.upper, re.findall(r"(?m)^ {4}(\w+):", match[1]))
+    return Variables(
+        example_file=file,
+        examples=examples,
+        names=tuple(name for name in dict.fromkeys(names) if not _SET_BY_THE_PLATFORM.fullmatch(name)),
+        required=frozenset(match[1] for pattern in _READS_WITHOUT_DEFAULT for _, match in repository.search(pattern)),
+        declared=frozenset(declared),
+        generated=frozenset(name for name in declared if as_mapping(declared[name]).get("generator") == "secret"),
+    )
+
+
+def choose_values(variables: Variables, domain: str, settings: Settings, app: Application) -> None:
+    """Add a value for each variable that `settings` lacks, or else a step or a note. No example secret is used."""
+    open_names, optional = [], []
+    for name in (name for name in variables.names if name not in settings.env and name not in settings.secrets):
+        example = variables.examples.get(name, "")
+        is_needed = name in variables.required or bool(example)
+        if is_signing_key(name) or name in variables.generated:
+            settings.generate(name)
+        elif name.endswith("ALLOWED_HOSTS"):
+            settings.env[name] = domain
+        elif _DEBUG.fullmatch(name):
+            # Some code takes any value as true, so the variable is only set if the example shows how to write a Boolean.
+            if off := {"true": "False" if example[:1] == "T" else "false", "1": "0"}.get(example.lower()):
+                settings.env[name] = off
+            elif example.lower() in ("false", "0"):
+                settings.env[name] = example
+        elif _OWN_ORIGIN.fullmatch(name) and domain != ANY_DOMAIN and ("//" in example or "CSRF" in name):
+            settings.env[name] = f"https://{domain}"
+        elif is_needed and is_secret(name, example or "unset"):
+            settings.secrets[name] = name
+        elif example and not _NOT_FOR_PRODUCTION.search(example):
+            settings.env[name] = escape_interpolation(example)
+        elif is_needed:
+            open_names.append(name)
+        elif name in variables.examples or name in variables.declared:
+            optional.append(name)
+    if open_names:
+        app.steps.append(f"Set {', '.join(open_names)} under env in services.yml: no value for production was found")
+    if optional:
+        listed = join_truncated(optional, 12)
+        app.notes.append(f"{variables.example_file or 'app.json'} also lists {listed}; see docs/guides/configuration.md")
+
+
+def find_fixed_signing_keys(repository: Repository) -> list[str]:
+    """Return the files in which a signing key is a literal, which anyone who can read the code can forge sessions with."""
+    return list(dict.fromkeys(path for path, _ in repository.search(_FIXED_SIGNING_KEY)))

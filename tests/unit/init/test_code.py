@@ -1,0 +1,185 @@
+"""What `init` generates for code: its stack, databases, variables and volumes."""
+
+from __future__ import annotations
+
+import json
+import os
+import runpy
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from fabfile.common.errors import InputError
+from fabfile.importers.dockerfile import parse_dockerfile
+from tests.unit.init.test_application import describe, image_lacks
+
+PLAIN = {"Dockerfile": 'FROM python:3.13-slim\nWORKDIR /app\nCOPY . .\nEXPOSE 8000\nCMD ["python", "server.py"]\n'}
+FLASK = {"requirements.txt": "Flask==3.0", "app.py": "app = Flask(__name__)"}
+DJANGO = {
+    "requirements.txt": "Django>=5",
+    "manage.py": 'os.environ.setdefault("DJANGO_SETTINGS_MODULE", "shop.settings")',
+    "shop/wsgi.py": "",
+    "shop/settings.py": "DEBUG = True\nSECRET_KEY = 'x'\nMIDDLEWARE = []\n"
+    "DATABASES = {'default': {'ENGINE': 'django.db.backends.sqlite3', 'NAME': 'db.sqlite3'}}\n",
+}
+RAILS = {"Gemfile": 'gem "rails"', "config/database.yml": "production: {adapter: sqlite3, database: storage/main.sqlite3}"}
+
+
+def node(*dependencies: str, **scripts: str) -> dict[str, str]:
+    return {"package.json": json.dumps({"dependencies": dict.fromkeys(dependencies, "1"), "scripts": scripts})}
+
+
+@pytest.mark.parametrize(
+    ("files", "command", "port"),
+    [
+        (DJANGO, "shop.wsgi", 8000),
+        (FLASK, "app:app", 8000),
+        ({"Pipfile": 'flask = "*"', "shop/__init__.py": "def create_app():"}, "shop:create_app()", 8000),
+        ({"pyproject.toml": 'dependencies = ["fastapi[all]"]', "uv.lock": "", "a/b.py": "api = FastAPI()"}, "a.b:api", 8000),
+        (RAILS, "rails", 3000),
+        (node(start="node server.js"), "server.js", 3000),
+        (node("express") | {"server.js": "app.listen(4000)", "public/index.html": ""}, "server.js", 4000),
+        (node("express", start="nodemon src/main.js"), '"node", "src/main.js"', 3000),
+        (node("next", start="next dev"), '"next", "start"', 3000),
+        ({"go.mod": "", "cmd/web/main.go": 'func main() { r.Run(":9000") }', "Procfile": "web: bin/web"}, "server", 9000),
+    ],
+)
+def test_stack_gets_a_production_server(tmp_path: Path, files: dict[str, str], command: str, port: int) -> None:
+    app, services = describe(tmp_path, files)
+    stage = parse_dockerfile(app.files["Dockerfile"])
+    assert (command in stage.command, stage.ports, services["web"]["port"], app.steps) == (True, (port,), port, [])
+    assert stage.user in ("app", "node")
+    generated = {name: text for name, text in app.files.items() if name != "services.yml"}
+    assert describe(tmp_path, generated)[1] == services
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"Cargo.toml": "", "public/index.html": ""},
+        {"index.html": "", "login.php": "<?php"},
+        {"app.py": "from flask import Flask"},
+        {"main.c": ""},
+        node(start="webpack serve"),
+    ],
+)
+def test_other_code_needs_a_dockerfile(tmp_path: Path, files: dict[str, str]) -> None:
+    with pytest.raises(InputError) as refusal:
+        describe(tmp_path, files)
+    assert "add a Dockerfile" in refusal.value.hint
+
+
+def test_sites_are_built_with_their_own_tools(tmp_path: Path) -> None:
+    vite = node("vite", build="vite build") | {"index.html": "", "pnpm-lock.yaml": ""}
+    app, services = describe(tmp_path / "vite", vite)
+    assert (services["web"]["build"][0], services["web"]["spa"], app.steps) == ("pnpm", True, ["Run: pnpm install"])
+    web = describe(tmp_path / "hugo", {"hugo.toml": "", "go.mod": ""})[1]["web"]
+    assert (web["static"], web["build"][0]) == ("./public", "hugo")
+
+
+def test_dockerfile_in_a_subdirectory_is_used(tmp_path: Path) -> None:
+    app, services = describe(tmp_path, {**DJANGO, "docker/Dockerfile": PLAIN["Dockerfile"]})
+    assert (services["web"]["build"], list(app.files)) == ({"dockerfile": "docker/Dockerfile"}, ["services.yml"])
+    assert [word for word in ("signing key", "db.sqlite3", "debug mode") if word not in " ".join(app.steps)] == []
+
+
+def test_kamal_precedes_the_dockerfile(tmp_path: Path) -> None:
+    kamal = "service: shop\nimage: a/shop\nservers: [192.0.2.1]\nproxy: {host: shop.example.org, app_port: 8000}\n"
+    kamal += "env: {secret: [MAIL_KEY]}\nvolumes: ['data:/app/data']"
+    app, services = describe(tmp_path, {**PLAIN, "config/deploy.yml": kamal, "fly.toml": ""})
+    assert (services["shop"]["volumes"], app.missing_secrets) == (["data:/app/data"], ["MAIL_KEY"])
+    assert any("fly.toml" in note for note in app.notes)
+
+
+@pytest.mark.parametrize(
+    ("driver", "expected"),
+    [("", {"NAME": "/data/db.sqlite3"}), ("psycopg[binary]", {"ENGINE": "django.db.backends.postgresql", "HOST": "db"})],
+)
+def test_django_settings_replace_those_for_development(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, driver: str, expected: dict[str, str]
+) -> None:
+    app, services = describe(tmp_path, {**DJANGO, "requirements.txt": f"django\n{driver}"}, domain="example.org")
+    (tmp_path / "settings.py").write_text(
+        DJANGO["shop/settings.py"] + app.files["nexus_settings.py"].replace("from shop", "#")
+    )
+    monkeypatch.setattr(os, "environ", {**services["web"]["env"], "SECRET_KEY": "random"})
+    os.environ["DATABASE_URL"] = os.environ["DATABASE_URL"].replace("${secret:DB_PASSWORD}", "password")
+    settings = runpy.run_path(str(tmp_path / "settings.py"))
+    assert (settings["DEBUG"], settings["SECRET_KEY"], settings["ALLOWED_HOSTS"]) == (False, "random", ["example.org"])
+    assert expected.items() <= settings["DATABASES"]["default"].items()
+    assert services["web"]["release"][:3] == ["python", "manage.py", "migrate"]
+    assert services["web"]["env"]["FORWARDED_ALLOW_IPS"] == "*"
+
+
+@pytest.mark.parametrize(
+    ("files", "service", "expected"),
+    [
+        (node("express", "pg") | {"a.js": "app.listen(process.env.DATABASE_URL)"}, "db", "postgresql://app:${secret:"),
+        (node("express", "mysql2") | {"a.js": "const {DB_HOST, DB_USER} = process.env\napp.listen()"}, "db", "db"),
+        (FLASK | {"requirements.txt": "flask\nredis", ".env.example": "REDIS_URL=redis://"}, "redis", "redis://:${secret:"),
+    ],
+)
+def test_database_comes_with_the_application(tmp_path: Path, files: dict[str, str], service: str, expected: str) -> None:
+    app, services = describe(tmp_path, files, workers=2, can_back_up=True)
+    web, database = services["web"], services[service]
+    assert any(str(value).startswith(expected) for value in web["env"].values())
+    assert (web["depends_on"], web["replicas"], app.has_backups) == ([service], 2, True)
+    assert {"check", "backup", "restore"} <= database.keys() - {"publish", "domain"}
+    assert "backup" in database["volumes"][0]
+    assert (app.secrets, app.missing_secrets, app.steps) == ({}, [], [])
+    assert set(database["secrets"].values()) <= set(app.random_secrets)
+
+
+def test_compose_file_with_only_databases_does_not_hide_the_application(tmp_path: Path) -> None:
+    compose = "services: {db: {image: 'postgres:16', environment: {POSTGRES_PASSWORD: dev}, ports: ['5432:5432']}}"
+    app, services = describe(tmp_path, {**PLAIN, "compose.yml": compose})
+    assert (services["web"]["port"], services["db"]["image"], services["db"].get("publish")) == (8000, "postgres:16", None)
+    assert (app.secrets, "Connect the application" in app.steps[0]) == ({}, True)
+
+
+def test_example_file_gives_no_development_value(tmp_path: Path) -> None:
+    example = (
+        "SECRET_KEY=k3j4h5g6f7d8s9a0k3j4h5g6\nDEBUG=True\nSITE_URL=http://localhost\nPAGE_SIZE=20\nMAIL_HOST=localhost\n"
+    )
+    app, services = describe(tmp_path, {**PLAIN, ".env.example": example + "STRIPE_KEY=sk_x\nSENTRY_DSN="}, domain="a.org")
+    assert services["web"]["env"] == {"DEBUG": "False", "SITE_URL": "https://a.org", "PAGE_SIZE": 20}
+    assert (app.secrets, app.random_secrets, app.missing_secrets) == ({}, ["SECRET_KEY"], ["STRIPE_KEY"])
+    assert ("MAIL_HOST" in app.steps[0], "SENTRY_DSN" in app.notes[0]) == (True, True)
+
+
+@pytest.mark.parametrize(
+    ("files", "volume"),
+    [
+        (RAILS | PLAIN, "/app/storage"),
+        (PLAIN | {"requirements.txt": "Flask-SQLAlchemy", "a.py": "URI = 'sqlite:///site.db'"}, "/app/instance"),
+        (PLAIN | {"a.py": "URI = os.getenv('DATABASE_URL', 'sqlite:///./site.db')"}, "/data"),
+        (PLAIN | {"src/a.js": "new sqlite3.Database(path.join(__dirname, '..', 'var', 'a.sqlite'))"}, "/app/var"),
+        (PLAIN | {"a.go": 'sql.Open("sqlite3", "/var/lib/shop/a.db")'}, "/var/lib/shop"),
+        (PLAIN | {"a.py": "app.config['UPLOAD_FOLDER'] = 'static/uploads'"}, "/app/static/uploads"),
+        (
+            PLAIN | {"a.js": "multer({dest: 'uploads/'})", "compose.yml": "services: {web: {build: ., ports: ['80:80']}}"},
+            "/app/uploads",
+        ),
+        (FLASK | {"db.py": "sqlite3.connect('site.db')"}, "/data"),
+        (PLAIN | {"a.py": "sqlite3.connect('site.db')"}, None),
+        (PLAIN | {"db/a.py": "sqlite3.connect('db/site.db')"}, None),
+        (PLAIN | {"a.py": "file.save(secure_filename(name))"}, None),
+    ],
+)
+def test_files_get_a_volume_or_a_step(tmp_path: Path, files: dict[str, str], volume: str | None) -> None:
+    app, services = describe(tmp_path, files, workers=2)
+    web: dict[str, Any] = services["web"]
+    assert [entry.split(":")[1] for entry in web.get("volumes", ())] == ([volume] if volume else [])
+    assert (any("each restart deletes" in step for step in app.steps), "replicas" in web) == (volume is None, False)
+
+
+def test_development_database_stays_out_of_the_image(tmp_path: Path) -> None:
+    app, _ = describe(tmp_path, FLASK | {"db.py": "sqlite3.connect('site.db')", "site.db": ""})
+    assert "ln -sf /data/site.db /app/site.db" in app.files["Dockerfile"]
+    assert image_lacks(tmp_path, app, "site.db")
+
+
+def test_development_server_in_a_dockerfile_is_a_step(tmp_path: Path) -> None:
+    [step] = describe(tmp_path, {"Dockerfile": 'FROM node\nEXPOSE 3000\nCMD ["npm", "run", "dev"]'})[0].steps
+    assert "production server" in step
