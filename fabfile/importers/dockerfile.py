@@ -54,7 +54,7 @@ def is_http_port(port: int) -> bool:
 
 def _instructions(text: str) -> list[str]:
     """Return one line per instruction, without comments and the content of here-documents."""
-    text = re.sub(r"\\[ \t]*\r?\n", " ", re.sub(r"(?m)^\s*#.*\n", "", text))
+    text = re.sub(r"\\[ \t]*\r?\n", " ", re.sub(r"(?m)^[ \t]*(#.*|\r)?\n", "", text))
     return re.sub(r"""(?ms)<<-?["']?(\w+)\b.*?^\t*\1\r?$""", "", text).splitlines()
 
 

@@ -19,7 +19,7 @@ from .databases import database_of_image
 from .model import Application, Settings
 from .packages import PYTHON_MANIFESTS, read_dependencies
 from .production import Code
-from .repository import Repository
+from .repository import PLAIN_PATH, Repository
 from .stacks import Recipe, Stack
 
 DJANGO_SETTINGS, RAILS_MASTER_KEY = "nexus_settings.py", "config/master.key"
@@ -107,7 +107,8 @@ class CodeReader:
         if repository.has("Dockerfile"):
             return "Dockerfile"
         found = (path.relative_to(top).as_posix() for pattern in _DOCKERFILE_PATTERNS for path in sorted(top.glob(pattern)))
-        stages = {name: parse_dockerfile(repository.read(name)) for name in found if not _NOT_THE_APPLICATION.search(name)}
+        usable = (name for name in filter(PLAIN_PATH.fullmatch, found) if not _NOT_THE_APPLICATION.search(name))
+        stages = {name: parse_dockerfile(repository.read(name)) for name in usable}
         names = [name for name, stage in stages.items() if stage.command or stage.http_port]
         names = [name for name in names if "prod" in name] or names
         if len(names) > 1 and not can_generate:
@@ -129,7 +130,7 @@ class CodeReader:
 
     def _web_service(self, code: Code, recipe: Recipe) -> ProjectDraft:
         port = code.stage.http_port or recipe.port
-        if not (port or code.is_generated or any(self.repository.search(r"(?i:env)\w*(\.\w+)?\W{1,3}PORT\b"))):
+        if not (port or code.is_generated or any(self.repository.search(r"(?i:env)\w{0,20}(\.\w+)?\W{1,3}PORT\b"))):
             step = f"Change port in {SERVICES_FILE} unless the program listens on $PORT or on that port (no EXPOSE found)"
             self.app.steps.append(step)
         if others := re.findall(r"(?m)^(?!web:)([\w-]+):", self.repository.read("Procfile")):

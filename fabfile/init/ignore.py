@@ -42,7 +42,9 @@ def exclude_private_files(repository: Repository, project: ProjectDraft, app: Ap
     if any(posixpath.normpath(str(draft.keys.get("source"))) == "." for draft in project.services):
         app.ignore[".nexusignore"] = (*(f"/{name}" for name in _PROJECT_FILES), *_ENV_FILES, *PACKAGES)
     if dockerfiles := [paths[1] for paths in map(build_paths, project.services) if paths and paths[0] == "."]:
-        present = [name for name in (*_PRIVATE_IF_PRESENT, *app.development_data) if (repository.directory / name).exists()]
+        present = [
+            name for name in (*_PRIVATE_IF_PRESENT, *app.development_data) if os.path.exists(repository.directory / name)
+        ]
         private = dict.fromkeys(
             (
                 ".git",

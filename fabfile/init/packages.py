@@ -27,7 +27,7 @@ def read_json(repository: Repository, name: str) -> Mapping[str, Any]:
     """Return the object in a JSON file, or an empty one if the file is missing or invalid."""
     try:
         return as_mapping(json.loads(repository.read(name)))
-    except ValueError:
+    except (ValueError, RecursionError):
         return {}
 
 
@@ -45,9 +45,11 @@ def python_requirements(repository: Repository) -> str:
 def read_dependencies(repository: Repository) -> frozenset[str]:
     """Return the direct dependencies in all languages. A Go module is named by its last two parts, such as `lib/pq`."""
     package = read_json(repository, "package.json")
-    python = re.findall(r"""(?m)(?:^\W*?|["'])([a-z][a-z0-9.-]*)\s*(?=[\[<>=~!;"'@]|$)""", python_requirements(repository))
-    ruby = re.findall(r"""(?m)^\s*gem\s+["']([\w-]+)""", repository.read("Gemfile"))
-    go = re.findall(r"(?m)([\w.-]+/[\w.-]+?)(?:/v\d+)? v\S+\s*$", repository.read("go.mod"))
+    python = re.findall(
+        r"""(?m)(?:^[^\w\n]*?|["'])([a-z][a-z0-9.-]*)\s*(?=[\[<>=~!;"'@]|$)""", python_requirements(repository)
+    )
+    ruby = re.findall(r"""(?m)^[ \t]*gem\s+["']([\w-]+)""", repository.read("Gemfile"))
+    go = re.findall(r"(?m)(?<![\w.-])([\w.-]+/[\w.-]+?)(?:/v\d+)? v\S+\s*$", repository.read("go.mod"))
     return frozenset(
         (*python, *ruby, *go, *as_mapping(package.get("dependencies")), *as_mapping(package.get("devDependencies")))
     )

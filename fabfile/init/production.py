@@ -118,7 +118,7 @@ def keep_files(code: Code, settings: Settings, app: Application, *, with_sqlite:
             continue
         if data.directory:
             settings.volumes.append(data.directory)
-        elif code.is_generated and data in files:
+        elif code.is_generated and data in files and shlex.quote(data.path) == data.path:
             settings.links[data.path] = f"{DATA_DIRECTORY}/{(data.local or data.path[1:]).replace('/', '-')}"
             settings.volumes.append(DATA_DIRECTORY)
         elif data.path or not settings.volumes:

@@ -21,6 +21,10 @@ _NOT_DEPLOYED_CODE = re.compile(
     r"|(tests?|conftest|development)\.\w+|test_.*|.*[._](test|spec|min)\.\w+"
 )
 _MAX_SOURCE_FILES, _MAX_SOURCE_BYTES = 5000, 200_000  # a larger file is generated
+# Comments, and lines of generated data. Without them and empty lines, the searches have less to backtrack over.
+_IGNORED_LINE = re.compile(r"(?m)^(?:[ \t]*(?:(?:#|//|\*).*)?|.{500,})(?:\n|\Z)")
+# A path is copied into a Dockerfile or services.yml, so it must not contain their syntax or that of a shell.
+PLAIN_PATH = re.compile(r"[\w./@+()\[\] -]+")
 
 
 class Repository:
@@ -54,10 +58,11 @@ class Repository:
     def sources(self) -> Mapping[str, str]:
         """The application's own code by path, nearest to the top first, without comment lines, tests and packages."""
         texts: dict[str, str] = {}
-        for name in sorted(self._source_names(), key=lambda name: (name.count("/"), name))[:_MAX_SOURCE_FILES]:
+        names = filter(PLAIN_PATH.fullmatch, self._source_names())
+        for name in sorted(names, key=lambda name: (name.count("/"), name))[:_MAX_SOURCE_FILES]:
             with suppress(InputError, OSError):  # an unreadable file is no reason to refuse the project
                 if (self.directory / name).stat().st_size <= _MAX_SOURCE_BYTES:
-                    texts[name] = re.sub(r"(?m)^[ \t]*(#|//|\*).*", "", self.read(name))
+                    texts[name] = _IGNORED_LINE.sub("", self.read(name).replace("\r\n", "\n"))
         return texts
 
     def _source_names(self) -> Iterator[str]:

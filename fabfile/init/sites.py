@@ -7,6 +7,7 @@ import shutil
 from pathlib import Path
 from typing import Any
 
+from ..common.paths import canonical_path
 from ..common.secret_detection import has_private_name
 from ..workspace.services_file import SERVICES_FILE
 from .ignore import PACKAGES
@@ -76,6 +77,7 @@ def _root_site(repository: Repository, app: Application) -> dict[str, Any]:
         name: _file_names(repository.directory / name)
         for name in repository.names
         if re.fullmatch(r"\w[^$]*|\.well-known", name) and name.isprintable() and name not in PACKAGES
+        if canonical_path(repository.directory / name).is_relative_to(canonical_path(repository.directory))
     }
     public = [name for name, files in candidates.items() if any(map(_WEB_FILE.fullmatch, files))]
     private = sorted({f"*{m[0]}" for name in public for file in candidates[name] if (m := _PRIVATE_SUFFIX.search(file))})

@@ -15,10 +15,11 @@ from .repository import Repository
 
 DATA_DIRECTORY = "/data"  # for the files whose location `init` can choose
 _PART = r"""["'`][\w./-]+["'`]"""
-_PARTS = rf"(?:{_PART}\s*[,/+]\s*)*"  # as in `join(base, "data", …)` and `BASE / "data" / …`
+_PARTS = rf"(?:{_PART}\s*[,/+]\s*){{0,6}}"  # as in `join(base, "data", …)` and `BASE / "data" / …`
 _SQLITE = rf"""({_PARTS})["'`](?:sqlite[\w+]*:(?:///)?|file:)?([\w./-]*\w\.(?:db|sqlite3?))["'`?]"""
 _UPLOADS = (
-    rf"""(?i:upload\w*?(?:dir|folder|path|dest)\w*|MEDIA_ROOT|multer\(\{{\s*dest|destination\b)[^\n]*?[:=(,][^\n"'`]*"""
+    rf"""(?i:upload\w{{0,20}}?(?:dir|folder|path|dest)|MEDIA_ROOT|multer\(\{{\s*dest|destination\b)"""
+    rf"""(?=[^\n]{{0,200}}["'`])[^\n]{{0,100}}?[:=(,][^\n"'`:=(,]*"""
     rf"""({_PARTS})["'`]([\w./-]*(?i:upload|media|file|image|photo|avatar|attachment)[\w./-]*)["'`]"""
 )
 _ACCEPTS_UPLOADS = (
@@ -53,8 +54,7 @@ def find_sqlite_files(repository: Repository, working_directory: str) -> list[Da
         # A volume at /etc, or at a directory with code or migrations, would hide the files of later versions.
         is_system = not local and parent.count("/") == 1 and parent != DATA_DIRECTORY
         is_shared = is_system or f"{working_directory}/".startswith(f"{parent.rstrip('/')}/")
-        names = _file_names(repository, local_parent) if local_parent else ()
-        has_files = not all(map(_DATA_OR_PLACEHOLDER.fullmatch, names))
+        has_files = bool(local_parent) and _has_other_files(repository, local_parent)
         found.setdefault(path, DataPath(path, local, source, "" if is_shared or has_files else parent))
     return list(found.values())
 
@@ -67,7 +67,9 @@ def find_upload_directories(repository: Repository, working_directory: str) -> l
     found: dict[str, DataPath] = {}
     for source, name in names:
         path, local = _resolve(name, working_directory)
-        has_code = any(file.startswith(f"{local}/") for file in repository.sources) if local else False
+        has_code = f"{working_directory}/".startswith(f"{path.rstrip('/')}/") or (
+            local and any(file.startswith(f"{local}/") for file in repository.sources)
+        )
         if not path.startswith("/tmp/") and "." not in posixpath.basename(path):  # noqa: S108
             found.setdefault(path, DataPath(path, local, source, "" if has_code else path))
     unknown = [DataPath("", "", source, "") for source, _ in repository.search(_ACCEPTS_UPLOADS)]
@@ -101,7 +103,7 @@ def _sqlite_base(repository: Repository, source: str, match: re.Match[str]) -> s
 
 
 def _line_before(match: re.Match[str]) -> str:
-    return match.string[: match.start(2)].rpartition("\n")[2]
+    return match.string[match.string.rfind("\n", 0, match.start(2)) + 1 : match.start(2)]
 
 
 def _joined(source: str, match: re.Match[str], base: str = "") -> str:
@@ -120,5 +122,9 @@ def _resolve(name: str, working_directory: str) -> tuple[str, str]:
     return path, "" if local.startswith("..") else local
 
 
-def _file_names(repository: Repository, directory: str) -> list[str]:
-    return [file.name for file in (repository.directory / directory).rglob("*") if file.is_file()]
+def _has_other_files(repository: Repository, directory: str) -> bool:
+    try:
+        names = repository.files.list_files(directory)
+    except OSError:  # such as a link that leaves the project
+        return True
+    return not all(_DATA_OR_PLACEHOLDER.fullmatch(posixpath.basename(name)) for name in names)

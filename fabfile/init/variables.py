@@ -20,7 +20,7 @@ from .repository import Repository
 _EXAMPLE_FILES = (".env.production.example", ".env.example", ".env.sample", ".env.template", ".env.dist", "example.env")
 _NAME = r"([A-Z][A-Z0-9_]+)"
 _READS = (
-    rf"""(?i:env\w*(?:\.\w+)?|(?<![.\w])config)\s*[\[(]\s*["']{_NAME}["']""",
+    rf"""(?i:env\w{{0,20}}(?:\.\w+)?|(?<![.\w])config)\s*[\[(]\s*["']{_NAME}["']""",
     rf"process\.env\.{_NAME}",
     r"""["']((?:DATABASE|REDIS)_(?:URL|DSN))["']""",  # in a table of settings, or passed to a function of its own
 )
@@ -28,7 +28,7 @@ _DESTRUCTURING = r"\{([^{}]*)\}\s*=\s*process\.env"
 _PYDANTIC_SETTINGS = r"\(BaseSettings\):\n((?:[ \t].*\n|\n)*)"
 _READS_WITHOUT_DEFAULT = (
     rf"""environ\[["']{_NAME}["']\](?! *=[^=])""",
-    rf"""(?:ENV\.fetch|(?<![.\w])(?:config|env))\(["']{_NAME}["'](?:, *cast=\S+?)?\)(?! *(?:\{{|do\b))""",
+    rf"""(?:ENV\.fetch|(?<![.\w])(?:config|env))\(["']{_NAME}["'](?:, *cast=\S{{1,40}}?)?\)(?! *(?:\{{|do\b))""",
 )
 _SET_BY_THE_PLATFORM = re.compile(r"PORT|PATH|HOME|HOST|(NODE|RAILS|RACK)_ENV|DJANGO_SETTINGS_MODULE|NEXUS_\w+")
 _DEBUG = re.compile(r"(\w+_)?DEBUG")
@@ -37,7 +37,7 @@ _NOT_FOR_PRODUCTION = re.compile(
     r"(?i)localhost|127\.0\.0\.1|example|\b(dev|development|debug|local|test|console)\b|your|change|fix.?me|xxx|\*\*|<.*>"
 )
 _FIXED_SIGNING_KEY = (
-    r"""(?:SECRET_KEY["'\]]*|\.secret_key|(?:[sS]ession\(\{[^}]*?\b|JWT_|jwt)(?i:secret)) *[:=] *["'`][^"'`\n]"""
+    r"""(?:SECRET_KEY["'\]]*|\.secret_key|(?:[sS]ession\(\{[^}]{0,300}?\b|JWT_|jwt)(?i:secret)) *[:=] *["'`][^"'`\n]"""
 )
 
 
