@@ -14,14 +14,16 @@ from pathlib import Path
 from typing import Any
 
 from ..common.errors import InputError
+from ..common.formatting import join_truncated
 from ..config.services.keys.secrets import all_secret_names
 from ..config.services.parser import parse_services
 from ..config.yaml.document import parse_yaml
 from ..config.yaml.variables import DOTENV_FILE
 from ..importers.convert import convert_drafts, read_drafts
-from ..importers.dockerfile import parse_dockerfile
+from ..importers.dockerfile import copied_paths, parse_dockerfile
 from ..importers.formats.compose_merge import BASE_FILE_NAMES
 from ..importers.model import LOOPBACK_ONLY, ProjectDraft, ServiceDraft, as_mapping
+from ..importers.safety import is_signing_key
 from ..importers.writer import list_required_variables, list_service_steps, render_services_file, render_value
 from ..workspace.services_file import SERVICES_FILE
 from . import production, sites, stacks
@@ -29,11 +31,11 @@ from .code import DJANGO_SETTINGS, OTHER_MANIFESTS, RAILS_MASTER_KEY, CodeReader
 from .compose import is_database, read_compose_project, replace_domain
 from .ignore import build_paths, exclude_private_files
 from .model import ANY_DOMAIN, Application, Settings
-from .packages import PYTHON_MANIFESTS
+from .packages import PYTHON_MANIFESTS, read_dependencies
 from .production import Code
 from .repository import Repository
 from .secrets import collect_secrets
-from .variables import find_fixed_signing_keys
+from .variables import find_fixed_signing_keys, read_variables
 
 _HELLO_PORT = 8080
 _KAMAL_FILE = "config/deploy.yml"
@@ -43,7 +45,8 @@ _NOT_CODE = re.compile(r"\..*|README.*|LICENSE.*|hosts\.yml|hello")
 _DEBUG_SETTING = r"""^DEBUG\s*=\s*True|^[^#\n]*FLASK_DEBUG[=: '"]+(1|[Tt]rue)"""
 _DEBUG_SERVER = r"^[^#\n]*\.run\(.*debug\s*=\s*True"
 _DEVELOPMENT_SERVER = (
-    r"""(?m)^(?:CMD| +args:).*\b(runserver|ng\W+serve|nodemon|(?:npm\W+run|yarn|pnpm|next)\W+dev|reload)\b"""
+    r"""(?m)^(?:CMD| +args:).*\b(runserver|ng\W+serve|nodemon|(?:npm\W+run|yarn|pnpm|next)\W+dev|reload"""
+    r"|sleep\W+infinity|do sleep)\b"
 )
 _HELLO_PAGE = "<!doctype html>\n<title>Hello</title>\n<h1>Hello from Nexus Ops</h1>\n"
 
@@ -123,6 +126,9 @@ class _Detector:
         compose = next(filter(repository.has, BASE_FILE_NAMES), "")
         trial = Application("")  # its notes apply only if the Compose file is used
         imported = read_compose_project(repository, compose, self._domain, trial) if compose else ProjectDraft()
+        is_preview = len(imported.services) < 2 and "hugo" in parse_dockerfile(repository.read("Dockerfile")).base
+        if is_preview and (site := sites.find_hugo_site(repository, self._domain, self._app)):  # `hugo server`
+            return site[0], self._single("web", **site[1])
         is_only_data = not any(build_paths(draft) or "domain" in draft.keys for draft in imported.services)
         if not is_only_data or (compose and not (self._has_code() and any(map(is_database, imported.services)))):
             return compose, self._complete(read_compose_project(repository, compose, self._domain, self._app))
@@ -180,10 +186,31 @@ class _Detector:
                 is_configured = any(path in value for path in mounted for value in draft.variables.values())
                 production.keep_files(code, settings, self._app, with_sqlite=not (has_database or is_configured))
                 production.add_volumes(draft, settings.volumes[len(mounted) :], draft.name)
+                self._complete_variables(code, draft, project)
+                self._complete_release(code, draft, project)
                 if not any("SECRET" in name for name in (*draft.variables, *draft.keys.get("secrets", ()))):
                     files = find_fixed_signing_keys(repository)
                     self._app.steps += [f"Replace the signing key in {name} with a secret" for name in files]
         return project
+
+    def _complete_variables(self, code: Code, web: ServiceDraft, project: ProjectDraft) -> None:
+        """Set the signing keys that the code reads. Otherwise it would not start, or would use a published default."""
+        variables = read_variables(code.repository, code.dockerfile)
+        known = {name.removesuffix("_FILE") for name in (*web.variables, *web.keys.get("secrets", ()))}
+        unset = [name for name in variables.names if name not in known]
+        keys = {name: name for name in unset if name in variables.generated and is_signing_key(name)}
+        for draft in (draft for draft in project.services if keys and build_paths(draft) == build_paths(web)):
+            draft.keys["secrets"] = {n: n for n in keys if n not in draft.variables} | draft.keys.get("secrets", {})
+        if others := [n for n in unset if n not in keys and (variables.examples.get(n) or n in variables.generated)]:
+            self._app.notes.append(f"{web.name} does not set {join_truncated(others, 12)}, which its code may need")
+
+    def _complete_release(self, code: Code, web: ServiceDraft, project: ProjectDraft) -> None:
+        """Migrate the database unless a service does that. In development, it is often done by hand."""
+        commands = [str(d.keys.get(key, "")) for d in project.services for key in ("args", "entrypoint", "release")]
+        dependencies = read_dependencies(code.repository)
+        stack = stacks.find_framework(code.repository, dependencies)
+        if stack and "entrypoint" not in web.keys and not re.search(r"migrat|upgrade|db:|\.sh\b", " ".join(commands)):
+            production.add_release(code, stack.inspect(code.repository, dependencies), web, self._app)
 
     def _hello(self) -> ProjectDraft:
         name = "hello"
@@ -222,6 +249,9 @@ class _Detector:
         texts = {**repository.sources, **{name: repository.read(name) for name in ("Dockerfile", "Procfile")}, **app.files}
         if DJANGO_SETTINGS in texts:
             return []
+        for path in dict.fromkeys(copied_paths(texts["Dockerfile"])):
+            if re.match(r"(\./)?(dist|build|target|out)/", f"{path}/") and not os.path.lexists(repository.directory / path):
+                steps.append(f"Build {path} before each deploy: the Dockerfile copies it, but it does not exist")
         if repository.has("manage.py") and not any(name.endswith("ALLOWED_HOSTS") for d in services for name in d.variables):
             host = "the server's address" if app.domains[0] == ANY_DOMAIN else app.domains[0]
             steps.append(f"Check that Django's ALLOWED_HOSTS includes {host}")

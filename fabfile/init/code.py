@@ -60,7 +60,7 @@ class CodeReader:
             InputError: The code needs a Dockerfile, or one of several must be chosen.
         """
         repository, dependencies = self.repository, read_dependencies(self.repository)
-        stack = next((stack for stack in stacks.FRAMEWORKS if stack.matches(repository, dependencies)), None)
+        stack = stacks.find_framework(repository, dependencies)
         if not (repository.has("Dockerfile") or repository.has("Procfile")):
             site = sites.find_hugo_site(repository, self.domain, self.app)
             if site := site or (None if stack else sites.find_bundled_site(repository, dependencies, self.app)):
@@ -130,7 +130,9 @@ class CodeReader:
 
     def _web_service(self, code: Code, recipe: Recipe) -> ProjectDraft:
         port = code.stage.http_port or recipe.port
-        if not (port or code.is_generated or any(self.repository.search(r"(?i:env)\w{0,20}(\.\w+)?\W{1,3}PORT\b"))):
+        is_go = code.stack is stacks.GO  # the other generated images choose the port; Gin's Run() reads PORT
+        is_known = port or (any(self.repository.search(r'\.Run\(\)|"PORT"')) if is_go else code.is_generated)
+        if not (is_known or any(self.repository.search(r"(?i:env)\w{0,20}(\.\w+)?\W{1,3}PORT\b"))):
             step = f"Change port in {SERVICES_FILE} unless the program listens on $PORT or on that port (no EXPOSE found)"
             self.app.steps.append(step)
         if others := re.findall(r"(?m)^(?!web:)([\w-]+):", self.repository.read("Procfile")):
@@ -183,7 +185,8 @@ class CodeReader:
             production.add_release(code, recipe, web, self.app)
             # Replicas that migrate when they start would do so at the same time.
             is_understood = code.is_generated or (databases and ("release" in web.keys or not recipe.release))
-            if self.workers > 1 and is_understood and not (settings.volumes or _KEEPS_CLIENTS_IN_MEMORY & code.dependencies):
+            has_state = settings.volumes or settings.has_unmounted_data or _KEEPS_CLIENTS_IN_MEMORY & code.dependencies
+            if self.workers > 1 and is_understood and not has_state:
                 web.keys["replicas"] = 2
         if code.is_generated and code.stack:
             self._generate_files(code.stack, recipe, settings)
@@ -194,7 +197,9 @@ class CodeReader:
         values = {
             name: re.sub(r"\$\{\w+\}", "build", value) for name, value in settings.env.items() if name not in stack.env
         }
-        values |= {name: "build" for name in settings.secrets if "PUBLIC_" not in name}
+        values |= {
+            name: "build" for name in (*settings.secrets, *settings.unset) if not re.search("PUBLIC_|VITE_|REACT_APP_", name)
+        }
         variables = "".join(
             f"{name}='{value}' " for name, value in values.items() if re.fullmatch(r"[\w./:@*,+?=-]+", value)
         )

@@ -74,7 +74,8 @@ def _choose_files(repository: Repository, base: str, app: Application) -> list[s
 
 def _require_env_files(repository: Repository, project: ProjectDraft) -> None:
     """Raise InputError if an environment file is missing. Its passwords can become secrets only while it is converted."""
-    missing = dict.fromkeys(name for draft in project.services if not draft.is_disabled for name in draft.missing_env_files)
+    enabled = [draft for draft in project.services if not draft.is_disabled]  # none if that file selects the profiles
+    missing = dict.fromkeys(name for draft in enabled or project.services for name in draft.missing_env_files)
     problems = []
     for name in missing:
         directory, file = posixpath.split(name)

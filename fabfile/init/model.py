@@ -93,15 +93,19 @@ class Settings:
     Attributes:
         secrets: The name of the secret for each variable.
         generated: The secrets that get a random value.
+        unset: The variables that the operator must set.
         volumes: The directories that must persist.
         links: The target of each symbolic link that the image needs, by path.
+        has_unmounted_data: Whether the code writes files for which no volume could be chosen.
     """
 
     env: dict[str, str] = field(default_factory=dict)
     secrets: dict[str, str] = field(default_factory=dict)
     generated: list[str] = field(default_factory=list)
+    unset: list[str] = field(default_factory=list)
     volumes: list[str] = field(default_factory=list)
     links: dict[str, str] = field(default_factory=dict)
+    has_unmounted_data: bool = False
 
     def generate(self, name: str) -> None:
         """Set a variable to a random secret of the same name."""

@@ -20,6 +20,7 @@ _PYTHON_INSTALLS = (
     ("Pipfile", "Pipfile*", f"{_PIP} pipenv && pipenv install --system"),
     ("pyproject.toml", "pyproject.toml", f"{_PIP} uv && uv pip install --system -r pyproject.toml"),
 )
+_PNPM_FOR_LOCK_FILE = {"5": "7", "6": "8", "9": "10"}
 _NODE_MANAGERS = {"pnpm-lock.yaml": "pnpm", "yarn.lock": "yarn", "bun.lock": "bun", "bun.lockb": "bun"}
 
 
@@ -78,4 +79,7 @@ def node_install(repository: Repository) -> str:
     # Corepack runs the version that package.json names. Without one, the images already have Yarn 1.
     program = "corepack" if "packageManager" in read_json(repository, "package.json") and manager != "bun" else manager
     setup = {"yarn": "", "corepack": "npm install -g --force corepack && "}.get(program, f"npm install -g {program} && ")
+    if program == "pnpm":  # each major version refuses older lock files
+        lock = re.match(r"lockfileVersion: *\W?(\d+)", repository.read("pnpm-lock.yaml"))
+        setup = f"npm install -g pnpm@{_PNPM_FOR_LOCK_FILE.get(lock[1] if lock else '', 'latest')} && "
     return f"{setup}{manager} install --frozen-lockfile"

@@ -7,6 +7,7 @@ import re
 import shlex
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
+from itertools import islice
 
 from ..importers.dockerfile import Stage
 from ..importers.formats.processes import MIGRATION_COMMAND
@@ -65,6 +66,9 @@ def configure(code: Code, domain: str, images: Mapping[str, str], app: Applicati
             services.append(databases.service_for(database, images.get(database.name, "")))
         if not is_connected and (database is not databases.REDIS or database.name in images):
             app.steps.append(f"Connect the application to {database.name}: no variable such as DATABASE_URL was found")
+    if services and not code.has_django_settings:
+        for path, _ in islice(code.repository.search(r"sslmode=require|\bssl: *(true|\{)"), 1):
+            app.steps.append(f"Check that {path} does not require TLS from the database, which relies on the encrypted mesh")
     if _UNSUPPORTED_DRIVERS & code.dependencies:
         app.steps.append("Add MongoDB as a service with a volume, or give the application the address of an existing one")
     has_server = any(service.name == databases.POSTGRES.service for service in services)
@@ -99,7 +103,8 @@ def _find_databases(code: Code, variables: Variables, images: Mapping[str, str])
 def _reads_sqlite_url(code: Code, variables: Variables) -> bool:
     """Return whether a variable can select the SQLite file, in the URL syntax of SQLAlchemy and Django."""
     has_default = any(code.repository.search("sqlite:///")) or any("sqlite:///" in v for v in variables.examples.values())
-    return has_default and bool(variables.matching("(SQLALCHEMY_)?DATABASE_UR[LI]"))
+    has_orm = {"sqlalchemy", "flask-sqlalchemy", "sqlmodel"} & code.dependencies
+    return bool((has_default or has_orm) and variables.matching("(SQLALCHEMY_)?DATABASE_UR[LI]"))
 
 
 def keep_files(code: Code, settings: Settings, app: Application, *, with_sqlite: bool) -> None:
@@ -121,13 +126,14 @@ def keep_files(code: Code, settings: Settings, app: Application, *, with_sqlite:
         elif code.is_generated and data in files and shlex.quote(data.path) == data.path:
             settings.links[data.path] = f"{DATA_DIRECTORY}/{(data.local or data.path[1:]).replace('/', '-')}"
             settings.volumes.append(DATA_DIRECTORY)
-        elif data.path or not settings.volumes:
+        elif data.path or not {*settings.volumes} - {DATA_DIRECTORY if code.is_generated else ""}:
             app.steps.append(_volume_step(data))
+            settings.has_unmounted_data = True
 
 
 def _volume_step(data: DataPath) -> str:
     return (
-        f"Store {data.path or 'uploads'} (see {data.source}) in a directory of its own, and mount a volume there, such as "
+        f"Store {data.path or 'the data'} (see {data.source}) in a directory of its own, and mount a volume there, such as "
         f"volumes: [data:{DATA_DIRECTORY}]; otherwise each restart deletes the data"
     )
 
@@ -146,7 +152,11 @@ def add_volumes(draft: ServiceDraft, paths: Iterable[str], owner: str) -> None:
 
 def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application) -> None:
     """Run the migration before each new version. An entrypoint would get it as arguments, and may ignore them."""
-    if not recipe.release or "release" in web.keys:
+    if "release" in web.keys:
+        return
+    if not recipe.release:
+        if code.is_generated and _lacks_tables(code.repository):
+            app.steps.append("Set release in services.yml to a command that creates the tables: the server does not do that")
         return
     if not code.stage.entrypoint:
         web.keys["release"] = list(recipe.release)
@@ -158,3 +168,11 @@ def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application)
         app.steps.append(
             f"Make the image migrate its database, or set release in services.yml: {shlex.join(recipe.release)}"
         )
+
+
+def _lacks_tables(repository: Repository) -> bool:
+    """Return whether the code has a schema that only a command or a `__main__` block creates, or nothing at all."""
+    at_start = (re.split(r"(?m)^if __name__|^@.*\.command\(", text)[0] for text in repository.sources.values())
+    return any(repository.search(r"\(db\.Model\b|, db\.Model\)|\bdb\.Model$|\.create_all\b")) and not any(
+        "create_all" in text for text in at_start
+    )

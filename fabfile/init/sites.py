@@ -44,6 +44,8 @@ def find_hugo_site(repository: Repository, domain: str, app: Application) -> Sit
         return None
     if shutil.which("hugo") is None:
         app.steps.append("Install Hugo on this machine: it builds the site before each deploy")
+    if re.search("postcss|tailwind", repository.read("package.json")) and "node_modules" not in repository.names:
+        app.steps.append(f"Run: {node_manager(repository)} install")
     base_url = "/" if domain == ANY_DOMAIN else f"https://{domain}/"
     return name, {"static": "./public", "build": ["hugo", "--cleanDestinationDir", "--baseURL", base_url]}
 

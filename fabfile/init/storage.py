@@ -9,6 +9,7 @@ import posixpath
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import islice
 
 from .packages import python_requirements
 from .repository import Repository
@@ -22,8 +23,11 @@ _UPLOADS = (
     rf"""(?=[^\n]{{0,200}}["'`])[^\n]{{0,100}}?[:=(,][^\n"'`:=(,]*"""
     rf"""({_PARTS})["'`]([\w./-]*(?i:upload|media|file|image|photo|avatar|attachment)[\w./-]*)["'`]"""
 )
+_NAMED_UPLOADS = r"""(?:\bdirectory *[:=]|\bcb\(null,) *()["']([\w./-]*uploads?/?)["']"""
+_USES_SQLITE = r"""["'`](?:sqlite[\w+]*:|better-sqlite3["']|[\w./-]+/(?:go-)?sqlite3?")|\bsqlite3\.(?:connect|Database)\("""
 _ACCEPTS_UPLOADS = (
-    r"\bmulter\.diskStorage|secure_filename\(|models\.(File|Image)Field\(|SaveUploadedFile\(|\bmulter\(\{\s*dest"
+    r"\bmulter\.diskStorage|secure_filename\(|models\.(File|Image)Field\(|SaveUploadedFile\("
+    r"|\.save\(\w*path\b|\bmulter\(\{\s*dest"
 )
 _DATA_OR_PLACEHOLDER = re.compile(r"\.\w*(keep|ignore)|.*\.(db|sqlite3?)(-\w+)?")
 
@@ -46,7 +50,7 @@ class DataPath:
 
 
 def find_sqlite_files(repository: Repository, working_directory: str) -> list[DataPath]:
-    """Return the SQLite databases of the production configuration."""
+    """Return the SQLite databases of the production configuration, or one entry without a path if the code names none."""
     found: dict[str, DataPath] = {}
     for source, name in _sqlite_names(repository):
         path, local = _resolve(name, working_directory)
@@ -56,12 +60,13 @@ def find_sqlite_files(repository: Repository, working_directory: str) -> list[Da
         is_shared = is_system or f"{working_directory}/".startswith(f"{parent.rstrip('/')}/")
         has_files = bool(local_parent) and _has_other_files(repository, local_parent)
         found.setdefault(path, DataPath(path, local, source, "" if is_shared or has_files else parent))
-    return list(found.values())
+    users = (source for source, match in repository.search(_USES_SQLITE) if ":memory:" not in match.string)
+    return list(found.values()) or [DataPath("", "", source, "") for source in islice(users, 1)]
 
 
 def find_upload_directories(repository: Repository, working_directory: str) -> list[DataPath]:
     """Return the directories of uploads, or one entry without a path if the code accepts files but names no directory."""
-    names = [(source, _joined(source, match)) for source, match in repository.search(_UPLOADS)]
+    names = [(source, _joined(source, match)) for p in (_UPLOADS, _NAMED_UPLOADS) for source, match in repository.search(p)]
     if re.search(r"(?m)^\s*config\.active_storage\.service = :local", repository.read("config/environments/production.rb")):
         names.append(("config/storage.yml", "storage"))
     found: dict[str, DataPath] = {}
@@ -111,8 +116,12 @@ def _joined(source: str, match: re.Match[str], base: str = "") -> str:
     parts = [*re.findall(r"[\w./-]+(?=[\"'`])", match[1]), match[2]]
     if "sqlite3" in parts:  # the driver's name in Go's sql.Open
         parts = parts[-1:]
-    if re.search(r"__dirname|__file__|root_path", _line_before(match)):
-        return posixpath.join(posixpath.dirname(source), *(part.lstrip("/") for part in parts))
+    line = _line_before(match)
+    if re.search(r"""(?i)env\w*(\.\w+)?\(["']\w+["'], *["']\Z""", line):  # a variable's name, then its default
+        parts = parts[-1:]
+    if re.search(r"__dirname|__file__|root_path", line):
+        levels = len(re.findall(r"\bdirname\(|\.parent\b", line)) + ("__file__" not in line)
+        return posixpath.normpath(posixpath.join(source, *[".."] * max(levels, 1), *(part.lstrip("/") for part in parts)))
     return posixpath.join(base, *parts)
 
 

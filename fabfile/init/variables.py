@@ -29,16 +29,21 @@ _PYDANTIC_SETTINGS = r"\(BaseSettings\):\n((?:[ \t].*\n|\n)*)"
 _READS_WITHOUT_DEFAULT = (
     rf"""environ\[["']{_NAME}["']\](?! *=[^=])""",
     rf"""(?:ENV\.fetch|(?<![.\w])(?:config|env))\(["']{_NAME}["'](?:, *cast=\S{{1,40}}?)?\)(?! *(?:\{{|do\b))""",
+    rf"\b{_NAME}: (?:z\.(?!.*(?:optional|default|nullish))|Joi\..*required\()",
 )
-_SET_BY_THE_PLATFORM = re.compile(r"PORT|PATH|HOME|HOST|(NODE|RAILS|RACK)_ENV|DJANGO_SETTINGS_MODULE|NEXUS_\w+")
+_SET_BY_THE_PLATFORM = re.compile(r"PORT|PATH|HOME|HOST|(NODE|RAILS|RACK)_ENV|DJANGO_SETTINGS_MODULE|(NEXUS|HTTP)_\w+")
 _DEBUG = re.compile(r"(\w+_)?DEBUG")
 _OWN_ORIGIN = re.compile(r"(\w+_)?((SITE|BASE|APP|PUBLIC|ROOT|AUTH|NEXTAUTH)_(URL|ROOT)|CSRF_TRUSTED_ORIGINS)|ORIGIN")
 _NOT_FOR_PRODUCTION = re.compile(
     r"(?i)localhost|127\.0\.0\.1|example|\b(dev|development|debug|local|test|console)\b|your|change|fix.?me|xxx|\*\*|<.*>"
 )
-_FIXED_SIGNING_KEY = (
-    r"""(?:SECRET_KEY["'\]]*|\.secret_key|(?:[sS]ession\(\{[^}]{0,300}?\b|JWT_|jwt)(?i:secret)) *[:=] *["'`][^"'`\n]"""
+_SETS_SIGNING_KEY = (
+    r"""(?:\b(?:JWT_)?SECRET_KEY["'\]]*|\.secret_key|(?:[sS]ession\(\{[^}]{0,300}?\b|JWT_|jwt)(?i:secret)) *[:=] *"""
 )
+_FIXED_SIGNING_KEY = (
+    rf"""(?:{_SETS_SIGNING_KEY}|(?:SECRET_KEY["'\]]*|(?i:(?:encryption|signing)_?key)) *[:=] *)["'`][^"'`\n]"""
+)
+_SIGNING_KEY_VARIABLE = rf"""{_SETS_SIGNING_KEY}(?:process\.env\.|[\w.]+[(\[]["']){_NAME}"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +54,8 @@ class Variables:
         examples: The values in its example file, whose path is `example_file`.
         names: All that it is known to read, including the examples.
         required: Those that it reads without a default.
-        declared: Those in app.json, which requests a random value for the ones in `generated`.
+        declared: Those in app.json.
+        generated: The signing keys, and those for which app.json requests a random value.
     """
 
     example_file: str
@@ -77,13 +83,15 @@ def read_variables(repository: Repository, dockerfile: str) -> Variables:
         names += re.findall(rf"(?:^|,)\s*{_NAME}", match[1])
     for _, match in repository.search(_PYDANTIC_SETTINGS):
         names += map(str.upper, re.findall(r"(?m)^ {4}(\w+):", match[1]))
+    generated = [name for name in declared if as_mapping(declared[name]).get("generator") == "secret"]
+    generated += (*filter(is_signing_key, names), *(match[1] for _, match in repository.search(_SIGNING_KEY_VARIABLE)))
     return Variables(
         example_file=file,
         examples=examples,
         names=tuple(name for name in dict.fromkeys(names) if not _SET_BY_THE_PLATFORM.fullmatch(name)),
         required=frozenset(match[1] for pattern in _READS_WITHOUT_DEFAULT for _, match in repository.search(pattern)),
         declared=frozenset(declared),
-        generated=frozenset(name for name in declared if as_mapping(declared[name]).get("generator") == "secret"),
+        generated=frozenset(generated),
     )
 
 
@@ -93,7 +101,7 @@ def choose_values(variables: Variables, domain: str, settings: Settings, app: Ap
     for name in (name for name in variables.names if name not in settings.env and name not in settings.secrets):
         example = variables.examples.get(name, "")
         is_needed = name in variables.required or bool(example)
-        if is_signing_key(name) or name in variables.generated:
+        if name in variables.generated:
             settings.generate(name)
         elif name.endswith("ALLOWED_HOSTS"):
             settings.env[name] = domain
@@ -113,6 +121,7 @@ def choose_values(variables: Variables, domain: str, settings: Settings, app: Ap
             open_names.append(name)
         elif name in variables.examples or name in variables.declared:
             optional.append(name)
+    settings.unset += open_names
     if open_names:
         app.steps.append(f"Set {', '.join(open_names)} under env in services.yml: no value for production was found")
     if optional:

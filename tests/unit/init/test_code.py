@@ -162,6 +162,11 @@ def test_example_file_gives_no_development_value(tmp_path: Path) -> None:
             "/app/uploads",
         ),
         (FLASK | {"db.py": "sqlite3.connect('site.db')"}, "/data"),
+        (PLAIN | {"a.go": "sqlite", "config/config.yaml": 'connection: "dbs/main.db?_fk=true"'}, "/app/dbs"),
+        (PLAIN | {"a.js": "cb(null, 'uploads/')"}, "/app/uploads"),
+        (FLASK | {"a/b.py": "'sqlite:///' + join(dirname(app.root_path), os.getenv('FILE', 'var/a.db'))"}, "/app/var"),
+        (FLASK | {"db.py": "sqlite3.connect(path)"}, None),
+        (FLASK | {"requirements.txt": "flask\nsqlalchemy", "a.py": "os.getenv('DATABASE_URL')"}, "/data"),
         (PLAIN | {"a.py": "sqlite3.connect('site.db')"}, None),
         (PLAIN | {"db/a.py": "sqlite3.connect('db/site.db')"}, None),
         (PLAIN | {"a.py": "file.save(secure_filename(name))"}, None),
@@ -183,3 +188,61 @@ def test_development_database_stays_out_of_the_image(tmp_path: Path) -> None:
 def test_development_server_in_a_dockerfile_is_a_step(tmp_path: Path) -> None:
     [step] = describe(tmp_path, {"Dockerfile": 'FROM node\nEXPOSE 3000\nCMD ["npm", "run", "dev"]'})[0].steps
     assert "production server" in step
+
+
+def test_signing_key_under_another_name_is_generated(tmp_path: Path) -> None:
+    settings = "SECRET_KEY = os.environ.get('SHOP_KEY', 'x')\nSTRIPE_SECRET_KEY = os.environ.get('PAY_KEY')"
+    assert describe(tmp_path, FLASK | {"settings.py": settings})[0].random_secrets == ["SHOP_KEY"]
+
+
+def test_imported_code_gets_its_signing_key_and_migration(tmp_path: Path) -> None:
+    compose = "services: {web: {build: ., ports: ['80:8000']}, worker: {build: ., command: work}}"
+    files = {"compose.yml": compose, "alembic.ini": "", ".env.example": "JWT_SECRET=sample\nMAIL_HOST=mail"}
+    app, services = describe(tmp_path, FLASK | PLAIN | files)
+    assert services["web"]["secrets"] == services["worker"]["secrets"] == app.random_secrets == ["JWT_SECRET"]
+    assert (services["web"]["release"][0], "MAIL_HOST" in app.notes[0]) == ("alembic", True)
+
+
+@pytest.mark.parametrize(
+    ("files", "word"),
+    [
+        (FLASK | {"a.py": "class A(db.Model):\nif __name__ == '__main__':\n  db.create_all()"}, "creates the tables"),
+        (FLASK | {"config.yaml": 'encryptionKey: "abc"'}, "signing key"),
+        (node("next", "pg") | {"a.js": "connect(`${process.env.DATABASE_URL}?sslmode=require`)"}, "TLS"),
+        (node("next") | {"a.js": "SENDER: z.string(),", ".env.example": "SENDER="}, "SENDER"),
+        ({"go.mod": "", "main.go": "func main() {}"}, "Change port"),
+        ({"Dockerfile": "FROM node\nCOPY dist/api api\nEXPOSE 80"}, "dist/api"),
+        ({"Dockerfile": "FROM node\nEXPOSE 80\nCMD sleep infinity"}, "production server"),
+        (FLASK | {"a.py": "sqlite3.connect('a.db')\nimage.save(picture_path)"}, "each restart deletes"),
+    ],
+)
+def test_missing_part_is_a_step(tmp_path: Path, files: dict[str, str], word: str) -> None:
+    [step] = describe(tmp_path, files)[0].steps
+    assert word in step
+
+
+@pytest.mark.parametrize(
+    ("files", "text"),
+    [
+        (node("next") | {"pnpm-lock.yaml": "lockfileVersion: '6.0'"}, "pnpm@8"),
+        (node("next") | {"prisma/schema.prisma": ""}, "prisma, db, push]"),
+        (DJANGO | {"shop/mail.py": "os.environ['SENDER']"}, "SENDER='build'"),
+        (DJANGO | {"requirements.txt": "Django==4.0.3"}, "python:3.10"),
+        ({"hugo.toml": "", "Dockerfile": "FROM example/hugo:1"}, "static: ./public"),
+        ({"compose.yml": "services: {db: {image: mysql/mysql-server}}"}, "db:/var/lib/mysql"),
+    ],
+)
+def test_tools_suit_the_project(tmp_path: Path, files: dict[str, str], text: str) -> None:
+    assert text in "".join(describe(tmp_path, files)[0].files.values())
+
+
+def test_django_settings_need_no_databases(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    text = describe(tmp_path, DJANGO)[0].files["nexus_settings.py"]
+    (tmp_path / "settings.py").write_text("MIDDLEWARE = []\n" + text.replace("from shop", "#"))
+    monkeypatch.setattr(os, "environ", {"SECRET_KEY": "a", "ALLOWED_HOSTS": "*", "DATABASE_URL": "postgresql://db/app"})
+    assert runpy.run_path(str(tmp_path / "settings.py"))["DATABASES"]["default"]["HOST"] == "db"
+
+
+def test_environment_file_that_selects_the_profiles_must_exist(tmp_path: Path) -> None:
+    with pytest.raises(InputError, match="env_file"):
+        describe(tmp_path, {"compose.yml": "services: {web: {image: a, profiles: [web], env_file: .env}}"})

@@ -63,6 +63,7 @@ _DATABASE_DATA_DIRS = {
     "pgvector": _POSTGRES_DATA_DIR,
     "timescaledb": _POSTGRES_DATA_DIR,
     "mysql": _MYSQL_DATA_DIR,
+    "mysql-server": _MYSQL_DATA_DIR,
     "mariadb": _MYSQL_DATA_DIR,
     "percona": _MYSQL_DATA_DIR,
     "mongo": "/data/db",
