@@ -58,7 +58,7 @@ POSTGRES = Database(
     drivers={"asyncpg": "+asyncpg", "psycopg": "+psycopg", "psycopg2": "+psycopg2", "psycopg2-binary": "+psycopg2"}
     | dict.fromkeys(("pg", "pg-promise", "postgres", "lib/pq", "jackc/pgx", "driver/postgres"), ""),
     password="DB_PASSWORD",  # noqa: S106
-    prefixes="(SQLALCHEMY_)?DATABASE_|DB_|POSTGRES(QL)?_|PG_?",
+    prefixes="(SQLALCHEMY_)?DATABASE_|DB_?|SQL_|POSTGRES(QL)?_|PG_?",
     keys={
         "secrets": {"POSTGRES_PASSWORD": "DB_PASSWORD"},
         "check": {"exec": ["pg_isready", "-h", "127.0.0.1"]},  # the temporary server of the first start has no TCP port
@@ -77,7 +77,7 @@ MYSQL = Database(
     drivers={"aiomysql": "+aiomysql", "pymysql": "+pymysql", "mysql-connector-python": "+mysqlconnector"}
     | dict.fromkeys(("mysqlclient", "mysql", "mysql2", "trilogy", "go-sql-driver/mysql", "driver/mysql"), ""),
     password="DB_PASSWORD",  # noqa: S106
-    prefixes="(SQLALCHEMY_)?DATABASE_|DB_|MYSQL_",
+    prefixes="(SQLALCHEMY_)?DATABASE_|DB_?|SQL_|MYSQL_",
     keys={
         "secrets": {"MYSQL_PASSWORD": "DB_PASSWORD", "MYSQL_ROOT_PASSWORD": "DB_ROOT_PASSWORD"},
         "check": {"exec": ["mysqladmin", "ping", "-h", "127.0.0.1"], "start_period": "5m"},

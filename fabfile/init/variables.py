@@ -26,6 +26,8 @@ _READS = (
 )
 _DESTRUCTURING = r"\{([^{}]*)\}\s*=\s*process\.env"
 _PYDANTIC_SETTINGS = r"\(BaseSettings\):\n((?:[ \t].*\n|\n)*)"
+_PYDANTIC_PREFIX = r"""env_prefix *= *["'](\w+)"""
+_PYDANTIC_DEFAULT = r"=|Optional|None|\[$"  # after an open bracket, a default may follow on a later line
 _READS_WITHOUT_DEFAULT = (
     rf"""environ\[["']{_NAME}["']\](?! *=[^=])""",
     rf"""(?:ENV\.fetch|(?<![.\w])(?:config|env))\(["']{_NAME}["'](?:, *cast=\S{{1,40}}?)?\)(?! *(?:\{{|do\b))""",
@@ -81,15 +83,20 @@ def read_variables(repository: Repository, dockerfile: str) -> Variables:
     names += (match[1] for pattern in _READS for _, match in repository.search(pattern))
     for _, match in repository.search(_DESTRUCTURING):
         names += re.findall(rf"(?:^|,)\s*{_NAME}", match[1])
+    required = [match[1] for pattern in _READS_WITHOUT_DEFAULT for _, match in repository.search(pattern)]
     for _, match in repository.search(_PYDANTIC_SETTINGS):
-        names += map(str.upper, re.findall(r"(?m)^ {4}(\w+):", match[1]))
+        prefix = "".join(re.findall(_PYDANTIC_PREFIX, match[1])[:1])
+        for field, declaration in re.findall(r"(?m)^ {4}(\w+):(.*)", match[1]):
+            names.append(f"{prefix}{field}".upper())
+            if not re.search(_PYDANTIC_DEFAULT, declaration):
+                required.append(names[-1])
     generated = [name for name in declared if as_mapping(declared[name]).get("generator") == "secret"]
     generated += (*filter(is_signing_key, names), *(match[1] for _, match in repository.search(_SIGNING_KEY_VARIABLE)))
     return Variables(
         example_file=file,
         examples=examples,
         names=tuple(name for name in dict.fromkeys(names) if not _SET_BY_THE_PLATFORM.fullmatch(name)),
-        required=frozenset(match[1] for pattern in _READS_WITHOUT_DEFAULT for _, match in repository.search(pattern)),
+        required=frozenset(required),
         declared=frozenset(declared),
         generated=frozenset(generated),
     )
