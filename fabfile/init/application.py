@@ -10,6 +10,7 @@ import os
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -28,7 +29,7 @@ from ..importers.writer import list_required_variables, list_service_steps, rend
 from ..workspace.services_file import SERVICES_FILE
 from . import production, sites, stacks
 from .code import DJANGO_SETTINGS, OTHER_MANIFESTS, RAILS_MASTER_KEY, CodeReader, require_dockerfile
-from .compose import is_database, read_compose_project, replace_domain
+from .compose import is_database, read_compose_project, read_development_services, replace_domain, runs_development_server
 from .ignore import build_paths, exclude_private_files
 from .model import ANY_DOMAIN, Application, Settings
 from .packages import PYTHON_MANIFESTS, read_dependencies
@@ -44,10 +45,6 @@ _NOT_CODE = re.compile(r"\..*|README.*|LICENSE.*|hosts\.yml|hello")
 # Debug modes of Flask and Django. Their error pages show source code and settings, and Flask's has a Python console.
 _DEBUG_SETTING = r"""^DEBUG\s*=\s*True|^[^#\n]*FLASK_DEBUG[=: '"]+(1|[Tt]rue)"""
 _DEBUG_SERVER = r"^[^#\n]*\.run\(.*debug\s*=\s*True"
-_DEVELOPMENT_SERVER = (
-    r"""(?m)^(?:CMD| +args:).*\b(runserver|ng\W+serve|nodemon|(?:npm\W+run|yarn|pnpm|next)\W+dev|reload"""
-    r"|sleep\W+infinity|do sleep)\b"
-)
 _HELLO_PAGE = "<!doctype html>\n<title>Hello</title>\n<h1>Hello from Nexus Ops</h1>\n"
 
 
@@ -124,6 +121,12 @@ class _Detector:
     def _detect(self) -> tuple[str, ProjectDraft]:
         repository = self._repository
         compose = next(filter(repository.has, BASE_FILE_NAMES), "")
+        if compose and (others := read_development_services(repository, compose)):
+            reader = CodeReader(repository, self._domain, self._workers, Application(""), others, is_compose_unused=True)
+            with suppress(InputError):  # without another way to run the code, the Compose file is used
+                if reader.read() and (found := self._read_code(replace(reader, app=self._app))):
+                    self._app.notes.append(f"{compose} is for development, so only its databases are used")
+                    return found
         trial = Application("")  # its notes apply only if the Compose file is used
         imported = read_compose_project(repository, compose, self._domain, trial) if compose else ProjectDraft()
         is_preview = len(imported.services) < 2 and "hugo" in parse_dockerfile(repository.read("Dockerfile")).base
@@ -134,14 +137,18 @@ class _Detector:
             return compose, self._complete(read_compose_project(repository, compose, self._domain, self._app))
         if re.search(r"(?m)^service:", repository.read(_KAMAL_FILE)):
             return _KAMAL_FILE, self._complete(self._kamal())
-        if found := CodeReader(repository, self._domain, self._workers, self._app, imported).read():
-            self._own = [draft for draft in found[1].services if draft not in imported.services]
+        if found := self._read_code(CodeReader(repository, self._domain, self._workers, self._app, imported)):
             return found
         if site := sites.find_plain_site(repository, self._app):
             return site[0], self._single("web", **site[1])
         if self._has_code() or not all(map(_NOT_CODE.fullmatch, repository.names)):
             require_dockerfile("no application that init can build was found")
         return "", self._hello()
+
+    def _read_code(self, reader: CodeReader) -> tuple[str, ProjectDraft] | None:
+        if found := reader.read():
+            self._own = [draft for draft in found[1].services if draft not in reader.development.services]
+        return found
 
     def _has_code(self) -> bool:
         return bool(self._repository.sources) or any(map(self._repository.has, ("Dockerfile", "Procfile", *OTHER_MANIFESTS)))
@@ -259,8 +266,7 @@ class _Detector:
         pattern = re.compile(_DEBUG_SETTING if has_server else f"{_DEBUG_SETTING}|{_DEBUG_SERVER}", re.MULTILINE)
         if files := [name for name, text in texts.items() if pattern.search(text) and not re.search("dev|local", name)]:
             steps.append(f"Turn off debug mode in {', '.join(files)}: it shows your code and settings to visitors")
-        command = f"CMD {parse_dockerfile(texts['Dockerfile']).command}" if "args:" not in texts[SERVICES_FILE] else ""
-        if re.search(_DEVELOPMENT_SERVER, f"{command}\n{texts[SERVICES_FILE]}"):
+        if any(runs_development_server(repository, draft) for draft in services if not draft.is_database):
             steps.append(f"Set args in {SERVICES_FILE} to a production server: a development server can expose your code")
         if app.domains == [ANY_DOMAIN] and any(repository.search(r"^\s*config\.force_ssl = true")):
             steps.append(f"Set a domain in {SERVICES_FILE}: config.force_ssl requires HTTPS")

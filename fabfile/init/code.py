@@ -14,7 +14,7 @@ from ..importers.formats.procfile import read_procfile
 from ..importers.model import ProjectDraft, ServiceDraft
 from ..workspace.services_file import SERVICES_FILE
 from . import production, sites, stacks
-from .compose import is_database
+from .compose import is_database, runs_development_server
 from .databases import database_of_image
 from .model import Application, Settings
 from .packages import PYTHON_MANIFESTS, read_dependencies
@@ -45,6 +45,7 @@ class CodeReader:
     Attributes:
         workers: The number of workers in the cluster.
         development: The services of a Compose file that does not have the application itself.
+        is_compose_unused: Whether that file also runs the application, but for development. So may the Dockerfile.
     """
 
     repository: Repository
@@ -52,6 +53,7 @@ class CodeReader:
     workers: int
     app: Application
     development: ProjectDraft
+    is_compose_unused: bool = False
 
     def read(self) -> tuple[str, ProjectDraft] | None:
         """Return what was found and its services, or None if there is no code to run.
@@ -79,7 +81,7 @@ class CodeReader:
             repository=repository,
             dependencies=dependencies,
             stack=stack,
-            dockerfile=dockerfile or "Dockerfile",
+            dockerfile=dockerfile or ("Dockerfile.production" if repository.has("Dockerfile") else "Dockerfile"),
             stage=Stage(workdir=stacks.WORKING_DIRECTORY) if is_generated else stage,
             is_generated=is_generated,
         )
@@ -104,7 +106,7 @@ class CodeReader:
     def _find_dockerfile(self, *, can_generate: bool) -> str:
         """Return the application's Dockerfile, or an empty string. Raises InputError if one of several must be chosen."""
         repository, top = self.repository, self.repository.directory
-        if repository.has("Dockerfile"):
+        if repository.has("Dockerfile") and not (self.is_compose_unused and self._is_for_development()):
             return "Dockerfile"
         found = (path.relative_to(top).as_posix() for pattern in _DOCKERFILE_PATTERNS for path in sorted(top.glob(pattern)))
         usable = (name for name in filter(PLAIN_PATH.fullmatch, found) if not _NOT_THE_APPLICATION.search(name))
@@ -117,6 +119,10 @@ class CodeReader:
         if len(names) > 1:
             self.app.notes.append(f"{', '.join(names)}: not used; to build one of them, set build.dockerfile")
         return names[0] if len(names) == 1 else ""
+
+    def _is_for_development(self) -> bool:
+        has_command = parse_dockerfile(self.repository.read("Dockerfile")).command
+        return not has_command or runs_development_server(self.repository, ServiceDraft("web", {"build": "."}))
 
     def _build_key(self, code: Code) -> str | dict[str, str]:
         """Return `build`. A Dockerfile is built in its own directory if the manifests are there."""
@@ -174,6 +180,8 @@ class CodeReader:
             if is_database(draft):
                 databases.append(draft)
                 self.app.steps.append(f"Give the application the address of the service {draft.name}")
+            elif draft.builds_image:
+                self.app.steps.append(f"Add the Compose file's {draft.name} to {SERVICES_FILE} if production needs it")
             else:
                 self.app.notes.append(f"the Compose file's {draft.name} is not deployed")
         if code.stack is stacks.RAILS and self.repository.has(RAILS_MASTER_KEY):
@@ -189,11 +197,11 @@ class CodeReader:
             if self.workers > 1 and is_understood and not has_state:
                 web.keys["replicas"] = 2
         if code.is_generated and code.stack:
-            self._generate_files(code.stack, recipe, settings)
+            self._generate_files(code.dockerfile, code.stack, recipe, settings)
         project.services += databases
         return project
 
-    def _generate_files(self, stack: Stack, recipe: Recipe, settings: Settings) -> None:
+    def _generate_files(self, dockerfile: str, stack: Stack, recipe: Recipe, settings: Settings) -> None:
         values = {
             name: re.sub(r"\$\{\w+\}", "build", value) for name, value in settings.env.items() if name not in stack.env
         }
@@ -203,7 +211,7 @@ class CodeReader:
         variables = "".join(
             f"{name}='{value}' " for name, value in values.items() if re.fullmatch(r"[\w./:@*,+?=-]+", value)
         )
-        files = {"Dockerfile": stack.render(replace(recipe, links=settings.links, build_variables=variables))}
+        files = {dockerfile: stack.render(replace(recipe, links=settings.links, build_variables=variables))}
         if stack is stacks.DJANGO:
             module = stacks.django_settings_module(self.repository)
             files[DJANGO_SETTINGS] = render_template("init/django_settings.py.j2", module)

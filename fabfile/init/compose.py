@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import posixpath
 import re
+from contextlib import suppress
 
 from nexus_agents.protocol.spec import PortProtocol
 
@@ -11,12 +12,13 @@ from ..common.errors import InputError
 from ..config.services.private_names import looks_private
 from ..config.yaml.document import parse_yaml
 from ..importers.convert import read_drafts
-from ..importers.dockerfile import is_http_port
+from ..importers.dockerfile import is_http_port, parse_dockerfile
 from ..importers.formats.compose_merge import encode_merge_tags
 from ..importers.model import ProjectDraft, ServiceDraft, as_mapping
 from ..importers.ports import read_nginx_domains
 from ..importers.safety import close_development_access, is_console
 from ..importers.values import as_list, single_variable_name
+from .ignore import build_paths
 from .model import ANY_DOMAIN, Application
 from .repository import Repository
 
@@ -24,6 +26,45 @@ _WEB_NAMES = ("nginx", "proxy", "frontend", "web", "app")  # the outermost layer
 _OTHER_FILE = re.compile(r"(docker-)?compose[.-](.+)\.ya?ml")
 _PRODUCTION_NAMES = ("prod", "production", "deploy")
 _EXAMPLE_SUFFIXES = ("example", "sample", "template", "dist")
+_DEVELOPMENT_SERVER = re.compile(
+    r"\b(runserver\w*|flask\W+run|ng\W+serve|nodemon|(npm\W+run|yarn|pnpm|next|fastapi|bin)\W+dev|reload"
+    r"|sleep\W+infinity|while\W+(true\W+)?do sleep)\b"
+)
+_RAILS_SERVER = re.compile(r"\b(rails\W+s(erver)?|puma)\b")  # in development mode unless RAILS_ENV says otherwise
+_RELOAD_OPTION = re.compile(r" --reload(?![\w-])")
+
+
+def read_development_services(repository: Repository, name: str) -> ProjectDraft | None:
+    """Return the other services of a Compose file that mounts the project directory and runs a development server."""
+    if _choose_files(repository, name, Application("")) != [name]:
+        return None
+    project = read_drafts({name: repository.read(name)}, repository.files, repository.lookup)
+    mounting = (d for d in project.services if d.code_mounts and (paths := build_paths(d)) and paths[0] == ".")
+    web = next((draft for draft in mounting if draft.exposed_ports and runs_development_server(repository, draft)), None)
+    for draft in project.services:
+        close_development_access(draft)
+    return web and ProjectDraft([draft for draft in project.services if draft is not web])
+
+
+def runs_development_server(repository: Repository, draft: ServiceDraft) -> bool:
+    """Return whether a service's arguments, or else the command in its Dockerfile, start a development server."""
+    dockerfile = ""
+    if paths := build_paths(draft):
+        with suppress(InputError):  # the conversion reports a refused context
+            dockerfile = repository.read(posixpath.normpath(posixpath.join(*paths)))
+    target = str(as_mapping(draft.keys.get("build")).get("target", ""))
+    command = str(draft.keys.get("args") or parse_dockerfile(dockerfile, target).command)
+    is_production = re.search(r"RAILS_ENV\W+(\w+\W+)?prod|-e\W+prod", f"{dockerfile} {draft.variables} {command}")
+    return bool(_DEVELOPMENT_SERVER.search(command) or (dockerfile and _RAILS_SERVER.search(command) and not is_production))
+
+
+def _remove_reload_option(draft: ServiceDraft) -> None:
+    """Without it, Uvicorn and Gunicorn are production servers."""
+    args = draft.keys.get("args", "")
+    if re.search("uvicorn|gunicorn", str(args)):
+        is_text = isinstance(args, str)
+        words = [_RELOAD_OPTION.sub("", str(word)) for word in as_list(args) if word != "--reload"]
+        draft.keys["args"] = words[0] if is_text else words
 
 
 def read_compose_project(repository: Repository, name: str, domain: str, app: Application) -> ProjectDraft:
@@ -36,6 +77,7 @@ def read_compose_project(repository: Repository, name: str, domain: str, app: Ap
     _require_env_files(repository, project)
     for draft in project.services:
         close_development_access(draft)
+        _remove_reload_option(draft)
     if routed := [
         draft for draft in project.services if "domain" in draft.keys and not _is_local_tool(repository, draft, project)
     ]:

@@ -14,7 +14,6 @@ from ..config.yaml.variables import DOTENV_FILE
 from ..importers.dockerfile import copied_paths
 from ..importers.model import ProjectDraft, ServiceDraft, as_mapping
 from ..workspace.services_file import SERVICES_FILE
-from .compose import builds_image
 from .model import Application
 from .repository import Repository
 from .secrets import secret_files
@@ -30,7 +29,7 @@ _PRIVATE_NAME = re.compile(
 
 def build_paths(draft: ServiceDraft) -> tuple[str, str] | None:
     """Return the normalized context of the service's image and the Dockerfile within it, or None if it builds none."""
-    if not builds_image(draft):
+    if not draft.builds_image:
         return None
     build = draft.keys["build"]
     options = {"context": build} if isinstance(build, str) else as_mapping(build)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.unit.init.test_application import describe
-from tests.unit.init.test_code import DJANGO, FLASK, PLAIN
+from tests.unit.init.test_code import DJANGO, FLASK, PLAIN, RAILS
 
 
 @pytest.mark.parametrize(
@@ -29,3 +29,39 @@ def test_settings_field_without_a_default_is_a_step(tmp_path: Path) -> None:
     settings = "class Settings(BaseSettings):\n    algorithm: str\n    size: int = 1\n    title: Optional[str]\n"
     [step] = describe(tmp_path, PLAIN | {"config.py": settings})[0].steps
     assert step.startswith("Set ALGORITHM under")
+
+
+RUNSERVER = "build: ., command: python manage.py runserver, volumes: ['.:/app'], ports: ['8000:8000'], env_file: .env"
+RAILS_SERVER = RUNSERVER.replace("python manage.py runserver", "bin/rails s")
+
+
+@pytest.mark.parametrize(
+    ("files", "web", "build"),
+    [
+        (PLAIN, RUNSERVER, "."),
+        (DJANGO | {"Dockerfile": "FROM python\nCOPY . ."}, RUNSERVER, {"dockerfile": "Dockerfile.production"}),
+        (RAILS | {"Dockerfile": "FROM ruby\nCMD rails server"}, RAILS_SERVER, {"dockerfile": "Dockerfile.production"}),
+    ],
+)
+def test_compose_file_for_development_gives_only_its_databases(
+    tmp_path: Path, files: dict[str, str], web: str, build: object
+) -> None:
+    compose = f"services: {{web: {{{web}}}, cache: {{image: redis}}, jobs: {{build: ., command: work}}}}"
+    app, services = describe(tmp_path, files | {"compose.yml": compose})
+    assert (list(services), services["web"]["build"], services["web"].get("args")) == (["web", "redis"], build, None)
+    assert ("Dockerfile" in app.files, any("jobs" in step for step in app.steps)) == (False, True)
+
+
+@pytest.mark.parametrize(
+    ("command", "has_step"),
+    [
+        ("uvicorn main:app --reload", False),
+        ("sh -c 'until nc -z db 5432; do sleep 1; done; uvicorn main:app --reload --port $$PORT'", False),
+        (f"sh -c '{'true; ' * 30}flask run'", True),
+        ("bin/rails server", True),
+    ],
+)
+def test_imported_development_server_is_changed_or_a_step(tmp_path: Path, command: str, has_step: bool) -> None:
+    compose = f'services: {{web: {{build: ., ports: ["80:8000"], command: "{command}"}}}}'
+    app, services = describe(tmp_path, PLAIN | {"compose.yml": compose})
+    assert ("--reload" in str(services["web"]["args"]), "production server" in str(app.steps)) == (False, has_step)
