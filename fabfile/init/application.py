@@ -45,6 +45,7 @@ _NOT_CODE = re.compile(r"\..*|README.*|LICENSE.*|hosts\.yml|hello")
 # Debug modes of Flask and Django. Their error pages show source code and settings, and Flask's has a Python console.
 _DEBUG_SETTING = r"""^DEBUG\s*=\s*True|^[^#\n]*FLASK_DEBUG[=: '"]+(1|[Tt]rue)"""
 _DEBUG_SERVER = r"^[^#\n]*\.run\(.*debug\s*=\s*True"
+_ONLY_LOCAL_HOSTS = re.compile(r"(\.?localhost|127\.0\.0\.1|0\.0\.0\.0|\[::1\]|[, ])*")
 _HELLO_PAGE = "<!doctype html>\n<title>Hello</title>\n<h1>Hello from Nexus Ops</h1>\n"
 
 
@@ -176,7 +177,8 @@ class _Detector:
         """Add what the code of an imported project needs behind a load balancer, and volumes for its files."""
         has_database = any(is_database(draft) and "redis" not in draft.keys["image"] for draft in project.services)
         for draft in project.services:
-            if not (paths := build_paths(draft)) or "domain" not in draft.keys:
+            is_behind_proxy = draft.exposed_ports and not any(port.public for port in draft.exposed_ports)
+            if not (paths := build_paths(draft)) or not ("domain" in draft.keys or is_behind_proxy):
                 continue
             with suppress(OSError):  # the conversion reports a missing or refused context
                 self._repository.files.check_path(paths[0])
@@ -187,6 +189,7 @@ class _Detector:
                     draft.env |= {
                         name: value for name, value in stacks.TRUST_BALANCER.items() if name not in draft.variables
                     }
+                self._allow_domain(draft)
                 mounted = [str(entry).split(":")[1] for entry in draft.keys.get("volumes", ()) if ":" in str(entry)]
                 settings = Settings(volumes=[*mounted])
                 # A variable may already point the database at a volume.
@@ -199,6 +202,14 @@ class _Detector:
                     files = find_fixed_signing_keys(repository)
                     self._app.steps += [f"Replace the signing key in {name} with a secret" for name in files]
         return project
+
+    def _allow_domain(self, draft: ServiceDraft) -> None:
+        """Replace a list of host names that only suits development, with which Django rejects every visitor."""
+        for name, value in draft.variables.items():
+            if name.endswith("ALLOWED_HOSTS") and _ONLY_LOCAL_HOSTS.fullmatch(value):
+                # A check may need the local names. Only a list shows which separator the code expects.
+                separator = next((character for character in ", " if character in value), "")
+                draft.env[name] = f"{value}{separator}{self._domain}" if separator else self._domain
 
     def _complete_variables(self, code: Code, web: ServiceDraft, project: ProjectDraft) -> None:
         """Set the signing keys that the code reads. Otherwise it would not start, or would use a published default."""

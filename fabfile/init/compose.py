@@ -192,7 +192,11 @@ def _find_web_service(project: ProjectDraft, *, include_private: bool) -> tuple[
         if port.protocol == PortProtocol.TCP
         if port.public
         or (include_private and (draft.name in _WEB_NAMES or builds_image(draft) or len(project.services) == 1))
-        if port.host == 443 or is_http_port(port.host or 0) or is_http_port(port.container) or draft.name == "web"
+        if port.host == 443
+        or is_http_port(port.host or 0)
+        or is_http_port(port.container)
+        or draft.name == "web"
+        or (include_private and len(project.services) == len(draft.exposed_ports) == 1)
     ]
     if not candidates:
         return None

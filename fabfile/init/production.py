@@ -21,6 +21,7 @@ from .storage import DATA_DIRECTORY, DataPath
 from .variables import Variables, choose_values, find_fixed_signing_keys, read_variables
 
 _SQLITE_URL = f"sqlite:///{DATA_DIRECTORY}/db.sqlite3"
+_RUNS_ARGUMENTS = re.compile(r'(?m)^exec "?\$\{?@')
 _UNSUPPORTED_DRIVERS = frozenset(("mongodb", "mongoose", "pymongo", "motor", "mongoid", "go.mongodb.org/mongo-driver"))
 
 
@@ -155,7 +156,8 @@ def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application)
     if "release" in web.keys:
         return
     if not recipe.release:
-        if code.is_generated and _lacks_tables(code.repository):
+        has_server = re.search("gunicorn|uvicorn", f"{code.stage.command} {web.keys.get('args')}")
+        if (code.is_generated or has_server) and _lacks_tables(code.repository):
             app.steps.append("Set release in services.yml to a command that creates the tables: the server does not do that")
         return
     if not code.stage.entrypoint:
@@ -163,8 +165,13 @@ def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application)
         return
     paths = [word.split("/") for word in re.findall(r"[\w./-]+", code.stage.command)]
     copied_from = ("/".join(parts[n:]) for parts in paths for n in range(len(parts)) if parts[n].strip("."))
-    texts = (code.stage.command, *map(code.repository.read, filter(code.repository.has, copied_from)))
-    if not any(MIGRATION_COMMAND.search(text) or "db upgrade" in text for text in texts):
+    scripts = {name: code.repository.read(name) for name in filter(code.repository.has, copied_from)}
+    if any(MIGRATION_COMMAND.search(text) or "db upgrade" in text for text in (code.stage.command, *scripts.values())):
+        return
+    is_exec_form = code.stage.entrypoint.startswith("[")  # otherwise it gets no arguments
+    if is_exec_form and any(_RUNS_ARGUMENTS.search(text) for name, text in scripts.items() if name in code.stage.entrypoint):
+        web.keys["release"] = list(recipe.release)
+    else:
         app.steps.append(
             f"Make the image migrate its database, or set release in services.yml: {shlex.join(recipe.release)}"
         )

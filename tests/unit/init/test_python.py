@@ -65,3 +65,21 @@ def test_imported_development_server_is_changed_or_a_step(tmp_path: Path, comman
     compose = f'services: {{web: {{build: ., ports: ["80:8000"], command: "{command}"}}}}'
     app, services = describe(tmp_path, PLAIN | {"compose.yml": compose})
     assert ("--reload" in str(services["web"]["args"]), "production server" in str(app.steps)) == (False, has_step)
+
+
+@pytest.mark.parametrize(("script", "has_release"), [('exec "$@"', True), ("exec gunicorn", False)])
+def test_code_behind_its_own_proxy_is_completed(tmp_path: Path, script: str, has_release: bool) -> None:
+    web = "{build: ., expose: [8000], environment: {ALLOWED_HOSTS: localhost 127.0.0.1}}"
+    files = {
+        "compose.yml": f"services: {{web: {web}, nginx: {{image: nginx, ports: ['80:80']}}}}",
+        "Dockerfile": PLAIN["Dockerfile"] + 'ENTRYPOINT ["/app/start.sh"]',
+        "start.sh": script,
+    }
+    app, services = describe(tmp_path, DJANGO | files, domain="a.org")
+    assert services["web"]["env"] == {"ALLOWED_HOSTS": "localhost 127.0.0.1 a.org", "FORWARDED_ALLOW_IPS": "*"}
+    assert ("release" in services["web"], "migrate" in str(app.steps)) == (has_release, not has_release)
+
+
+def test_only_port_of_the_only_service_gets_the_domain(tmp_path: Path) -> None:
+    web = describe(tmp_path, {"compose.yml": "services: {a: {image: a, ports: ['9090:9090']}}"}, domain="a.org")[1]["a"]
+    assert (web["domain"], web.get("publish")) == ("a.org", None)
