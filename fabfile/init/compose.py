@@ -78,6 +78,11 @@ def read_compose_project(repository: Repository, name: str, domain: str, app: Ap
     for draft in project.services:
         close_development_access(draft)
         _remove_reload_option(draft)
+        is_postgres = (
+            re.match(r"postgres(:|$)", str(draft.keys.get("image"))) and not {"args", "entrypoint"} & draft.keys.keys()
+        )
+        if is_postgres and not re.search("POSTGRES_(PASSWORD|HOST_AUTH_METHOD)", f"{draft.variables} {draft.keys}"):
+            app.steps.append(f"Add POSTGRES_PASSWORD to the secrets of {draft.name} and its clients: it needs one to start")
     if routed := [
         draft for draft in project.services if "domain" in draft.keys and not _is_local_tool(repository, draft, project)
     ]:

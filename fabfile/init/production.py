@@ -61,8 +61,10 @@ def configure(code: Code, domain: str, images: Mapping[str, str], app: Applicati
     settings, services = Settings(env=dict(stack.env if stack else {})), []
     if stack and stack.signing_key:
         settings.generate(stack.signing_key)
+    has_server = False  # until the code is connected to one, it may still use SQLite
     for database in _find_databases(code, variables, images):
         is_connected = databases.connect(database, variables, code.dependencies, settings)
+        has_server |= is_connected and database is not databases.REDIS
         if is_connected or database.name in images:
             services.append(databases.service_for(database, images.get(database.name, "")))
         if not is_connected and (database is not databases.REDIS or database.name in images):
@@ -72,7 +74,6 @@ def configure(code: Code, domain: str, images: Mapping[str, str], app: Applicati
             app.steps.append(f"Check that {path} does not require TLS from the database, which relies on the encrypted mesh")
     if _UNSUPPORTED_DRIVERS & code.dependencies:
         app.steps.append("Add MongoDB as a service with a volume, or give the application the address of an existing one")
-    has_server = any(service.name == databases.POSTGRES.service for service in services)
     if not has_server and (code.has_django_settings or _reads_sqlite_url(code, variables)):
         settings.env |= dict.fromkeys(variables.matching("(SQLALCHEMY_)?DATABASE_UR[LI]"), _SQLITE_URL)
         settings.volumes.append(DATA_DIRECTORY)

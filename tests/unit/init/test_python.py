@@ -83,3 +83,15 @@ def test_code_behind_its_own_proxy_is_completed(tmp_path: Path, script: str, has
 def test_only_port_of_the_only_service_gets_the_domain(tmp_path: Path) -> None:
     web = describe(tmp_path, {"compose.yml": "services: {a: {image: a, ports: ['9090:9090']}}"}, domain="a.org")[1]["a"]
     assert (web["domain"], web.get("publish")) == ("a.org", None)
+
+
+@pytest.mark.parametrize(
+    ("files", "text"),
+    [
+        ({"compose.yml": "services: {db: {image: postgres}}", "a.py": "sqlite3.connect('a.db')"}, "each restart deletes"),
+        ({"compose.yml": "services: {web: {build: ., ports: ['80:80']}, db: {image: postgres}}"}, "POSTGRES_PASSWORD"),
+    ],
+)
+def test_database_that_cannot_be_used_yet_is_a_step(tmp_path: Path, files: dict[str, str], text: str) -> None:
+    app, services = describe(tmp_path, PLAIN | files, workers=2)
+    assert (text in str(app.steps), "replicas" in services["web"]) == (True, False)
