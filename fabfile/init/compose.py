@@ -43,7 +43,7 @@ def read_development_services(repository: Repository, name: str) -> ProjectDraft
     web = next((draft for draft in mounting if draft.exposed_ports and runs_development_server(repository, draft)), None)
     for draft in project.services:
         close_development_access(draft)
-    return web and ProjectDraft([draft for draft in project.services if draft is not web])
+    return ProjectDraft([draft for draft in project.services if draft is not web]) if web else None
 
 
 def runs_development_server(repository: Repository, draft: ServiceDraft) -> bool:

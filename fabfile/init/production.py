@@ -21,6 +21,7 @@ from .storage import DATA_DIRECTORY, DataPath
 from .variables import Variables, choose_values, find_fixed_signing_keys, read_variables
 
 _SQLITE_URL = f"sqlite:///{DATA_DIRECTORY}/db.sqlite3"
+_COMMENT_LINE = re.compile(r"(?m)^[ \t]*#.*")
 _RUNS_ARGUMENTS = re.compile(r'(?m)^exec "?\$\{?@')
 _UNSUPPORTED_DRIVERS = frozenset(("mongodb", "mongoose", "pymongo", "motor", "mongoid", "go.mongodb.org/mongo-driver"))
 
@@ -166,7 +167,7 @@ def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application)
         return
     paths = [word.split("/") for word in re.findall(r"[\w./-]+", code.stage.command)]
     copied_from = ("/".join(parts[n:]) for parts in paths for n in range(len(parts)) if parts[n].strip("."))
-    scripts = {name: code.repository.read(name) for name in filter(code.repository.has, copied_from)}
+    scripts = {name: _COMMENT_LINE.sub("", code.repository.read(name)) for name in filter(code.repository.has, copied_from)}
     if any(MIGRATION_COMMAND.search(text) or "db upgrade" in text for text in (code.stage.command, *scripts.values())):
         return
     is_exec_form = code.stage.entrypoint.startswith("[")  # otherwise it gets no arguments

@@ -67,7 +67,7 @@ def test_imported_development_server_is_changed_or_a_step(tmp_path: Path, comman
     assert ("--reload" in str(services["web"]["args"]), "production server" in str(app.steps)) == (False, has_step)
 
 
-@pytest.mark.parametrize(("script", "has_release"), [('exec "$@"', True), ("exec gunicorn", False)])
+@pytest.mark.parametrize(("script", "has_release"), [('# migrate\nexec "$@"', True), ("exec gunicorn", False)])
 def test_code_behind_its_own_proxy_is_completed(tmp_path: Path, script: str, has_release: bool) -> None:
     web = "{build: ., expose: [8000], environment: {ALLOWED_HOSTS: localhost 127.0.0.1}}"
     files = {
