@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 _SETUP_FILE = re.compile(
     r"(.*/)?(requirements.*|(Gem|Pip)file.*|package.*|go\.\*|.*\.(txt|json|toml|lock|ya?ml|mod|sum|sh)\*?)"
 )
+_HERE_DOCUMENT = re.compile(r"""<<-?["']?(\w+)""")
 _WEB_SERVER_IMAGE = re.compile(r"(.*/)?((nginx|httpd|caddy)([:@].*)?|(php|wordpress):.*apache.*)")
 
 
@@ -55,7 +56,18 @@ def is_http_port(port: int) -> bool:
 def _instructions(text: str) -> list[str]:
     """Return one line per instruction, without comments and the content of here-documents."""
     text = re.sub(r"\\[ \t]*\r?\n", " ", re.sub(r"(?m)^[ \t]*(#.*|\r)?\n", "", text))
-    return re.sub(r"""(?ms)<<-?["']?(\w+)\b.*?^\t*\1\r?$""", "", text).splitlines()
+    lines = text.splitlines()
+    last_line = {line.lstrip("\t"): number for number, line in enumerate(lines)}
+    instructions, terminator = [], ""
+    for number, line in enumerate(lines):
+        if terminator:
+            terminator = "" if line.lstrip("\t") == terminator else terminator
+        elif (start := _HERE_DOCUMENT.search(line)) and last_line.get(start[1], 0) > number:  # not a shift, as in 1<<20
+            terminator = start[1]
+            instructions.append(line[: start.start()])
+        else:
+            instructions.append(line)
+    return instructions
 
 
 def copied_paths(text: str) -> list[str]:

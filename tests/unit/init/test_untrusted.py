@@ -29,6 +29,7 @@ def test_file_name_does_not_become_syntax(tmp_path: Path, files: dict[str, str])
     "files",
     [
         {"package.json": "[" * 100_000},
+        {"Dockerfile": "FROM a\n" + "RUN echo $((1<<20))\n" * 20_000 + "EXPOSE 8000"},
         {"a.py": f"sqlite3.connect('{'a' * 300}/a.db')"},
         {"a.py": "upload_dir=" * 17_000},
         {"a.py": "sqlite\n" + '"a",\n' * 38_000},
