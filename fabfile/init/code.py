@@ -64,7 +64,7 @@ class CodeReader:
         repository, dependencies = self.repository, read_dependencies(self.repository)
         stack = stacks.find_framework(repository, dependencies)
         if not (repository.has("Dockerfile") or repository.has("Procfile")):
-            site = sites.find_hugo_site(repository, self.domain, self.app)
+            site = sites.find_hugo_site(repository, self.domain, self.app) or sites.find_exported_site(repository, self.app)
             if site := site or (None if stack else sites.find_bundled_site(repository, dependencies, self.app)):
                 return site[0], ProjectDraft([ServiceDraft("web", {**site[1], "domain": self.domain})])
         if not (stack or any(map(repository.has, OTHER_MANIFESTS))):

@@ -7,6 +7,7 @@ import shutil
 from pathlib import Path
 from typing import Any
 
+from ..common.errors import InputError
 from ..common.paths import canonical_path
 from ..common.secret_detection import has_private_name
 from ..workspace.services_file import SERVICES_FILE
@@ -22,6 +23,8 @@ _BUNDLERS = (
     ("react-scripts", "public/index.html", "./build"),
     ("@vue/cli-service", "public/index.html", "./dist"),
 )
+_NEXT_EXPORT = r"""\boutput: *["']export["']"""
+_NEXT_SUBPAGE = re.compile(r"(src/)?(app/.+/page|pages/(?!_|index\.).+)\.\w+")
 _SITE_ARCHIVE = ".nexus-site.tar"
 _WEB_FILE = re.compile(
     r".*\.(html?|css|m?js|wasm|png|jpe?g|gif|svg|webp|avif|ico|woff2?|[ot]tf|mp[34]|webm|webmanifest)|robots\.txt|sitemap\.xml",
@@ -47,22 +50,46 @@ def find_hugo_site(repository: Repository, domain: str, app: Application) -> Sit
     if re.search("postcss|tailwind", repository.read("package.json")) and "node_modules" not in repository.names:
         app.steps.append(f"Run: {node_manager(repository)} install")
     base_url = "/" if domain == ANY_DOMAIN else f"https://{domain}/"
-    return name, {"static": "./public", "build": ["hugo", "--cleanDestinationDir", "--baseURL", base_url]}
+    return name, {
+        "static": _own_directory(repository, "./public"),
+        "build": ["hugo", "--cleanDestinationDir", "--baseURL", base_url],
+    }
 
 
 def find_bundled_site(repository: Repository, dependencies: frozenset[str], app: Application) -> Site | None:
     """Return the single-page application that a bundler builds."""
     for package, page, output in _BUNDLERS:
         if package in dependencies and repository.has(page):
-            manager = node_manager(repository)
-            if "node_modules" not in repository.names:
-                app.steps.append(f"Run: {manager} install")
             config = "".join(repository.read(f"vite.config.{suffix}") for suffix in ("js", "ts", "mjs", "mts"))
             if match := re.search(r"""outDir: *["'](?:\./)?(\w[\w/-]*)["']""", config):
                 output = f"./{match[1]}"
-            build = [manager, "run", "build"] if "build" in package_scripts(repository) else ["npx", package, "build"]
-            return page, {"static": output, "build": build, "spa": True}
+            return page, {**_built_with_node(repository, package, output, app), "spa": True}
     return None
+
+
+def find_exported_site(repository: Repository, app: Application) -> Site | None:
+    """Return the site of a Next.js project that exports files. `next start` refuses to serve it."""
+    for name, match in repository.search(_NEXT_EXPORT):
+        if name.startswith("next.config."):
+            if "trailingSlash" not in match.string and any(map(_NEXT_SUBPAGE.fullmatch, repository.sources)):
+                app.steps.append(f"Set trailingSlash: true in {name}: otherwise a link to /about finds no file")
+            return name, _built_with_node(repository, "next", "./out", app)
+    return None
+
+
+def _built_with_node(repository: Repository, package: str, output: str, app: Application) -> dict[str, Any]:
+    manager = node_manager(repository)
+    if "node_modules" not in repository.names:
+        app.steps.append(f"Run: {manager} install")
+    build = [manager, "run", "build"] if "build" in package_scripts(repository) else ["npx", package, "build"]
+    return {"static": _own_directory(repository, output), "build": build}
+
+
+def _own_directory(repository: Repository, name: str) -> str:
+    """Return `name`. Raises InputError if it leaves the project: its files would become public, or a build delete them."""
+    if not canonical_path(repository.directory / name).is_relative_to(canonical_path(repository.directory)):
+        raise InputError([f"{name} is a link out of the project"], "remove the link, then run this command again")
+    return name
 
 
 def find_plain_site(repository: Repository, app: Application) -> Site | None:
@@ -70,7 +97,7 @@ def find_plain_site(repository: Repository, app: Application) -> Site | None:
     if "index.html" in repository.names:
         return "index.html", _root_site(repository, app)
     found = (name for name in _SITE_DIRECTORIES if repository.has(f"{name}/index.html"))
-    return next(((f"{name}/index.html", {"static": f"./{name}"}) for name in found), None)
+    return next(((f"{name}/index.html", {"static": _own_directory(repository, f"./{name}")}) for name in found), None)
 
 
 def _root_site(repository: Repository, app: Application) -> dict[str, Any]:

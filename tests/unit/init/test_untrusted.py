@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from fabfile.common.errors import InputError
 from tests.unit.init.test_application import describe
 from tests.unit.init.test_code import DJANGO, FLASK, PLAIN
 
@@ -45,3 +46,12 @@ def test_link_out_of_the_project_is_not_published(tmp_path: Path) -> None:
     (tmp_path / "private/a.html").touch()
     (tmp_path / "site/up").symlink_to(tmp_path / "private")
     assert "up" not in describe(tmp_path / "site", {"index.html": ""})[1]["web"]["build"]
+
+
+@pytest.mark.parametrize("name", ["README.md", "hugo.toml"])
+def test_site_directory_out_of_the_project_is_refused(tmp_path: Path, name: str) -> None:
+    (tmp_path / "site").mkdir()
+    (tmp_path / "index.html").touch()
+    (tmp_path / "site/public").symlink_to(tmp_path)
+    with pytest.raises(InputError, match="link out of the project"):
+        describe(tmp_path / "site", {name: ""})

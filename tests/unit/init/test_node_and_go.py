@@ -1,0 +1,37 @@
+"""What `init` generates for the conventions of Node.js and Go projects."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.unit.init.test_application import describe
+from tests.unit.init.test_code import node
+
+EXPRESS = node("express", start="node server.js")
+GO = {"go.mod": "", "main.go": "func main() { r.Run() }"}
+EXPORT = node("next") | {"next.config.ts": "export default {output: 'export'}", "node_modules/a": ""}
+
+
+@pytest.mark.parametrize(
+    ("files", "text"),
+    [
+        (EXPORT, "static: ./out"),
+    ],
+)
+def test_configuration_is_complete(tmp_path: Path, files: dict[str, str], text: str) -> None:
+    app, _ = describe(tmp_path, files, domain="a.org")
+    assert text in "".join(app.files.values())
+    assert app.steps == []
+
+
+@pytest.mark.parametrize(
+    ("files", "word"),
+    [
+        (EXPORT | {"app/about/page.tsx": ""}, "trailingSlash"),
+    ],
+)
+def test_missing_part_is_a_step(tmp_path: Path, files: dict[str, str], word: str) -> None:
+    [step] = describe(tmp_path, files)[0].steps
+    assert word in step
