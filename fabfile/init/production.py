@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from itertools import islice
 
-from ..importers.dockerfile import Stage
+from ..importers.dockerfile import Stage, copied_paths
 from ..importers.formats.processes import MIGRATION_COMMAND
 from ..importers.model import ServiceDraft
 from . import databases, storage
@@ -162,6 +162,11 @@ def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application)
         if (code.is_generated or has_server) and _lacks_tables(code.repository):
             app.steps.append("Set release in services.yml to a command that creates the tables: the server does not do that")
         return
+    if "prisma" in recipe.release and not code.is_generated and not _may_have_prisma(code):
+        app.steps.append(
+            f"Add Prisma and its schema to the image, and set release in services.yml: {shlex.join(recipe.release)}"
+        )
+        return
     if not code.stage.entrypoint:
         web.keys["release"] = list(recipe.release)
         return
@@ -177,6 +182,11 @@ def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application)
         app.steps.append(
             f"Make the image migrate its database, or set release in services.yml: {shlex.join(recipe.release)}"
         )
+
+
+def _may_have_prisma(code: Code) -> bool:
+    text = code.repository.read(code.dockerfile)
+    return "prisma" in text or not {".", "./"}.isdisjoint(copied_paths(text))
 
 
 def _lacks_tables(repository: Repository) -> bool:

@@ -18,6 +18,13 @@ EXPORT = node("next") | {"next.config.ts": "export default {output: 'export'}", 
     ("files", "text"),
     [
         (EXPORT, "static: ./out"),
+        (node("express", start="node --env-file=.env a.js"), "RUN touch .env && npm install"),
+        ({"package.json": '{"dependencies": {"next": "1"}, "engines": {"node": ">=24.1"}}'}, "node:24"),
+        (node("next", build="run-s db:migrate build:next"), "'scripts.build=run-s build:next'"),
+        (node("next", build="tsx db/migrate && next build"), "'scripts.build=next build'"),
+        (node("next", build="tsx db/migrate && next build"), "tsx db/migrate"),
+        (node("next") | {"db/schema.prisma": "", "db/migrations/a": ""}, "migrate, deploy, --schema, db/schema.prisma]"),
+        (node("next", "knex") | {"knexfile.js": ""}, "release: [npx, knex, migrate:latest]"),
     ],
 )
 def test_configuration_is_complete(tmp_path: Path, files: dict[str, str], text: str) -> None:
@@ -30,6 +37,7 @@ def test_configuration_is_complete(tmp_path: Path, files: dict[str, str], text: 
     ("files", "word"),
     [
         (EXPORT | {"app/about/page.tsx": ""}, "trailingSlash"),
+        (EXPRESS | {"Dockerfile": "FROM node\nCOPY api api\nEXPOSE 80", "db/schema.prisma": ""}, "Add Prisma"),
     ],
 )
 def test_missing_part_is_a_step(tmp_path: Path, files: dict[str, str], word: str) -> None:
