@@ -36,7 +36,7 @@ from .packages import PYTHON_MANIFESTS, read_dependencies
 from .production import Code
 from .repository import Repository
 from .secrets import collect_secrets
-from .variables import find_fixed_signing_keys, read_variables
+from .variables import find_fixed_signing_keys, own_address, read_variables
 
 _HELLO_PORT = 8080
 _KAMAL_FILE = "config/deploy.yml"
@@ -216,6 +216,9 @@ class _Detector:
         variables = read_variables(code.repository, code.dockerfile)
         known = {name.removesuffix("_FILE") for name in (*web.variables, *web.keys.get("secrets", ()))}
         unset = [name for name in variables.names if name not in known]
+        examples = {name: text for name, text in variables.examples.items() if name in unset and "localhost" in text}
+        web.env |= {name: value for name, text in examples.items() if (value := own_address(name, text, self._domain))}
+        unset = [name for name in unset if name not in web.env]
         keys = {name: name for name in unset if name in variables.generated and is_signing_key(name)}
         for draft in (draft for draft in project.services if keys and build_paths(draft) == build_paths(web)):
             draft.keys["secrets"] = {n: n for n in keys if n not in draft.variables} | draft.keys.get("secrets", {})

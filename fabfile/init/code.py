@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, replace
+from itertools import islice
 from typing import NoReturn
 
 from ..common.errors import InputError
@@ -30,6 +31,8 @@ _NOT_THE_APPLICATION = re.compile(
     r"(^|/)(\.\w+|node_modules|venv|vendor|tests?|e2e|docs?|examples?|dev\w*|nginx|db|deb\w*|rpm)/"
 )
 _SERVER_CODE = r"""^(from|import) (flask|fastapi|django)\b|<\?php|(require\(|from )["']express["']"""
+_LOOPBACK = r"""["'](localhost|127\.0\.0\.1)"""
+_LISTENS_ON_LOOPBACK = rf"\.(Run|Start|Listen|ListenAndServe)\({_LOOPBACK}:|\.listen\(\w+, *{_LOOPBACK}"
 _KEEPS_CLIENTS_IN_MEMORY = frozenset(("express-session", "socket.io", "flask-socketio"))
 
 
@@ -141,6 +144,8 @@ class CodeReader:
         if not (is_known or any(self.repository.search(r"(?i:env)\w{0,20}(\.\w+)?\W{1,3}PORT\b"))):
             step = f"Change port in {SERVICES_FILE} unless the program listens on $PORT or on that port (no EXPOSE found)"
             self.app.steps.append(step)
+        for path, _ in islice(self.repository.search(_LISTENS_ON_LOOPBACK), 1):
+            self.app.steps.append(f"Make {path} listen on 0.0.0.0: the load balancer cannot reach localhost in a container")
         if others := re.findall(r"(?m)^(?!web:)([\w-]+):", self.repository.read("Procfile")):
             self.app.notes.append(f"the image's own command is used, so these Procfile entries are not: {', '.join(others)}")
         keys = {"build": self._build_key(code), "port": port or (code.stack.port if code.stack else _DEFAULT_PORT)}

@@ -15,6 +15,7 @@ from .packages import python_requirements
 from .repository import Repository
 
 DATA_DIRECTORY = "/data"  # for the files whose location `init` can choose
+_SQLITE_SUFFIXES = (".db", ".sqlite", ".sqlite3")
 _PART = r"""["'`][\w./-]+["'`]"""
 _PARTS = rf"(?:{_PART}\s*[,/+]\s*){{0,6}}"  # as in `join(base, "data", …)` and `BASE / "data" / …`
 _SQLITE = rf"""({_PARTS})["'`](?:sqlite[\w+]*:(?:///)?|file:)?([\w./-]*\w\.(?:db|sqlite3?))["'`?]"""
@@ -29,6 +30,7 @@ _ACCEPTS_UPLOADS = (
     r"\bmulter\.diskStorage|secure_filename\(|models\.(File|Image)Field\(|SaveUploadedFile\("
     r"|\.save\(\w*path\b|\bmulter\(\{\s*dest"
 )
+_NAME_BEFORE_DEFAULT = r"""(?i)(env\w*(\.\w+)?|flag\.String)\(["'][\w-]+["'], *["']\Z"""  # of a variable or an option
 _DATA_OR_PLACEHOLDER = re.compile(r"\.\w*(keep|ignore)|.*\.(db|sqlite3?)(-\w+)?")
 
 
@@ -49,10 +51,14 @@ class DataPath:
     directory: str
 
 
-def find_sqlite_files(repository: Repository, working_directory: str) -> list[DataPath]:
-    """Return the SQLite databases of the production configuration, or one entry without a path if the code names none."""
+def find_sqlite_files(repository: Repository, working_directory: str, command: str) -> list[DataPath]:
+    """Return the SQLite databases of the production configuration, or one entry without a path if the code names none.
+
+    A path in the image's `command` overrides those in the code.
+    """
     found: dict[str, DataPath] = {}
-    for source, name in _sqlite_names(repository):
+    arguments = [("Dockerfile", word) for word in re.findall(r"[\w./-]+", command) if word.endswith(_SQLITE_SUFFIXES)]
+    for source, name in arguments or _sqlite_names(repository):
         path, local = _resolve(name, working_directory)
         parent, local_parent = posixpath.dirname(path), posixpath.dirname(local)
         # A volume at /etc, or at a directory with code or migrations, would hide the files of later versions.
@@ -117,7 +123,7 @@ def _joined(source: str, match: re.Match[str], base: str = "") -> str:
     if "sqlite3" in parts:  # the driver's name in Go's sql.Open
         parts = parts[-1:]
     line = _line_before(match)
-    if re.search(r"""(?i)env\w*(\.\w+)?\(["']\w+["'], *["']\Z""", line):  # a variable's name, then its default
+    if re.search(_NAME_BEFORE_DEFAULT, line):
         parts = parts[-1:]
     if re.search(r"__dirname|__file__|root_path", line):
         levels = len(re.findall(r"\bdirname\(|\.parent\b", line)) + ("__file__" not in line)

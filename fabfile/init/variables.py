@@ -17,7 +17,15 @@ from .model import ANY_DOMAIN, Application, Settings
 from .packages import read_json
 from .repository import Repository
 
-_EXAMPLE_FILES = (".env.production.example", ".env.example", ".env.sample", ".env.template", ".env.dist", "example.env")
+_EXAMPLE_FILES = (
+    ".env.production.example",
+    ".env.example",
+    ".env.sample",
+    ".env.template",
+    ".env.dist",
+    "example.env",
+    ".example.env",
+)
 _NAME = r"([A-Z][A-Z0-9_]+)"
 _READS = (
     rf"""(?i:env\w{{0,20}}(?:\.\w+)?|(?<![.\w])config)\s*[\[(]\s*["']{_NAME}["']""",
@@ -32,18 +40,25 @@ _READS_WITHOUT_DEFAULT = (
     rf"""environ\[["']{_NAME}["']\](?! *=[^=])""",
     rf"""(?:ENV\.fetch|(?<![.\w])(?:config|env))\(["']{_NAME}["'](?:, *cast=\S{{1,40}}?)?\)(?! *(?:\{{|do\b))""",
     rf"\b{_NAME}: (?:z\.(?!.*(?:optional|default|nullish))|Joi\..*required\()",
+    rf"""(?:Error|Errorf|Fatal\w*|errors\.New|panic)\(["'`]{_NAME} [\w ]{{0,60}}(?:must be set|is required|not set)""",
 )
 _SET_BY_THE_PLATFORM = re.compile(r"PORT|PATH|HOME|HOST|(NODE|RAILS|RACK)_ENV|DJANGO_SETTINGS_MODULE|(NEXUS|HTTP)_\w+")
 _DEBUG = re.compile(r"(\w+_)?DEBUG")
 _OWN_ORIGIN = re.compile(r"(\w+_)?((SITE|BASE|APP|PUBLIC|ROOT|AUTH|NEXTAUTH)_(URL|ROOT)|CSRF_TRUSTED_ORIGINS)|ORIGIN")
+_OWN_DOMAIN = re.compile(r"((DEFAULT|APP|SITE)_)?DOMAIN")
 _NOT_FOR_PRODUCTION = re.compile(
-    r"(?i)localhost|127\.0\.0\.1|example|\b(dev|development|debug|local|test|console)\b|your|change|fix.?me|xxx|\*\*|<.*>"
+    r"(?i)localhost|127\.0\.0\.1|example|\b(dev|development|debug|local|test|console)\b|your|^my-|change|fix.?me|xxx|\*\*|<.*>"
 )
 _SETS_SIGNING_KEY = (
     r"""(?:\b(?:JWT_)?SECRET_KEY["'\]]*|\.secret_key|(?:[sS]ession\(\{[^}]{0,300}?\b|JWT_|jwt)(?i:secret)) *[:=] *"""
 )
-_FIXED_SIGNING_KEY = (
-    rf"""(?:{_SETS_SIGNING_KEY}|(?:SECRET_KEY["'\]]*|(?i:(?:encryption|signing)_?key)) *[:=] *)["'`][^"'`\n]"""
+_LITERAL = r"""(?:\[\]byte\()?["'`](?!\$\{)[^"'`\n]"""
+_FIXED_SIGNING_KEYS = (
+    rf"{_SETS_SIGNING_KEY}{_LITERAL}",
+    rf"""(?:SECRET_KEY["'\]]*|(?i:(?:encryption|signing|jwt)_?key|jwt_?secret)) *:?[:=] *{_LITERAL}""",
+    rf"(?:\bjwt\.sign\((?:\{{[^{{}}]*\}}|\w+),\s*|\b(?:SignedString|NewCookieStore|cookie\.NewStore)\(){_LITERAL}",
+    rf"(?:exports =|export default) \{{\s*secret: *{_LITERAL}",
+    r"(?i)^jwt_?secret *= *\d+$",  # in an INI file
 )
 _SIGNING_KEY_VARIABLE = rf"""{_SETS_SIGNING_KEY}(?:process\.env\.|[\w.]+[(\[]["']){_NAME}"""
 
@@ -118,8 +133,8 @@ def choose_values(variables: Variables, domain: str, settings: Settings, app: Ap
                 settings.env[name] = off
             elif example.lower() in ("false", "0"):
                 settings.env[name] = example
-        elif _OWN_ORIGIN.fullmatch(name) and domain != ANY_DOMAIN and ("//" in example or "CSRF" in name):
-            settings.env[name] = f"https://{domain}"
+        elif address := own_address(name, example, domain):
+            settings.env[name] = address
         elif is_needed and is_secret(name, example or "unset"):
             settings.secrets[name] = name
         elif example and not _NOT_FOR_PRODUCTION.search(example):
@@ -136,6 +151,15 @@ def choose_values(variables: Variables, domain: str, settings: Settings, app: Ap
         app.notes.append(f"{variables.example_file or 'app.json'} also lists {listed}; see docs/guides/configuration.md")
 
 
+def own_address(name: str, example: str, domain: str) -> str:
+    """Return the value of a variable that tells the application its public address, or else an empty string."""
+    if domain == ANY_DOMAIN:
+        return ""
+    if _OWN_DOMAIN.fullmatch(name) and "localhost" in example:
+        return f"https://{domain}" if "//" in example else domain
+    return f"https://{domain}" if _OWN_ORIGIN.fullmatch(name) and ("//" in example or "CSRF" in name) else ""
+
+
 def find_fixed_signing_keys(repository: Repository) -> list[str]:
     """Return the files in which a signing key is a literal, which anyone who can read the code can forge sessions with."""
-    return list(dict.fromkeys(path for path, _ in repository.search(_FIXED_SIGNING_KEY)))
+    return list(dict.fromkeys(path for pattern in _FIXED_SIGNING_KEYS for path, _ in repository.search(pattern)))

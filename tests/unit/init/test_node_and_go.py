@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.unit.init.test_application import describe
-from tests.unit.init.test_code import node
+from tests.unit.init.test_code import PLAIN, node
 
 EXPRESS = node("express", start="node server.js")
 GO = {"go.mod": "", "main.go": "func main() { r.Run() }"}
@@ -25,6 +25,17 @@ EXPORT = node("next") | {"next.config.ts": "export default {output: 'export'}", 
         (node("next", build="tsx db/migrate && next build"), "tsx db/migrate"),
         (node("next") | {"db/schema.prisma": "", "db/migrations/a": ""}, "migrate, deploy, --schema, db/schema.prisma]"),
         (node("next", "knex") | {"knexfile.js": ""}, "release: [npx, knex, migrate:latest]"),
+        (
+            GO | {"Dockerfile": 'FROM a\nCMD ["a", "-db", "/data/a.db"]', "a.go": 'sqlite; Open("var/a.db")'},
+            "web-data:/data",
+        ),
+        (GO | {"a.go": 'sqlite; flag.String("db", "var/a.db", "")'}, ":/app/var"),
+        (GO | {"a.go": 'os.Getenv("ADMIN_PASSWORD"); log.Fatal("ADMIN_PASSWORD must be set")'}, "[ADMIN_PASSWORD]"),
+        (EXPRESS | {"a.js": "signingKey = `${a}&${b}`"}, "build: ."),
+        (
+            PLAIN | {"compose.yml": "services: {web: {build: ., ports: ['80:80']}}", ".example.env": "DOMAIN=localhost"},
+            "DOMAIN: a.org",
+        ),
     ],
 )
 def test_configuration_is_complete(tmp_path: Path, files: dict[str, str], text: str) -> None:
@@ -38,6 +49,12 @@ def test_configuration_is_complete(tmp_path: Path, files: dict[str, str], text: 
     [
         (EXPORT | {"app/about/page.tsx": ""}, "trailingSlash"),
         (EXPRESS | {"Dockerfile": "FROM node\nCOPY api api\nEXPOSE 80", "db/schema.prisma": ""}, "Add Prisma"),
+        (GO | {"a.go": 'var JWTSecret = []byte("abc")'}, "signing key"),
+        (GO | {"conf/app.ini": "JwtSecret = 123"}, "signing key"),
+        (EXPRESS | {"auth.js": "module.exports = {\n  secret: 'abc'}"}, "signing key"),
+        (EXPRESS | {"auth.js": "jwt.sign({id: user.id}, 'abc')"}, "signing key"),
+        (GO | {"main.go": 'func main() { r.Run("localhost:8080") }'}, "0.0.0.0"),
+        (GO | {".env.example": "BUCKET=my-bucket"}, "BUCKET"),
     ],
 )
 def test_missing_part_is_a_step(tmp_path: Path, files: dict[str, str], word: str) -> None:
