@@ -18,7 +18,7 @@ from . import production, sites, stacks
 from .compose import is_database, runs_development_server
 from .databases import database_of_image
 from .model import Application, Settings
-from .packages import PYTHON_MANIFESTS, read_dependencies
+from .packages import PYTHON_MANIFESTS, read_dependencies, workspace_dependencies
 from .production import Code
 from .repository import PLAIN_PATH, Repository
 from .stacks import Recipe, Stack
@@ -82,7 +82,7 @@ class CodeReader:
             return self._without_image(stack)
         code = Code(
             repository=repository,
-            dependencies=dependencies,
+            dependencies=dependencies | workspace_dependencies(repository),
             stack=stack,
             dockerfile=dockerfile or ("Dockerfile.production" if repository.has("Dockerfile") else "Dockerfile"),
             stage=Stage(workdir=stacks.WORKING_DIRECTORY) if is_generated else stage,

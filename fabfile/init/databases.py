@@ -56,7 +56,7 @@ POSTGRES = Database(
     scheme="postgresql",
     port=5432,
     drivers={"asyncpg": "+asyncpg", "psycopg": "+psycopg", "psycopg2": "+psycopg2", "psycopg2-binary": "+psycopg2"}
-    | dict.fromkeys(("pg", "pg-promise", "postgres", "lib/pq", "jackc/pgx", "driver/postgres"), ""),
+    | dict.fromkeys(("pg", "pg-promise", "postgres", "lib/pq", "jackc/pgx", "driver/postgres", "dialects/postgres"), ""),
     password="DB_PASSWORD",  # noqa: S106
     prefixes="(SQLALCHEMY_)?DATABASE_|DB_?|SQL_|POSTGRES(QL)?_|PG_?",
     keys={
@@ -75,7 +75,9 @@ MYSQL = Database(
     scheme="mysql",
     port=3306,
     drivers={"aiomysql": "+aiomysql", "pymysql": "+pymysql", "mysql-connector-python": "+mysqlconnector"}
-    | dict.fromkeys(("mysqlclient", "mysql", "mysql2", "trilogy", "go-sql-driver/mysql", "driver/mysql"), ""),
+    | dict.fromkeys(
+        ("mysqlclient", "mysql", "mysql2", "trilogy", "go-sql-driver/mysql", "driver/mysql", "dialects/mysql"), ""
+    ),
     password="DB_PASSWORD",  # noqa: S106
     prefixes="(SQLALCHEMY_)?DATABASE_|DB_?|SQL_|MYSQL_",
     keys={
@@ -122,8 +124,11 @@ def database_of_image(image: str) -> Database | None:
 
 def connect(database: Database, variables: Variables, dependencies: frozenset[str], settings: Settings) -> bool:
     """Set the variables through which the application finds the database. Returns False if it is not known to read any."""
-    password, prefix = f"${{{database.password}}}", f"({database.prefixes})"
-    urls, hosts = variables.matching(f"{prefix}(URL|URI|DSN)"), variables.matching(f"{prefix}(HOST|HOSTNAME|SERVER)")
+    password, prefix = f"${{{database.password}}}", f"(PROD_|PRODUCTION_)?({database.prefixes})"
+    urls, hosts = (
+        variables.matching(f"{prefix}(URL|URI|DSN|PRISMA_URL|URL_NON_POOLING)"),
+        variables.matching(f"{prefix}(HOST|HOSTNAME|SERVER)"),
+    )
     if database is REDIS:
         url = f"redis://:{password}@{database.service}:{database.port}/0"
     elif "go-sql-driver/mysql" in dependencies and database is MYSQL:
@@ -133,6 +138,9 @@ def connect(database: Database, variables: Variables, dependencies: frozenset[st
         url += "?sslmode=disable" * ("lib/pq" in dependencies)  # its default is `require`; the mesh is encrypted
     settings.env |= dict.fromkeys(urls, url) | dict.fromkeys(hosts, database.service)
     if hosts:
+        settings.env |= dict.fromkeys(
+            variables.matching(f"{prefix}DIALECT"), database.scheme.replace("postgresql", "postgres")
+        )
         settings.env |= dict.fromkeys(variables.matching(f"{prefix}PORT"), str(database.port))
         settings.secrets |= dict.fromkeys(variables.matching(f"{prefix}(PASSWORD|PASS|PWD)"), database.password)
         if database is not REDIS:

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from ..importers.model import as_mapping
+from ..importers.values import as_list
 from .repository import Repository
 
 _REQUIREMENTS = ("requirements.txt", "requirements/production.txt", "requirements/prod.txt")
@@ -20,6 +21,7 @@ _PYTHON_INSTALLS = (
     ("Pipfile", "Pipfile*", f"{_PIP} pipenv && pipenv install --system"),
     ("pyproject.toml", "pyproject.toml", f"{_PIP} uv && uv pip install --system -r pyproject.toml"),
 )
+_GO_DRIVER_IMPORT = r'\b_ "[\w./-]*/([\w.-]+/[\w.-]+)"'
 _PNPM_FOR_LOCK_FILE = {"5": "7", "6": "8", "9": "10"}
 _NODE_MANAGERS = {"pnpm-lock.yaml": "pnpm", "yarn.lock": "yarn", "bun.lock": "bun", "bun.lockb": "bun"}
 
@@ -51,9 +53,17 @@ def read_dependencies(repository: Repository) -> frozenset[str]:
     )
     ruby = re.findall(r"""(?m)^[ \t]*gem\s+["']([\w-]+)""", repository.read("Gemfile"))
     go = re.findall(r"(?m)(?<![\w.-])([\w.-]+/[\w.-]+?)(?:/v\d+)? v\S+\s*$", repository.read("go.mod"))
+    go += (match[1] for _, match in repository.search(_GO_DRIVER_IMPORT))  # go.mod may list it as indirect
     return frozenset(
         (*python, *ruby, *go, *as_mapping(package.get("dependencies")), *as_mapping(package.get("devDependencies")))
     )
+
+
+def workspace_dependencies(repository: Repository) -> frozenset[str]:
+    """Return the dependencies of the workspaces that package.json lists by name, such as `backend`."""
+    listed = as_list(read_json(repository, "package.json").get("workspaces"))
+    packages = (read_json(repository, f"{name}/package.json") for name in repository.names if name in listed)
+    return frozenset(name for package in packages for name in as_mapping(package.get("dependencies")))
 
 
 def python_install(repository: Repository) -> tuple[str, str]:

@@ -78,6 +78,9 @@ def configure(code: Code, domain: str, images: Mapping[str, str], app: Applicati
     if not has_server and (code.has_django_settings or _reads_sqlite_url(code, variables)):
         settings.env |= dict.fromkeys(variables.matching("(SQLALCHEMY_)?DATABASE_UR[LI]"), _SQLITE_URL)
         settings.volumes.append(DATA_DIRECTORY)
+    elif not has_server and "DATABASE_URL" in variables.names and any(code.repository.search(r'provider *= *"sqlite"')):
+        settings.env["DATABASE_URL"] = f"file:{DATA_DIRECTORY}/db.sqlite3"  # Prisma's syntax
+        settings.volumes.append(DATA_DIRECTORY)
     keep_files(code, settings, app, with_sqlite=not (has_server or settings.volumes))
     choose_values(variables, domain, settings, app)
     if not code.has_django_settings and (files := find_fixed_signing_keys(code.repository)):

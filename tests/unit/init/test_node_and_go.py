@@ -36,6 +36,16 @@ EXPORT = node("next") | {"next.config.ts": "export default {output: 'export'}", 
             PLAIN | {"compose.yml": "services: {web: {build: ., ports: ['80:80']}}", ".example.env": "DOMAIN=localhost"},
             "DOMAIN: a.org",
         ),
+        (
+            {
+                "package.json": '{"workspaces": ["api"], "scripts": {"start": "node api"}}',
+                "api/package.json": node("pg")["package.json"],
+                "api/a.js": "const {PROD_DB_HOST, PROD_DB_DIALECT} = process.env",
+            },
+            "PROD_DB_DIALECT: postgres\n",
+        ),
+        (node("next", "pg") | {"a.js": "process.env.POSTGRES_PRISMA_URL"}, "POSTGRES_PRISMA_URL: postgresql:"),
+        (EXPRESS | {"prisma/schema.prisma": 'provider = "sqlite"\nurl = env("DATABASE_URL")'}, "file:/data/db.sqlite3"),
     ],
 )
 def test_configuration_is_complete(tmp_path: Path, files: dict[str, str], text: str) -> None:
@@ -55,6 +65,7 @@ def test_configuration_is_complete(tmp_path: Path, files: dict[str, str], text: 
         (EXPRESS | {"auth.js": "jwt.sign({id: user.id}, 'abc')"}, "signing key"),
         (GO | {"main.go": 'func main() { r.Run("localhost:8080") }'}, "0.0.0.0"),
         (GO | {".env.example": "BUCKET=my-bucket"}, "BUCKET"),
+        (GO | {"a.go": '_ "example.org/orm/dialects/mysql"'}, "MySQL"),
     ],
 )
 def test_missing_part_is_a_step(tmp_path: Path, files: dict[str, str], word: str) -> None:
