@@ -12,7 +12,8 @@ from .repository import Repository
 
 _DEFAULT_SCHEMA = "prisma/schema.prisma"
 _BUILD_SCRIPTS = ("postinstall", "prebuild", "build", "postbuild")
-_MIGRATES = re.compile(r"\bmigrat|\bdb[ :]push\b")
+_RUNNER = r"(npx|npm|pnpm|yarn|bun|node|tsx|prisma|knex|drizzle-kit|payload) .*"  # and not a copy or a compiler
+_MIGRATION = re.compile(rf"\s*({_RUNNER}|[\w:]*)\b(migrate|db[ :]push)\b")  # a command, or the name of a script
 # The package, a file that shows that the project has migrations for it, and its command.
 _TOOLS = (
     ("drizzle-kit", "drizzle/meta/_journal.json", "migrate"),
@@ -41,7 +42,7 @@ def find_command(repository: Repository, dependencies: frozenset[str]) -> list[s
     commands = [["npm", "run", name] for name in ("migrate:deploy", "db:migrate", "migrate") if name in scripts]
     commands += (["npx", tool, command] for tool, file, command in _TOOLS if tool in dependencies and repository.has(file))
     in_build = (part.strip() for name in _BUILD_SCRIPTS for part in scripts.get(name, "").split("&&"))
-    commands += (["npx", "-c", part] for part in in_build if _MIGRATES.search(part) and "$" not in part)
+    commands += (["npx", "-c", part] for part in in_build if _MIGRATION.match(part) and "$" not in part)
     return next(iter(commands), [])
 
 
@@ -49,8 +50,9 @@ def remove_from_build(scripts: Mapping[str, str]) -> list[str]:
     """Return the shell commands that take the migration out of the build's scripts. A build cannot reach the database."""
     commands = []
     for name in _BUILD_SCRIPTS:
-        if _MIGRATES.search(text := scripts.get(name, "")) and text.isprintable():
-            separator = " " if text.startswith(("run-s ", "npm-run-all ")) else "&&"
-            rest = separator.join(part for part in text.split(separator) if not _MIGRATES.search(part)).strip()
-            commands.append(shlex.join(["npm", "pkg", "set", f"scripts.{name}={rest or 'true'}"]))
+        text = scripts.get(name, "")
+        separator = " " if text.startswith(("run-s ", "npm-run-all ")) else "&&"
+        rest = separator.join(part for part in text.split(separator) if not _MIGRATION.match(part))
+        if rest != text and text.isprintable():
+            commands.append(shlex.join(["npm", "pkg", "set", f"scripts.{name}={rest.strip() or 'true'}"]))
     return commands

@@ -78,7 +78,7 @@ def configure(code: Code, domain: str, images: Mapping[str, str], app: Applicati
     if not has_server and (code.has_django_settings or _reads_sqlite_url(code, variables)):
         settings.env |= dict.fromkeys(variables.matching("(SQLALCHEMY_)?DATABASE_UR[LI]"), _SQLITE_URL)
         settings.volumes.append(DATA_DIRECTORY)
-    elif not has_server and "DATABASE_URL" in variables.names and any(code.repository.search(r'provider *= *"sqlite"')):
+    elif not has_server and "DATABASE_URL" in variables.names and _prisma_reads_sqlite_url(code.repository):
         settings.env["DATABASE_URL"] = f"file:{DATA_DIRECTORY}/db.sqlite3"  # Prisma's syntax
         settings.volumes.append(DATA_DIRECTORY)
     keep_files(code, settings, app, with_sqlite=not (has_server or settings.volumes))
@@ -111,6 +111,10 @@ def _reads_sqlite_url(code: Code, variables: Variables) -> bool:
     has_default = any(code.repository.search("sqlite:///")) or any("sqlite:///" in v for v in variables.examples.values())
     has_orm = {"sqlalchemy", "flask-sqlalchemy", "sqlmodel"} & code.dependencies
     return bool((has_default or has_orm) and variables.matching("(SQLALCHEMY_)?DATABASE_UR[LI]"))
+
+
+def _prisma_reads_sqlite_url(repository: Repository) -> bool:
+    return any(repository.search(r'provider *= *"sqlite"')) and not any(repository.search(r'url *= *"file:'))
 
 
 def keep_files(code: Code, settings: Settings, app: Application, *, with_sqlite: bool) -> None:

@@ -18,6 +18,7 @@ EXPORT = node("next") | {"next.config.ts": "export default {output: 'export'}", 
     ("files", "text"),
     [
         (EXPORT, "static: ./out"),
+        (node("next", build="next build && cp db/migrate.js dist"), "RUN npm install\n"),
         (node("express", start="node --env-file=.env a.js"), "RUN touch .env && npm install"),
         ({"package.json": '{"dependencies": {"next": "1"}, "engines": {"node": ">=24.1"}}'}, "node:24"),
         (node("next", build="run-s db:migrate build:next"), "'scripts.build=run-s build:next'"),
