@@ -15,6 +15,8 @@ from .variables import Variables
 
 _ACCOUNT = "app"  # the name of the user and of its database
 _MYSQL_ROOT = "MYSQL_PWD=$$MYSQL_ROOT_PASSWORD"
+# The password is passed as a file, because every user of the host can read a command's arguments.
+_MONGO_LOGIN = f"""-u {_ACCOUNT} --config <(echo "password: '$$MONGO_INITDB_ROOT_PASSWORD'")"""
 # Redis has no client command that loads a dump. The rewrite then stores the loaded data in its append-only file.
 _REDIS_RESTORE = """\
 cat >/data/dump.rdb
@@ -114,7 +116,25 @@ REDIS = Database(
     },
     env={},
 )
-DATABASES = (POSTGRES, MYSQL, REDIS)
+MONGODB = Database(
+    name="MongoDB",
+    service="mongo",
+    image="mongo:7",
+    images="mongo",
+    scheme="mongodb",
+    port=27017,
+    drivers=dict.fromkeys(("mongodb", "mongoose", "pymongo", "motor", "mongoid", "go.mongodb.org/mongo-driver"), ""),
+    password="MONGO_PASSWORD",  # noqa: S106
+    prefixes="MONGO(DB)?_",
+    keys={  # the default check suits it: the temporary server of the first start listens only on the loopback address
+        "secrets": {"MONGO_INITDB_ROOT_PASSWORD": "MONGO_PASSWORD"},
+        "backup": ["bash", "-c", f"mongodump {_MONGO_LOGIN} --archive"],
+        "restore": ["bash", "-c", f"mongorestore {_MONGO_LOGIN} --archive --drop --stopOnError --nsExclude 'admin.*'"],
+    },
+    env={"MONGO_INITDB_ROOT_USERNAME": _ACCOUNT},
+)
+SQL_DATABASES = (POSTGRES, MYSQL)
+DATABASES = (*SQL_DATABASES, REDIS, MONGODB)
 
 
 def database_of_image(image: str) -> Database | None:
@@ -131,6 +151,8 @@ def connect(database: Database, variables: Variables, dependencies: frozenset[st
     )
     if database is REDIS:
         url = f"redis://:{password}@{database.service}:{database.port}/0"
+    elif database is MONGODB:  # its user is in the database `admin`, which only a URL can say
+        url, hosts = f"mongodb://{_ACCOUNT}:{password}@{database.service}:{database.port}/{_ACCOUNT}?authSource=admin", []
     elif "go-sql-driver/mysql" in dependencies and database is MYSQL:
         url = f"{_ACCOUNT}:{password}@tcp({database.service}:{database.port})/{_ACCOUNT}?parseTime=true"
     else:

@@ -23,7 +23,6 @@ from .variables import Variables, choose_values, find_fixed_signing_keys, read_v
 _SQLITE_URL = f"sqlite:///{DATA_DIRECTORY}/db.sqlite3"
 _COMMENT_LINE = re.compile(r"(?m)^[ \t]*#.*")
 _RUNS_ARGUMENTS = re.compile(r'(?m)^exec "?\$\{?@')
-_UNSUPPORTED_DRIVERS = frozenset(("mongodb", "mongoose", "pymongo", "motor", "mongoid", "go.mongodb.org/mongo-driver"))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,12 +68,11 @@ def configure(code: Code, domain: str, images: Mapping[str, str], app: Applicati
         if is_connected or database.name in images:
             services.append(databases.service_for(database, images.get(database.name, "")))
         if not is_connected and (database is not databases.REDIS or database.name in images):
-            app.steps.append(f"Connect the application to {database.name}: no variable such as DATABASE_URL was found")
+            example = "MONGODB_URI" if database is databases.MONGODB else "DATABASE_URL"
+            app.steps.append(f"Connect the application to {database.name}: no variable such as {example} was found")
     if services and not code.has_django_settings:
         for path, _ in islice(code.repository.search(r"sslmode=require|\bssl: *(true|\{)"), 1):
             app.steps.append(f"Check that {path} does not require TLS from the database, which relies on the encrypted mesh")
-    if _UNSUPPORTED_DRIVERS & code.dependencies:
-        app.steps.append("Add MongoDB as a service with a volume, or give the application the address of an existing one")
     if not has_server and (code.has_django_settings or _reads_sqlite_url(code, variables)):
         settings.env |= dict.fromkeys(variables.matching("(SQLALCHEMY_)?DATABASE_UR[LI]"), _SQLITE_URL)
         settings.volumes.append(DATA_DIRECTORY)
@@ -93,7 +91,7 @@ def configure(code: Code, domain: str, images: Mapping[str, str], app: Applicati
 
 
 def _find_databases(code: Code, variables: Variables, images: Mapping[str, str]) -> Iterable[Database]:
-    """Return at most one SQL server, and Redis. What the project names takes precedence over its drivers."""
+    """Return at most one SQL server, and the others. What the project names takes precedence over its drivers."""
     adapter = storage.rails_production_database(code.repository)[0]
     provider = (match[1] for _, match in code.repository.search(r'provider *= *"(postgresql|mysql|sqlite)"'))
     named = {adapter.replace("trilogy", "mysql").removesuffix("2") or next(provider, "")} - {""}
@@ -101,9 +99,9 @@ def _find_databases(code: Code, variables: Variables, images: Mapping[str, str])
     candidates = [
         d for d in databases.DATABASES if d.name in images or d.scheme in named or d.drivers.keys() & code.dependencies
     ]
-    sql = [d for d in candidates if d is not databases.REDIS and (not named or d.scheme in named)]
+    sql = [d for d in candidates if d in databases.SQL_DATABASES and (not named or d.scheme in named)]
     sql.sort(key=lambda d: (d.name not in images, d.scheme[:5] not in schemes))
-    return [*sql[:1], *(d for d in candidates if d is databases.REDIS)]
+    return [*sql[:1], *(d for d in candidates if d not in databases.SQL_DATABASES)]
 
 
 def _reads_sqlite_url(code: Code, variables: Variables) -> bool:

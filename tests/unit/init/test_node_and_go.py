@@ -18,6 +18,7 @@ EXPORT = node("next") | {"next.config.ts": "export default {output: 'export'}", 
     ("files", "text"),
     [
         (EXPORT, "static: ./out"),
+        (node("next", "mongoose") | {"a.js": "connect(process.env.MONGO_URI)"}, "@mongo:27017/app?authSource=admin"),
         (node("next", build="next build && cp db/migrate.js dist"), "RUN npm install\n"),
         (node("express", start="node --env-file=.env a.js"), "RUN touch .env && npm install"),
         ({"package.json": '{"dependencies": {"next": "1"}, "engines": {"node": ">=24.1"}}'}, "node:24"),
