@@ -78,6 +78,8 @@ def python_install(repository: Repository) -> tuple[str, str]:
 
 def node_manager(repository: Repository) -> str:
     """Return the package manager that wrote the lock file."""
+    if repository.has("package-lock.json") and "npm install" in package_scripts(repository).get("build", "").split(" && "):
+        return "npm"  # it cannot update the node_modules of another manager
     return next((manager for lock, manager in _NODE_MANAGERS.items() if repository.has(lock)), "npm")
 
 

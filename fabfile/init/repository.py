@@ -16,7 +16,7 @@ from ..importers.files import open_project_files
 from ..importers.values import as_list, try_interpolate
 
 _SOURCE_FILE = re.compile(
-    r".*\.(py|[cm]?[jt]s|[jt]sx|rb|go|php|prisma)|(database|storage|cable|config)\.(ya?ml|toml)|app\.ini"
+    r".*\.(py|[cm]?[jt]s|[jt]sx|rb|go|php|prisma)|(database|storage|cable|config)\.(ya?ml|toml)|app\.ini|www"
 )
 _NOT_DEPLOYED_CODE = re.compile(
     r"\..*|node_modules|venv|env|site-packages|vendor|dist|build|public|static|assets|docs?|examples?|__tests__|tests?|spec|e2e"

@@ -18,6 +18,8 @@ EXPORT = node("next") | {"next.config.ts": "export default {output: 'export'}", 
     ("files", "text"),
     [
         (EXPORT, "static: ./out"),
+        (node("next", "mongoose") | {"bin/www": "process.env.MONGODB_URI"}, "MONGODB_URI: mongodb:"),
+        (node("next", build="npm install && next build") | {"pnpm-lock.yaml": "", "package-lock.json": ""}, "RUN npm ci"),
         (node("next", "mongoose") | {"a.js": "connect(process.env.MONGO_URI)"}, "@mongo:27017/app?authSource=admin"),
         (node("next", build="next build && cp db/migrate.js dist"), "RUN npm install\n"),
         (node("express", start="node --env-file=.env a.js"), "RUN touch .env && npm install"),
