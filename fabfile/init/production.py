@@ -64,7 +64,7 @@ def configure(code: Code, domain: str, images: Mapping[str, str], app: Applicati
     has_server = False  # until the code is connected to one, it may still use SQLite
     for database in _find_databases(code, variables, images):
         is_connected = databases.connect(database, variables, code.dependencies, settings)
-        has_server |= is_connected and database is not databases.REDIS
+        has_server |= is_connected and database in databases.SQL_DATABASES
         if is_connected or database.name in images:
             services.append(databases.service_for(database, images.get(database.name, "")))
         if not is_connected and (database is not databases.REDIS or database.name in images):

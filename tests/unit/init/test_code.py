@@ -162,6 +162,7 @@ def test_example_file_gives_no_development_value(tmp_path: Path) -> None:
             "/app/uploads",
         ),
         (FLASK | {"db.py": "sqlite3.connect('site.db')"}, "/data"),
+        (DJANGO | {"requirements.txt": "django\npymongo", "a.py": "os.getenv('MONGO_URL')"}, "/data"),
         (PLAIN | {"a.go": "sqlite", "config/config.yaml": 'connection: "dbs/main.db?_fk=true"'}, "/app/dbs"),
         (PLAIN | {"a.js": "cb(null, 'uploads/')"}, "/app/uploads"),
         (FLASK | {"a/b.py": "'sqlite:///' + join(dirname(app.root_path), os.getenv('FILE', 'var/a.db'))"}, "/app/var"),
