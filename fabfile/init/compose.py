@@ -20,6 +20,7 @@ from ..importers.safety import close_development_access, is_console
 from ..importers.values import as_list, single_variable_name
 from .ignore import build_paths
 from .model import ANY_DOMAIN, Application
+from .packages import package_scripts
 from .repository import Repository
 
 _WEB_NAMES = ("nginx", "proxy", "frontend", "web", "app")  # the outermost layer first
@@ -30,6 +31,7 @@ _DEVELOPMENT_SERVER = re.compile(
     r"\b(runserver\w*|flask\W+run|ng\W+serve|nodemon|(npm\W+run|yarn|pnpm|next|fastapi|bin)\W+dev|reload"
     r"|sleep\W+infinity|while\W+(true\W+)?do sleep)\b"
 )
+_START_SCRIPT = re.compile(r"\b(npm|yarn|pnpm)\W+(run\W+)?start(?![\w:-])")
 _RAILS_SERVER = re.compile(r"\b(rails\W+s(erver)?|puma)\b")  # in development mode unless RAILS_ENV says otherwise
 _RELOAD_OPTION = re.compile(r" --reload(?![\w-])")
 
@@ -54,6 +56,8 @@ def runs_development_server(repository: Repository, draft: ServiceDraft) -> bool
             dockerfile = repository.read(posixpath.normpath(posixpath.join(*paths)))
     target = str(as_mapping(draft.keys.get("build")).get("target", ""))
     command = str(draft.keys.get("args") or parse_dockerfile(dockerfile, target).command)
+    if dockerfile and _START_SCRIPT.search(command):
+        command += f" {package_scripts(repository).get('start', '')}"
     is_production = re.search(r"RAILS_ENV\W+(\w+\W+)?prod|-e\W+prod", f"{dockerfile} {draft.variables} {command}")
     return bool(_DEVELOPMENT_SERVER.search(command) or (dockerfile and _RAILS_SERVER.search(command) and not is_production))
 

@@ -62,6 +62,7 @@ def test_configuration_is_complete(tmp_path: Path, files: dict[str, str], text: 
     ("files", "word"),
     [
         (EXPORT | {"app/about/page.tsx": ""}, "trailingSlash"),
+        (node(start="nodemon a.js") | {"Dockerfile": "FROM node\nEXPOSE 80\nCMD npm start"}, "production server"),
         (EXPRESS | {"Dockerfile": "FROM node\nCOPY api api\nEXPOSE 80", "db/schema.prisma": ""}, "Add Prisma"),
         (GO | {"a.go": 'var JWTSecret = []byte("abc")'}, "signing key"),
         (GO | {"conf/app.ini": "JwtSecret = 123"}, "signing key"),
