@@ -18,7 +18,7 @@ from . import production, sites, stacks
 from .compose import is_database, runs_development_server
 from .databases import database_of_image
 from .model import Application, Settings
-from .packages import PYTHON_MANIFESTS, read_dependencies, workspace_dependencies
+from .packages import PYTHON_MANIFESTS, package_scripts, read_dependencies, workspace_dependencies
 from .production import Code
 from .repository import PLAIN_PATH, Repository
 from .stacks import Recipe, Stack
@@ -31,6 +31,7 @@ _NOT_THE_APPLICATION = re.compile(
     r"(^|/)(\.\w+|node_modules|venv|vendor|tests?|e2e|docs?|examples?|dev\w*|nginx|db|deb\w*|rpm)/"
 )
 _SERVER_CODE = r"""^(from|import) (flask|fastapi|django)\b|<\?php|(require\(|from )["']express["']"""
+_RUNS_SCRIPT = re.compile(r"\bnpm\W+run\W+(\w[\w:-]*)")
 _LOOPBACK = r"""["'](localhost|127\.0\.0\.1)"""
 _LISTENS_ON_LOOPBACK = rf"\.(Run|Start|Listen|ListenAndServe)\({_LOOPBACK}:|\.listen\(\w+, *{_LOOPBACK}"
 _KEEPS_CLIENTS_IN_MEMORY = frozenset(("express-session", "socket.io", "flask-socketio"))
@@ -144,6 +145,9 @@ class CodeReader:
         if not (is_known or any(self.repository.search(r"(?i:env)\w{0,20}(\.\w+)?\W{1,3}PORT\b"))):
             step = f"Change port in {SERVICES_FILE} unless the program listens on $PORT or on that port (no EXPOSE found)"
             self.app.steps.append(step)
+        script, scripts = _RUNS_SCRIPT.search(code.stage.command), package_scripts(self.repository)
+        if script and scripts and script[1] not in scripts:
+            self.app.steps.append(f"Add the script {script[1]} to package.json: {code.dockerfile} runs it")
         for path, _ in islice(self.repository.search(_LISTENS_ON_LOOPBACK), 1):
             self.app.steps.append(f"Make {path} listen on 0.0.0.0: the load balancer cannot reach localhost in a container")
         if others := re.findall(r"(?m)^(?!web:)([\w-]+):", self.repository.read("Procfile")):

@@ -54,7 +54,7 @@ _SETS_SIGNING_KEY = (
 )
 _LITERAL = r"""(?:\[\]byte\()?["'`](?!\$\{)[^"'`\n]"""
 _FIXED_SIGNING_KEYS = (
-    rf"{_SETS_SIGNING_KEY}{_LITERAL}",
+    rf"{_SETS_SIGNING_KEY}(?:{_LITERAL}|\w+\.name\b)",  # or the name in package.json
     rf"""(?:SECRET_KEY["'\]]*|(?i:(?:encryption|signing|jwt)_?key|jwt_?secret)) *:?[:=] *{_LITERAL}""",
     rf"(?:\bjwt\.sign\((?:\{{[^{{}}]*\}}|\w+),\s*|\b(?:SignedString|NewCookieStore|cookie\.NewStore)\(){_LITERAL}",
     rf"(?:exports =|export default) \{{\s*secret: *{_LITERAL}",

@@ -62,6 +62,8 @@ def test_configuration_is_complete(tmp_path: Path, files: dict[str, str], text: 
     ("files", "word"),
     [
         (EXPORT | {"app/about/page.tsx": ""}, "trailingSlash"),
+        (EXPRESS | {"a.js": "session({secret: pkg.name})"}, "signing key"),
+        (EXPRESS | {"Dockerfile": "FROM node\nEXPOSE 80\nCMD npm run prod"}, "script prod"),
         (node(start="nodemon a.js") | {"Dockerfile": "FROM node\nEXPOSE 80\nCMD npm start"}, "production server"),
         (EXPRESS | {"Dockerfile": "FROM node\nCOPY api api\nEXPOSE 80", "db/schema.prisma": ""}, "Add Prisma"),
         (GO | {"a.go": 'var JWTSecret = []byte("abc")'}, "signing key"),
