@@ -31,6 +31,7 @@ _NOT_THE_APPLICATION = re.compile(
     r"(^|/)(\.\w+|node_modules|venv|vendor|tests?|e2e|docs?|examples?|dev\w*|nginx|db|deb\w*|rpm)/"
 )
 _SERVER_CODE = r"""^(from|import) (flask|fastapi|django)\b|<\?php|(require\(|from )["']express["']"""
+_COMPILED_IN = re.compile("PUBLIC_|VITE_|REACT_APP_")
 _RUNS_SCRIPT = re.compile(r"\bnpm\W+run\W+(\w[\w:-]*)")
 _LOOPBACK = r"""["'](localhost|127\.0\.0\.1)"""
 _LISTENS_ON_LOOPBACK = rf"\.(Run|Start|Listen|ListenAndServe)\({_LOOPBACK}:|\.listen\(\w+, *{_LOOPBACK}"
@@ -214,9 +215,13 @@ class CodeReader:
         values = {
             name: re.sub(r"\$\{\w+\}", "build", value) for name, value in settings.env.items() if name not in stack.env
         }
-        values |= {
-            name: "build" for name in (*settings.secrets, *settings.unset) if not re.search("PUBLIC_|VITE_|REACT_APP_", name)
-        }
+        values |= {name: "build" for name in (*settings.secrets, *settings.unset) if not _COMPILED_IN.search(name)}
+        if (
+            stack.template == "node"
+            and recipe.build
+            and (public := ", ".join(filter(_COMPILED_IN.search, (*settings.secrets, *settings.unset))))
+        ):
+            self.app.steps.append(f"Also set {public} with ENV before the build in the Dockerfile: the pages contain them")
         variables = "".join(
             f"{name}='{value}' " for name, value in values.items() if re.fullmatch(r"[\w./:@*,+?=-]+", value)
         )

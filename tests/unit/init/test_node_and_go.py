@@ -78,3 +78,8 @@ def test_configuration_is_complete(tmp_path: Path, files: dict[str, str], text: 
 def test_missing_part_is_a_step(tmp_path: Path, files: dict[str, str], word: str) -> None:
     [step] = describe(tmp_path, files)[0].steps
     assert word in step
+
+
+def test_variable_that_the_build_needs_is_a_step(tmp_path: Path) -> None:
+    files = node("next", build="next build") | {"env.js": "NEXT_PUBLIC_SHOP: z.string(), process.env.NEXT_PUBLIC_SHOP"}
+    assert "NEXT_PUBLIC_SHOP with ENV" in describe(tmp_path, files)[0].steps[-1]
