@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.e2e.support.base_images import POSTGRES, PYTHON
 from tests.e2e.support.lab import Lab
 from tests.e2e.support.new_user import BALANCER, BALANCER_ADDRESS, NewUser, new_user
 
@@ -26,6 +27,19 @@ if __name__ == "__main__":
 """
 DOCKERFILE = 'FROM python:3.13-slim\nWORKDIR /app\nCOPY . .\nEXPOSE 3000\nCMD ["python", "app.py"]\n'
 PROJECT_FILES = ("services.yml", "index.html", "Procfile", "requirements.txt", "compose.yml", "Dockerfile", "app.py")
+START_DJANGO_PROJECT = f"""
+docker run --rm {PYTHON} sh -c 'pip install django >&2; cd /tmp; django-admin startproject site1; tar -cC site1 .' | tar -x
+printf 'Django\\npsycopg[binary]\\n' >requirements.txt
+"""
+LOG_IN = """
+login="https://$DOMAIN/admin/login/?next=/admin/"
+token=$(curl -fsS -c "$HOME/jar" "$login" | sed -n 's/.*csrfmiddlewaretoken" value="\\([^"]*\\).*/\\1/p')
+curl -fsSL -b "$HOME/jar" -c "$HOME/jar" -H "Origin: https://$DOMAIN" "$login" -o "$HOME/page" \\
+  -d "csrfmiddlewaretoken=$token&username=ada&password=correct-horse"
+grep 'Site administration' "$HOME/page"
+curl -fsS -o /dev/null "https://$DOMAIN/static/admin/css/base.css"
+! curl -sS "https://$DOMAIN/missing" | grep DEBUG
+"""
 PRIVATE = {".nexus", ".env", "hosts.yml"}
 
 
@@ -98,3 +112,16 @@ def test_compose_project_is_built_without_private_files(user: NewUser) -> None:
 def test_procfile_with_dependencies_runs_unprivileged(user: NewUser) -> None:
     procfile = "web: gunicorn --bind 0.0.0.0:$PORT app:app\nrelease: python -m compileall app.py\n"
     assert json.loads(serve(user, {"Procfile": procfile, "app.py": APP, "requirements.txt": "gunicorn\n"}))["uid"] != 0
+
+
+def test_new_django_project_gets_a_database_and_a_working_login(user: NewUser) -> None:
+    """Its settings are those of `startproject`: debug mode, a fixed key, no allowed hosts and SQLite."""
+    for name in PROJECT_FILES:
+        (user.directory / name).unlink(missing_ok=True)
+    user.provide_image(POSTGRES)
+    user.run(f"{START_DJANGO_PROJECT}nexus init {FIRST_HOST} --domain $DOMAIN && nexus deploy")
+    create = "python manage.py createsuperuser --no-input --username ada --email ada@example.org"
+    container = "$(docker ps -lqf name=nexus-svc-web)"
+    user.lab.run(BALANCER, f"docker exec -e DJANGO_SUPERUSER_PASSWORD=correct-horse {container} {create}")
+    user.run("echo '# changed' >>site1/urls.py && nexus deploy")
+    user.run(LOG_IN)
