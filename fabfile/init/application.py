@@ -15,37 +15,31 @@ from pathlib import Path
 from typing import Any
 
 from ..common.errors import InputError
-from ..common.formatting import join_truncated
 from ..config.services.keys.secrets import all_secret_names
 from ..config.services.parser import parse_services
 from ..config.yaml.document import parse_yaml
 from ..config.yaml.variables import DOTENV_FILE
-from ..importers.convert import convert_drafts, read_drafts
+from ..importers.convert import convert_drafts
 from ..importers.dockerfile import copied_paths, parse_dockerfile
 from ..importers.formats.compose_merge import BASE_FILE_NAMES
 from ..importers.model import LOOPBACK_ONLY, ProjectDraft, ServiceDraft, as_mapping
-from ..importers.safety import is_signing_key
 from ..importers.writer import list_required_variables, list_service_steps, render_services_file, render_value
 from ..workspace.services_file import SERVICES_FILE
-from . import production, sites, stacks
-from .code import DJANGO_SETTINGS, OTHER_MANIFESTS, RAILS_MASTER_KEY, CodeReader, require_dockerfile
-from .compose import is_database, read_compose_project, read_development_services, replace_domain, runs_development_server
+from . import sites
+from .code import DJANGO_SETTINGS, OTHER_MANIFESTS, CodeReader, require_dockerfile
+from .compose import is_database, read_compose_project, read_development_services, runs_development_server
 from .ignore import build_paths, exclude_private_files
-from .model import ANY_DOMAIN, Application, Settings
-from .packages import PYTHON_MANIFESTS, read_dependencies
-from .production import Code
+from .imported import KAMAL_FILE, complete_imported, read_kamal_project
+from .model import ANY_DOMAIN, Application
 from .repository import Repository
 from .secrets import collect_secrets
-from .variables import find_fixed_signing_keys, own_address, read_variables
 
 _HELLO_PORT = 8080
-_KAMAL_FILE = "config/deploy.yml"
 _UNREAD_FILES = ("fly.toml", "render.yaml", "heroku.yml", "railway.json", "railway.toml", "app.yaml", "netlify.toml")
 _NOT_CODE = re.compile(r"\..*|README.*|LICENSE.*|hosts\.yml|hello")
 # Debug modes of Flask and Django. Their error pages show source code and settings, and Flask's has a Python console.
 _DEBUG_SETTING = r"""^DEBUG\s*=\s*True|^[^#\n]*FLASK_DEBUG[=: '"]+(1|[Tt]rue)"""
 _DEBUG_SERVER = r"^[^#\n]*\.run\(.*debug\s*=\s*True"
-_ONLY_LOCAL_HOSTS = re.compile(r"(\.?localhost|127\.0\.0\.1|0\.0\.0\.0|\[::1\]|[, ])*")
 _HELLO_PAGE = "<!doctype html>\n<title>Hello</title>\n<h1>Hello from Nexus Ops</h1>\n"
 
 
@@ -135,9 +129,11 @@ class _Detector:
             return site[0], self._single("web", **site[1])
         is_only_data = not any(build_paths(draft) or "domain" in draft.keys for draft in imported.services)
         if not is_only_data or (compose and not (self._has_code() and any(map(is_database, imported.services)))):
-            return compose, self._complete(read_compose_project(repository, compose, self._domain, self._app))
-        if re.search(r"(?m)^service:", repository.read(_KAMAL_FILE)):
-            return _KAMAL_FILE, self._complete(self._kamal())
+            project = read_compose_project(repository, compose, self._domain, self._app)
+            return compose, complete_imported(repository, project, self._domain, self._app)
+        if re.search(r"(?m)^service:", repository.read(KAMAL_FILE)):
+            project = read_kamal_project(repository, self._domain)
+            return KAMAL_FILE, complete_imported(repository, project, self._domain, self._app)
         if found := self._read_code(CodeReader(repository, self._domain, self._workers, self._app, imported)):
             return found
         if site := sites.find_plain_site(repository, self._app):
@@ -156,82 +152,6 @@ class _Detector:
 
     def _single(self, name: str, **keys: Any) -> ProjectDraft:
         return ProjectDraft([ServiceDraft(name, {**keys, "domain": self._domain})])
-
-    def _kamal(self) -> ProjectDraft:
-        repository = self._repository
-        project = read_drafts({"deploy.yml": repository.read(_KAMAL_FILE)}, repository.files, repository.lookup)
-        if routed := [draft for draft in project.services if "domain" in draft.keys]:
-            replace_domain(repository, routed, self._domain)
-            if repository.domains_of(routed[0].keys) == ["app.example.com"]:  # from `kamal init`
-                routed[0].keys["domain"] = self._domain
-        for draft in project.services:
-            if (
-                (secrets := draft.keys.get("secrets", {}))
-                and "RAILS_MASTER_KEY" in secrets
-                and repository.has(RAILS_MASTER_KEY)
-            ):
-                project.secret_paths[secrets["RAILS_MASTER_KEY"]] = RAILS_MASTER_KEY
-        return project
-
-    def _complete(self, project: ProjectDraft) -> ProjectDraft:
-        """Add what the code of an imported project needs behind a load balancer, and volumes for its files."""
-        has_database = any(is_database(draft) and "redis" not in draft.keys["image"] for draft in project.services)
-        for draft in project.services:
-            is_behind_proxy = draft.exposed_ports and not any(port.public for port in draft.exposed_ports)
-            if not (paths := build_paths(draft)) or not ("domain" in draft.keys or is_behind_proxy):
-                continue
-            with suppress(OSError):  # the conversion reports a missing or refused context
-                self._repository.files.check_path(paths[0])
-                repository = Repository(self._repository.directory / paths[0], {})
-                stage = parse_dockerfile(repository.read(paths[1]))
-                code = Code(repository=repository, dependencies=frozenset(), stack=None, dockerfile=paths[1], stage=stage)
-                if any(map(repository.has, PYTHON_MANIFESTS)):
-                    draft.env |= {
-                        name: value for name, value in stacks.TRUST_BALANCER.items() if name not in draft.variables
-                    }
-                self._allow_domain(draft)
-                mounted = [str(entry).split(":")[1] for entry in draft.keys.get("volumes", ()) if ":" in str(entry)]
-                settings = Settings(volumes=[*mounted])
-                # A variable may already point the database at a volume.
-                is_configured = any(path in value for path in mounted for value in draft.variables.values())
-                production.keep_files(code, settings, self._app, with_sqlite=not (has_database or is_configured))
-                production.add_volumes(draft, settings.volumes[len(mounted) :], draft.name)
-                self._complete_variables(code, draft, project)
-                self._complete_release(code, draft, project)
-                if not any("SECRET" in name for name in (*draft.variables, *draft.keys.get("secrets", ()))):
-                    files = find_fixed_signing_keys(repository)
-                    self._app.steps += [f"Replace the signing key in {name} with a secret" for name in files]
-        return project
-
-    def _allow_domain(self, draft: ServiceDraft) -> None:
-        """Replace a list of host names that only suits development, with which Django rejects every visitor."""
-        for name, value in draft.variables.items():
-            if name.endswith("ALLOWED_HOSTS") and _ONLY_LOCAL_HOSTS.fullmatch(value):
-                # A check may need the local names. Only a list shows which separator the code expects.
-                separator = next((character for character in ", " if character in value), "")
-                draft.env[name] = f"{value}{separator}{self._domain}" if separator else self._domain
-
-    def _complete_variables(self, code: Code, web: ServiceDraft, project: ProjectDraft) -> None:
-        """Set the signing keys that the code reads. Otherwise it would not start, or would use a published default."""
-        variables = read_variables(code.repository, code.dockerfile)
-        known = {name.removesuffix("_FILE") for name in (*web.variables, *web.keys.get("secrets", ()))}
-        unset = [name for name in variables.names if name not in known]
-        examples = {name: text for name, text in variables.examples.items() if name in unset and "localhost" in text}
-        web.env |= {name: value for name, text in examples.items() if (value := own_address(name, text, self._domain))}
-        unset = [name for name in unset if name not in web.env]
-        keys = {name: name for name in unset if name in variables.generated and is_signing_key(name)}
-        for draft in (draft for draft in project.services if keys and build_paths(draft) == build_paths(web)):
-            draft.keys["secrets"] = {n: n for n in keys if n not in draft.variables} | draft.keys.get("secrets", {})
-        if others := [n for n in unset if n not in keys and (variables.examples.get(n) or n in variables.generated)]:
-            self._app.notes.append(f"{web.name} does not set {join_truncated(others, 12)}, which its code may need")
-
-    def _complete_release(self, code: Code, web: ServiceDraft, project: ProjectDraft) -> None:
-        """Migrate the database unless a service does that. In development, it is often done by hand."""
-        commands = [str(d.keys.get(key, "")) for d in project.services for key in ("args", "entrypoint", "release")]
-        dependencies = read_dependencies(code.repository)
-        stack = stacks.find_framework(code.repository, dependencies)
-        if stack and "entrypoint" not in web.keys and not re.search(r"migrat|upgrade|db:|\.sh\b", " ".join(commands)):
-            production.add_release(code, stack.inspect(code.repository, dependencies), web, self._app)
 
     def _hello(self) -> ProjectDraft:
         name = "hello"
