@@ -173,6 +173,8 @@ class _Detector:
                 app.notes.append(
                     f"{draft.name} opens {', '.join(public)} to everyone; remove its publish key to prevent that"
                 )
+        if stateless := [draft.name for draft in project.services if build_paths(draft) and "volumes" not in draft.keys]:
+            app.notes.append(f"{', '.join(stateless)}: without a volume, written files are lost at each restart")
         is_dotenv_used = any(DOTENV_FILE in draft.keys.get("env_file", ()) for draft in project.services)
         if repository.has(DOTENV_FILE) and not is_dotenv_used and any(DOTENV_FILE in n for n in app.ignore.values()):
             app.notes.append(f"{DOTENV_FILE} is not deployed; to set variables, see docs/guides/configuration.md")

@@ -247,3 +247,9 @@ def test_django_settings_need_no_databases(tmp_path: Path, monkeypatch: pytest.M
 def test_environment_file_that_selects_the_profiles_must_exist(tmp_path: Path) -> None:
     with pytest.raises(InputError, match="env_file"):
         describe(tmp_path, {"compose.yml": "services: {web: {image: a, profiles: [web], env_file: .env}}"})
+
+
+@pytest.mark.parametrize("volume", ["", "VOLUME /data"])
+def test_service_without_a_volume_is_noted(tmp_path: Path, volume: str) -> None:
+    app, _ = describe(tmp_path, {"Dockerfile": PLAIN["Dockerfile"] + volume})
+    assert any("lost at each restart" in note for note in app.notes) == (not volume)
