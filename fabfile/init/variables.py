@@ -53,10 +53,14 @@ _SETS_SIGNING_KEY = (
     r"""(?:\b(?:JWT_)?SECRET_KEY["'\]]*|\.secret_key|(?:[sS]ession\(\{[^}]{0,300}?\b|JWT_|jwt)(?i:secret)) *[:=] *"""
 )
 _LITERAL = r"""(?:\[\]byte\()?["'`](?!\$\{)[^"'`\n]"""
+# A call, up to its argument that is a signing key.
+_TAKES_SIGNING_KEY = (
+    r"\b(?:jwt\.(?:sign|verify|encode|decode)\((?:\{[^{}]*\}|\w+),\s*|(?:SignedString|NewCookieStore|cookie\.NewStore)\()"
+)
 _FIXED_SIGNING_KEYS = (
     rf"{_SETS_SIGNING_KEY}(?:{_LITERAL}|\w+\.name\b)",  # or the name in package.json
     rf"""(?:SECRET_KEY["'\]]*|(?i:(?:encryption|signing|jwt)_?key|jwt_?secret)) *:?[:=] *{_LITERAL}""",
-    rf"(?:\bjwt\.sign\((?:\{{[^{{}}]*\}}|\w+),\s*|\b(?:SignedString|NewCookieStore|cookie\.NewStore)\(){_LITERAL}",
+    _TAKES_SIGNING_KEY + _LITERAL,
     rf"(?:exports =|export default) \{{\s*secret: *{_LITERAL}",
     r"(?i)^jwt_?secret *= *\d+$",  # in an INI file
 )
@@ -162,4 +166,7 @@ def own_address(name: str, example: str, domain: str) -> str:
 
 def find_fixed_signing_keys(repository: Repository) -> list[str]:
     """Return the files in which a signing key is a literal, which anyone who can read the code can forge sessions with."""
-    return list(dict.fromkeys(path for pattern in _FIXED_SIGNING_KEYS for path, _ in repository.search(pattern)))
+    names = {match[1] for _, match in repository.search(rf"{_TAKES_SIGNING_KEY}(?:\[\]byte\()?(?:\w+\.)*(\w+)\s*[,)]")}
+    constant = rf"^[ \t]*(?:(?:export|const|var|let) )*(?:{'|'.join(names)}) *:?= *{_LITERAL}"
+    patterns = (*_FIXED_SIGNING_KEYS, constant) if names else _FIXED_SIGNING_KEYS
+    return list(dict.fromkeys(path for pattern in patterns for path, _ in repository.search(pattern)))

@@ -84,6 +84,20 @@ def test_dockerfile_in_a_subdirectory_is_used(tmp_path: Path) -> None:
     assert [word for word in ("signing key", "db.sqlite3", "debug mode") if word not in " ".join(app.steps)] == []
 
 
+@pytest.mark.parametrize(
+    ("code", "is_fixed"),
+    [
+        ('const Phrase = "abc"\nfunc f() { token.SignedString([]byte(common.Phrase)) }', True),
+        ('var key = []byte("abc")\nvar store = sessions.NewCookieStore(key)', True),
+        ('jwt.verify(token, "abc")', True),
+        ('key := os.Getenv("KEY")\nfunc f() { token.SignedString([]byte(key)) }', False),
+    ],
+)
+def test_signing_key_is_recognized_by_its_use(tmp_path: Path, code: str, is_fixed: bool) -> None:
+    app, _ = describe(tmp_path, {"go.mod": "", "main.go": f"func main() {{}}\n{code}"})
+    assert any("signing key in main.go" in step for step in app.steps) == is_fixed
+
+
 def test_kamal_precedes_the_dockerfile(tmp_path: Path) -> None:
     kamal = "service: shop\nimage: a/shop\nservers: [192.0.2.1]\nproxy: {host: shop.example.org, app_port: 8000}\n"
     kamal += "env: {secret: [MAIL_KEY]}\nvolumes: ['data:/app/data']"
