@@ -68,7 +68,8 @@ def _choose_name(name: str, cluster: Cluster) -> str:
         published = read_published_services(manager_remotes(fleet), stale=True) or Published()
     if any(application.name == name for application in list_applications(published)):
         message = f"the cluster {cluster.name} already has an application named {name}"
-        raise RefusedError(Refusal.OTHER_CLUSTER, message, "choose another name with --name")
+        hint = f"if this is its directory, restore its {SERVICES_FILE}; otherwise choose another name with --name"
+        raise RefusedError(Refusal.OTHER_CLUSTER, message, hint)
     return name
 
 
