@@ -104,6 +104,11 @@ class _Detector:
         app.steps += list_service_steps(project)
         if can_back_up:
             app.has_backups = sum(map(_schedule_backups, self._own)) > 0
+            app.notes += [
+                f"a daily backup stops {draft.name} for a few seconds; the first runs just after the deploy"
+                for draft in self._own
+                if "volumes" in draft.keys and "backup" not in draft.keys
+            ]
         origin = f" from {app.found}" if app.found else ""
         title = f"Generated{origin} by nexus init. `nexus service.keys` lists all settings."
         app.files[SERVICES_FILE] = "\n".join(render_services_file(project, app.found, title).lines) + "\n"

@@ -267,3 +267,8 @@ def test_environment_file_that_selects_the_profiles_must_exist(tmp_path: Path) -
 def test_service_without_a_volume_is_noted(tmp_path: Path, volume: str) -> None:
     app, _ = describe(tmp_path, {"Dockerfile": PLAIN["Dockerfile"] + volume})
     assert any("lost at each restart" in note for note in app.notes) == (not volume)
+
+
+def test_backup_that_stops_the_service_is_noted(tmp_path: Path) -> None:
+    app, _ = describe(tmp_path, RAILS | PLAIN, workers=2, can_back_up=True)
+    assert any("backup stops web" in note for note in app.notes)
