@@ -166,6 +166,8 @@ def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application)
         has_server = re.search("gunicorn|uvicorn", f"{code.stage.command} {web.keys.get('args')}")
         if (code.is_generated or has_server) and _lacks_tables(code.repository):
             app.steps.append("Set release in services.yml to a command that creates the tables: the server does not do that")
+        elif databases.POSTGRES.service in web.keys.get("depends_on", ()):
+            app.notes.append("no migration command was found; unless the application creates its own tables, set release")
         return
     if "prisma" in recipe.release and not code.is_generated and not _may_have_prisma(code):
         app.steps.append(

@@ -123,7 +123,7 @@ def read_variables(repository: Repository, dockerfile: str) -> Variables:
 
 def choose_values(variables: Variables, domain: str, settings: Settings, app: Application) -> None:
     """Add a value for each variable that `settings` lacks, or else a step or a note. No example secret is used."""
-    open_names, optional = [], []
+    open_names, optional, credentials = [], [], []
     for name in (name for name in variables.names if name not in settings.env and name not in settings.secrets):
         example = variables.examples.get(name, "")
         is_needed = name in variables.required or bool(example)
@@ -147,9 +147,13 @@ def choose_values(variables: Variables, domain: str, settings: Settings, app: Ap
             open_names.append(name)
         elif name in variables.examples or name in variables.declared:
             optional.append(name)
+        elif is_secret(name, "unset"):
+            credentials.append(name)
     settings.unset += open_names
     if open_names:
         app.steps.append(f"Set {', '.join(open_names)} under env in services.yml: no value for production was found")
+    if credentials:
+        app.notes.append(f"the code also reads {join_truncated(credentials, 12)}; to set them, see docs/guides/secrets.md")
     if optional:
         listed = join_truncated(optional, 12)
         app.notes.append(f"{variables.example_file or 'app.json'} also lists {listed}; see docs/guides/configuration.md")

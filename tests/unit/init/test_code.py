@@ -272,3 +272,9 @@ def test_service_without_a_volume_is_noted(tmp_path: Path, volume: str) -> None:
 def test_backup_that_stops_the_service_is_noted(tmp_path: Path) -> None:
     app, _ = describe(tmp_path, RAILS | PLAIN, workers=2, can_back_up=True)
     assert any("backup stops web" in note for note in app.notes)
+
+
+def test_unknown_migration_and_optional_credentials_are_noted(tmp_path: Path) -> None:
+    main = 'func main() { os.Getenv("DATABASE_URL"); os.Getenv("MAIL_API_KEY") }'
+    notes = " ".join(describe(tmp_path, {"go.mod": "require github.com/lib/pq v1.10.0", "main.go": main})[0].notes)
+    assert ("no migration command" in notes, "MAIL_API_KEY" in notes) == (True, True)
