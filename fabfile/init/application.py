@@ -27,7 +27,7 @@ from ..importers.writer import list_required_variables, list_service_steps, rend
 from ..workspace.services_file import SERVICES_FILE
 from . import sites
 from .code import DJANGO_SETTINGS, OTHER_MANIFESTS, CodeReader, require_dockerfile
-from .compose import is_database, read_compose_project, read_development_services, runs_development_server
+from .compose import read_compose_project, read_development_services, runs_development_server
 from .ignore import build_paths, exclude_private_files
 from .imported import KAMAL_FILE, complete_imported, read_kamal_project
 from .model import ANY_DOMAIN, Application
@@ -133,7 +133,9 @@ class _Detector:
         if is_preview and (site := sites.find_hugo_site(repository, self._domain, self._app)):  # `hugo server`
             return site[0], self._single("web", **site[1])
         is_only_data = not any(build_paths(draft) or "domain" in draft.keys for draft in imported.services)
-        if not is_only_data or (compose and not (self._has_code() and any(map(is_database, imported.services)))):
+        if not is_only_data or (
+            compose and not (self._has_code() and any(draft.is_database for draft in imported.services))
+        ):
             project = read_compose_project(repository, compose, self._domain, self._app)
             return compose, complete_imported(repository, project, self._domain, self._app)
         if re.search(r"(?m)^service:", repository.read(KAMAL_FILE)):

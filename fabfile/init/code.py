@@ -15,7 +15,7 @@ from ..importers.formats.procfile import read_procfile
 from ..importers.model import ProjectDraft, ServiceDraft
 from ..workspace.services_file import SERVICES_FILE
 from . import production, sites, stacks
-from .compose import is_database, runs_development_server
+from .compose import runs_development_server
 from .databases import database_of_image
 from .model import Application, Settings
 from .packages import PYTHON_MANIFESTS, package_scripts, read_dependencies, workspace_dependencies
@@ -183,11 +183,11 @@ class CodeReader:
         """Complete the application's processes in `project`, and add its databases."""
         known = [(draft, database_of_image(str(draft.keys.get("image")))) for draft in self.development.services]
         images = {database.name: str(draft.keys["image"]) for draft, database in known if database}
-        if context := self._build_key(code) if isinstance(self._build_key(code), str) else "":
-            code = replace(code, repository=Repository(self.repository.directory / str(context), {}))
+        if isinstance(context := self._build_key(code), str) and context != ".":
+            code = replace(code, repository=Repository(self.repository.directory / context, {}))
         settings, databases = production.configure(code, self.domain, images, self.app)
         for draft in (draft for draft, database in known if not database):
-            if is_database(draft):
+            if draft.is_database:
                 databases.append(draft)
                 self.app.steps.append(f"Give the application the address of the service {draft.name}")
             elif draft.builds_image:

@@ -142,11 +142,11 @@ def _is_local_tool(repository: Repository, draft: ServiceDraft, project: Project
     """Return whether a service has only private names, and is not clearly the application. It must not become public."""
     if not all(map(looks_private, repository.domains_of(draft.keys))):
         return False
-    others = [other for other in project.services if other is not draft and not is_database(other)]
+    others = [other for other in project.services if other is not draft and not other.is_database]
     if not others or draft.name in _WEB_NAMES:
         return False
     sites = [other for other in others if "domain" in other.keys or any(port.public for port in other.exposed_ports)]
-    return not builds_image(draft) or any(_web_rank(site) <= _web_rank(draft) for site in sites)
+    return not draft.builds_image or any(_web_rank(site) <= _web_rank(draft) for site in sites)
 
 
 def replace_domain(repository: Repository, routed: list[ServiceDraft], domain: str) -> None:
@@ -172,19 +172,9 @@ def _set_variable(draft: ServiceDraft, variable: str, value: str) -> None:
         route["domain"] = names if len(names) > 1 else names[0]
 
 
-def builds_image(draft: ServiceDraft) -> bool:
-    """Return whether the service's `build` describes an image, and not a command."""
-    return draft.builds_image
-
-
-def is_database(draft: ServiceDraft) -> bool:
-    """Return whether the service runs a well-known data store."""
-    return draft.is_database
-
-
 def _web_rank(draft: ServiceDraft) -> tuple[int, bool]:
     """Sort the application before tools such as a database's web interface."""
-    return (*_WEB_NAMES, draft.name).index(draft.name), not builds_image(draft)
+    return (*_WEB_NAMES, draft.name).index(draft.name), not draft.builds_image
 
 
 def _find_web_service(project: ProjectDraft, *, include_private: bool) -> tuple[ServiceDraft, int] | None:
@@ -196,11 +186,11 @@ def _find_web_service(project: ProjectDraft, *, include_private: bool) -> tuple[
     candidates = [
         (draft, port)
         for draft in project.services
-        if not (is_database(draft) or is_console(draft) or draft.is_disabled or {"schedule", "domain"} & draft.keys.keys())
+        if not (draft.is_database or is_console(draft) or draft.is_disabled or {"schedule", "domain"} & draft.keys.keys())
         for port in draft.exposed_ports
         if port.protocol == PortProtocol.TCP
         if port.public
-        or (include_private and (draft.name in _WEB_NAMES or builds_image(draft) or len(project.services) == 1))
+        or (include_private and (draft.name in _WEB_NAMES or draft.builds_image or len(project.services) == 1))
         if port.host == 443
         or is_http_port(port.host or 0)
         or is_http_port(port.container)

@@ -12,7 +12,7 @@ from ..importers.model import ProjectDraft, ServiceDraft
 from ..importers.safety import is_signing_key
 from . import production, stacks
 from .code import RAILS_MASTER_KEY
-from .compose import is_database, replace_domain
+from .compose import replace_domain
 from .ignore import build_paths
 from .model import Application, Settings
 from .packages import PYTHON_MANIFESTS, read_dependencies
@@ -39,7 +39,7 @@ def read_kamal_project(repository: Repository, domain: str) -> ProjectDraft:
 
 def complete_imported(top: Repository, project: ProjectDraft, domain: str, app: Application) -> ProjectDraft:
     """Add what the code of an imported project needs behind a load balancer, and volumes for its files."""
-    has_database = any(is_database(draft) and "redis" not in draft.keys["image"] for draft in project.services)
+    has_database = any(draft.is_database and "redis" not in draft.keys["image"] for draft in project.services)
     for draft in project.services:
         is_behind_proxy = draft.exposed_ports and not any(port.public for port in draft.exposed_ports)
         if not (paths := build_paths(draft)) or not ("domain" in draft.keys or is_behind_proxy):
