@@ -14,7 +14,6 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from hashlib import sha256
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -22,6 +21,7 @@ from threading import Thread
 from urllib.parse import urlsplit
 
 from ..common.errors import NexusError
+from ..common.paths import file_sha256
 from ..config.model.image import LocalImage
 from . import docker
 from .image_archive import ImageArchive, describe_blob, read_saved_image
@@ -116,11 +116,8 @@ class _Handler(BaseHTTPRequestHandler):
 
     def do_PUT(self) -> None:
         location = self._start_upload() if "/manifests/" in self.path else urlsplit(self.path).path
-        file, checksum = self._append_body(self.server.uploads.pop(location)), sha256()
-        with file.open("rb") as reader:
-            while chunk := reader.read(_CHUNK_SIZE):
-                checksum.update(chunk)
-        digest = f"sha256:{checksum.hexdigest()}"
+        file = self._append_body(self.server.uploads.pop(location))
+        digest = f"sha256:{file_sha256(file)}"
         self.server.blobs[digest] = file
         self._respond(HTTPStatus.CREATED, {"Docker-Content-Digest": digest})
 

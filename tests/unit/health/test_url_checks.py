@@ -1,4 +1,4 @@
-"""The URLs of a deploy are requested, and each kind of failure is told apart."""
+"""The URLs of a deploy are requested, and each kind of failure is distinguished."""
 
 from __future__ import annotations
 

@@ -176,11 +176,7 @@ def _password_error(value: str) -> str:
 )
 def validate_secrets(value: object) -> dict[str, str]:
     """Return the secret name for each variable. In the list form, each variable is named after its secret."""
-    if isinstance(value, dict):
-        return dict(_NAME_MAPPING_SCHEMA(value))
-    if isinstance(value, list):
-        return {name: name for name in _validate_unique_names(value)}
-    raise Invalid("is not a list of secrets such as [DB_PASSWORD], or a mapping such as {PGPASSWORD: DB_PASSWORD}")
+    return _names_by_key(value, _NAME_MAPPING_SCHEMA, "[DB_PASSWORD]", "{PGPASSWORD: DB_PASSWORD}")
 
 
 @validator(
@@ -189,20 +185,20 @@ def validate_secrets(value: object) -> dict[str, str]:
 )
 def validate_secret_files(value: object) -> dict[str, str]:
     """Return the secret name for each file. In the list form, each file is named after its secret."""
-    if isinstance(value, dict):
-        return dict(_FILE_MAPPING_SCHEMA(value))
-    if not isinstance(value, list):
-        raise Invalid("is not a list of secrets such as [TLS_KEY], or a mapping such as {tls.key: TLS_KEY}")
-    return {name: name for name in _validate_unique_names(value)}
+    return _names_by_key(value, _FILE_MAPPING_SCHEMA, "[TLS_KEY]", "{tls.key: TLS_KEY}")
 
 
 @validator(validate_secrets.schema, _NAMES_RANGE_DOC)
 def validate_build_secrets(value: object) -> dict[str, str]:
     """Return the secret name for each ID. In the list form, each ID is the name of its secret."""
+    return _names_by_key(value, _ID_MAPPING_SCHEMA, "[NPM_TOKEN]", "{npmrc: NPM_CONFIG}")
+
+
+def _names_by_key(value: object, mapping: Schema, list_example: str, mapping_example: str) -> dict[str, str]:
     if isinstance(value, dict):
-        return dict(_ID_MAPPING_SCHEMA(value))
+        return dict(mapping(value))
     if not isinstance(value, list):
-        raise Invalid("is not a list of secrets such as [NPM_TOKEN], or a mapping such as {npmrc: NPM_CONFIG}")
+        raise Invalid(f"is not a list of secrets such as {list_example}, or a mapping such as {mapping_example}")
     return {name: name for name in _validate_unique_names(value)}
 
 
