@@ -103,11 +103,13 @@ class ImagePlan:
         summary_lines: One line per image, for display.
         uploads: Each image to upload, with the names of the hosts that lack it.
         from_workers: The missing images that workers build, or have built.
+        volumes: The directories that the images in the local Docker declare as volumes, by service name.
     """
 
     summary_lines: tuple[str, ...] = ()
     uploads: tuple[tuple[LocalImage, tuple[str, ...]], ...] = ()
     from_workers: tuple[WorkerImage, ...] = ()
+    volumes: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
     @property
     def has_work(self) -> bool:

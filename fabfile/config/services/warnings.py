@@ -76,12 +76,18 @@ def _backup_problems(volume: str, service: Service, cluster: Cluster, host: str 
         yield "is copied while the database writes to it, so its backups may be corrupt; remove `live`"
 
 
-def find_anonymous_volume_warnings(services: Services, declared: Mapping[str, Iterable[str]]) -> tuple[str, ...]:
+def find_anonymous_volume_warnings(
+    services: Services, published: Published, local: Mapping[str, Iterable[str]]
+) -> tuple[str, ...]:
     """Warn about images that declare a data directory for which the service has no volume.
 
     Args:
-        declared: The directories that each service's image declares as volumes, by service name.
+        published: Has the directories that the workers report, which apply while a service's image is unchanged.
+        local: The directories that the images in the local Docker declare as volumes, by service name.
     """
+    deployed = published.services
+    unchanged = {s.name for s in services if s.image and s.name in deployed and deployed[s.name].image == s.image}
+    declared = {**{name: paths for name, paths in published.anonymous_volumes.items() if name in unchanged}, **local}
     warnings = []
     for service in services:
         mounted = {*service.mount_targets, service.source_target}
@@ -96,13 +102,6 @@ def find_anonymous_volume_warnings(services: Services, declared: Mapping[str, It
         )
         warnings.append(service.error_at(("image",), message).render(services.file_name))
     return tuple(warnings)
-
-
-def find_reported_volume_warnings(services: Services, published: Published) -> tuple[str, ...]:
-    """Return anonymous volume warnings for the images that are already deployed, based on the workers' reports."""
-    deployed, reported = published.services, published.anonymous_volumes
-    unchanged = {s.name for s in services if s.image and s.name in deployed and deployed[s.name].image == s.image}
-    return find_anonymous_volume_warnings(services, {name: reported[name] for name in unchanged & reported.keys()})
 
 
 def _private_name_warnings(service: Service) -> KeyWarnings:

@@ -100,7 +100,7 @@ def application_warnings(cluster: Cluster, plan: ApplicationPlan, published: Pub
     yield from rollback_warnings(services)
     yield from warnings.find_volume_owner_warnings(services, published)
     yield from warnings.find_service_warnings(services, cluster)
-    yield from warnings.find_reported_volume_warnings(services, published)
+    yield from warnings.find_anonymous_volume_warnings(services, published, plan.supply.images.volumes)
     yield from find_expiring_certificates(services, now)
     if plan.publishes and plan.ancestry is Ancestry.DIVERGED:
         yield f"this checkout does not contain {_describe_deploy(plan.before)}"

@@ -13,7 +13,6 @@ from ...config.model.cluster import Host
 from ...config.model.image import WORKER_BUILD_TAG, ImagePlan, WorkerImage
 from ...config.model.service import Published, Service, Services
 from ...config.services.keys.secrets import build_secret_names
-from ...config.services.warnings import find_anonymous_volume_warnings
 from ...facts.model import Facts
 from ...ssh.fleet import Fleet
 from ...workspace.vault.store import Vault
@@ -105,10 +104,8 @@ def _resolve_local_images(
     volumes = {
         s: builder.local[b].volumes for s, name in names.items() for b in variants[name].values() if b in builder.local
     }
-    for warning in find_anonymous_volume_warnings(services, volumes):
-        report(f"warning: {warning}")
     summary = tuple(_summarize(s, names[s.name], variants[names[s.name]]) for s in local)
-    plan = replace(_plan_transfers(fleet, builder, required, facts, published), summary_lines=summary)
+    plan = replace(_plan_transfers(fleet, builder, required, facts, published), summary_lines=summary, volumes=volumes)
     return with_variants(model.with_images(services, names), variants), plan
 
 

@@ -17,7 +17,6 @@ from fabfile.config.services import parser
 from fabfile.config.services.keys.image import database_data_directory
 from fabfile.config.services.warnings import (
     find_anonymous_volume_warnings,
-    find_reported_volume_warnings,
     find_service_warnings,
 )
 from nexus_agents.protocol.codec import to_data
@@ -203,17 +202,20 @@ def test_anonymous_image_volume_produces_warning() -> None:
             json.dumps({"services": {"wiki": {"image": "wiki:1", **settings}}}), Path("services.yml")
         )
 
-    (warning,) = find_anonymous_volume_warnings(parse_wiki(), {"wiki": ["/data"]})
+    (warning,) = find_anonymous_volume_warnings(parse_wiki(), Published(), {"wiki": ["/data"]})
     assert warning.startswith(
         "services.yml:1: services.wiki.image: the image stores data in /data, which is lost on every restart"
     )
-    assert find_anonymous_volume_warnings(parse_wiki(volumes=["wiki:/data"]), {"wiki": ["/data"]}) == ()
-    assert find_anonymous_volume_warnings(parse_wiki(tmpfs=["/data"]), {"wiki": ["/data"]}) == ()
-    assert find_anonymous_volume_warnings(parse_wiki(schedule="0 3 * * *"), {"wiki": ["/data"]}) == ()
-    assert find_anonymous_volume_warnings(parse_wiki(image="redis:7"), {"wiki": ["/data"]}) == ()  # reported as a database
+    assert find_anonymous_volume_warnings(parse_wiki(volumes=["wiki:/data"]), Published(), {"wiki": ["/data"]}) == ()
+    assert find_anonymous_volume_warnings(parse_wiki(tmpfs=["/data"]), Published(), {"wiki": ["/data"]}) == ()
+    assert find_anonymous_volume_warnings(parse_wiki(schedule="0 3 * * *"), Published(), {"wiki": ["/data"]}) == ()
+    assert (
+        find_anonymous_volume_warnings(parse_wiki(image="redis:7"), Published(), {"wiki": ["/data"]}) == ()
+    )  # reported as a database
     published = Published(
         services={"wiki": make_spec("wiki", image="wiki:1")}, anonymous_volumes={"wiki": ("/data",), "gone": ("/x",)}
     )
-    assert find_reported_volume_warnings(parse_wiki(), published) == (warning,)
-    assert find_reported_volume_warnings(parse_wiki(image="wiki:2"), published) == ()
-    assert find_reported_volume_warnings(parse_wiki(), Published()) == ()
+    assert find_anonymous_volume_warnings(parse_wiki(), published, {}) == (warning,)
+    assert find_anonymous_volume_warnings(parse_wiki(), published, {"wiki": ["/data"]}) == (warning,)  # once for both
+    assert find_anonymous_volume_warnings(parse_wiki(image="wiki:2"), published, {}) == ()
+    assert find_anonymous_volume_warnings(parse_wiki(), Published(), {}) == ()
