@@ -54,9 +54,6 @@ def _read_dotenv(project: ProjectDraft, read: FileReader, lookup: VariableLookup
     if load_env_file(DOTENV_FILE, read, lookup)[0]:
         for draft in project.services:
             import_env_file(draft, DOTENV_FILE, read, lookup)
-        project.add_note(
-            "decide", DOTENV_FILE, "would be uploaded to the workers with this directory; add it to .nexusignore"
-        )
     else:
         project.add_note(
             "decide",

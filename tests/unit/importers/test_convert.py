@@ -643,6 +643,7 @@ def test_procfile_processes_get_variables_from_env_file() -> None:
     actual = [(service.env, list(service.secrets)) for service in parse_result(result, env.read)]
     assert actual == [({"RAILS_ENV": "production"}, ["DB_PASSWORD"])] * 2
     assert PASSWORD not in result.text + messages(result)
+    assert ".nexusignore" not in messages(result)  # a source never includes this file
 
 
 def test_invalid_domain_does_not_drop_valid_domains() -> None:
