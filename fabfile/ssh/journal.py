@@ -150,14 +150,17 @@ def parse_time_option(text: str, name: str = "--since") -> str:
 def read_journals(fleet: Iterable[Remote], query: JournalQuery) -> JournalResult:
     """Read the existing lines from all hosts, and merge them by time."""
     options = [f"--since={query.since}"] if query.since else []
-    options += [f"--lines={query.lines}"] if query.lines is not None else []
+    # Without --reverse, --lines selects the oldest lines after --since, and the order depends on --grep.
+    newest_first = query.lines is not None
+    options += [f"--lines={query.lines}", "--reverse"] if newest_first else []
 
     def read_host(remote: Remote) -> list[JournalLine]:
         result = remote.run(query.argv(*options), repeat=True)
         # With --grep, journalctl exits with 1 and prints no error if nothing matches.
         if result.code and (stderr := result.stderr.strip()) and not is_no_data_error(stderr):
             raise journalctl_error(remote, stderr)
-        return [_parse_line(remote.host.name, text) for text in result.stdout.decode("utf-8", "replace").split("\n")[:-1]]
+        lines = [_parse_line(remote.host.name, text) for text in result.stdout.decode("utf-8", "replace").split("\n")[:-1]]
+        return lines[::-1] if newest_first else lines
 
     by_host, errors = for_each_host(fleet, read_host)
     merged = sorted((line for lines in by_host.values() for line in lines), key=lambda line: (line.at, line.host))

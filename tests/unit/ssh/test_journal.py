@@ -51,6 +51,17 @@ def test_lines_of_all_hosts_are_sorted_by_time() -> None:
     assert read_journals(hosts, JournalQuery(["web"], 0)).lines == []
 
 
+def test_line_limit_with_since_selects_the_newest_lines() -> None:
+    """With --since, journalctl counts from the oldest line, unless it reads backwards."""
+
+    def run(argv: list[str], **_: object) -> CommandResult:
+        entries = [entry(1, "a"), entry(2, "b"), entry(2, "c")]
+        return CommandResult(0, "\n".join([*entries[:: -1 if "--reverse" in argv else 1][:2], ""]).encode(), "")
+
+    hosts: Any = [SimpleNamespace(host=SimpleNamespace(name="w1"), run=run)]
+    assert [line.message for line in read_journals(hosts, JournalQuery(["web"], 2, since="-60s")).lines] == ["b", "c"]
+
+
 def test_binary_message_is_decoded() -> None:
     fields = {"__REALTIME_TIMESTAMP": "1769848200000001", "_SYSTEMD_UNIT": "nexus-svc-web.service", "MESSAGE": [104, 255]}
     hosts: Any = [fake_remote("w1", json.dumps(fields))]
