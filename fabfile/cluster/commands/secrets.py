@@ -176,8 +176,8 @@ def _read_passphrase(file: str, twice: bool = False) -> str:
             raise InputError([f"--passphrase-file {quote_value(file)}: {reason}"], hint or _PASSPHRASE_HELP) from None
         passphrase = lines[0] if lines else ""
     elif sys.stdin.isatty():
-        passphrase = getpass.getpass("Passphrase: ")
-        if twice and passphrase != getpass.getpass("Repeat to confirm: "):
+        passphrase = _prompt("Passphrase: ")
+        if twice and passphrase != _prompt("Repeat to confirm: "):
             raise RefusedError(Refusal.INPUT_MISMATCH, "the passphrases do not match; nothing was changed")
     else:
         raise RefusedError(
@@ -261,8 +261,8 @@ def _read_secret_value(name: str, file: str) -> str:
                 return decode_secret(_read_limited(source))
         if not sys.stdin.isatty():
             return decode_secret(_read_limited(sys.stdin.buffer))
-        value_entered = getpass.getpass(f"{name}: ")
-        if value_entered != getpass.getpass("Repeat to confirm: "):
+        value_entered = _prompt(f"{name}: ")
+        if value_entered != _prompt("Repeat to confirm: "):
             raise RefusedError(Refusal.INPUT_MISMATCH, "the values do not match; nothing was changed")
         return decode_secret(value_entered.encode())
     except OSError as error:
@@ -270,6 +270,14 @@ def _read_secret_value(name: str, file: str) -> str:
         raise InputError([f"{place}: {reason}"], hint) from None
     except ValueError as error:
         raise InputError([f"{place}: {error}"], "pass the value on stdin, or with --file FILE") from None
+
+
+def _prompt(label: str) -> str:
+    """Read a line from the terminal without echo. Ctrl-D cancels, like Ctrl-C."""
+    try:
+        return getpass.getpass(label)
+    except EOFError:
+        raise KeyboardInterrupt from None
 
 
 def _read_limited(source: BinaryIO) -> bytes:

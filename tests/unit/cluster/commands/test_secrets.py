@@ -7,6 +7,7 @@ import json
 import sys
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -58,6 +59,12 @@ def run_command(project: Path, capsys: pytest.CaptureFixture[str]) -> RunLines:
 def set_stdin(monkeypatch: pytest.MonkeyPatch) -> Callable[[bytes], None]:
     """Return a function that replaces stdin with the given bytes."""
     return lambda data: monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(data)))
+
+
+def test_ctrl_d_at_the_prompt_cancels(run_command: RunLines, project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
+    monkeypatch.setattr("getpass.getpass", Mock(side_effect=EOFError))
+    assert run_command("secrets.set", "DB")[0] == 130
 
 
 def test_secret_is_set_listed_and_unset(run_command: RunLines, project: Path, set_stdin: Callable[[bytes], None]) -> None:
