@@ -63,6 +63,7 @@ class HostHealth:
         agent_errors: The status text of each agent that cannot read from or write to Consul, by unit name.
         faults: The drill faults that are active on the host.
         firewalls: Other firewalls that filter packets on the host.
+        key_hint: What to do about the host's SSH key, if that is why it is unreachable.
     """
 
     host: Host
@@ -75,6 +76,7 @@ class HostHealth:
     agent_errors: Mapping[str, str] = field(default_factory=dict)
     faults: tuple[LeftoverFault, ...] = ()
     firewalls: tuple[UnmanagedFirewall, ...] = ()
+    key_hint: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from nexus_agents.protocol.keys import BACKUP_HEALTH_INPUTS, BACKUP_POLICIES, CA
 from nexus_agents.protocol.routes import Route, RouteTable
 
 from ..artifacts.model import parse_version
-from ..common.errors import HostError, InputError, parsing_host_data
+from ..common.errors import HostError, HostKeyError, InputError, parsing_host_data
 from ..console.names import NameScope
 from ..consul_client.acl_drift import detect_acl_drift
 from ..consul_client.api import Consul, parse_member_liveness, query_first_server
@@ -53,7 +53,7 @@ def fetch_cluster_health(fleet: Fleet) -> ClusterHealth:
     return cluster_health_from_facts(fleet, *fleet.probe())
 
 
-def cluster_health_from_facts(fleet: Fleet, facts: Mapping[str, Facts], errors: Iterable[HostError]) -> ClusterHealth:
+def cluster_health_from_facts(fleet: Fleet, facts: Mapping[str, Facts], errors: Sequence[HostError]) -> ClusterHealth:
     """Query Consul and combine its status with the results of a probe that has just run."""
     servers = fleet.select(h for h in fleet.cluster.hosts_with_role("manager") if h.name in facts)
     status = fetch_consul_status(servers)
@@ -61,7 +61,9 @@ def cluster_health_from_facts(fleet: Fleet, facts: Mapping[str, Facts], errors: 
         lines = detect_acl_drift(servers, fleet.cluster, Vault(fleet.cluster.state).load()) or ()
         # Surplus policies and tokens do not make the cluster unhealthy. The next deploy removes them.
         status = replace(status, acl_drift=tuple(line for line in lines if not line.startswith("-")))
-    return evaluate_health(fleet.cluster, facts, {error.host: error.reason for error in errors}, status)
+    health = evaluate_health(fleet.cluster, facts, {error.host: error.reason for error in errors}, status)
+    hints = {error.host: error.hint for error in errors if isinstance(error, HostKeyError)}
+    return replace(health, hosts=tuple(replace(h, key_hint=hints.get(h.host.name, "")) for h in health.hosts))
 
 
 def fetch_consul_status(servers: Iterable[Remote]) -> ConsulStatus:

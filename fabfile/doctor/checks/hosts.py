@@ -34,7 +34,8 @@ _MAX_LISTED = 3  # items per finding
 
 
 def _check_any_reachable(diagnostics: Diagnostics) -> Iterator[Issue]:
-    if not diagnostics.facts and len(diagnostics.health.hosts) > 1:
+    hosts = diagnostics.health.hosts
+    if not diagnostics.facts and len(hosts) > 1 and not any(h.key_hint for h in hosts):  # a host that offers a key is up
         yield Issue()
 
 

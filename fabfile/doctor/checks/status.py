@@ -37,7 +37,8 @@ def find_unreachable_hosts(diagnostics: Diagnostics) -> Iterator[tuple[ProblemSp
         if not host.reachable:
             reason = host.error.splitlines()[0] if host.error else "no response"
             membership = f"; Consul reports it as {host.consul}" if host.consul in ("failed", "alive") else ""
-            yield ProblemKind.HOST_UNREACHABLE.value, Issue((host.host.name,), {"what": reason + membership})
+            issue = Issue((host.host.name,), {"what": reason + membership}, hint=host.key_hint)
+            yield ProblemKind.HOST_UNREACHABLE.value, issue
 
 
 def find_status_issues(diagnostics: Diagnostics) -> Iterator[tuple[ProblemSpec, Issue]]:

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from fabfile.common.errors import HostKeyError
 from fabfile.config.model.cluster import Cluster, Host
 from fabfile.consul_client.unknown_credentials import CredentialKind, UnknownCredential
 from fabfile.doctor.diagnose import ALL_CHECKS, diagnose
@@ -20,9 +21,11 @@ from fabfile.health.jobs import JobHealth
 from fabfile.health.model import ConsulStatus
 from fabfile.health.network import NetworkHealth, TableConfirmation
 from fabfile.health.problems import Problem, ProblemKind, Severity
+from fabfile.health.queries import cluster_health_from_facts
 from fabfile.health.services import HeldVolume, InstanceHealth, ServiceHealth, ServicesHealth
 from fabfile.monitoring.model import Notification
 from fabfile.network.links import Link, LinkState
+from fabfile.ssh.fleet import Fleet
 from nexus_agents.protocol.jobs import JobResult, PastRun
 from nexus_agents.protocol.keys import BACKUP_POLICIES, drill_record_key
 from nexus_agents.protocol.network import AddressLedger, NetworkTable, TableVersion
@@ -572,6 +575,13 @@ def test_dead_host_is_reported_once() -> None:
     consul = status(members={h.name: h.name != "w2" for h in CLUSTER.hosts})
     [finding] = diagnose(make_diagnostics(consul=consul, facts={"w2": None}, errors={"w2": "timed out"})).problems
     assert finding.line == "w2: timed out; Consul reports it as failed"
+
+
+def test_unpinned_hosts_get_the_trust_hint_and_are_not_reported_as_down() -> None:
+    errors = [HostKeyError(h.name, "the SSH key is unknown", f"inv trust --hosts {h.name}") for h in CLUSTER.hosts]
+    health = cluster_health_from_facts(Fleet(CLUSTER), {}, errors)
+    diagnostics = replace(make_diagnostics(facts={h.name: None for h in CLUSTER.hosts}), health=health)
+    assert [finding.fix_steps[0] for finding in diagnose(diagnostics).problems] == [error.hint for error in errors]
 
 
 def test_running_deploy_is_not_reported_as_drift_or_interrupted() -> None:
