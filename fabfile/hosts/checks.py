@@ -210,7 +210,7 @@ def describe_removal(removal: Removal, entry: tuple[int, str], tokens: Collectio
     yield "valid", CERTIFICATE_NOTE
     line, text = entry
     yield removal.cluster.source.name, f"line {line} is deleted: {' '.join(text.split())}"
-    yield "deploy", "of all other hosts follows, and applies the current hosts.yml and services.yml"
+    yield "deploy", "of all other hosts follows; it does not apply services.yml"
     if removal.dead:
         yield "machine", f"keeps its disk: {secret_rotation_hint(removal.host)}"
     else:
@@ -354,7 +354,7 @@ def describe_replacement(
     yield "valid", CERTIFICATE_NOTE
     changes = ", ".join(f"{key}: {old} becomes {new}" for key, (old, new) in edits.items())
     yield cluster.source.name, f"line {line}: {changes}" if changes else "is unchanged"
-    yield "deploy", "of all hosts follows, and applies the current hosts.yml and services.yml"
+    yield "deploy", "of all hosts follows; it does not apply services.yml"
 
 
 def remaining_hosts(cluster: Cluster, facts: Mapping[str, Facts], selected: Collection[Host]) -> tuple[Host, ...]:
