@@ -31,7 +31,14 @@ from .. import drain as hosts_drain
 from ..drain import evacuate, require_host
 from ..maintenance.model import HostBaseline, PackageStatus, deferred_units, describe_deferred
 from ..maintenance.reboot import PowerOn, reboot_drained_host
-from ..maintenance.rolling import RollingOperation, RollingPlan, plan_rolling, rolling_notes, run_rolling
+from ..maintenance.rolling import (
+    RollingOperation,
+    RollingPlan,
+    plan_rolling,
+    refuse_pinned_services,
+    rolling_notes,
+    run_rolling,
+)
 from ..maintenance.update import find_package_updates, update_drained_host
 
 _NAME_HELP = "the host's name in hosts.yml"
@@ -237,6 +244,8 @@ def _confirm_and_run(
     yes: bool,
 ) -> None:
     """Confirm the plan of the command `host.VERB`, and run `work` on each drained host."""
+    if not allow_downtime:
+        refuse_pinned_services(plan)
     for line in rolling_notes(fleet, plan):
         print_message(line)
     suffix = ", one at a time" if len(plan.order) > 1 else ""

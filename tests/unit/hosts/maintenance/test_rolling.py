@@ -17,6 +17,7 @@ from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster, Host
 from fabfile.consul_client.quorum import Quorum
 from fabfile.facts.diagnostics import HostDiagnostics
+from fabfile.health.capacity import Workload
 from fabfile.health.maintenance import DrainedHost, RemainingService
 from fabfile.health.model import ClusterHealth, ConsulStatus, HostHealth
 from fabfile.health.services import ServiceHealth, ServicesHealth
@@ -24,6 +25,8 @@ from fabfile.hosts.commands import maintenance
 from fabfile.hosts.maintenance import reboot, rolling, update
 from fabfile.hosts.maintenance.model import HostBaseline, PackageStatus, PackageUpdate, RollingState, parse_rolling_state
 from nexus_agents.protocol.hosts import DrainPurpose
+from nexus_agents.protocol.spec import Replicas, VolumeMount
+from tests.support.messages import make_spec
 
 HOSTS = """cluster: c
 hosts:
@@ -55,6 +58,7 @@ class FakeCluster:
     def __init__(self) -> None:
         self.boots, self.drained, self.completed = dict.fromkeys(ALL, 0), dict[str, DrainPurpose](), list[str]()
         self.saved_state, self.fail_at, self.stuck = b"", ("", ""), tuple[RemainingService, ...]()
+        self.workload = Workload()
         self.locked = list[list[str]]()
         self.services, self.awaited = tuple[ServiceHealth, ...](), set[str]()
         self.disconnects, self.blocker = list[bool](), ""
@@ -70,7 +74,13 @@ class FakeCluster:
         drained = tuple(DrainedHost(name, acknowledged=True, purpose=purpose) for name, purpose in self.drained.items())
         return ClusterHealth(
             self.cluster,
-            ConsulStatus("m1", "m1", services_health=ServicesHealth(services=self.services, primary="m2", drained=drained)),
+            ConsulStatus(
+                "m1",
+                "m1",
+                services_health=ServicesHealth(
+                    services=self.services, primary="m2", drained=drained, workload=self.workload
+                ),
+            ),
             tuple(hosts),
         )
 
@@ -286,6 +296,19 @@ def test_host_that_cannot_be_drained_is_not_rebooted(fake_cluster: FakeCluster, 
     assert run_reboot("w1", allow_downtime=True) == 1
     assert "hint: inv host.drain w1 --allow-downtime, which temporarily stops" in capsys.readouterr().err
     assert fake_cluster.drained == {"w1": DrainPurpose.MANUAL}, "a manual drain must stay, even if the operation is older"
+
+
+def test_volume_refuses_before_any_host_is_drained(fake_cluster: FakeCluster, capsys: pytest.CaptureFixture[str]) -> None:
+    """A job's run ends, and with `replicas: all` each worker has its own data, so neither is refused."""
+    volumes = (VolumeMount(source="data", target="/data"),)
+    cache, job = make_spec("cache", volumes=volumes, replicas=Replicas(all=True)), make_spec("job", volumes=volumes)
+    fake_cluster.workload = Workload(
+        assignments={"w1": {"cache": cache, "job": job.for_run("1")}, "w2": {"db": make_spec("db", volumes=volumes)}}
+    )
+    assert run_reboot() == 1
+    assert (fake_cluster.completed, fake_cluster.saved_state) == ([], b"")
+    assert "error: w2 cannot be drained: db has a volume there\n" in capsys.readouterr().err
+    assert run_reboot(allow_downtime=True) == 0
 
 
 def test_lock_is_taken_only_on_reachable_managers(fake_cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
