@@ -130,6 +130,8 @@ def cluster_warnings(plan: ClusterPlan) -> Iterator[str]:
     """Yield the warnings about demoted managers, ignored settings and the hosts' other firewalls."""
     if plan.cluster.trusted_proxies and any(b.version < CURRENT_CADDY for b in plan.binaries.get("caddy", {}).values()):
         yield "trusted_proxies is ignored, because it needs Caddy 2.11.2 or later: inv upgrade caddy 2.11.2"
+    if plan.cluster.admin_from and (names := [name for name, fact in plan.facts.items() if fact.ufw]):
+        yield f"admin_from is ignored on {', '.join(names)}, where ufw manages the firewall: restrict SSH with ufw"
     yield from demotion_warnings(plan.cluster, plan.facts)
     changing = [name for name, host_plan in plan.host_plans.items() if not host_plan.is_empty]
     yield from firewalls.firewall_warnings(plan.facts, changing, [h.name for h in plan.selected if h.firewall_coexist])

@@ -310,3 +310,11 @@ def test_old_caddy_warns_that_trusted_proxies_is_ignored(site: Site, version: st
     cluster = replace(plan.cluster, trusted_proxies=("192.0.2.0/24",))
     plan = replace(plan, cluster=cluster, binaries={"caddy": {"amd64": artifact("caddy", version)}})
     assert sum("trusted_proxies" in warning for warning in cluster_warnings(plan)) == warnings
+
+
+@pytest.mark.parametrize("ufw", [True, False])
+def test_host_with_ufw_warns_that_admin_from_is_ignored(site: Site, ufw: bool) -> None:
+    plan = site.plan("m1")
+    cluster = replace(plan.cluster, admin_from=("192.0.2.0/24",))
+    plan = replace(plan, cluster=cluster, facts={"m1": replace(plan.facts["m1"], ufw=ufw)})
+    assert any("admin_from is ignored on m1" in warning for warning in cluster_warnings(plan)) == ufw
