@@ -30,7 +30,7 @@ from .model import NO_VERSION, STATE_FILE, ClusterState, has_same_keys, majority
 
 _WRITE_ATTEMPTS = 8
 _SLOW_MANAGER_TIMEOUT = 1.0  # seconds that a write waits for the other managers once a majority has answered
-_MAJORITY_HINT = "inv status; if managers are lost for good, see docs/runbook/index.md"
+_MAJORITY_HINT = "inv status; if managers are permanently lost, see docs/runbook/cluster-state.md"
 
 
 class _NoCopiesError(Exception):
@@ -133,7 +133,7 @@ def _describe_shortage(available: Collection[str], managers: Collection[str]) ->
 
 def _require_majority(available: Collection[str], managers: Collection[str], errors: Collection[HostError]) -> None:
     if shortage := _describe_shortage(available, managers):
-        causes = "".join(f"\n{error.host}: {error.first_line}" for error in errors)
+        causes = "".join(f"\n{error.first_line}" for error in errors)
         hint = _MAJORITY_HINT if errors else "your hosts.yml may be outdated; otherwise: inv status"
         message = f"the cluster's state needs a majority of the managers, but {shortage}{causes}"
         raise RefusedError(Refusal.STATE_WITHOUT_MAJORITY, message, hint)

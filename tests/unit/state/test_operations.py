@@ -12,6 +12,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from fabfile.apps import operations as apps
+from fabfile.common.errors import RefusedError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.application import ApplicationState
 from fabfile.config.model.cluster import Cluster
@@ -100,6 +101,8 @@ def test_minority_allows_a_repair_but_no_change(site: Site, ann: Cluster) -> Non
     with refused(Refusal.STATE_WITHOUT_MAJORITY, naming="m3"):
         store(ann, "A")
     with refused(Refusal.STATE_WITHOUT_MAJORITY):
+        require_current_state(ann)
+    with pytest.raises(RefusedError, match=r"\nm3: (?!m3)"):
         require_current_state(ann)
     site.down = set(MANAGERS)
     with refused(Refusal.STATE_WITHOUT_MAJORITY):
