@@ -366,7 +366,7 @@ def describe_restore_changes(current: Snapshot, old: Snapshot) -> list[tuple[str
         for action, names in (
             ("restore", after.keys() - before.keys()),
             ("remove", before.keys() - after.keys()),
-            ("revert", {n for n in after.keys() & before.keys() if after[n].revision != before[n].revision}),
+            ("revert", {n for n in after.keys() & before.keys() if after[n] != before[n]}),
         )
         if names
     ]

@@ -18,6 +18,7 @@ from fabfile.consul_client.snapshot_format import (
 )
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import to_data
+from nexus_agents.protocol.spec import Replicas
 from tests.support.messages import make_spec
 
 
@@ -131,6 +132,13 @@ def test_restore_changes_list_services_and_user_keys() -> None:
         ("revert", "1 of your own keys: a"),
     ]
     assert describe_restore_changes(current, current) == []
+
+
+def test_restore_changes_list_a_service_whose_replicas_change() -> None:
+    """Scaling does not change the revision."""
+    documents = ({"services": {"web": to_data(make_spec("web", replicas=Replicas(min=n, max=n)))}} for n in (3, 0))
+    current, old = (snapshot(9, key(keys.DESIRED_SERVICES, json.dumps(document).encode())) for document in documents)
+    assert describe_restore_changes(current, old) == [("revert", "service web")]
 
 
 def test_invalid_report_time_cannot_block_a_restore() -> None:
