@@ -227,7 +227,7 @@ users() {
     pid == 1 { seen[$4 " " $5] = 1 }
     !(($4 " " $5) in seen) && !printed[pid]++ { print pid }' | head -n 20 |
     while read -r pid; do
-      printf 'process %s %s\n' "$pid" "$(cat "$root/proc/$pid/comm" 2>/dev/null || echo gone)"
+      printf 'process %s %s\n' "$pid" "$(cat "$root/proc/$pid/comm" 2>/dev/null || echo an exiting process)"
     done
 }
 
