@@ -315,7 +315,7 @@ class ProblemKind(Enum):
         "no other firewall filters incoming traffic",
         Severity.RISK,
         "{firewalls} blocks incoming traffic by default; inv verify tests whether the cluster is affected",
-        "set firewall_coexist: true in hosts.yml, then run inv deploy",
+        "inv verify\ndocs/guides/firewall.md",
     )
     OTHER = ProblemSpec(
         "status",

@@ -660,3 +660,9 @@ def test_abandoned_notification_is_reported_until_next_delivery() -> None:
         findings_by_check(make_diagnostics(notifications=(old, replace(UNSENT, sent={"slack": "m1"}, pending_channels=()))))
         == {}
     )
+
+
+def test_firewalld_is_not_answered_with_a_setting_that_deploy_refuses() -> None:
+    facts = replace(FACTS, unmanaged_firewalls=(UnmanagedFirewall("firewalld", True),))
+    [finding] = diagnose(make_diagnostics(facts={"w1": facts})).findings
+    assert "firewall_coexist" not in " ".join(finding.fix_steps)
