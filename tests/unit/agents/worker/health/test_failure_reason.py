@@ -28,7 +28,7 @@ def exit_entry(code: str, status: str) -> dict[str, Any]:
 
 
 PORT_IN_USE_LOG = [
-    log_entry("Started Service web, kept by Nexus Ops.", "systemd"),
+    log_entry("Started Service web, managed by Nexus Ops.", "systemd"),
     log_entry("Traceback (most recent call last):"),
     log_entry("OSError: [Errno 98] Address already in use"),
     exit_entry("exited", "1/FAILURE"),
@@ -68,7 +68,7 @@ def test_reason_is_last_log_line_and_exit_status(entries: list[dict[str, Any]], 
 
 
 def test_running_process_is_explained_by_log_since_last_start() -> None:
-    restarted = [*PORT_IN_USE_LOG, log_entry("Started Service web, kept by Nexus Ops.", "systemd")]
+    restarted = [*PORT_IN_USE_LOG, log_entry("Started Service web, managed by Nexus Ops.", "systemd")]
     assert explain(restarted, running=True) == Reason()
     assert explain([*restarted, log_entry("listening on 127.0.0.1")], running=True) == Reason("listening on 127.0.0.1")
     assert explain(restarted).exited

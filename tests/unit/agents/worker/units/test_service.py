@@ -268,7 +268,7 @@ def test_values_cannot_inject_unit_settings(
     plain = spec(name="web", command=("/bin/run",), user=user and "app", port=81 if low else 8080)
     text = render_unit(spec(name=name, command=command, env=env, user=user, port=port))
     assert [s[:2] for s in settings(text)] == [s[:2] for s in settings(render_unit(plain))]
-    assert values(text, "Description") == [f"Service {name}, kept by Nexus Ops"]
+    assert values(text, "Description") == [f"Service {name}, managed by Nexus Ops"]
     assert values(text, "SyslogIdentifier") == [name]
     assert values(text, "EnvironmentFile") == [env_path(name)] == [f"/run/nexus-worker/{name}.env"]
     assert values(text, "User") == [user or service_user(name)]
@@ -360,7 +360,7 @@ def test_commands_and_containers_are_hardened() -> None:
 def test_unit_always_restarts_and_is_not_enabled_at_boot(fields: dict[str, Any]) -> None:
     text = render_unit(spec(**fields))
     assert values(text, "Restart") == ["always"]
-    assert values(text, "RestartSec") == ["200ms"]
+    assert values(text, "RestartSec") == ["100ms"]
     assert ("Unit", "StartLimitIntervalSec", "0") in settings(text)
     assert "[Install]" not in text
 
