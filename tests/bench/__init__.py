@@ -3,9 +3,9 @@
 They run on the lab through the `bench.*` commands in tests/commands/bench.py; pytest does not collect them. Their unit tests
 are in tests/unit/bench.
 
-deploy, scale                               benchmarks of deploy speed
+backup, deploy                              one benchmark each
 balancer/, change/, clouds/, failover/,
 network/                                    one benchmark each; start reading at `benchmark.py`
 harness/                                    measurement, statistics, reports, and the tools under comparison
-lab/                                        control of the lab's hosts, and simulated fleets
+lab/                                        control of the lab's hosts
 """

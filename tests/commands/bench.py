@@ -16,9 +16,7 @@ from fabfile.lab.requirements import require_linux
 
 _ALTERNATIVE = "read the results in docs/benchmarks.md"
 _HELP = {
-    "runs": "number of runs per tool or fault (default: 5; scale, balancer: 3)",
-    "counts": "comma-separated fleet sizes (default: 1,10,100,1000)",
-    "delays": "comma-separated round-trip times in ms (default: 0,20,100)",
+    "runs": "number of runs per tool or fault (default: 5; balancer: 3)",
     "only": "comma-separated names of the faults to inject (default: all)",
     "leader": "also inject the primary's faults while its host is the Raft leader",
     "report": "file to write the results to (default: benchmarks/results.md)",
@@ -39,26 +37,6 @@ def deploy(
     confirm(f"Repeatedly wipe {', '.join(t.name for t in targets)} of cluster {cluster.name}?", yes)
     version, parts = bench_deploy.measure(cluster, _validate_runs(runs), print_message)
     _publish({"bench.deploy": [bench_deploy.NOTES], f"bench.deploy, Consul {version}": parts}, report)
-
-
-@command(help=_HELP)
-def scale(
-    c: Context,
-    counts: str = "1,10,100,1000",
-    delays: str = "0,20,100",
-    runs: int = 3,
-    report: str = "",
-    yes: bool = False,
-    debug: bool = False,
-) -> None:
-    """Compare no-op runs on 1 to 1,000 endpoints with pyinfra. Wipes the lab's spare node."""
-    from tests.bench import scale as bench_scale
-    from tests.bench.lab.endpoints import parse_counts, parse_delays
-
-    require_linux(_ALTERNATIVE)
-    sizes, round_trips = parse_counts(counts), parse_delays(delays)
-    confirm("Wipe the lab's spare node (127.0.7.7)?", yes)
-    _publish({"bench.scale": bench_scale.measure(sizes, round_trips, _validate_runs(runs), print_message)}, report)
 
 
 @command(help=_HELP)

@@ -146,7 +146,7 @@ def test_python_files_in_the_current_directory_are_not_imported(environment: Pat
 
 @pytest.mark.slow
 def test_developer_commands_are_not_installed(environment: Path, tmp_path: Path) -> None:
-    for args in (["test"], ["docs"], ["bench.scale", "--yes"]):
+    for args in (["test"], ["docs"], ["bench.deploy", "--yes"]):
         result = nexus(environment, tmp_path, *args)
         assert result.returncode == 1
         assert "unknown command" in result.stderr, result.stderr

@@ -257,7 +257,6 @@ _DEVELOPMENT = (
     Entry("bench.backup", "Measure backups, and the recovery of a lost database", ["--runs 1"]),
     Entry("bench.clouds", "Measure stability and failover across three clouds", ["--minutes 5"]),
     Entry("bench.network", "Measure the mesh and starting many services", ["--runs 2"]),
-    Entry("bench.scale", "Measure no-op runs on many endpoints", ["--counts 10,100 --delays 20"]),
 )
 
 CHAOS_TOPIC = Topic("chaos", "Failure drills", _CHAOS)

@@ -2,33 +2,20 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
-import socket
-import subprocess
-import sys
-import threading
-import time
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 import yaml
 
-from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.inventory import parser
 from fabfile.config.model.cluster import BinarySource, Cluster, Host, SshDefaults
-from fabfile.config.model.network import host_capacity
-from fabfile.facts.addresses import resolve_addresses
-from fabfile.facts.paths import CONSUL_CONFIG_FILE, IDENTITY_FILE
-from fabfile.network.checks import check_range_unused
-from tests.bench import scale
+from fabfile.facts.paths import CONSUL_CONFIG_FILE
 from tests.bench.harness import report, stats, targets, tools
 from tests.bench.harness.end_state import source_name, with_own_addresses
 from tests.bench.harness.stats import Sample
-from tests.bench.lab import endpoints, forwarder, ssh_server
-from tests.support.local_servers import free_ports
 from tests.support.refusals import refused
 from tests.support.samples import cluster as samples_cluster
 
@@ -166,138 +153,6 @@ def test_non_loopback_host_is_refused(address: str) -> None:
 def test_loopback_hosts_are_targets() -> None:
     (host,) = targets.lab_targets(cluster("127.0.7.1"), Path("/files"))
     assert (host.port, host.files, host.sudo) == (22, Path("/files/h"), False)
-
-
-def test_counts_and_delays_are_sorted_deduplicated_and_validated() -> None:
-    assert endpoints.parse_counts("100, 1,1000,1") == (1, 100, 1000)
-    assert endpoints.parse_delays("20,0,100,20") == (0, 20, 100)
-    with pytest.raises(InputError, match="'x'") as caught:
-        endpoints.parse_counts("x,0,1001")
-    assert len(str(caught.value).splitlines()) == 3
-    with pytest.raises(InputError, match="from 0 to 1000"):
-        endpoints.parse_delays("-1")
-
-
-def test_scale_inventory_is_valid(tmp_path: Path) -> None:
-    text = endpoints.inventory(1000, tmp_path / "key", tmp_path / "known_hosts")
-    parsed, warnings = parser.parse_inventory(text, tmp_path / "hosts.yml", state_root=tmp_path, home=tmp_path)
-    assert (len(parsed.hosts), len(parsed.hosts_with_role("manager")), warnings) == (1000, 1, ())
-    assert len({h.ssh for h in parsed.hosts}) == 1000
-    assert all(targets.is_loopback(h.ssh) for h in parsed.hosts)
-    assert host_capacity(parsed.network) >= forwarder.MAX_ADDRESSES
-    node = {"e1": samples_cluster.bare_facts(addresses=(("eth0", "198.18.7.17"),))}
-    check_range_unused(parsed, node, resolve_addresses(parsed, node, {}))
-    assert "e2" not in yaml.safe_load(endpoints.inventory(1, tmp_path, tmp_path))["hosts"]
-
-
-def test_known_hosts_pins_the_key_of_the_server_behind_each_endpoint() -> None:
-    """The first endpoint leads to the node, and all others to the lightweight SSH server."""
-    lines = endpoints.known_hosts(3, "127.0.7.7", "ssh-ed25519 AAAA root@spare", "ssh-ed25519 LLLL").splitlines()
-    assert lines == [
-        "127.0.7.7 ssh-ed25519 AAAA",
-        "[127.0.8.1]:2222 ssh-ed25519 AAAA",
-        "[127.0.8.2]:2222 ssh-ed25519 LLLL",
-        "[127.0.8.3]:2222 ssh-ed25519 LLLL",
-    ]
-
-
-def test_scale_goals_name_size_and_delay() -> None:
-    """100 endpoints have goals for speed and memory, and 1,000 have one for CPU time."""
-    samples = {"Nexus Ops": [sample(2)], "pyinfra": [sample(23)]}
-    lines = scale.goals({(10, 0): samples, (100, 20): samples, (1000, 0): {**samples, "Nexus Ops": [sample(22)]}})
-    assert lines.splitlines() == [
-        "- MISSED: 100 endpoints, 20 ms, times faster than pyinfra (at least 12): 11.5",
-        "- met: 100 endpoints, 20 ms, Nexus Ops memory in MB (at most 200): 50.0",
-        "- MISSED: 1000 endpoints, 0 ms, Nexus Ops CPU in s (at most 10): 11.0",
-    ]
-
-
-class FakeNode:
-    """A node that records the commands that it runs."""
-
-    def __init__(self) -> None:
-        self.commands: list[str] = []
-        self.time, self.broken = 0.0, False
-
-    async def run(self, command: str, stdin: bytes) -> tuple[int, bytes, bytes]:
-        self.commands.append(command)
-        await asyncio.sleep(0)
-        if self.broken:
-            raise OSError("gone")
-        return 0, b"%d" % len(self.commands), stdin
-
-
-def test_result_cache_runs_identical_commands_once() -> None:
-    """Concurrent callers share one run. A different stdin or an expired entry causes another."""
-
-    async def run() -> None:
-        node = FakeNode()
-        cache = ssh_server.ResultCache(node.run, lambda: node.time)
-        assert await asyncio.gather(*(cache.get("a", b"") for _ in range(50))) == [(0, b"1", b"")] * 50
-        assert await cache.get("a", b"x") == (0, b"2", b"x")
-        node.time = ssh_server.CACHE_TTL + 1
-        assert await cache.get("a", b"") == (0, b"3", b"")
-        assert node.commands == ["a", "a", "a"]
-
-    asyncio.run(run())
-
-
-def test_result_cache_does_not_cache_errors() -> None:
-
-    async def run() -> None:
-        node = FakeNode()
-        cache = ssh_server.ResultCache(node.run, lambda: 0.0)
-        node.broken = True
-        with pytest.raises(OSError, match="gone"):
-            await cache.get("a", b"")
-        node.broken = False
-        assert await cache.get("a", b"") == (0, b"2", b"")
-
-    asyncio.run(run())
-
-
-def test_identity_file_is_rewritten_as_a_worker() -> None:
-    """Its length must not change, because it is inside a tar stream."""
-    identity = next(file for file in samples_cluster.desired_manifest("m1").files if file.path == IDENTITY_FILE).content
-    assert identity is not None
-    assert json.loads(identity)["roles"] == ["manager"]
-    rewritten = ssh_server.as_worker(identity)
-    assert (json.loads(rewritten)["roles"], len(rewritten)) == (["worker"], len(identity))
-
-
-@pytest.mark.linux
-@pytest.mark.skipif(sys.platform != "linux", reason="other systems have only one loopback address")
-def test_forwarder_routes_by_address_and_adds_latency(tmp_path: Path) -> None:
-    """The first address leads to the node, and the second to the lightweight SSH server."""
-
-    def echo(listener: socket.socket, prefix: bytes) -> None:
-        connection, _ = listener.accept()
-        with connection:
-            while data := connection.recv(100):
-                connection.sendall(prefix + data)
-
-    with socket.create_server(("127.0.0.1", 0)) as node, socket.create_server(("127.0.0.1", 0)) as light:
-        for listener, prefix in ((node, b"node "), (light, b"light ")):
-            threading.Thread(target=echo, args=(listener, prefix), daemon=True).start()
-        ports = [str(listener.getsockname()[1]) for listener in (node, light)]
-        port = str(free_ports(1)[0])
-        argv = [sys.executable, forwarder.__file__, port, "2", "200", "127.0.0.1", ports[0], "127.0.0.1", ports[1]]
-        with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
-            assert process.stdin is not None
-            assert process.stdout is not None
-            assert process.stdout.readline() == b"ready\n"
-            for number, prefix in ((1, b"node "), (2, b"light ")):
-                start = time.monotonic()
-                with socket.create_connection((forwarder.address(number), int(port)), 60) as client:
-                    client.sendall(b"1")
-                    assert client.recv(100) == prefix + b"1"
-                    assert time.monotonic() - start >= 0.4  # one round trip for the handshake, and one for the reply
-                    start = time.monotonic()
-                    client.sendall(b"2")
-                    assert client.recv(100) == prefix + b"2"
-                    assert time.monotonic() - start >= 0.2
-            process.stdin.close()
-            assert process.wait(60) == 0
 
 
 PYINFRA = "Operation Hosts Success Error No Change\n  Grand total   16      {0}       {1}       2   \n"
