@@ -39,6 +39,20 @@ def test_missing_paths_are_detected() -> None:
     assert missing_paths(text) == ["fabfile/gone/", "tests/gone.py", "ssh/gone.py"]
 
 
+def missing_tests(text: str) -> list[str]:
+    """Return the references of the form `tests/PATH.py::NAME` whose file does not define that test."""
+    cited = re.findall(r"`(tests/[\w/]+\.py)::(\w+)`", text)
+    return [f"{path}::{name}" for path, name in cited if f"\ndef {name}(" not in (RESOURCES_DIR / path).read_text()]
+
+
+def test_every_requirement_names_a_test_that_exists() -> None:
+    text = (DOCS_DIR / "development/requirements.md").read_text()
+    evidence = {row.split(" | ")[-1] for row in text.splitlines() if row.startswith("| ")} - {"Test |"}
+    assert [cell for cell in evidence if not cell.startswith(("`tests/", "Cannot be run: "))] == []
+    assert missing_tests(text) == []
+    assert missing_tests("`tests/unit/docs/test_links.py::test_gone`")
+
+
 def resolves(link: str, source: Path) -> bool:
     """Return whether the file and the anchor of a relative link in `source` exist."""
     path, _, anchor = unquote(link).partition("#")
