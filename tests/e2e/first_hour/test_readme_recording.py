@@ -1,9 +1,8 @@
-"""The README's example on new hosts: init, deploy and a host failure. With NEXUS_DRAWINGS set, this records demo.svg."""
+"""Run the README's commands on new hosts. With NEXUS_DRAWINGS set, this records demo.svg."""
 
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -11,7 +10,7 @@ import pytest
 from rich.text import Text
 
 from fabfile.chaos.runner.load import LoadTarget, fetch, make_tls_context
-from tests.e2e.support.lab import Lab, eventually
+from tests.e2e.support.lab import Lab
 from tests.e2e.support.new_user import BALANCER_ADDRESS, DOMAIN, NewUser, new_user
 from tests.support.terminal_recording import excerpt, render_svg, run_in_terminal
 
@@ -30,13 +29,6 @@ def user(fresh_lab: Lab, tmp_path: Path) -> Iterator[NewUser]:
         yield created
 
 
-def site_is_served() -> bool:
-    try:
-        return b"Hello" in fetch(SITE, make_tls_context(SITE))[1]
-    except OSError:  # the load balancer has no certificate for the domain yet
-        return False
-
-
 def record(user: NewUser, command: str, start: str = "", end: str = "") -> list[Text]:
     """Run a command. Return its output from the first line that matches `start` to the last one that matches `end`."""
     code, screen = run_in_terminal(command.split(), user.env, user.directory, timeout=400, confirm=True)
@@ -45,22 +37,21 @@ def record(user: NewUser, command: str, start: str = "", end: str = "") -> list[
     return excerpt(command, screen.replace(f"{user.directory}/", "").replace(f"{user.home}/", "~/"), start, end)
 
 
-def test_init_deploy_and_host_failure_in_a_terminal(user: NewUser) -> None:
+def test_init_deploy_growth_and_drill_in_a_terminal(user: NewUser) -> None:
     init = record(
         user,
         f"nexus init root@{BALANCER_ADDRESS} root@127.0.7.2 root@127.0.7.3 --domain {DOMAIN}",
         "^host +system",
         "^Write",
     )
-    deploy = record(user, "nexus deploy", "^cluster shop")
+    deploy = record(user, "nexus deploy --hosts all", "^cluster shop")
     assert f"  web  https://{DOMAIN}/" in [line.plain for line in deploy]
     assert any("changed, verified" in line.plain for line in deploy)
-    scale = record(user, "nexus service.scale web 2 --yes", "^web: ")
-    assert "web: 2 instances" in scale[-1].plain
-    eventually(site_is_served)
-    victim = re.findall(r"(?m)^web .*(host[23])", user.run("nexus status"))[0]  # host1 is the only load balancer
-    drill = record(user, f"nexus chaos.stop-host --target {victim} --yes", "PASS", "p99")
+    grow = record(user, "nexus add-worker 127.0.7.4", "^cluster shop")
+    assert "127.0.7.4" in (user.directory / "hosts.yml").read_text()
+    assert b"Hello" in fetch(SITE, make_tls_context(SITE))[1]
+    drill = record(user, "nexus chaos.kill-service --yes", "PASS", "p99")
     assert any(" sent, 0 failed" in line.plain for line in drill)
     if directory := os.environ.get("NEXUS_DRAWINGS"):
-        lines = [*init, Text(), *deploy, Text(), *scale, Text(), *drill]
+        lines = [*init, Text(), *deploy, Text(), *grow, Text(), *drill]
         (Path(directory) / "demo.svg").write_text(render_svg(lines), encoding="utf-8")
