@@ -12,7 +12,7 @@ from ..common.errors import HostError, RefusedError
 from ..common.refusals import Refusal
 from ..config.model.cluster import Host
 
-# Increase it when existing clusters would be misread. Identity files without a number have format 0.
+# Increase it only together with a migration from the released formats. Identity files without a number have format 0.
 CLUSTER_FORMAT = 2
 _CARRY_OVER_STEPS = """carry the data over (docs/guides/carry-over.md)
 with the version that deployed the cluster:

@@ -12,10 +12,10 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 
 # Full hashes instead of tags, which can move and are not always fetched.
-RELEASE_COMMITS = {
-    "0.1.0": "01e982d3e4ae89ddd967c8f99b8ca68d50e909e8",
-    "0.2.0": "66191d78253b87c09abd1988ee72cd11e771217b",
-}
+RELEASE_COMMITS: dict[str, str] = {}
+# Development versions from before the first release, whose clusters are refused but whose backups still restore.
+BEFORE_FORMATS = "39f0c0e9d4592fdb7545cefbbc4d89481f8742c5"
+BEFORE_REPOSITORIES = "66191d78253b87c09abd1988ee72cd11e771217b"
 
 
 def git(*arguments: str) -> str:

@@ -9,9 +9,8 @@ from tests.e2e.support.backups import write_project
 from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.instances import http_get, instance
 from tests.e2e.support.lab import Lab
-from tests.support.toolkit_releases import checked_out
+from tests.support.toolkit_releases import BEFORE_FORMATS, checked_out
 
-_OLD_COMMIT = "39f0c0e9d4592fdb7545cefbbc4d89481f8742c5"
 _ROLES = {"m1": ["manager", "worker", "loadbalancer"]}
 _REPOSITORIES = "/srv/backups"
 _STORE = {
@@ -54,7 +53,7 @@ def test_older_cluster_is_refused_and_its_data_is_carried_over(baseline: Baselin
     passphrase.write_text("a long passphrase for the export\n")
     export = (str(tmp_path / "secrets.age"), "--passphrase-file", str(passphrase))
 
-    with checked_out(_OLD_COMMIT, tmp_path / "toolkit") as old:
+    with checked_out(BEFORE_FORMATS, tmp_path / "toolkit") as old:
         lab.deploy_from(old)
         lab.inv_from(old, "secrets.set", "PASSWORD", "--file", str(passphrase))
         secrets = lab.secrets()

@@ -28,7 +28,7 @@ MANAGEMENT = "management"
 TOKEN_NAMES = (*token_names(make_cluster(w2="worker loadbalancer").host("w2")), "alerts/w2", "backup/w2")
 NODE_IDS = {name: str(uuid.uuid5(uuid.NAMESPACE_URL, name)) for name in ("w1", "w2")}
 REGISTER, DEREGISTER = "/v1/catalog/register", "/v1/catalog/deregister"
-# The permissions that a worker's tokens had in release 0.2.0.
+# The permissions that a worker's tokens had before they were restricted.
 SERVICE_WRITE, NODE_WRITE = {"service_prefix": {"": {"policy": "write"}}}, {"node": {"w2": {"policy": "write"}}}
 DEAD = {"Node": "w1", "CheckID": "serfHealth", "Name": "serf", "Status": "critical", "ServiceID": "x"}
 VICTIM = {"Node": "w1", "Address": "198.19.1.1", "SkipNodeUpdate": True}

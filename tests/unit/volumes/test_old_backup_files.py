@@ -1,4 +1,4 @@
-"""Restore backup files that the code of release 0.2.0 has written."""
+"""Restore backup files that a development version has written."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support import unusual_files
 from tests.support.cli_types import RunCli
 from tests.support.hosts.script_host import tree
 from tests.support.hosts.volume_hosts import VolumeHosts, can_mount
-from tests.support.toolkit_releases import RELEASE_COMMITS, checked_out
+from tests.support.toolkit_releases import BEFORE_REPOSITORIES, checked_out
 from tests.unit.volumes import test_commands
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not can_mount(), reason="needs root and mount namespaces")]
@@ -59,7 +59,7 @@ def old(tmp_path_factory: pytest.TempPathFactory) -> Path:
     (root / "bin").mkdir()
     (root / "bin/docker").write_text('#!/bin/sh\nshift 2\nexec "$@"\n')
     (root / "bin/docker").chmod(0o755)
-    with checked_out(RELEASE_COMMITS["0.2.0"], root / "toolkit") as toolkit:
+    with checked_out(BEFORE_REPOSITORIES, root / "toolkit") as toolkit:
         env = {**os.environ, "PYTHONPATH": str(toolkit / "remote_agents")}
         subprocess.run([sys.executable, "-c", BACK_UP, root], cwd=toolkit, env=env, check=True)
     return root
