@@ -8,10 +8,9 @@ from collections.abc import Collection, Iterator, Mapping
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.spec import ServiceSpec
 
-from ..common.errors import parsing_host_data
+from ..common.errors import HostError, parsing_host_data
 from ..common.formatting import join_truncated, sanitize_line
 from ..common.scripts import load_python_script
-from ..console.output import print_warnings
 from ..facts.model import Facts
 from ..ssh.errors import command_error
 from ..ssh.fleet import Fleet, for_each_host
@@ -38,16 +37,24 @@ def replaced_specs(plan: ApplicationPlan) -> Iterator[ServiceSpec]:
 
 
 def fetch_container_risks(fleet: Fleet, facts: Mapping[str, Facts], specs: Collection[ServiceSpec]) -> tuple[DataRisk, ...]:
-    """Inspect the running containers of these services on the reachable workers, and return a risk per affected service.
-
-    A worker that cannot be inspected causes a warning, because the deploy may be what repairs it.
-    """
+    """Inspect the running containers of these services on the reachable workers, and return a risk per affected service."""
     services = {keys.instance_id(spec.name): spec.name for spec in specs if spec.image and not spec.is_job}
     if not services:
         return ()
     workers = [host for host in fleet.cluster.hosts_with_role("worker") if host.name in facts]
     found, errors = for_each_host(fleet.select(workers), lambda remote: _find_databases(remote, list(services)))
-    print_warnings(f"{error.host}: its containers were not checked for databases: {error.reason}" for error in errors)
+    return container_risks(services, found, errors)
+
+
+def container_risks(
+    services: Mapping[str, str], found: Mapping[str, Mapping[str, list[str]]], errors: Collection[HostError]
+) -> tuple[DataRisk, ...]:
+    """Return a risk for each service that has a database in a container, or may have one on a worker that failed the check.
+
+    Args:
+        services: The service names by container name, without a slot.
+        found: The paths of the databases, by worker and container.
+    """
     risks = []
     for prefix, service in sorted(services.items()):
         places = {
@@ -62,6 +69,10 @@ def fetch_container_risks(fleet: Fleet, facts: Mapping[str, Facts], specs: Colle
             message = f"{service} would lose a database that is outside every volume: {names}"
             hint = f"to keep it, copy it from {join_truncated(places, _MAX_NAMES)} into a new volume before you accept"
             risks.append(DataRisk(RiskKind.NO_VOLUME, (service,), message, f"{hint}: docs/guides/data-risks.md"))
+        elif errors:
+            message = f"{service} could not be checked for a database outside its volumes"
+            causes = join_truncated([error.first_line for error in errors], _MAX_NAMES)
+            risks.append(DataRisk(RiskKind.NO_VOLUME, (service,), message, f"{causes}; try again, or accept if it has none"))
     return tuple(risks)
 
 

@@ -11,7 +11,9 @@ from typing import Any
 
 import pytest
 
+from fabfile.common.errors import HostError
 from fabfile.common.scripts import PROGRAMS
+from fabfile.deploy.container_data import container_risks
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the program runs only on hosts")
 
@@ -55,3 +57,10 @@ def test_links_and_fifos_are_not_opened(tmp_path: Path) -> None:
     (root / "directory").symlink_to(tmp_path / "host")
     os.mkfifo(root / "ibdata1")
     assert not find(root, "/file", "/directory/secret", "/ibdata1")
+
+
+def test_failed_check_is_a_risk() -> None:
+    services = {"nexus-svc-web": "web"}
+    assert container_risks(services, {"w1": {"nexus-svc-web": []}}, ()) == ()
+    [risk] = container_risks(services, {"w1": {}}, [HostError("w2", "timed out after 30 s")])
+    assert (risk.id, "w2: timed out" in risk.hint) == ("no-volume:web", True)
