@@ -21,6 +21,8 @@ from .model import MAX_ANCESTORS, DeployedInventory, Endpoint
 
 # In the state directory: the ID of the last deployed text that the checkout has had, and of its committed version then.
 _MATCHED_FILE = "matched-inventory"
+# The keys in hosts.yml of the fields of `Cluster` that are named differently.
+_KEYS = {"name": "cluster", "email": "https.email", "internal_ca": "https.internal", "acme_authority": "https.authority"}
 
 
 def describe_inventory(cluster: Cluster) -> DeployedInventory:
@@ -92,7 +94,7 @@ def find_undeployed_edits(cluster: Cluster, deployed: DeployedInventory) -> list
     settings = (item.name for item in fields(Cluster) if item.compare and item.name not in ("hosts", "ssh", "state"))
     before, after = ({h.name: replace(h, user=None, key=None, gateway=None) for h in c.hosts} for c in (old, cluster))
     return [
-        *(name for name in settings if getattr(old, name) != getattr(cluster, name)),
+        *(_KEYS.get(name, name) for name in settings if getattr(old, name) != getattr(cluster, name)),
         *(name for name in {**before, **after} if before.get(name) != after.get(name)),
     ]
 

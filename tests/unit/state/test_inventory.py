@@ -68,6 +68,8 @@ def test_command_without_a_plan_refuses_to_apply_an_edit(site: Site) -> None:
     refuse_undeployed_edits(commented)
     with refused(Refusal.UNDEPLOYED_EDITS, naming="domain"):
         refuse_undeployed_edits(edited)
+    with refused(Refusal.UNDEPLOYED_EDITS, naming="https.authority"):
+        refuse_undeployed_edits(replace(edited, acme_authority="https://ca.example.org/directory"))
     smaller = replace(commented, hosts=commented.hosts[:-1])
     refuse_undeployed_edits(smaller, except_host=commented.hosts[-1].name)
     with refused(Refusal.UNDEPLOYED_EDITS, naming=commented.hosts[-1].name):
