@@ -41,6 +41,12 @@ def test_next_command_addresses_the_cause() -> None:
     }
 
 
+def test_host_with_an_unknown_key_gets_the_hint_for_that_key() -> None:
+    health = make_diagnostics(SIX_HOSTS, one_dead(NOW).status, {"w2": None}, {"w2": "unknown key"}).health
+    hosts = tuple(host if host.reachable else replace(host, key_hint="inv trust --hosts w2") for host in health.hosts)
+    assert "inv trust --hosts w2" in next_commands(replace(health, hosts=hosts))
+
+
 def test_agents_without_a_local_consul_share_its_next_command() -> None:
     health = health_with()
     host = replace(health.hosts[0], units={"consul.service": "inactive"}, agent_errors={"nexus-router.service": "fails"})
