@@ -125,6 +125,7 @@ def _prepare_application(
     cluster, deployed = fleet.cluster, {*read_identities(observed.facts), *(hosts.host_plans if hosts else ())}
     facts = {name: fact for name, fact in observed.facts.items() if name in deployed}
     if hosts:
+        print_warnings(unknown_state_warnings(observed, hosts))
         return prepare_application(fleet, services, facts, published_after(hosts, observed.published), hosts.secrets)
     check_identity(cluster, facts)
     published, secrets = observed.published, Vault(cluster.state).load()
@@ -141,6 +142,13 @@ def _prepare_application(
         )
     fleet.cluster = with_published_roles(cluster, published.hosts)
     return prepare_application(fleet, services, facts, published, secrets)
+
+
+def unknown_state_warnings(observed: Observation, hosts: ClusterPlan) -> list[str]:
+    """Warn if a deployed cluster's services cannot be read. It is no refusal, because the cluster flow may be the fix."""
+    if observed.published is None and hosts.deployed_hosts:
+        return ["Consul has no leader or does not respond, so the plan shows deployed services as new"]
+    return []
 
 
 def _with_effects(fleet: Fleet, plan: DeployPlan, read_only: bool) -> DeployPlan:
