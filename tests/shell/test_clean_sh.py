@@ -239,6 +239,17 @@ def test_unmanaged_files_in_managed_directory_remain(shell: str, root: Path) -> 
     assert [path.name for path in (root / "etc/consul.d").iterdir()] == ["mine.hcl"]
 
 
+def test_epoch_of_a_recovered_manager_is_not_reported_as_left(shell: str, root: Path, tmp_path: Path) -> None:
+    home = "/var/lib/nexus-orchestrator"
+    (root / home[1:]).mkdir(parents=True)
+    (root / home[1:] / "epoch").write_text("7\n")
+    first = generation(1)
+    accounts = (*first.accounts, Account("nexus-orchestrator", home))
+    deploy(shell, root, Manifest(accounts, first.directories, first.files, first.units), tmp_path / "in")
+    assert not [line for line in run(shell, root, "clean", "keep").lines_with_prefix("left") if home in line]
+    assert not (root / home[1:]).exists()
+
+
 def test_clean_without_origin_records_restores_backups(shell: str, root: Path, tmp_path: Path) -> None:
     """If the records of the original state are lost, the script reports what it cannot determine."""
     (root / PROGRAM.lstrip("/")).unlink()

@@ -80,7 +80,10 @@ remove_directory() {
     if ! { chown "$4:$5" "$root$1" && chmod "$3" "$root$1"; } 2>/dev/null; then
       say "left $1: failed to restore its original owner $4:$5 and mode $3"
     fi
-    case "$1" in /var/*) say "left $1: it existed before the first deploy; review its contents" ;; esac
+    case "$1" in
+      /var/lib/nexus-orchestrator) ;; # always removed; a recovery writes the epoch there before the first deploy
+      /var/*) say "left $1: it existed before the first deploy; review its contents" ;;
+    esac
     return
   fi
   case "$1" in
