@@ -173,7 +173,7 @@ def list_next_steps(project: ProjectDraft) -> list[str]:
         for draft in project.services
         for file in (*draft.keys.get("files", ()), *draft.keys.get("env_file", ()), *_required_directories(draft))
     ]:
-        steps.append(f"put {', '.join(dict.fromkeys(files))} next to this file")
+        steps.append(f"keep this file next to {', '.join(dict.fromkeys(files))}")
     if missing := dict.fromkeys(name for draft in project.services for name in draft.missing_env_files):
         steps.append(f"create {', '.join(missing)} and import again: the variables are missing from this file")
     return steps + [step[0].lower() + step[1:] for step in list_service_steps(project)]

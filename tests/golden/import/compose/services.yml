@@ -4,7 +4,7 @@
 #   inv secrets.set SECRET_KEY_BASE
 #   inv secrets.set ADMIN_TOKEN
 #   inv secrets.set POSTGRES_PASSWORD
-#   put settings.toml next to this file
+#   keep this file next to settings.toml
 #
 # proxy: skipped: the load balancers replace it. Set domain and path on each service to match its configuration
 # secrets: POSTGRES_PASSWORD, DATABASE_PASSWORD, CACHE_REQUIREPASS had the same value, and now share the secret

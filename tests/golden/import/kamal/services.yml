@@ -5,7 +5,7 @@
 #   inv secrets.set SHOP_DB_PASSWORD
 #   inv secrets.set POSTGRES_PASSWORD
 #   set MAIL_HOST in your environment, or in .env next to this file
-#   put config/init.sql next to this file
+#   keep this file next to config/init.sql
 #
 # volumes: shop_storage, shop-db-data start empty; each stays on the first worker that runs a service with that volume
 #
