@@ -27,6 +27,7 @@ MAX_TOTAL = 200  # so that the value fits in one transaction
 PULLING, PULL_FAILED = InstanceState.PULLING, InstanceState.PULL_FAILED  # a pull has no time limit
 # These states describe the assigned revision, even though no unit has that revision yet.
 NOT_STARTED_STATES = (PULL_FAILED, InstanceState.WAITING)
+_PROCESS_STATES = (InstanceState.RUNNING, InstanceState.STARTING)  # a worker reports a failing check as starting
 ServiceHost = tuple[str, str]  # service, host
 
 
@@ -99,7 +100,7 @@ class BackoffTracker:
                     elif key in self._down_since:  # a retried pull still counts from the first failure
                         down_since[key] = self._down_since[key]
         self._down_since = down_since
-        timed_out_hosts = {host for service, host, _, seconds in down if seconds >= _start_timeout(service)}
+        timed_out_hosts = {host for service, host, instance, seconds in down if seconds >= _timeout(service, instance)}
         # If most workers time out at once, the cause is shared (lost tokens, for example), and moving would not help.
         widespread = len(timed_out_hosts) > 1 and 2 * len(timed_out_hosts) > sum(w.alive for w in observed.workers.values())
         for service, host, instance, seconds in down:
@@ -115,7 +116,8 @@ class BackoffTracker:
         """Add a backoff if the instance has failed too often or has been down for too long."""
         current = instance if instance and instance.revision == service.revision else None
         failures = current.failures if current else 0
-        if (service.name, host) in self._backoffs or (failures < MAX_FAILURES and down_seconds < _start_timeout(service)):
+        timed_out = down_seconds >= _timeout(service, instance)
+        if (service.name, host) in self._backoffs or (failures < MAX_FAILURES and not timed_out):
             return
         if sum(name == service.name for name, _ in self._backoffs) >= MAX_PER_SERVICE or len(self._backoffs) >= MAX_TOTAL:
             return
@@ -126,13 +128,17 @@ class BackoffTracker:
             reason = current.note or (
                 "its check is failing" if current.state is InstanceState.RUNNING else f"it is {current.state}"
             )
-        if down_seconds >= _start_timeout(service):
+        if timed_out:
             reason = f"not ready for {down_seconds:.0f} s: {reason}"
         self._backoffs[service.name, host] = PlacementFailure(
             revision=service.revision, until=unix_now + BACKOFF_DURATION, reason=reason
         )
 
 
-def _start_timeout(service: DesiredService) -> float:
-    """Return the seconds for which the service may be down on a host before another host is tried."""
-    return START_TIMEOUT + service.start_period
+def _timeout(service: DesiredService, instance: Instance | None) -> float:
+    """Return the seconds for which the service may be down on a host before another host is tried.
+
+    A move would end the requests of a busy instance, so it waits as long as a restart does.
+    """
+    may_be_busy = instance is not None and instance.state in _PROCESS_STATES
+    return max(START_TIMEOUT + service.start_period, service.restart_after if may_be_busy else 0.0)

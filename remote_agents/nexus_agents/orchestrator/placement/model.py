@@ -15,7 +15,7 @@ from ...protocol.capacity import DEFAULT_REQUEST_MB, Shortage, can_run_on, reque
 from ...protocol.hosts import RemainingService
 from ...protocol.network import ClusterHost
 from ...protocol.reports import InstanceReport, InstanceState
-from ...protocol.spec import ServiceSpec
+from ...protocol.spec import DEFAULT_RESTART_AFTER, ServiceSpec
 
 InstanceReports = Mapping[str, Mapping[str, InstanceReport]]  # by host and instance
 
@@ -159,6 +159,7 @@ class DesiredService:
         in_place: Updates are stop-first, so they use no surge replica.
         volumes: The names of its volumes whose data is on a single host.
         start_period: Seconds that it may take to start.
+        restart_after: Seconds for which a running instance may fail its check because it is busy.
         held: It has no instances and must not get any yet, because it waits for a release command or a dependency.
         stackable: A host can run several of its instances.
         can_overlap: A surge replica can start beside the replica that it replaces, even if the service is not stackable.
@@ -177,6 +178,7 @@ class DesiredService:
     in_place: bool = False
     volumes: tuple[str, ...] = ()
     start_period: float = 0.0
+    restart_after: float = DEFAULT_RESTART_AFTER
     held: bool = False
     stackable: bool = False
     can_overlap: bool = False
@@ -207,6 +209,7 @@ def desired_services(specs: Mapping[str, ServiceSpec], counts: Mapping[str, int]
             exclusive=spec.in_place and spec.exclusive,
             volumes=volumes,
             start_period=spec.check.start_period or 0.0,
+            restart_after=spec.restart_after,
             stackable=not (count is None or volumes or spec.is_one_per_host or spec.is_job),
             can_overlap=spec.can_overlap,
             host_bound=spec.is_host_bound,

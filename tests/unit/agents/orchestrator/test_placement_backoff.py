@@ -101,6 +101,15 @@ def test_start_period_extends_the_start_timeout() -> None:
         assert len(tracker.reasons()) == backoff_count
 
 
+@pytest.mark.parametrize(("state", "timeout"), [(InstanceState.STARTING, 300.0), (InstanceState.WAITING, START_TIMEOUT)])
+def test_busy_instance_is_not_moved_before_restart_after(state: InstanceState, timeout: float) -> None:
+    desired, tracker = from_specs({"web": make_spec(restart_after=300.0)}, {}), BackoffTracker()
+    cluster = make_state("w1 w2", "web@w1", w1=Instance("r1", False, state))
+    for now, backoff_count in ((0.0, 0), (timeout - 1, 0), (timeout, 1)):
+        tracker.update(cluster, desired, now, 1e9)
+        assert len(tracker.reasons()) == backoff_count
+
+
 def test_timeout_on_most_workers_at_once_moves_nothing() -> None:
     """A cluster-wide cause, such as lost tokens, is not specific to a worker. Reported failures still count."""
     failing = Instance("r1", False)
