@@ -44,9 +44,10 @@ fails unless it gets a complete response with a status below 400 within 15 s.
   fraction of a second) until a response shows the effect. The benchmark polls every few hundredths of a second, over an
   open SSH connection to a manager that is not the target (the first manager, if all are stopped). "never" means not
   within the timeout, which is usually a minute or more.
-- *passing again*: a new process responds on the host, and its check passes. *a standby acts*: the lock is held in
-  a newer epoch; one transaction acquires it and performs the first action. *rescheduled*: all services are ready, with no
-  instance on the dead host. *no duplicate left*: the host has reported since it booted and runs only its assignments.
+- *passing again*: a new process responds, and its check passes. A hung instance may be replaced on another host, and the
+  requests that it had accepted fail. *a standby acts*: the lock is held in a newer epoch; one transaction acquires it and
+  performs the first action. *rescheduled*: all services are ready, with no instance on the dead host. *no duplicate
+  left*: the host has reported since it booted and runs only its assignments.
 - After each fault of the primary, the recorded history of fenced actions is checked. The row FAILs on two lock holders,
   an action from an older epoch, or an action after the next election. An orchestrator that is frozen for 12 s resumes;
   a 30 s freeze is ended early by systemd's watchdog (15 s).

@@ -52,32 +52,34 @@ def target_endpoint(lab: LabCluster) -> Endpoint:
 
 
 def kill_service(lab: LabCluster) -> Measurement:
-    return _signal_service(lab, "KILL", 40)
+    """Time until a new process responds on the host and its check passes."""
+    return _signal_service(lab, target_endpoint(lab), "KILL", 40)
 
 
 def hang_service(lab: LabCluster) -> Measurement:
-    return _signal_service(lab, "STOP", 120)
+    """Time until the service is ready again. The primary may move the instance, also to a manager's host."""
+    return _signal_service(lab, lab.watcher().service_entry(SERVICE).endpoints[0], "STOP", 120)
 
 
-def _signal_service(lab: LabCluster, signal: str, limit: float) -> Measurement:
-    """Signal the service's process, and time until a new one responds on the host and its check passes."""
-    endpoint = target_endpoint(lab)
+def _signal_service(lab: LabCluster, endpoint: Endpoint, signal: str, limit: float) -> Measurement:
     host, unit = endpoint.host, keys.unit_name(endpoint.instance)
     watcher = lab.watcher(host)
     # Mark the process as a drill does, so that repeated runs are not a crash loop.
     pid = lab.run(host, f"systemctl show -P MainPID {unit} | tee /run/nexus-worker/{unit}.fault").strip()
     with ProcessWatcher(lab.cluster, host, unit, f"{endpoint.address}:{PORT}", pid, limit) as process:
+
+        def is_noticed() -> bool:
+            return process.gone or not watcher.passing(host, endpoint.instance)
+
+        def has_recovered() -> bool:
+            if signal == "STOP":
+                return process.gone and watcher.settled()
+            return process.replaced and watcher.passing(host, endpoint.instance)
+
         started = time.monotonic()
         try:
             lab.run(host, f"kill -{signal} {pid}")
-            seconds = seconds_until(
-                {
-                    NOTICED: lambda: process.gone or not watcher.passing(host, endpoint.instance),
-                    MAIN: lambda: process.replaced and watcher.passing(host, endpoint.instance),
-                },
-                started,
-                limit,
-            )
+            seconds = seconds_until({NOTICED: is_noticed, MAIN: has_recovered}, started, limit)
         finally:
             lab.undo(host, f"systemctl kill -s CONT {unit} || true")
     return Measurement(seconds)
@@ -119,14 +121,14 @@ def _has_no_duplicate(watcher: ClusterWatcher, host: str, last_report: int) -> b
 
 
 def kill_consul(lab: LabCluster) -> Measurement:
-    """Kill a worker's Consul agent, and time until the host is alive and the new agent returns the instance's health."""
+    """Kill a worker's Consul agent, and time until the new agent reaches a server and the host is healthy."""
     endpoint = target_endpoint(lab)
     host = endpoint.host
     watcher, local, before = lab.watcher(), ClusterWatcher(lab.fleet[host]), lab.pids()
     started = time.monotonic()
     try:  # wait for the old agent to exit, or it might still respond
         lab.run(host, 'p=$(systemctl show -P MainPID consul); kill -KILL "$p"; while kill -0 "$p" 2>/dev/null; do :; done')
-        connected = {MAIN: lambda: local.passing(host, endpoint.instance) and watcher.alive(host)}
+        connected = {MAIN: lambda: local.has_leader() and watcher.alive(host) and watcher.passing(host, endpoint.instance)}
         seconds = seconds_until(connected, started, 60)
     finally:
         lab.undo(host, "systemctl start --no-block consul")
