@@ -5,20 +5,13 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from tests.e2e.support.backups import write_project
+from tests.e2e.support.backups import REPOSITORIES, write_project
 from tests.e2e.support.baseline import Baseline
-from tests.e2e.support.instances import http_get, instance
 from tests.e2e.support.lab import Lab
+from tests.e2e.upgrade.store import STORE, WRITE, served_note
 from tests.support.toolkit_releases import BEFORE_FORMATS, checked_out
 
 _ROLES = {"m1": ["manager", "worker", "loadbalancer"]}
-_REPOSITORIES = "/srv/backups"
-_STORE = {
-    "command": ["busybox", "httpd", "-f", "-p", "8090", "-h", "/srv/data"],
-    "port": 8090,
-    "volumes": [{"source": "data", "target": "/srv/data", "backup": {"every": "1d", "keep": "7d", "live": True}}],
-}
-_WRITE = ("service.exec", "store", "--", "sh", "-c")
 _COMMANDS = (
     "status",
     "deploy --yes",
@@ -41,13 +34,9 @@ def assert_refused(lab: Lab) -> None:
     assert (lab.run("m1", checksums), lab.secrets()) == before
 
 
-def served_note(lab: Lab) -> str:
-    return http_get(lab, instance(lab, "store"), "/note").strip()
-
-
 def test_older_cluster_is_refused_and_its_data_is_carried_over(baseline: Baseline, tmp_path: Path) -> None:
     lab = baseline.new_nodes()
-    write_project(lab, roles=_ROLES, backups={"nearby": {"host": "m1", "path": _REPOSITORIES}}, services={"store": _STORE})
+    write_project(lab, roles=_ROLES, backups={"nearby": {"host": "m1", "path": REPOSITORIES}}, services={"store": STORE})
     passphrase, backup = tmp_path / "passphrase", str(tmp_path / "data.tar.gz")
     passphrase.touch(0o600)
     passphrase.write_text("a long passphrase for the export\n")
@@ -58,12 +47,12 @@ def test_older_cluster_is_refused_and_its_data_is_carried_over(baseline: Baselin
         lab.inv_from(old, "secrets.set", "PASSWORD", "--file", str(passphrase))
         secrets = lab.secrets()
         assert_refused(lab)
-        lab.inv_from(old, *_WRITE, "echo archived >/srv/data/note")
+        lab.inv_from(old, *WRITE, "echo archived >/srv/data/note")
         archived, _ = json.JSONDecoder().raw_decode(lab.inv_from(old, "volume.backup", "data", "--json"))
-        lab.eventually("m1", f"ls {_REPOSITORIES}/consul/snapshots | grep -q .")
-        lab.inv_from(old, *_WRITE, "echo saved >/srv/data/note")
+        lab.eventually("m1", f"ls {REPOSITORIES}/consul/snapshots | grep -q .")
+        lab.inv_from(old, *WRITE, "echo saved >/srv/data/note")
         lab.inv_from(old, "volume.backup", "data", backup, "--live", "--yes")
-        lab.inv_from(old, *_WRITE, "echo latest >/srv/data/note")
+        lab.inv_from(old, *WRITE, "echo latest >/srv/data/note")
         lab.inv_from(old, "secrets.export", *export)
         lab.run("m1", "systemctl stop consul")
         assert_refused(lab)

@@ -11,25 +11,19 @@ from fabfile.chaos.runner.load import LoadGenerator, LoadTarget, fetch, make_tls
 from tests.e2e.support.backups import REPOSITORIES, write_project
 from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.cluster_state import running_instances
-from tests.e2e.support.instances import http_get, instance
 from tests.e2e.support.lab import Lab, eventually
+from tests.e2e.upgrade.store import STORE, WRITE, served_note
 from tests.support.toolkit_releases import RELEASE_COMMITS, checked_out
 
 _ROLES = {"m1": ["manager", "worker"], "w1": ["worker"], "lb1": ["loadbalancer"]}
 _SITE = LoadTarget("127.0.7.6", "web.lab.test")
-_STORE = {
-    "command": ["busybox", "httpd", "-f", "-p", "8090", "-h", "/srv/data"],
-    "port": 8090,
-    "volumes": [{"source": "data", "target": "/srv/data", "backup": {"every": "1d", "keep": "7d", "live": True}}],
-}
-_WRITE = ("service.exec", "store", "--", "sh", "-c")
 
 
 def write_version(lab: Lab, version: str) -> None:
     """Write a project whose site responds with `version` and its secret."""
     script = 'cd /tmp && echo "$VERSION $(cat /run/secrets/WORD)" >index.html && exec busybox httpd -f -p 8080'
     web = {"command": ["sh", "-c", script], "port": 8080, "check": "/", "replicas": 2, "domain": _SITE.domain}
-    services = {"web": web | {"env": {"VERSION": version}, "secret_files": ["WORD"]}, "store": _STORE}
+    services = {"web": web | {"env": {"VERSION": version}, "secret_files": ["WORD"]}, "store": STORE}
     write_project(lab, roles=_ROLES, backups={"nearby": {"host": "lb1", "path": REPOSITORIES}}, services=services)
 
 
@@ -52,9 +46,9 @@ def test_upgrade_restarts_no_instance_and_keeps_the_stored_data(baseline: Baseli
         lab.deploy_from(old)
         write_version(lab, "two")
         lab.deploy_from(old)
-        lab.inv_from(old, *_WRITE, "echo saved >/srv/data/note")
+        lab.inv_from(old, *WRITE, "echo saved >/srv/data/note")
         backup, _ = json.JSONDecoder().raw_decode(lab.inv_from(old, "volume.backup", "data", "--json"))
-        lab.inv_from(old, *_WRITE, "echo latest >/srv/data/note")
+        lab.inv_from(old, *WRITE, "echo latest >/srv/data/note")
         lab.inv_from(old, "snapshot.save", snapshot)
 
     before = processes(lab)
@@ -65,12 +59,12 @@ def test_upgrade_restarts_no_instance_and_keeps_the_stored_data(baseline: Baseli
     assert processes(lab) == before
     assert "nothing changed" in lab.deploy()
     assert site() == [b"two", b"swordfish"]
-    assert http_get(lab, instance(lab, "store"), "/note").strip() == "latest"
+    assert served_note(lab) == "latest"
 
     lab.inv_ok("service.rollback", "web", "--yes")
     eventually(lambda: site() == [b"one", b"swordfish"])
     lab.inv_ok("volume.restore", "data", "--at", backup["backups"][0]["id"], "--yes")
-    assert http_get(lab, instance(lab, "store"), "/note").strip() == "saved"
+    assert served_note(lab) == "saved"
     lab.inv_ok("snapshot.restore", snapshot, "--yes")
     eventually(lambda: site() == [b"two", b"swordfish"])
     lab.wait_healthy()
