@@ -84,11 +84,11 @@ def _close_connections(sockets: Path) -> None:
         subprocess.run(["ssh", "-o", f"ControlPath={socket}", "-O", "exit", "x"], capture_output=True, check=False)
 
 
-def output_check(text: str, codes: Sequence[int] = (0,)) -> Check:
-    """Return a check that the tool exits with one of `codes` and prints `text`."""
+def output_check(text: str) -> Check:
+    """Return a check that the tool succeeds and prints `text`."""
 
     def check(code: int, output: str) -> str:
-        if code not in codes:
+        if code:
             return f"exit code {code}: {last_line(output)}"
         return "" if text in output else f"did not print {text!r}: {last_line(output)}"
 
