@@ -106,8 +106,10 @@ def test_terminal_description_names_the_linked_page() -> None:
     assert plain_text("a [`job`](../guides/jobs.md) at `0 3 * * *`") == "a job (docs/guides/jobs.md) at 0 3 * * *"
 
 
-@pytest.mark.parametrize("page", ["index.md", "benchmarks.md", "../README.md"])
-def test_figures_are_in_the_raw_results(page: str) -> None:
+@pytest.mark.parametrize(
+    ("page", "versions"), [("docs/index.md", set()), ("docs/benchmarks.md", set()), ("README.md", {"3.10", "1.17", "1.1"})]
+)
+def test_figures_are_in_the_raw_results(page: str, versions: set[str]) -> None:
+    """`versions` are the page's version numbers, which look like figures."""
     figure = r"(?<![\d.])(?:\d+ of \d+(?:,\d+)?|\d+\.\d+(?!\.?\d))"
-    versions = {"3.10", "1.17", "1.1"}  # of Python, Consul and its license
-    assert find(figure, f"docs/{page}") - find(figure, "benchmarks/results.md") - versions == set()
+    assert find(figure, page) - find(figure, "benchmarks/results.md") - versions == set()
