@@ -170,7 +170,7 @@ def _with_effects(fleet: Fleet, plan: DeployPlan, read_only: bool) -> DeployPlan
         plan = replace(plan, application=application and fit_handover(application, after, workload))
     if application and (read_only or application.publishes):
         print_warnings(find_backup_warnings(application.services, cluster, before.volume_hosts))
-    adoptions = fetch_adoptions(servers, cluster, after) if plan.changed_hosts and plan.observed.published else ()
+    adoptions = fetch_adoptions(servers, cluster, plan.changed_hosts, after) if plan.observed.published else ()
     return replace(plan, record_changes=(*diff_records(cluster, before, after), *adoptions))
 
 

@@ -29,6 +29,12 @@ def route_domains(routes: Iterable[Route], zones: tuple[str, ...] = ()) -> list[
     return managed_domains((domain for route in routes for domain in route.domains), zones)
 
 
+def may_adopt(cluster: Cluster, changed_hosts: Iterable[str]) -> bool:
+    """Return whether a deploy can take over existing records. The setting only takes effect on the managers."""
+    dns = cluster.dns
+    return bool(dns and (dns.adopt or dns.adopt_from)) and any(cluster.host(n).has_role("manager") for n in changed_hosts)
+
+
 def diff_records(cluster: Cluster, published: Published, planned: Published) -> Iterator[str]:
     """Yield a line for each domain whose records change, assuming that all load balancers are healthy."""
     old_addresses, addresses = _join_addresses(published.hosts), _join_addresses(planned.hosts)

@@ -32,7 +32,7 @@ from ...workspace.vault.store import Vault
 from ..retention import VERSION_PREFIXES, parse_service_versions, read_key_trees, with_running_services
 from . import checks
 from .compatibility import check_consul_version_change
-from .dns import route_domains
+from .dns import may_adopt, route_domains
 from .model import ClusterPlan, Observation
 
 _PREFIXES = (*PUBLISHED_PREFIXES, *VERSION_PREFIXES)
@@ -118,10 +118,12 @@ def fetch_workload(servers: Sequence[Remote], observed: Observation) -> Workload
         return None
 
 
-def fetch_adoptions(servers: Sequence[Remote], cluster: Cluster, planned: Published) -> tuple[str, ...]:
+def fetch_adoptions(
+    servers: Sequence[Remote], cluster: Cluster, changed_hosts: Sequence[str], planned: Published
+) -> tuple[str, ...]:
     """Describe the DNS records that a deploy takes over for domains that are already deployed, if Consul responds."""
     dns = cluster.dns
-    if not (dns and (dns.adopt or dns.adopt_from)):
+    if not (dns and may_adopt(cluster, changed_hosts)):
         return ()
     try:
         health = fetch_services_health(servers)

@@ -12,7 +12,7 @@ from fabfile.common.errors import InputError
 from fabfile.config.model.cluster import Host
 from fabfile.config.model.secrets import ServiceSecret, ServiceSecrets, Token
 from fabfile.config.model.service import Published
-from fabfile.deploy.plan.dns import check_public_addresses, diff_records
+from fabfile.deploy.plan.dns import check_public_addresses, diff_records, may_adopt
 from fabfile.facts.addresses import HostAddress, public_addresses
 from fabfile.facts.paths import MANAGED_PATHS, RECORDS_SETTINGS_FILE
 from fabfile.network.checks import missing_packages
@@ -41,6 +41,13 @@ def test_only_managers_get_the_dns_credential(host: Host) -> None:
     facts = replace(bare_facts(), lacks=frozenset({"dnspython"}))
     assert missing_packages(host, facts, True, DNS) == ("python3-dnspython",) * is_manager
     assert missing_packages(host, facts, True) == ()
+
+
+def test_only_a_deploy_that_changes_a_manager_adopts_records() -> None:
+    adopting = replace(CLUSTER, dns=replace(DNS, adopt=("example.org",)))
+    assert may_adopt(adopting, ["w1", "m1"])
+    assert not may_adopt(adopting, ["w1", "lb1"])
+    assert not may_adopt(DNS_CLUSTER, ["m1"])
 
 
 @pytest.mark.parametrize(
