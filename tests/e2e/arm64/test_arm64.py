@@ -1,7 +1,7 @@
 """An emulated arm64 worker in an amd64 cluster: it runs a command service, and takes over services with `build`.
 
 It takes several minutes and runs with `inv test --full arm64`. The emulator comes from Debian's packages. It does not
-support netfilter's netlink protocol, so the node gets the amd64 builds of the network tools and of Docker.
+support netfilter's netlink protocol, so the node gets the amd64 builds of the network tools, Docker and systemd.
 """
 
 from __future__ import annotations
@@ -39,6 +39,12 @@ if [ "\$3" = router ]; then exec $python "\$@"; fi
 exec $python-arm64 "\$@"
 END
 chmod +x /usr/bin/python3
+"""
+# A native systemd enforces the units' seccomp filters, and the emulator needs memory that is writable and executable.
+_REEXECUTE_SYSTEMD = r"""
+mkdir -p /etc/systemd/system/service.d
+printf '[Service]\nMemoryDenyWriteExecute=no\n' >/etc/systemd/system/service.d/emulator.conf
+systemctl daemon-reexec
 """
 _BASE = "127.0.0.1:1/busybox"  # a registry that does not exist
 _DOCKERFILE = """\
@@ -90,15 +96,26 @@ def start_node(directory: Path) -> None:
     subprocess.run(argv, check=True, capture_output=True, env=engine.docker_environment(nodes.STATE_DIRECTORY))
 
 
-def copy_native_tools() -> None:
-    """Replace the node's network tools and Docker with those of w1. Their libraries have other paths than the arm64 ones."""
+def copy_from_amd64(programs: str) -> None:
+    """Replace the programs that these shell words name with those of w1. Their libraries have other paths than arm64's."""
+    pack = f"tar -ch --hard-dereference {programs} $(ldd {programs} | grep -o '/[^ ]* (' | tr -d '(' | sort -u)"
+    archive = subprocess.run([*exec_argv("w1"), "sh", "-c", pack], capture_output=True, check=True).stdout
+    subprocess.run([*exec_argv(NODE.name), "tar", "-x", "--keep-directory-symlink", "-C", "/"], input=archive, check=True)
+
+
+def use_native_tools() -> None:
+    """Replace the node's network tools and Docker."""
     docker = "docker dockerd docker-init containerd containerd-shim-runc-v2 runc iptables"
     tools = f"$(realpath $(which nft conntrack ip wg wireguard-go {docker})) /usr/lib/x86_64-linux-gnu/xtables/*"
     tools += " $(realpath /usr/bin/python3) /usr/lib/python3*/lib-dynload/*"
     subprocess.run([*exec_argv(NODE.name), "sh", "-ec", _SELECT_PYTHON], check=True)
-    pack = f"tar -ch --hard-dereference {tools} $(ldd {tools} | grep -o '/[^ ]* (' | tr -d '(' | sort -u)"
-    archive = subprocess.run([*exec_argv("w1"), "sh", "-c", pack], capture_output=True, check=True).stdout
-    subprocess.run([*exec_argv(NODE.name), "tar", "-x", "--keep-directory-symlink", "-C", "/"], input=archive, check=True)
+    copy_from_amd64(tools)
+
+
+def use_native_systemd() -> None:
+    """Replace the running systemd. QEMU 7.2 ignores a recvmsg(2) without data buffers, which NetworkNamespacePath needs."""
+    copy_from_amd64("$(realpath /lib/systemd/systemd)")
+    subprocess.run([*exec_argv(NODE.name), "sh", "-ec", _REEXECUTE_SYSTEMD], check=True)
 
 
 @pytest.fixture(scope="module")
@@ -117,10 +134,11 @@ def arm64_lab(services_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> It
     try:
         lab.inventory.write_text(f"firewall: false\n{before[lab.inventory]}")
         start_node(directory)
-        copy_native_tools()
+        use_native_tools()
         settle = [*exec_argv(NODE.name), "sh", "-s", "--", keys.ensure_key(nodes.STATE_DIRECTORY), "root"]
         output = subprocess.run(settle, input=_SETTLE.read_text(), text=True, capture_output=True, check=True).stdout
         (directory / "key.pub").write_text(output.splitlines()[1])
+        use_native_systemd()
         nodes.wait_for_ssh(NODE)
         keygen = subprocess.run(["ssh-keygen", "-lf", directory / "key.pub"], text=True, capture_output=True, check=True)
         lab.inv_ok("add-worker", NODE.ssh, "--name", "a1", "--yes", "--fingerprint", keygen.stdout.split()[1], timeout=900)
