@@ -47,9 +47,11 @@ printf '[Service]\nMemoryDenyWriteExecute=no\n' >/etc/systemd/system/service.d/e
 systemctl daemon-reexec
 """
 _BASE = "127.0.0.1:1/busybox"  # a registry that does not exist
+# TARGETARCH in the FROM line would select BuildKit, which this machine's Docker may lack.
 _DOCKERFILE = """\
 ARG TARGETARCH
-FROM {base}:$TARGETARCH
+ARG BASE={base}:$TARGETARCH
+FROM $BASE
 RUN ["/busybox", "sh", "-c", "/busybox uname -m >/index.html"]
 CMD ["/busybox", "sh", "-c", "/busybox uname -m >>/index.html; exec /busybox httpd -f -p 8093 -h /"]
 """
