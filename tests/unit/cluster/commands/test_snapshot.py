@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from fabfile.consul_client.ownership import cluster_fingerprint
 from fabfile.health.services import ServicesHealth
 from fabfile.ssh import fleet
 from fabfile.workspace.vault.store import Vault
@@ -47,7 +48,8 @@ def hosts(consul: RealConsul, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
             "fabfile.cluster.commands.snapshot.fetch_services_health", lambda _: ServicesHealth(primary="m1", epoch=109)
         )
         monkeypatch.setattr("fabfile.cluster.commands.snapshot.wait_until_converged", lambda *_: True)
-        Vault(tmp_path / "state-root/c").ensure(started.fleet.cluster)
+        secrets = Vault(tmp_path / "state-root/c").ensure(started.fleet.cluster)
+        consul.call("PUT", f"/v1/kv/{keys.OWNERSHIP}", {"cluster": cluster_fingerprint(secrets), "state": "owner"})
         yield started
 
 
