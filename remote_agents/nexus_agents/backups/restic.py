@@ -64,6 +64,8 @@ _MESSAGE_REASONS = {
     ),
 }
 _RETRY = re.compile(r"returned error, retrying after (?:(\d{1,4})m)?(\d{1,4}(?:\.\d+)?)s: ")
+# Go's error for a failed connection, after the request's method and URL.
+_DIAL_ERROR = re.compile(r'.*": dial tcp (\S+): (?:connect: )?')
 _TIME = re.compile(r"(\d{4})-(\d\d)-(\d\d)T(\d\d):(\d\d):(\d\d)(\.\d+)?(?:Z|([+-])(\d\d):(\d\d))")
 # A backup is complete despite these errors: the file is gone, or was read again because a repair has removed its data.
 _HARMLESS = re.compile(r"(: no such file or directory|; storing the file again|run `repair index` to try to repair it)$")
@@ -319,6 +321,8 @@ def classify(code: int, errors: Sequence[str], default: FailureReason = FailureR
         for line in reversed(own):
             # restic kills the command when the repository fails.
             if re.search(pattern, line, re.I) and "command failed: signal: killed" not in line:
+                if dial := _DIAL_ERROR.match(line):
+                    return BackupError(reason, f"cannot connect to {dial[1]}: {line[dial.end() :]}")
                 is_explained = reason is FailureReason.DUMP_FAILED and printed
                 return BackupError(reason, printed[-1] if is_explained else line)
     return BackupError(default, "; ".join(own[-3:]) or f"restic exited with code {code}")

@@ -47,3 +47,9 @@ def test_only_a_confirmed_snapshot_has_a_kind(fields: dict[str, Any], kind: Snap
 )
 def test_classify(code: int, errors: list[str], reason: FailureReason) -> None:
     assert classify(code, errors).reason is reason
+
+
+@pytest.mark.parametrize(("error", "cause"), [("connect: connection refused", "connection refused"), ("i/o timeout",) * 2])
+def test_failed_connection_is_reported_without_the_request(error: str, cause: str) -> None:
+    failure = classify(1, [f'Fatal: Head "http://a:***@198.19.2.1:871/a/config": dial tcp 198.19.2.1:871: {error}']).failure
+    assert (failure.reason, failure.detail) == (FailureReason.UNREACHABLE, f"cannot connect to 198.19.2.1:871: {cause}")
