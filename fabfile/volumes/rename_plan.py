@@ -8,6 +8,7 @@ from enum import Enum, auto
 from typing import TypeVar
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.applications import qualified_name
 from nexus_agents.protocol.assignments import ReleaseRecord, ReleaseState
 from nexus_agents.protocol.backup_runs import backup_identity
 from nexus_agents.protocol.backups import BackupPolicies, DrillRecord, FindingKind, RepositoryStatus, repository_name
@@ -81,7 +82,7 @@ def plan_rename(survey: VolumeSurvey, values: Values, *, old: str, new: str, com
     """Return the rename that `command` starts or resumes, or None if only the new name exists.
 
     Raises:
-        InputError: The volume does not exist.
+        InputError: The volume does not exist, or the new name is outside the application that uses it.
         RefusedError: It cannot be renamed now, or the new name is taken.
     """
     published = tuple(_desired(values).services.values())
@@ -116,6 +117,10 @@ def _check_start(survey: VolumeSurvey, values: Values, old: str, new: str) -> Pl
         hint = f"finish it: inv {sanitize_line(held.command)}" if held.command else "inv volume.list"
         raise RefusedError(Refusal.UNFINISHED_OPERATION, f"{old} is held: {held.hold}", hint)
     source = plan_backup(survey, old)
+    for spec in survey.specs:
+        if old in spec.pinned_volumes and not new.startswith(prefix := qualified_name(spec.app, "")):
+            problem = f"{spec.name} uses {old}, and the application {spec.app} cannot refer to a volume named {new}"
+            raise InputError([problem], f"choose a name that starts with {prefix}")
     if _exists(survey, new):
         hint = f"choose another name; or deploy without {new}, then delete it: inv volume.remove {new}"
         raise RefusedError(Refusal.VOLUME_NAME_TAKEN, f"a volume named {new} already exists", hint)

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from fabfile.common.errors import HostError
+from fabfile.common.errors import HostError, InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import BackupDestination
 from fabfile.config.model.service import Service, Services, desired_services
@@ -33,7 +33,7 @@ from nexus_agents.protocol.backups import (
 from nexus_agents.protocol.codec import encode, to_data
 from nexus_agents.protocol.ownership import Ownership, OwnershipState
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
-from nexus_agents.protocol.spec import VolumeMount
+from nexus_agents.protocol.spec import DesiredServices, VolumeMount
 from nexus_agents.protocol.volumes import RENAMING, VolumePlacement
 from tests.support.cli_types import RunCli
 from tests.support.consul.real_api import Api, real_consul
@@ -129,6 +129,17 @@ def test_unsafe_rename_is_refused(changes: dict[str, Any], records: dict[str, ob
         plan_rename(
             replace(SURVEY, **changes), encoded(deployed("data") | records), old="data", new="notes", command=COMMAND
         )
+
+
+def test_volume_in_use_stays_in_its_application() -> None:
+    survey = VolumeSurvey({"shop_data": Placement("shop_data", "w1")}, (VolumeDirectory("shop_data", "w1"),))
+    spec = replace(service("shop_data").spec(), name="shop_db", app="shop")
+    values = encoded({keys.DESIRED_SERVICES: DesiredServices(services={spec.name: spec})})
+    for new in ("notes", "blog_data", "shop-staging_data"):
+        with pytest.raises(InputError):
+            plan_rename(survey, values, old="shop_data", new=new, command=COMMAND)
+        assert plan_rename(survey, {}, old="shop_data", new=new, command=COMMAND)
+    assert plan_rename(survey, values, old="shop_data", new="shop_notes", command=COMMAND)
 
 
 @pytest.mark.parametrize(
