@@ -12,6 +12,7 @@ from typing import Any
 from invoke.context import Context
 from invoke.exceptions import Exit
 
+from nexus_agents.protocol.applications import short_name
 from nexus_agents.protocol.backup_runs import ExportRequest
 from nexus_agents.protocol.backups import CONSUL, SnapshotKind
 
@@ -188,8 +189,9 @@ def rename(
             _wait_for_services(replace(context, survey=replace(context.survey, specs=plan.specs)), new, stopped_at)
         if plan.destinations:
             print_message(f"the backups of {old} remain until you delete them: docs/guides/rename-volume.md")
-        if any(old in service.pinned_volumes for service in context.services):
-            print_message(f"hint: change {old} to {new} in services.yml before the next deploy")
+        if app := next((service.app for service in context.services if old in service.pinned_volumes), None):
+            change = f"{short_name(app, old)} to {short_name(app, new)}"
+            print_message(f"hint: change {change} in services.yml before the next deploy")
 
 
 def _confirm_and_adopt(context: VolumeContext, placement: Placement, host: str, yes: bool) -> Placement:
