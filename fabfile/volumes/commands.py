@@ -345,7 +345,7 @@ def backups(
         print_table(["id", "time", "destination", "kind", "size", "host"], [entry.row() for entry in shown])
         if hidden := len(listing.backups) - len(shown):
             print_message(f"{hidden} more, back to {format_local_time(listing.backups[0].snapshot.at)}: add --all")
-    else:
+    elif not listing.errors:
         print_message(f"found no backup of {name}")
     for destination, error in listing.errors.items():
         print_message(f"error: cannot read {destination}: {error}")

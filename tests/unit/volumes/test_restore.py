@@ -72,6 +72,7 @@ def test_unreachable_repository_is_reported_and_skipped(hosts: VolumeHosts, back
     assert (code, list(json.loads(out)["errors"])) == (1, ["down"])
     assert listed["id"][:8] in run_cli("volume.backups", "data", "--from", "nearby")[1]
     assert run_cli("volume.backups", "other", "--from", "nearby")[:2] == (0, "")
+    assert "found no backup" not in run_cli("volume.backups", "data", "--from", "down")[2]
     code, out, err = run_cli("volume.restore", "data", "--host", "w2", "--yes", "--json")
     assert (code, "warning: cannot read down" in err) == (0, True), err
     assert json.loads(out) == {"name": "data", "host": "w2", "backup": listed, "waiting_for": []}
