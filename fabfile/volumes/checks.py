@@ -169,7 +169,7 @@ def plan_removal(survey: VolumeSurvey, name: str, host: str) -> tuple[VolumeDire
     placement = survey.placements.get(name)
     target = host or (placement.host if placement else "")
     if users and (not placement or target == placement.host):
-        hint = f"remove {_join_names(users)} from services.yml, then run inv deploy --hosts all"
+        hint = f"remove {_join_names(users)} from services.yml, then run inv deploy"
         raise RefusedError(Refusal.VOLUME_IN_USE, f"{_join_names(users)} use{'s' * (len(users) == 1)} {name}", hint)
     if target in survey.unreachable:
         raise RefusedError(

@@ -179,8 +179,9 @@ def test_remove_refuses_used_or_ambiguous_volume() -> None:
     """A leftover copy of a used volume can be removed. If there are several copies, the host must be named."""
     copies = (DATA_ON_W1, VolumeDirectory("data", "w2"), VolumeDirectory("x", "w1"), VolumeDirectory("x", "w2"))
     surveyed = survey(directories=copies)
-    with refused(Refusal.VOLUME_IN_USE, naming=("db", "data")):
+    with refused(Refusal.VOLUME_IN_USE, naming=("db", "data")) as caught:
         volumes_checks.plan_removal(surveyed, "data", "")
+    assert "--hosts" not in caught.value.hint  # an application's project has no hosts.yml
     assert volumes_checks.plan_removal(surveyed, "data", "w2") == (copies[1], None)
     with refused(Refusal.VOLUME_AMBIGUOUS, naming=("x", "w1, w2")):
         volumes_checks.plan_removal(surveyed, "x", "")
