@@ -62,7 +62,9 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
 def next_command(problem: Problem, health: ClusterHealth) -> str:
     """Return the first fix step of a problem, or that of its cause if a host is unreachable or Consul is stopped."""
     hosts = {problem.host}
-    if key_hint := next((host.key_hint for host in health.hosts if host.host.name == problem.host), ""):
+    if problem.kind is ProblemKind.NO_QUORUM and health.consul.server is None:  # a manager may not have been queried
+        hosts = {host.host.name for host in health.hosts if host.host.has_role("manager") and host.key_hint}
+    if key_hint := next((host.key_hint for host in health.hosts if host.host.name in hosts), ""):
         return key_hint
     if problem.kind is ProblemKind.AGENT_FAILING and any(
         host.host.name == problem.host and host.units.get("consul.service") != "active" for host in health.hosts
