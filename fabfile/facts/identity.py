@@ -120,9 +120,18 @@ def resolve_cluster_id(cluster: Cluster, local_id: str | None, identities: Mappi
         Refusal.OTHER_CLUSTER,
         f"{name} belongs to another cluster: {identity.cluster} (id {identity.id}), "
         f"not to {cluster.name} (id {local_id or 'new'})",
-        f"remove {name} from {cluster.source.name}; to move it to this cluster, run on the host: rm {IDENTITY_FILE}"
+        _rename_hint(cluster, identities)
+        + f"remove {name} from {cluster.source.name}; to move it to this cluster, run on the host: rm {IDENTITY_FILE}"
         + f"; if the cluster was destroyed and created again, delete {cluster.state}" * (identity.cluster == cluster.name),
     )
+
+
+def _rename_hint(cluster: Cluster, identities: Mapping[str, HostIdentity]) -> str:
+    """Return the start of a hint if all deployed hosts share another cluster name, and "" otherwise."""
+    names = {identity.cluster for identity in identities.values()}
+    if len(names) != 1 or cluster.name in names:
+        return ""
+    return f"a cluster cannot be renamed: if you changed `cluster`, change it back to {names.pop()}; otherwise, "
 
 
 def check_host_names(cluster: Cluster, identities: Mapping[str, HostIdentity]) -> None:
@@ -196,7 +205,7 @@ def check_secrets_current(cluster: Cluster, identities: Mapping[str, HostIdentit
         raise RefusedError(
             Refusal.SECRETS_MISSING,
             f"{', '.join(identities)} run with secrets that neither a reachable manager nor {cluster.state} has",
-            _NO_STATE_HINT,
+            _rename_hint(cluster, identities) + _NO_STATE_HINT,
         )
 
 

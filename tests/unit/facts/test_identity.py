@@ -96,6 +96,17 @@ def test_mixed_or_differently_named_clusters_are_refused() -> None:
         resolve_cluster_id(CLUSTER, None, {"m1": HostIdentity("stage", "cccc")})
 
 
+def test_renamed_cluster_gets_the_hint_to_restore_its_name() -> None:
+    deployed = {"m1": HostIdentity("stage", "cccc")}
+    with refused(Refusal.OTHER_CLUSTER) as deploy:
+        resolve_cluster_id(CLUSTER, "aaaa", deployed)
+    with refused(Refusal.SECRETS_MISSING) as status:
+        check_secrets_current(CLUSTER, deployed, serial=None)
+    with refused(Refusal.OTHER_CLUSTER) as stray_host:
+        resolve_cluster_id(CLUSTER, "aaaa", deployed | {"w1": THIS_CLUSTER})
+    assert ["back to stage" in caught.value.hint for caught in (deploy, status, stray_host)] == [True, True, False]
+
+
 def test_new_cluster_needs_no_secrets() -> None:
     check_secrets_current(CLUSTER, {}, serial=None)
 
