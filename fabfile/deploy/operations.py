@@ -106,6 +106,7 @@ def prepare_deploy(fleet: Fleet, request: DeployRequest, *, read_only: bool = Fa
     app = None if request.services is None else request.services.app
     required = (request.hosts or ()) if request.required_hosts is None else request.required_hosts
     observed = observe_cluster(fleet, required, print_message, app=app, read_only=read_only)
+    print_warnings(f"{error.message} (skipped)" for error in observed.unreachable)
     hosts = application = None
     if request.hosts is not None:
         hosts = prepare_cluster(fleet, observed, request.hosts, removed_host=request.removed_host, except_app=app)
@@ -176,7 +177,6 @@ def _with_effects(fleet: Fleet, plan: DeployPlan, read_only: bool) -> DeployPlan
 
 def confirm_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> None:
     """Show the plan and prompt for confirmation, unless there is nothing to do. Raises RefusedError if it is declined."""
-    print_warnings(f"{error.message} (skipped)" for error in plan.observed.unreachable)
     if plan.has_changes:
         if plan.hosts:
             refuse_unlisted_primary(fleet, plan.hosts)

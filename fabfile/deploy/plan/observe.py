@@ -81,14 +81,14 @@ def observe_cluster(
     Args:
         required: The hosts that must be reachable and meet the requirements.
         app: Also wait for a running deploy of this application, which would outdate the plan.
-        read_only: Wait for no lock, and accept that no manager is reachable.
+        read_only: Wait for no lock, and accept that no manager is reachable if another host is.
 
     Raises:
         MultipleErrors: A required host, or every manager, is unreachable.
     """
     while True:
         facts, errors = probe_hosts(fleet, required) if read_only else probe_when_unlocked(fleet, required, report)
-        if errors and not (read_only or reachable_managers(fleet.cluster, facts)):
+        if errors and not (facts if read_only else reachable_managers(fleet.cluster, facts)):
             raise MultipleErrors(errors)
         servers = fleet.select(running_managers(fleet.cluster, facts))
         values = read_key_trees(servers, (*_PREFIXES, keys.APPLICATION_LOCKS))

@@ -8,13 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.common.errors import InputError, MultipleErrors
+from fabfile.common.errors import HostError, InputError, MultipleErrors
 from fabfile.config.model.cluster import Host
 from fabfile.config.model.service import Published
 from fabfile.config.services.parser import parse_services
-from fabfile.deploy.operations import DeployRequest, run_deploy, unknown_state_warnings
+from fabfile.deploy.operations import DeployRequest, prepare_deploy, run_deploy, unknown_state_warnings
 from fabfile.deploy.plan.model import Observation
-from tests.support.samples.cluster import CLUSTER
+from fabfile.ssh.fleet import Fleet
+from tests.support.samples.cluster import CLUSTER, bare_facts
 from tests.support.samples.plans import cluster_plan
 
 
@@ -29,6 +30,24 @@ def test_unreachable_host_or_missing_secret_prevents_the_build(tmp_path: Path, s
         with pytest.raises(error):
             run_deploy(cluster, DeployRequest(command="deploy", hosts=hosts, services=services))
     assert not (tmp_path / "dist").exists()
+
+
+def plan_without(monkeypatch: pytest.MonkeyPatch, *down: str) -> None:
+    """Plan like `inv plan` with an unchanged hosts.yml, which requires no particular host."""
+    facts = {host.name: bare_facts() for host in CLUSTER.hosts if host.name not in down}
+    monkeypatch.setattr(Fleet, "probe", lambda *_, **__: (facts, [HostError(name, "is down") for name in down]))
+    with Fleet(CLUSTER) as fleet:
+        prepare_deploy(fleet, DeployRequest(command="deploy", required_hosts=()), read_only=True)
+
+
+def test_plan_reports_a_skipped_host(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    plan_without(monkeypatch, "m1")
+    assert "m1: is down (skipped)" in capsys.readouterr().err
+
+
+def test_plan_fails_if_no_host_is_reachable(monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises(MultipleErrors):
+        plan_without(monkeypatch, *(host.name for host in CLUSTER.hosts))
 
 
 def test_plan_warns_only_if_the_services_of_a_deployed_cluster_are_unknown() -> None:
