@@ -6,7 +6,6 @@ that host. This module does no I/O.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal
@@ -18,12 +17,12 @@ from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.protocol.volumes import RENAMING, VOLUME_NAME, VolumeHold, VolumePlacement
 
 from ..common.formatting import format_local_time, sanitize_line
+from ..config.model.service import OLD_COPY_PATTERN
 
 VolumeKind = Literal["pinned", "shared", "per-host"]
 AWAITING_RESTORE = "its directory is empty until its backup is restored"
 COMMITTING_RESTORE = "volume.restore has not finished switching to the restored data"
 PERSISTENT_HOLDS = (AWAITING_RESTORE, COMMITTING_RESTORE, RENAMING)  # a failed command does not release these
-_OLD_COPY_PATTERN = re.compile(r"(?P<name>.+)\.(?P<why>moved|replaced|failed)-[0-9]{8}T[0-9]{6}Z")
 _STOPPED_STATES = ("inactive", "failed")  # the unit is not running; the worker's assignment determines whether it will start
 
 
@@ -268,7 +267,7 @@ def _unplaced_copy_state(survey: VolumeSurvey, directory: VolumeDirectory) -> Vo
     services, per_host_services, ok = survey.services(directory.name), survey.services(directory.name, "per-host"), True
     if per_host_services:
         state = "in use: every worker has its own"
-    elif copy := _OLD_COPY_PATTERN.fullmatch(directory.name):
+    elif copy := OLD_COPY_PATTERN.fullmatch(directory.name):
         origin = "from a failed restore" if copy["why"] == "failed" else f"from before it was {copy['why']}"
         state = f"copy of {copy['name']} {origin}"
     elif (placement := survey.placements.get(directory.name)) and placement.host:

@@ -35,6 +35,7 @@ from .routes import MaintenancePage, ServiceRoute
 from .versions import ServiceVersions, with_current_settings
 
 VOLUMES_DIRECTORY = "/var/lib/nexus-volumes"  # on each worker; has one subdirectory per named volume
+OLD_COPY_PATTERN = re.compile(r"(?P<name>.+)\.(?P<why>moved|replaced|failed)-[0-9]{8}T[0-9]{6}Z")
 # Host paths that are commonly mounted without `:ro`, but hold no data of the service.
 _NON_DATA_PATH = re.compile(
     r"/(dev|proc|run|sys|var/run|lib/modules)(/.*)?|/(tmp|var/log|etc/(localtime|timezone))|/.*\.sock"

@@ -12,7 +12,7 @@ from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.errors import KeyPath, ValidationError
-from ..model.service import VOLUMES_DIRECTORY, Published, Service, Services, host_path, writes_data
+from ..model.service import OLD_COPY_PATTERN, VOLUMES_DIRECTORY, Published, Service, Services, host_path, writes_data
 from .keys.network import SHARED_NETWORK_PREFIX
 from .keys.ports import host_ports, ports_overlap
 from .keys.volumes import find_redirectable_mounts, writable_directories
@@ -70,8 +70,14 @@ def _name_conflicts(service: Service, others: Sequence[ServiceSpec], volumes: Ma
             if not network.startswith(SHARED_NETWORK_PREFIX):
                 yield ("networks",), f"{network} is a private network of the application {other.app}"
     for n, volume in enumerate(service.volumes):
-        if volume.source in volumes:
-            yield ("volumes", n), f"{volume.source} is a volume of the application {volumes[volume.source]}"
+        if app := _volume_owner(volume.source, volumes):
+            yield ("volumes", n), f"{volume.source} is a volume of the application {app}"
+
+
+def _volume_owner(name: str, volumes: Mapping[str, str]) -> str | None:
+    """Return the application of a volume, or of the old copy that a restore or a move left of it."""
+    copy = OLD_COPY_PATTERN.fullmatch(name)
+    return volumes.get(name) or (volumes.get(copy["name"]) if copy else None)
 
 
 def _domain_conflicts(service: Service, routes: Sequence[Route], complete: Set[str]) -> _Problems:
@@ -120,7 +126,8 @@ def _path_conflicts(service: Service, others: Sequence[ServiceSpec], volumes: Ma
     apps = {other.name: other.app for other in others}
     for n, mount in enumerate(service.volumes):
         path = host_path(mount)
-        if (data := _MANAGED_DATA.fullmatch(path)) and (app := volumes.get(data["volume"]) or apps.get(data["service"])):
+        data = _MANAGED_DATA.fullmatch(path)
+        if data and (app := _volume_owner(data["volume"] or "", volumes) or apps.get(data["service"])):
             yield ("volumes", n), f"{path} has data of the application {app}"
         if path == VOLUMES_DIRECTORY and volumes:
             yield ("volumes", n), f"{path} has data of the application {min(volumes.values())}"

@@ -87,6 +87,15 @@ def test_retained_volume_still_belongs_to_its_application() -> None:
         assert "the application shop" in error.message
 
 
+@pytest.mark.parametrize("directory", ["", "/var/lib/nexus-volumes/"])
+@pytest.mark.parametrize("reason", ["moved", "replaced", "failed"])
+def test_old_copy_belongs_to_the_application_of_its_volume(directory: str, reason: str) -> None:
+    services = parse("", f"volumes: [{directory}shop_data.{reason}-20261123T201504Z:/a]")
+    assert find_conflicts(services, Published(), {"shop_data": services.app}) == []
+    [error] = find_conflicts(services, Published(), {"shop_data": "shop"})
+    assert "the application shop" in error.message
+
+
 def test_service_with_an_unreadable_spec_keeps_its_domain() -> None:
     shop = parse("shop", "domain: a.example")
     published = replace(publish(shop), services={}, unreadable={"shop_web": "shop"})
