@@ -41,6 +41,13 @@ def test_next_command_addresses_the_cause() -> None:
     }
 
 
+def test_live_member_that_the_inventory_lacks_is_noted(capsys: pytest.CaptureFixture[str]) -> None:
+    health = health_with()
+    consul = replace(health.consul, members={**health.consul.members, "added": True, "removed": False})
+    show_status(replace(health, consul=consul), {}, verbose=False)
+    assert [line.split()[1] for line in capsys.readouterr().out.splitlines() if line.startswith("note:")] == ["added"]
+
+
 def test_host_with_an_unknown_key_gets_the_hint_for_that_key() -> None:
     health = make_diagnostics(SIX_HOSTS, one_dead(NOW).status, {"w2": None}, {"w2": "unknown key"}).health
     hosts = tuple(host if host.reachable else replace(host, key_hint="inv trust --hosts w2") for host in health.hosts)
