@@ -9,7 +9,6 @@ from __future__ import annotations
 import errno
 import io
 import os
-import re
 from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property
 from itertools import chain
@@ -24,7 +23,6 @@ from .archive_scan import scan_archive
 
 _STATE_NAME = ".nexus"
 _VCS_DIRECTORIES = frozenset((".git", ".hg", ".svn"))  # their configuration can contain credentials
-_GIT_REFERENCE = re.compile(r"/\.git/(HEAD|packed-refs|refs/.+)$")  # ${GIT_COMMIT} is read from these
 _CHUNK_SIZE = 1 << 20
 _PRIVATE_KEY_MESSAGE = "contains a private key; store the key with `inv secrets.set` and use secret_files"
 
@@ -68,8 +66,7 @@ class ProjectPaths:
             raise PathRefusedError(
                 name, f"resolves to {display_path(path)}: a state directory contains the cluster's secrets"
             )
-        vcs_parts = _VCS_DIRECTORIES.intersection(self._unshared_parts(path))
-        if vcs_parts and not _GIT_REFERENCE.search(path.as_posix()):
+        if vcs_parts := _VCS_DIRECTORIES.intersection(self._unshared_parts(path)):
             raise PathRefusedError(
                 name, f"resolves into {min(vcs_parts)}, a version control directory; use a path outside it"
             )

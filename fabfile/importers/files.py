@@ -9,6 +9,7 @@ from pathlib import Path
 from ..artifacts.project_paths import ProjectPaths
 from ..common.errors import InputError
 from ..workspace.editing import read_config_text
+from ..workspace.services_file import with_git_commit
 from .convert import ImportResult, convert_files
 from .model import ProjectFiles
 
@@ -30,9 +31,8 @@ def import_files(file_list: str) -> ImportResult:
     texts = {path.name: read_config_text(path, _FILE_TYPES_HINT) for path in paths}
     # Kamal's paths are relative to the project root, not to config/.
     directory = paths[0].parent
-    return convert_files(
-        texts, open_project_files(directory.parent if directory.name == "config" else directory), os.environ
-    )
+    root = directory.parent if directory.name == "config" else directory
+    return convert_files(texts, open_project_files(root), with_git_commit(os.environ, root))
 
 
 def open_project_files(directory: Path) -> ProjectFiles:

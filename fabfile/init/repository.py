@@ -14,6 +14,7 @@ from ..config.yaml.file_reader import describe_read_error
 from ..config.yaml.variables import VariableResolver
 from ..importers.files import open_project_files
 from ..importers.values import as_list, try_interpolate
+from ..workspace.services_file import with_git_commit
 
 _SOURCE_FILE = re.compile(
     r".*\.(py|[cm]?[jt]s|[jt]sx|rb|go|php|prisma)|(database|storage|cable|config)\.(ya?ml|toml)|app\.ini|www"
@@ -38,10 +39,10 @@ class Repository:
     """
 
     def __init__(self, directory: Path, environment: Mapping[str, str]) -> None:
-        self.directory, self.environment = directory, environment
+        self.directory, self.environment = directory, with_git_commit(environment, directory)
         self.names = sorted(os.listdir(directory))
         self.files = open_project_files(directory)
-        self.lookup = VariableResolver(environment, self.files.read)
+        self.lookup = VariableResolver(self.environment, self.files.read)
 
     def read(self, name: str) -> str:
         """Return a file's text, or an empty string if it is missing. Raises InputError if it is unreadable."""

@@ -13,6 +13,12 @@ _GIT_TIMEOUT = 2  # seconds
 _ID_LENGTH = 12
 
 
+def read_head(directory: Path) -> str:
+    """Return the full hash of HEAD. Empty without Git or without a commit."""
+    result = _run_git(directory, "rev-parse", "--quiet", "--verify", "HEAD")
+    return result.stdout.strip() if result else ""
+
+
 def read_commit(directory: Path, files: tuple[str, ...] = (".",)) -> Commit | None:
     """Return HEAD, which is dirty if any of `files` has uncommitted changes. None without Git or without a commit."""
     history = _run_git(directory, "rev-list", f"--max-count={MAX_ANCESTORS + 1}", "HEAD", "--")

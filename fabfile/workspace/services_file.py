@@ -25,8 +25,10 @@ from ..config.model.service import Application, Service, Services
 from ..config.services import parser
 from ..config.services.keys.replicas import MAX_REPLICAS
 from ..config.yaml import schema
+from ..config.yaml.variables import VariableResolver
 from . import hosts_file
 from .editing import FileEdit, UndoCheck, compose_yaml, edit_file, find_value_node, read_config_text, set_scalar, split_bom
+from .git import read_head
 
 SERVICES_FILE = "services.yml"
 SERVICES_FILE_HINT = "check that the file exists and is readable"
@@ -78,7 +80,15 @@ def load_project(
 
 def parse_services_text(text: str, path: Path, state: Path | None = None, environment: str = "") -> Services:
     """Parse the text of services.yml, using the files next to `path` and this process's environment."""
-    return parser.parse_services(text, path, ProjectPaths(path.parent, state).read, os.environ, environment=environment)
+    read, variables = ProjectPaths(path.parent, state).read, with_git_commit(os.environ, path.parent)
+    return parser.parse_services(text, path, read, variables, environment=environment)
+
+
+def with_git_commit(variables: Mapping[str, str], directory: Path) -> Mapping[str, str]:
+    """Add GIT_COMMIT, the full hash of the project's HEAD, unless `variables` or the project's `.env` set it."""
+    is_set = VariableResolver(variables, ProjectPaths(directory).read)("GIT_COMMIT") is not None
+    head = "" if is_set else read_head(directory)
+    return {**variables, "GIT_COMMIT": head} if head else variables
 
 
 def _load_default_file(hosts: Path, state: Path | None = None, environment: str = "") -> Services:

@@ -1,10 +1,8 @@
-"""Look up the variables of services.yml: in the environment, then in `.env`, then in the Git checkout.
+"""Look up the variables of services.yml: in the environment, and then in `.env`.
 
 Env files (`.env`, `env_file`) consist of NAME=value lines and follow Compose's rules. No shell is involved. A quoted value
 can span lines. A single-quoted value is literal; in other values `$NAME` and `${NAME}` are substituted and `$$` is a dollar
 sign. A `#` after a space or a closing quote starts a comment.
-
-`${GIT_COMMIT}` is the current commit of the checkout that contains services.yml. It is read without running git.
 """
 
 from __future__ import annotations
@@ -23,10 +21,7 @@ from .interpolation import InterpolationError, InterpolationLimitError, Interpol
 from .schema import validator
 
 DOTENV_FILE = ".env"
-GIT_COMMIT_VARIABLE = "GIT_COMMIT"
 
-_MAX_CHECKOUT_DEPTH = 5  # parent directories to search for .git
-_COMMIT_HASH = re.compile(r"[0-9a-f]{40}([0-9a-f]{24})?")
 _BLANKS_AND_COMMENTS = re.compile(r"(?:\s+|#[^\n]*)*")
 _ASSIGNMENT = re.compile(r"(?:export[ \t]+)?([A-Za-z_][A-Za-z0-9_.-]*)[ \t]*(?:[=:]|(?=\n|#|\Z))")
 _QUOTED_VALUE = re.compile(
@@ -148,32 +143,6 @@ def _parse_unquoted_value(rest: str, line: int) -> str:
     return value
 
 
-def read_git_commit(read: FileReader) -> str | None:
-    """Return the full hash of HEAD, or None if there is no checkout or no commit. Linked worktrees are not supported."""
-    for levels in range(_MAX_CHECKOUT_DEPTH + 1):
-        git_dir = f"{'../' * levels}.git"
-        if head := _read_git_file(read, f"{git_dir}/HEAD"):
-            ref = head.removeprefix("ref: ")
-            commit = (
-                head if ref == head else _read_git_file(read, f"{git_dir}/{ref}") or _read_packed_ref(read, git_dir, ref)
-            )
-            return commit if _COMMIT_HASH.fullmatch(commit) else None
-    return None
-
-
-def _read_packed_ref(read: FileReader, git_dir: str, name: str) -> str:
-    lines = (line.partition(" ") for line in _read_git_file(read, f"{git_dir}/packed-refs").splitlines())
-    return next((sha for sha, _, ref in lines if ref == name), "")
-
-
-def _read_git_file(read: FileReader, name: str) -> str:
-    """Return the stripped content of a file, or an empty string if it cannot be read."""
-    try:
-        return read(name).decode("utf-8", "replace").strip()
-    except OSError:
-        return ""
-
-
 @dataclass(frozen=True, slots=True)
 class ReadFailure:
     """Why an env file cannot be used. `reason` follows the file name in a message."""
@@ -216,6 +185,4 @@ class VariableResolver:
             self._dotenv, failure = load_env_file(DOTENV_FILE, self._read, self.environment.get)
             if failure and not failure.is_missing:
                 self.dotenv_error = f"{DOTENV_FILE} next to this file: {failure.reason}"
-        if name in self._dotenv:
-            return self._dotenv[name].value
-        return read_git_commit(self._read) if name == GIT_COMMIT_VARIABLE else None
+        return self._dotenv[name].value if name in self._dotenv else None

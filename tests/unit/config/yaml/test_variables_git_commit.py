@@ -2,41 +2,40 @@
 
 from __future__ import annotations
 
-import subprocess
 from pathlib import Path
 
 import pytest
 
-from fabfile.artifacts.project_paths import ProjectPaths
 from fabfile.common.errors import InputError
-from fabfile.config.services import parser
-from fabfile.config.yaml.variables import read_git_commit
+from fabfile.workspace.services_file import parse_services_text
+from tests.unit.workspace.test_git import commit, git
 
 
-def git(directory: Path, *arguments: str) -> str:
-    identity = ("-c", "user.name=a", "-c", "user.email=a@example.org", "-c", "commit.gpgsign=false")
-    argv = ["git", "-C", str(directory), *identity, *arguments]
-    return subprocess.run(argv, check=True, capture_output=True, text=True).stdout.strip()
-
-
-@pytest.mark.parametrize(
-    "git_command", [(), ("pack-refs", "--all"), ("checkout", "--detach"), ("checkout", "-b", "some/branch")]
-)
-def test_git_commit_matches_checked_out_commit(tmp_path: Path, git_command: tuple[str, ...]) -> None:
-    """Covers loose and packed refs, a detached HEAD, and reading from a subdirectory."""
-    (tmp_path / "deploy").mkdir()
+@pytest.fixture(autouse=True)
+def _empty_repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("GIT_COMMIT", raising=False)
     git(tmp_path, "init", "-q")
-    assert read_git_commit(ProjectPaths(tmp_path).read) is None
-    git(tmp_path, "commit", "-q", "--allow-empty", "-m", "first")
-    if git_command:
-        git(tmp_path, *git_command)
-    from_subdirectory = read_git_commit(ProjectPaths(tmp_path / "deploy").read)
-    assert read_git_commit(ProjectPaths(tmp_path).read) == from_subdirectory == git(tmp_path, "rev-parse", "HEAD")
 
 
-def test_git_commit_outside_checkout_must_come_from_environment(tmp_path: Path) -> None:
+def version(directory: Path) -> str:
     text = "services: {web: {command: run, env: {VERSION: '${GIT_COMMIT}'}}}"
-    [web] = parser.parse_services(text, Path("services.yml"), ProjectPaths(tmp_path).read, {"GIT_COMMIT": "v7"})
-    assert web.env == {"VERSION": "v7"}
+    [web] = parse_services_text(text, directory / "services.yml")
+    return web.env["VERSION"]
+
+
+def test_worktree_inside_the_checkout_has_its_own_commit(tmp_path: Path) -> None:
+    commit(tmp_path, "outer")
+    git(tmp_path, "worktree", "add", "-q", "inner")
+    commit(tmp_path / "inner", "inner")
+    (tmp_path / "inner/deploy").mkdir()
+    assert version(tmp_path / "inner/deploy") == git(tmp_path / "inner", "rev-parse", "HEAD") != version(tmp_path)
+
+
+def test_environment_and_dotenv_override_the_commit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(InputError, match="GIT_COMMIT"):
-        parser.parse_services(text, Path("services.yml"), ProjectPaths(tmp_path).read, {})
+        version(tmp_path)
+    commit(tmp_path, "first")
+    (tmp_path / ".env").write_text("GIT_COMMIT=v6")
+    assert version(tmp_path) == "v6"
+    monkeypatch.setenv("GIT_COMMIT", "v7")
+    assert version(tmp_path) == "v7"
