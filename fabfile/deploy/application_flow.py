@@ -16,10 +16,9 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.network import DesiredHosts
 
 from ..common.errors import OutdatedPlanError
-from ..common.operator_name import operator_name
 from ..config.model.application import desired_application
 from ..config.model.handover import plan_handover
-from ..config.model.record import Ancestry, ApplicationRecord
+from ..config.model.record import ApplicationRecord
 from ..config.model.secrets import Secrets
 from ..config.model.service import Published, Services
 from ..console.output import print_message, print_warnings
@@ -32,13 +31,13 @@ from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from ..state.operations import require_current_state
 from ..volumes.store import PlacementStore, record_discovered_volumes
-from ..workspace.git import compare_commits, read_commit
 from ..workspace.state import StateDirectory
 from ..workspace.vault.store import Vault
+from .checkouts import describe_checkout, record_without_changes
 from .data_risks import refuse_unplanned_risks
 from .desired.services import with_secret_digests
 from .handover import finish_handover
-from .plan.application import application_warnings, check_application, outdated_checkout_risks, plan_application
+from .plan.application import application_warnings, check_application, plan_application
 from .plan.model import ApplicationPlan, DeployPlan, Supply
 from .plan.observe import fetch_published
 from .plan.service_files import plan_service_files
@@ -88,25 +87,13 @@ def prepare_application(
         images=images,
         sources=plan_source_uploads(services, hosts, facts, published),
     )
-    record, ancestry = _describe_checkout(services, published.records.get(services.app, ApplicationRecord()))
+    record, ancestry = describe_checkout(services, published.records.get(services.app, ApplicationRecord()))
     plan = plan_application(cluster, services, published, facts=facts, secrets=secrets, record=record, supply=supply)
     failed = find_failed_releases(fleet.select(running_managers(cluster, facts)), services)
     plan = replace(plan, ancestry=ancestry, failed_releases=tuple(failure.service for failure in failed))
     print_warnings(application_warnings(cluster, plan, published, time.time()))
     print_warnings(unavailable_warnings(supply.replication.unavailable))
     return plan
-
-
-def _describe_checkout(services: Services, deployed: ApplicationRecord) -> tuple[ApplicationRecord, Ancestry]:
-    """Return the record of this deploy, and how its commit relates to the deployed one."""
-    if services.source is None:
-        return deployed, Ancestry.CURRENT
-    directory = services.source.parent
-    commit = read_commit(directory)
-    record = replace(
-        deployed, commit=commit and commit.following(deployed.commit), at=int(time.time()), operator=operator_name()
-    )
-    return record, compare_commits(directory, commit, deployed.commit)
 
 
 def apply_application(
@@ -216,9 +203,7 @@ def _publish(
 
 
 def _record_commit(servers: Sequence[Remote], plan: ApplicationPlan) -> None:
-    """Record a newer commit that changes nothing in the application, so that older checkouts know that they are behind."""
-    before, after = plan.before.record, plan.after.record
-    if before and after and after.commit and after.commit != before.commit and not outdated_checkout_risks(plan):
+    if (before := plan.before.record) and (after := record_without_changes(plan)):
         store = KvStore(servers)
         entry = store.get(keys.APPLICATIONS + plan.after.name)
         if entry.try_decode(ApplicationRecord) == before:

@@ -21,7 +21,6 @@ from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from ..state.cache import read_cached_state
 from ..state.inventory import find_undeployed_edits
-from ..state.operations import is_hosts_file_behind
 from ..volumes.risks import (
     STATE_PREFIXES,
     DataRisk,
@@ -32,7 +31,7 @@ from ..volumes.risks import (
     with_cluster,
     with_services,
 )
-from ..workspace.hosts_file import HOSTS_FILE
+from .checkouts import hosts_checkout_risks
 from .plan.diff import HostPlan
 from .plan.model import DeployPlan
 from .retention import read_key_trees
@@ -61,19 +60,13 @@ def _after_deploy(plan: DeployPlan, current: DataState) -> DataState:
 
 def fetch_deploy_risks(servers: Iterable[Remote], plan: DeployPlan) -> tuple[DataRisk, ...]:
     """Return the risks for a plan. A deploy must be able to start Consul, so an unreadable cluster counts as empty."""
-    outdated = _outdated_hosts_risks(plan.cluster) if plan.hosts and plan.hosts.has_changes else ()
+    outdated = hosts_checkout_risks(plan.cluster) if plan.hosts and plan.hosts.has_changes else ()
     return (*_fetch_risks(servers, partial(_after_deploy, plan), assume_empty=True), *outdated)
-
-
-def _outdated_hosts_risks(cluster: Cluster) -> tuple[DataRisk, ...]:
-    message = f"a newer {cluster.source.name} has been deployed, and this checkout would undo its changes"
-    risk = DataRisk(RiskKind.BEHIND, (HOSTS_FILE,), message, "update the checkout: git pull")
-    return (risk,) if is_hosts_file_behind(cluster) else ()
 
 
 def refuse_outdated_hosts(cluster: Cluster) -> None:
     """Raise RefusedError if a newer hosts.yml has been deployed. Call it before a command edits that file."""
-    if risks := _outdated_hosts_risks(cluster):
+    if risks := hosts_checkout_risks(cluster):
         raise _refusal(risks, f"nothing was changed; {risks[0].hint}")
 
 

@@ -34,10 +34,11 @@ from ..state.operations import push_inventory
 from ..workspace.vault.service_secrets import require_secrets
 from ..workspace.vault.store import Vault
 from .application_flow import apply_application, prepare_application
+from .checkouts import application_checkout_risks
 from .cluster_flow import apply_cluster, prepare_cluster
 from .container_data import fetch_container_risks, replaced_specs
 from .data_risks import accept_risks, describe_accepted, fetch_deploy_risks
-from .plan.application import outdated_checkout_risks
+from .plan.checks import check_hosts_retained
 from .plan.dns import diff_records, route_domains
 from .plan.hosts import with_published_roles
 from .plan.model import ApplicationPlan, ClusterPlan, DeployPlan, Observation
@@ -160,7 +161,7 @@ def _with_effects(fleet: Fleet, plan: DeployPlan, read_only: bool) -> DeployPlan
     after = with_application(after, application.after) if application else after
     servers = fleet.select(running_managers(cluster, plan.observed.facts))
     if plan.has_changes:
-        outdated = outdated_checkout_risks(application) if application else ()
+        outdated = application_checkout_risks(cluster, application, before) if application else ()
         plan = replace(plan, data_risks=(*fetch_deploy_risks(servers, plan), *outdated))
     if application:  # the retry of a failed version replaces containers too
         in_containers = fetch_container_risks(fleet, plan.observed.facts, list(replaced_specs(application)))
@@ -183,6 +184,8 @@ def confirm_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> No
         request.progress.plan(plan, diffs=not request.yes)
     elif not isinstance(request.progress, JsonProgress):
         show_risks(plan.data_risks)
+    if plan.hosts and plan.observed.published and not request.removed_host:
+        check_hosts_retained(plan.cluster, plan.observed.published.hosts)
     accept_risks(plan.data_risks, request.accepted_risks, yes=request.yes)
     if plan.has_changes:
         targets = ", ".join(plan.changed_hosts) or f"the {_subject(plan)}"

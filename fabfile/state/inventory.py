@@ -13,9 +13,11 @@ from typing import Any
 from ..common.atomic_write import write_atomically
 from ..common.errors import HostError, InputError
 from ..config.model.cluster import Cluster
+from ..config.model.record import Ancestry
+from ..config.yaml.document import parse_yaml
 from ..ssh.connect import iter_hops, new_connection
 from ..ssh.host_keys.known_hosts import AUTHORITY_MARKER, known_hosts_files, load_pinned_keys
-from ..workspace.git import blob_id, read_file_history
+from ..workspace.git import blob_id, compare_commits, read_blob, read_commit, read_file_history
 from ..workspace.hosts_file import load_hosts_text
 from .model import MAX_ANCESTORS, DeployedInventory, Endpoint
 
@@ -33,7 +35,9 @@ def describe_inventory(cluster: Cluster) -> DeployedInventory:
             connection = new_connection(cluster, host)
             endpoints[host.name] = Endpoint(hostname=connection.host, port=connection.port, user=connection.user)
             lines.update(line for hop in iter_hops(connection) for line in _known_hosts_lines(cluster, hop))
-    return DeployedInventory(text=cluster.text, endpoints=endpoints, host_keys=tuple(sorted(lines)))
+    if commit := read_commit(cluster.source.parent):
+        commit = replace(commit, is_dirty=read_file_history(cluster.source)[:1] != [blob_id(cluster.text)])
+    return DeployedInventory(text=cluster.text, endpoints=endpoints, host_keys=tuple(sorted(lines)), commit=commit)
 
 
 def as_successor(new: DeployedInventory, old: DeployedInventory | None, reached: Collection[str]) -> DeployedInventory:
@@ -49,7 +53,11 @@ def as_successor(new: DeployedInventory, old: DeployedInventory | None, reached:
     keys |= {line for line in old.host_keys if not names.isdisjoint(line.split())}
     earlier = (text_id for text_id in dict.fromkeys((*old.earlier, blob_id(old.text))) if text_id != blob_id(new.text))
     return replace(
-        new, endpoints={**new.endpoints, **kept}, host_keys=tuple(sorted(keys)), earlier=tuple(earlier)[-MAX_ANCESTORS:]
+        new,
+        endpoints={**new.endpoints, **kept},
+        host_keys=tuple(sorted(keys)),
+        earlier=tuple(earlier)[-MAX_ANCESTORS:],
+        commit=old.commit if old.commit and new.text == old.text else new.commit and new.commit.following(old.commit),
     )
 
 
@@ -66,18 +74,48 @@ def _read_match(cluster: Cluster) -> tuple[str, str]:
     return "", ""
 
 
-def is_behind(cluster: Cluster, deployed: DeployedInventory | None) -> bool:
-    """Return whether hosts.yml, or its committed version, has been superseded by a text that the checkout never had.
+def compare_inventory(cluster: Cluster, deployed: DeployedInventory | None) -> Ancestry:
+    """Return how hosts.yml relates to the deployed one.
 
-    Commits cannot show this: a command such as `add-worker` deploys its edit before anyone has committed it.
+    Commits alone cannot show this: a command such as `add-worker` deploys its edit before anyone has committed it.
     """
     if deployed is None or deployed.text == cluster.text:
-        return False
+        return Ancestry.CURRENT
     history, (matched, committed) = read_file_history(cluster.source), _read_match(cluster)
-    has_older_commit = committed and history and committed not in history
-    if matched == blob_id(deployed.text) and not has_older_commit:
-        return False
-    return blob_id(deployed.text) not in history and not {blob_id(cluster.text), *history[:1]}.isdisjoint(deployed.earlier)
+    has_matched, has_older_commit = matched == blob_id(deployed.text), committed and history and committed not in history
+    if has_matched and not has_older_commit:
+        return Ancestry.CURRENT
+    directory = cluster.source.parent
+    ancestry = compare_commits(directory, read_commit(directory), deployed.commit, is_own=has_matched)
+    if ancestry is Ancestry.CURRENT and deployed.commit and not deployed.commit.is_dirty:
+        return ancestry
+    is_superseded = not {blob_id(cluster.text), *history[:1]}.isdisjoint(deployed.earlier)
+    if blob_id(deployed.text) in history:  # if it is superseded too, one side has reverted the other
+        return ancestry if is_superseded else Ancestry.CURRENT
+    if is_superseded:
+        return Ancestry.BEHIND
+    if base := next((version for version in history if version in deployed.earlier), None):
+        return Ancestry.DIVERGED if _undoes(cluster.text, read_blob(directory, base), deployed.text) else Ancestry.CURRENT
+    return ancestry
+
+
+def _undoes(local: str, base: str, deployed: str) -> bool:
+    """Return whether the YAML text `local` lacks any of the changes from `base` to `deployed`."""
+    own, before, after = ({*_flatten(parse_yaml(text, merges=True).value)} for text in (local, base, deployed))
+    added, removed = after - before, before - after
+    return not (added <= own and removed.isdisjoint(own))
+
+
+def _flatten(value: object, path: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
+    """Yield each scalar after the keys that lead to it. The order of list items is ignored."""
+    if isinstance(value, dict):
+        for key, item in value.items():
+            yield from _flatten(item, (*path, key))
+    elif isinstance(value, list):
+        for item in value:
+            yield from _flatten(item, path)
+    else:
+        yield (*path, str(value))
 
 
 def find_undeployed_edits(cluster: Cluster, deployed: DeployedInventory) -> list[str]:

@@ -12,6 +12,7 @@ from typing import Any
 
 from ..common.errors import RefusedError
 from ..common.refusals import Refusal
+from ..config.model.record import Commit
 from ..config.model.secrets import Secrets
 
 STATE_FILE = "/var/lib/nexus/cluster-state"  # on each manager
@@ -37,12 +38,14 @@ class DeployedInventory:
         endpoints: The SSH servers by host name.
         host_keys: The known_hosts lines of the hosts and their jump hosts.
         earlier: The Git blob IDs of the texts that were deployed before, oldest first.
+        commit: The commit from which this text was first deployed. It is dirty if it does not have the text.
     """
 
     text: str
     endpoints: Mapping[str, Endpoint]
     host_keys: tuple[str, ...]
     earlier: tuple[str, ...] = ()
+    commit: Commit | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -18,6 +18,7 @@ from ..common.errors import HostError, NexusError, RefusedError
 from ..common.paths import display_path
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host
+from ..config.model.record import Ancestry
 from ..config.model.secrets import Secrets
 from ..facts.identity import check_secrets_current, read_identities
 from ..ssh.fleet import Fleet, shared_remote
@@ -25,7 +26,7 @@ from ..workspace.state import StateDirectory
 from ..workspace.vault.store import Vault
 from .cache import DEPLOY_FILES, HISTORY_FILES, cache_state, read_cached_state, read_local_records, read_local_secrets
 from .copies import Copy, CopyChangedError, CopyReader, delete_copy, write_copy
-from .inventory import as_successor, describe_inventory, is_behind, record_match
+from .inventory import as_successor, compare_inventory, describe_inventory, record_match
 from .model import NO_VERSION, STATE_FILE, ClusterState, has_same_keys, majority, newest_version
 
 _WRITE_ATTEMPTS = 8
@@ -98,10 +99,10 @@ def pull_state(cluster: Cluster) -> list[str]:
     return warnings
 
 
-def is_hosts_file_behind(cluster: Cluster) -> bool:
-    """Return whether a newer hosts.yml has been deployed, perhaps while this command waited for a lock."""
+def compare_hosts_file(cluster: Cluster) -> Ancestry:
+    """Compare hosts.yml with the deployed one, which may have changed while this command waited for a lock."""
     state = _survey(cluster).newest
-    return state is not None and is_behind(cluster, state.inventory)
+    return compare_inventory(cluster, state.inventory if state else None)
 
 
 def require_current_state(cluster: Cluster) -> None:
@@ -256,7 +257,7 @@ def push_inventory(cluster: Cluster, deployed: Collection[Host], *, unless_behin
     inventory = describe_inventory(cluster)
 
     def change(current: ClusterState) -> ClusterState:
-        if unless_behind and is_behind(cluster, current.inventory):
+        if unless_behind and compare_inventory(cluster, current.inventory).is_outdated:
             return current
         managers = tuple(sorted({*_remaining_managers(current, cluster), *joined}))
         successor = as_successor(inventory, current.inventory, [host.name for host in deployed])

@@ -40,8 +40,9 @@ class RiskKind(StrEnum):
     BACKUP_TO = "backup-to"
     BACKUP_HOST = "backup-host"
     REPOSITORY = "repository"
-    BEHIND = "behind"  # the checkout is older than the deployed commit
-    UNRELATED = "unrelated"  # the checkout shares no history with the deployed commit
+    BEHIND = "behind"  # the checkout does not contain what is deployed
+    UNRELATED = "unrelated"  # the checkout is from another repository
+    RENAME = "rename"  # the project is already deployed as another application
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,15 +10,22 @@ from nexus_agents.protocol.codec import OPTIONAL, StrEnum
 from .objective import Objective
 
 MAX_ANCESTORS = 100  # every deploy reads all records, so they must stay small
+_MAX_ORIGINS = 10
 
 
 class Ancestry(StrEnum):
     """How a checkout relates to the deployed commit."""
 
-    CURRENT = "current"  # it contains that commit, or too little is known
+    CURRENT = "current"  # it contains what is deployed
+    UNKNOWN = "unknown"  # Git or a part of the history is missing
     BEHIND = "behind"
-    DIVERGED = "diverged"
-    UNRELATED = "unrelated"  # they share no history
+    DIVERGED = "diverged"  # each has commits that the other lacks
+    UNRELATED = "unrelated"  # it is another repository
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the checkout is known not to contain what is deployed."""
+        return self not in (Ancestry.CURRENT, Ancestry.UNKNOWN)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,6 +37,11 @@ class Commit:
         ancestors: The newest ones first. With them, a checkout that has never fetched this commit knows that it is behind.
         is_shallow: Whether the clone lacks part of the history.
         root: The first commit, which identifies the repository. Empty if it is not known.
+        origins: Digests of the names of the clone and its remotes. They identify the repository if the root is not known.
+        directory: The project's path in the repository: empty, or with a trailing slash.
+        tree: The ID of its content, which a squash merge preserves.
+        has_edited_services: Whether services.yml had uncommitted changes.
+        same_as: An earlier commit whose deploy had the same result. A checkout may contain either.
     """
 
     id: str
@@ -37,20 +49,36 @@ class Commit:
     ancestors: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
     is_shallow: bool = field(default=False, metadata=OPTIONAL)
     root: str = field(default="", metadata=OPTIONAL)
+    origins: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
+    directory: str = field(default="", metadata=OPTIONAL)
+    tree: str = field(default="", metadata=OPTIONAL)
+    has_edited_services: bool = field(default=False, metadata=OPTIONAL)
+    same_as: str = field(default="", metadata=OPTIONAL)
 
     @property
     def label(self) -> str:
         """The ID, followed by `+` if there were uncommitted changes."""
         return self.id + "+" * self.is_dirty
 
+    def is_from_other_repository(self, other: Commit) -> bool:
+        """Compare the roots, or else the origins. False if neither are known."""
+        if self.root and other.root:
+            return self.root != other.root
+        shares_commits = not {self.id, *self.ancestors}.isdisjoint((other.id, *other.ancestors))
+        return bool(self.origins and other.origins) and not shares_commits and {*self.origins}.isdisjoint(other.origins)
+
     def following(self, deployed: Commit | None) -> Commit:
         """Return the commit to record. In a shallow clone, the earlier deploys take the place of the missing history."""
-        if not (deployed and self.is_shallow):
+        if deployed is None or self.is_from_other_repository(deployed):
             return self
+        commit = replace(self, origins=tuple(dict.fromkeys((*self.origins, *deployed.origins)))[:_MAX_ORIGINS])
+        if not self.is_shallow:
+            return commit
         earlier = (deployed.id, *deployed.ancestors)
         if self.id in earlier:
             earlier = earlier[earlier.index(self.id) + 1 :]
-        return replace(self, ancestors=tuple(dict.fromkeys((*self.ancestors, *earlier)))[:MAX_ANCESTORS], root=deployed.root)
+        ancestors = tuple(dict.fromkeys((*self.ancestors, *earlier)))[:MAX_ANCESTORS]
+        return replace(commit, ancestors=ancestors, root=deployed.root)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,6 +105,7 @@ class ApplicationRecord:
         commit: None outside a Git repository.
         at: When it was deployed, in Unix seconds.
         operator: Who deployed it, as `user@machine`.
+        checkout: The ID of the directory that it was deployed from. Empty in records of 0.3.0.
         settings: By service. Those with only defaults are omitted.
         volumes: The named volumes that it has or has had. No other application may mount them.
     """
@@ -85,5 +114,6 @@ class ApplicationRecord:
     commit: Commit | None = field(default=None, metadata=OPTIONAL)
     at: int = 0
     operator: str = ""
+    checkout: str = field(default="", metadata=OPTIONAL)
     settings: Mapping[str, ServiceSettings] = field(default_factory=dict, metadata=OPTIONAL)
     volumes: tuple[str, ...] = field(default=(), metadata=OPTIONAL)

@@ -19,7 +19,7 @@ from ...config.model.application import (
 from ...config.model.backups import diff_policies, with_volume_policies
 from ...config.model.cluster import Cluster
 from ...config.model.handover import plan_handover
-from ...config.model.record import Ancestry, ApplicationRecord
+from ...config.model.record import ApplicationRecord
 from ...config.model.secrets import Secrets
 from ...config.model.service import Published, Services
 from ...config.model.service_diff import diff_services
@@ -27,7 +27,6 @@ from ...config.services import warnings
 from ...config.services.conflicts import find_conflicts, find_identity_conflict
 from ...config.services.keys.certificates import find_expiring_certificates
 from ...facts.model import Facts
-from ...volumes.risks import DataRisk, RiskKind
 from ..uploads.model import rollback_warnings
 from . import checks
 from .model import ApplicationPlan, Supply
@@ -102,21 +101,3 @@ def application_warnings(cluster: Cluster, plan: ApplicationPlan, published: Pub
     yield from warnings.find_service_warnings(services, cluster)
     yield from warnings.find_anonymous_volume_warnings(services, published, plan.supply.images.volumes)
     yield from find_expiring_certificates(services, now)
-    if plan.publishes and plan.ancestry is Ancestry.DIVERGED:
-        yield f"this checkout does not contain {_describe_deploy(plan.before)}"
-
-
-def outdated_checkout_risks(plan: ApplicationPlan) -> tuple[DataRisk, ...]:
-    """Return a risk if the checkout is known to be older than the deployed commit, or to be another repository."""
-    if plan.ancestry is Ancestry.UNRELATED:
-        message = f"this checkout shares no history with {_describe_deploy(plan.before)}, and would take over its data"
-        return (DataRisk(RiskKind.UNRELATED, (plan.before.name,), message, "give this application another name: app: NAME"),)
-    if plan.ancestry is not Ancestry.BEHIND:
-        return ()
-    message = f"this checkout is behind {_describe_deploy(plan.before)}, so the deploy undoes newer changes"
-    return (DataRisk(RiskKind.BEHIND, (plan.before.name,), message, "update the checkout: git pull"),)
-
-
-def _describe_deploy(application: ApplicationState) -> str:
-    record = application.record or ApplicationRecord()
-    return f"commit {record.commit.id if record.commit else '?'}, which {record.operator} deployed"

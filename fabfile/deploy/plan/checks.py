@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 
+from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.errors import HostError, InputError, MultipleErrors, RefusedError
@@ -204,6 +205,16 @@ def check_duplicate_names(new_hosts: Collection[Host], facts: Mapping[str, Facts
             )
 
 
+def check_hosts_retained(cluster: Cluster, published: DesiredHosts | None) -> None:
+    """Raise RefusedError if hosts.yml lacks a host of the cluster, even one that is down: it may have volumes."""
+    if published and (dropped := sorted(published.hosts.keys() - {host.name for host in cluster.hosts})):
+        raise RefusedError(
+            Refusal.UNLISTED_MEMBER,
+            f"{cluster.source.name} does not list {', '.join(dropped)}, and a deploy never removes a host",
+            f"update the checkout, or restore the entry. To remove the host, then run inv host.remove {dropped[0]}",
+        )
+
+
 def check_members_listed(cluster: Cluster, live_members: Mapping[str, bool], removed_host: str = "") -> list[str]:
     """Check for live members that hosts.yml does not list, because a deploy would lock them out.
 
@@ -228,7 +239,7 @@ def check_members_listed(cluster: Cluster, live_members: Mapping[str, bool], rem
             f"restore the missing entries; to remove a host permanently, then run inv host.remove {servers[0]}",
         )
     return [
-        f"{name} is alive but not in {file}: a deploy locks it out. Restore its entry, then run inv host.remove {name}"
+        f"{name} is alive but not in {file}. Restore its entry; to remove it, then run inv host.remove {name}"
         for name in unlisted
     ]
 

@@ -8,10 +8,11 @@ import pytest
 
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
+from fabfile.config.model.record import Ancestry
 from fabfile.deploy.data_risks import fetch_deploy_risks, refuse_outdated_hosts, refuse_undeployed_edits
 from fabfile.state.inventory import as_successor
 from fabfile.state.model import DeployedInventory, Endpoint
-from fabfile.state.operations import is_hosts_file_behind, pull_state, push_inventory
+from fabfile.state.operations import compare_hosts_file, pull_state, push_inventory
 from tests.support.refusals import refused
 from tests.support.samples.plans import cluster_plan, deploy_plan
 from tests.unit.state.conftest import Site
@@ -25,6 +26,10 @@ def _two_deploys(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("fabfile.workspace.git._GIT_TIMEOUT", 60)
     for settings in (OLD, NEW):
         site.deploy(site.operator("ann", settings=settings))
+
+
+def is_hosts_file_behind(cluster: Cluster) -> bool:
+    return compare_hosts_file(cluster).is_outdated
 
 
 def commit(cluster: Cluster) -> None:
@@ -94,3 +99,27 @@ def test_checkout_that_returns_to_an_older_commit_is_behind(site: Site) -> None:
     assert not is_hosts_file_behind(old), "an edit"
     git(old.source.parent, "checkout", "-q", "HEAD~1")
     assert is_hosts_file_behind(old)
+
+
+def test_committed_edit_of_an_old_file_is_behind_until_it_has_the_deployed_change(site: Site) -> None:
+    """The deployed text itself is never committed, as when an operator edits the file again after add-worker."""
+    for settings, is_behind in ((OLD, True), ("# a comment\n", True), (EDITED, True), (f"# a comment\n{NEW}", False)):
+        commit(bo := site.operator("bo", settings=settings))
+        assert is_hosts_file_behind(bo) is is_behind
+
+
+def test_file_of_another_repository_is_unrelated(site: Site) -> None:
+    commit(ann := site.operator("ann", settings=EDITED))
+    site.deploy(ann)
+    commit(bo := site.operator("bo", settings="domain: other.test\n"))
+    assert compare_hosts_file(bo) is Ancestry.UNRELATED
+
+
+def test_checkout_may_amend_the_file_that_it_deployed(site: Site) -> None:
+    for settings in (NEW, EDITED):
+        commit(ann := site.operator("ann", settings=settings))
+    site.deploy(ann)
+    amended = site.operator("ann", settings="domain: amended.test\n")
+    amended.source.write_text(amended.text)
+    git(amended.source.parent, "commit", "-qa", "--amend", "--no-edit")
+    assert not is_hosts_file_behind(amended)

@@ -22,14 +22,16 @@ def git(directory: Path, *args: str) -> str:
     return subprocess.run(argv, check=True, capture_output=True, text=True).stdout.strip()
 
 
-def head_of(directory: Path) -> Commit:
-    found = read_commit(directory)
+def head_of(directory: Path, file: str = ".") -> Commit:
+    found = read_commit(directory, (file,))
     assert found
     return found
 
 
 def commit(directory: Path, message: str) -> Commit:
-    git(directory, "commit", "-q", "--allow-empty", "-m", message)
+    (directory / f"{message}.txt").write_text(message)
+    git(directory, "add", "--all")
+    git(directory, "commit", "-q", "-m", message)
     return head_of(directory)
 
 
@@ -61,9 +63,9 @@ def test_commit_is_marked_if_a_listed_file_is_modified(tmp_path: Path) -> None:
     git(tmp_path, "commit", "-qm", "a")
     (tmp_path / "other").write_text("b")
     head = git(tmp_path, "rev-parse", "--short=12", "HEAD")
-    assert read_commit(tmp_path, ("hosts.yml", "services.yml")) == Commit(id=head, root=head)
+    assert head_of(tmp_path, "hosts.yml").label == head
     (tmp_path / "hosts.yml").write_text("b")
-    assert read_commit(tmp_path, ("hosts.yml", "services.yml")) == Commit(id=head, is_dirty=True, root=head)
+    assert head_of(tmp_path, "hosts.yml").label == f"{head}+"
 
 
 def test_checkout_is_behind_whether_or_not_it_has_fetched(origin: Path) -> None:
@@ -99,7 +101,7 @@ def test_shallow_clones_know_the_order_of_earlier_deploys(origin: Path) -> None:
     for name in "cde":
         commit(origin, name)
         jobs.append(clone(origin, name, "--depth=1"))
-        assert compare(jobs[-1], deployed) is Ancestry.CURRENT
+        assert not compare(jobs[-1], deployed).is_outdated
         deployed = head_of(jobs[-1]).following(deployed)
     assert [compare(job, deployed) for job in jobs] == [Ancestry.BEHIND, Ancestry.BEHIND, Ancestry.CURRENT]
     reverted = head_of(jobs[1]).following(deployed)  # the operator accepted the risk
@@ -116,11 +118,11 @@ def test_shallow_clone_of_the_previous_commit_is_behind(origin: Path) -> None:
 
 def test_nothing_is_known_without_git(origin: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     deployed = head_of(origin)
-    assert compare(origin, None) is Ancestry.CURRENT
+    assert compare(origin, None) is Ancestry.UNKNOWN
     monkeypatch.setenv("PATH", "")
-    assert (read_commit(origin), compare(origin, deployed)) == (None, Ancestry.CURRENT)
+    assert (read_commit(origin), compare(origin, deployed)) == (None, Ancestry.UNKNOWN)
 
 
 @pytest.mark.parametrize("hostile", ["--help", "HEAD@{1}", "a\0", "abc\n", ""])
 def test_deployed_id_that_is_not_hexadecimal_is_ignored(origin: Path, hostile: str) -> None:
-    assert compare(origin, Commit(id=hostile, ancestors=(head_of(origin).id,))) is Ancestry.CURRENT
+    assert compare(origin, Commit(id=hostile, ancestors=(head_of(origin).id,))) is Ancestry.UNKNOWN

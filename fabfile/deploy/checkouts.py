@@ -1,0 +1,111 @@
+"""Compare the checkout with what is deployed, so that one operator does not undo the changes of another.
+
+Hosts and applications follow one rule: it is a risk if the checkout is known not to contain what is deployed, or comes
+from another repository.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from dataclasses import replace
+
+from nexus_agents.protocol.applications import DEFAULT_APP, short_name
+
+from ..common.formatting import join_truncated
+from ..common.operator_name import operator_name
+from ..config.model.application import ApplicationState, list_applications
+from ..config.model.cluster import Cluster
+from ..config.model.record import Ancestry, ApplicationRecord
+from ..config.model.service import Published, Services
+from ..state.operations import compare_hosts_file
+from ..volumes.risks import DataRisk, RiskKind
+from ..workspace.git import checkout_id, compare_commits, lacks_uncommitted_changes, read_commit
+from ..workspace.hosts_file import HOSTS_FILE
+from .plan.model import ApplicationPlan
+
+_MAX_NAMES = 3
+
+
+def describe_checkout(services: Services, deployed: ApplicationRecord) -> tuple[ApplicationRecord, Ancestry]:
+    """Return the record of this deploy, and how its checkout relates to the deployed one."""
+    if services.source is None:
+        return deployed, Ancestry.UNKNOWN
+    directory, previous = services.source.parent, deployed.commit
+    commit, checkout, operator = read_commit(directory), checkout_id(directory), operator_name()
+    is_own = deployed.checkout == checkout if deployed.checkout else deployed.operator == operator
+    ancestry = compare_commits(directory, commit, previous, is_own=is_own)
+    if commit and previous and not is_own and lacks_uncommitted_changes(directory, commit, previous):
+        ancestry = Ancestry.DIVERGED
+    commit = commit and commit.following(previous)
+    return replace(deployed, commit=commit, at=int(time.time()), operator=operator, checkout=checkout), ancestry
+
+
+def record_without_changes(plan: ApplicationPlan) -> ApplicationRecord | None:
+    """Return the record of a deploy that changes nothing, or None if the stored one should stay.
+
+    A newer commit is recorded, so that older checkouts know that they are behind. It may never be pushed, so a checkout
+    that continues from the previous commit is still accepted.
+    """
+    old, record = plan.before.record.commit if plan.before.record else None, plan.after.record
+    if not (record and record.commit) or plan.ancestry in (Ancestry.BEHIND, Ancestry.UNRELATED):
+        return None
+    if old is None:
+        return record
+    new = record.commit
+    if new.is_dirty or (new.label == old.label and old.origins):  # 0.3.0 recorded no origins
+        return None
+    return replace(record, commit=replace(new, same_as="" if old.is_dirty else old.same_as or old.id))
+
+
+def hosts_checkout_risks(cluster: Cluster) -> tuple[DataRisk, ...]:
+    """Query the managers, and return a risk if hosts.yml is outdated."""
+    return _outdated_risks(HOSTS_FILE, compare_hosts_file(cluster), f"the deployed {cluster.source.name}")
+
+
+def application_checkout_risks(cluster: Cluster, plan: ApplicationPlan, published: Published) -> tuple[DataRisk, ...]:
+    """Return the risks of an outdated checkout, and of a project that is already deployed under another name."""
+    record, is_environment = plan.before.record, bool(plan.services.environment)
+    renamed = () if plan.before.specs or is_environment else tuple(_rename_risks(cluster, plan.after, published))
+    switches_branch = is_environment and plan.ancestry is not Ancestry.UNRELATED
+    if not (plan.publishes and record and record.commit) or switches_branch:
+        return renamed
+    edits = " with uncommitted changes" if record.commit.is_dirty else ""
+    deployed = f"commit {record.commit.id}{edits}, which {record.operator} deployed"
+    return (*_outdated_risks(plan.before.name, plan.ancestry, deployed), *renamed)
+
+
+def _outdated_risks(subject: str, ancestry: Ancestry, deployed: str) -> tuple[DataRisk, ...]:
+    if ancestry is Ancestry.UNRELATED:
+        message = f"this checkout is from another repository than {deployed}"
+        remedy = "deploy the hosts from that one" if subject == HOSTS_FILE else "choose another name with `app`"
+        hint = f"{remedy}; in a shallow clone of the same repository: git fetch --unshallow"
+        return (DataRisk(RiskKind.UNRELATED, (subject,), message, hint),)
+    message = f"this checkout would undo changes, because it does not contain {deployed}"
+    hint = "once they are committed and pushed, update the checkout: git pull"
+    return (DataRisk(RiskKind.BEHIND, (subject,), message, hint),) if ancestry.is_outdated else ()
+
+
+def _rename_risks(cluster: Cluster, new: ApplicationState, published: Published) -> Iterator[DataRisk]:
+    names = {short_name(new.name, name) for name in new.specs}
+    for old in list_applications(published):
+        copied = sorted(names.intersection(short_name(old.name, name) for name in old.specs))
+        is_own_default = old.name == DEFAULT_APP and cluster.has_hosts_file
+        if copied and (is_own_default or _is_same_project(old.record, new.record)):
+            yield DataRisk(
+                RiskKind.RENAME,
+                (old.name, new.name),
+                f"this project is deployed as {old.name}, which keeps running with its data and jobs; "
+                f"{new.name} would be a second copy of {join_truncated(copied, _MAX_NAMES)}, with empty volumes",
+                "undo the change of `app`, or move the data: docs/guides/rename-application.md",
+            )
+
+
+def _is_same_project(old: ApplicationRecord | None, new: ApplicationRecord | None) -> bool:
+    if not (old and new) or old.environment:
+        return False
+    if old.commit and new.commit:
+        is_identified = bool(old.commit.origins or (old.commit.root and new.commit.root))
+        is_same_repository = is_identified and not new.commit.is_from_other_repository(old.commit)
+        return is_same_repository and old.commit.directory == new.commit.directory
+    return bool(old.checkout) and old.checkout == new.checkout
