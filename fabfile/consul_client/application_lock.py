@@ -10,20 +10,22 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from http import HTTPStatus
 from threading import Event, Thread
 
 from nexus_agents.protocol.keys import APPLICATION_LOCKS
 
-from ..common.errors import HostError, LockLostError, NexusError
+from ..common.errors import HostError, LockBusyError, LockLostError, NexusError
 from ..common.formatting import Reporter
 from ..ssh.remote import Remote, unguarded
 from .api import Consul, ConsulApiError, query_first_server
 from .kv import CheckSession, KvEntry, KvStore
 from .lock_holders import (
+    BUSY_HINT,
     POLL_INTERVAL,
     LockHolder,
+    describe_cluster_lock,
     fetch_blocking_lock,
     is_other_process,
     new_lock_holder,
@@ -52,8 +54,8 @@ class ApplicationHolder:
 class ApplicationLock:
     """An application's lock, held by this process."""
 
-    def __init__(self, session: _Session, app: str) -> None:
-        self._session, self._app = session, app
+    def __init__(self, session: _Session, app: str, holder: LockHolder) -> None:
+        self._session, self._app, self.holder = session, app, holder
 
     @property
     def fence(self) -> CheckSession:
@@ -117,7 +119,9 @@ class _Session:
 
 
 @contextmanager
-def application_lock(servers: Sequence[Remote], app: str, command: str, report: Reporter) -> Iterator[ApplicationLock]:
+def application_lock(
+    servers: Sequence[Remote], app: str, command: str, report: Reporter, *, changes_volumes: bool = False
+) -> Iterator[ApplicationLock]:
     """Hold the application's lock while the block runs. Wait while another process holds it or the cluster lock.
 
     The lock is reentrant. A process that needs both kinds takes the cluster lock first, and several applications in the
@@ -127,39 +131,47 @@ def application_lock(servers: Sequence[Remote], app: str, command: str, report: 
         servers: The managers. A majority of them must be reachable.
         command: Shown to the processes that wait for this one.
         report: Receives a line for each holder that this process waits for.
+        changes_volumes: True for a volume command. It has checked the hosts and the data before, so it does not wait
+            for a command that may change them.
 
     Raises:
+        LockBusyError: With `changes_volumes`, another process holds the cluster lock or changes the application's volumes.
         HostError: The managers are unreachable, or Consul has no leader.
     """
     if app in held_application_locks:
         yield held_application_locks[app]
         return
-    store, holder = KvStore(servers), new_lock_holder(command)
+    store, holder = KvStore(servers), replace(new_lock_holder(command), changes_volumes=changes_volumes)
     while True:
         session = _Session(servers, f"nexus application {app}")
         try:
             is_acquired = store.acquire(APPLICATION_LOCKS + app, holder, session.id)
             # If this process has another application's lock, the cluster lock's holder is waiting for it.
-            if is_acquired and (held_application_locks or not fetch_blocking_lock(servers)):
-                held_application_locks[app] = ApplicationLock(session, app)
+            blocking = fetch_blocking_lock(servers) if is_acquired and not held_application_locks else None
+            if is_acquired and not blocking:
+                held_application_locks[app] = ApplicationLock(session, app, holder)
                 yield held_application_locks[app]
                 return
         finally:
             held_application_locks.pop(app, None)
             session.close()
-        if is_acquired:
+        if blocking and changes_volumes:
+            raise LockBusyError(describe_cluster_lock(blocking), BUSY_HINT)
+        if blocking:
             wait_for_cluster_lock(servers, report)
         else:
-            _wait_for_application(servers, store, app, report)
+            _wait_for_application(servers, app, holder, report)
 
 
-def _wait_for_application(servers: Sequence[Remote], store: KvStore, app: str, report: Reporter) -> None:
-    reported = None
+def _wait_for_application(servers: Sequence[Remote], app: str, waiter: LockHolder, report: Reporter) -> None:
+    store, reported = KvStore(servers), None
     while (entry := store.get(APPLICATION_LOCKS + app)).session:
         current = _parse_holder(entry)
         if not is_other_process(current.holder.origin):
             destroy_session(servers, current.session)
             return
+        if waiter.changes_volumes and current.holder.changes_volumes:
+            raise LockBusyError(current.describe(), BUSY_HINT)
         if current != reported:
             report(f"waiting: {current.describe()}")
         reported = current

@@ -25,6 +25,7 @@ from ..ssh.fleet import for_each_host
 from ..ssh.remote import Remote, guarded_by
 from .application_lock import SESSION_TTL, ApplicationHolder, fetch_application_holders, held_application_locks
 from .lock_holders import (
+    BUSY_HINT,
     POLL_INTERVAL,
     LockReply,
     describe_cluster_lock,
@@ -41,7 +42,6 @@ _RETRY_INTERVAL = 1.0  # seconds after a failed renewal
 _CONFIRM_TIMEOUT = 20.0  # seconds that `check` waits for a renewal after the lease has ended
 # If two processes race for the lock, the one that got the first manager waits this many seconds for the other to back off.
 _CONTENTION_TIMEOUT = 3
-_BUSY_HINT = "run the command again when that one has finished; if it hangs: inv unlock"
 
 _held: list[ClusterLock] = []  # the lock of this process, if it has one
 
@@ -50,7 +50,7 @@ class Wait(Enum):
     """Which holders `cluster_lock` waits for. Any other raises LockBusyError, as it may invalidate the caller's plan."""
 
     NEVER = auto()
-    FOR_APPLICATIONS = auto()
+    FOR_APPLICATIONS = auto()  # except for their volume commands
     ALWAYS = auto()  # for a caller that plans under the lock, or calls `ClusterLock.is_first_since`
 
 
@@ -205,7 +205,7 @@ def cluster_lock(
     """
     if _held:
         if other := _held[0].acquire(remotes):
-            raise LockBusyError(describe_cluster_lock(other), _BUSY_HINT)
+            raise LockBusyError(describe_cluster_lock(other), BUSY_HINT)
         yield _held[0]
         return
     lock, reported = ClusterLock(remotes, command), None
@@ -213,7 +213,7 @@ def cluster_lock(
         _held.append(lock)
         while other := lock.acquire(remotes):
             if wait is not Wait.ALWAYS or held_application_locks:
-                raise LockBusyError(describe_cluster_lock(other), _BUSY_HINT)
+                raise LockBusyError(describe_cluster_lock(other), BUSY_HINT)
             if other.id != reported:
                 report(f"waiting: {describe_cluster_lock(other)}")
             reported = other.id
@@ -244,9 +244,9 @@ def _wait_for_applications(servers: Sequence[Remote], wait: Wait, report: Report
                 return
         if not holders:
             return
-        if wait is Wait.NEVER:
-            raise LockBusyError(holders[0].describe(), _BUSY_HINT)
         for holder in holders:
+            if wait is Wait.NEVER or (wait is Wait.FOR_APPLICATIONS and holder.holder.changes_volumes):
+                raise LockBusyError(holder.describe(), BUSY_HINT)
             if holder not in known:
                 report(f"waiting: {holder.describe()}")
         time.sleep(POLL_INTERVAL)

@@ -395,7 +395,7 @@ def restore(
 
 
 def restore_from_repository(inventory: str, name: str, *, host: str = "", yes: bool = False) -> None:
-    """Run `volume.restore NAME` as a step of another command, which must not hold the cluster lock."""
+    """Run `volume.restore NAME` as a step of another command."""
     with open_context(load_inventory(inventory), f"volume.restore {name}", name) as context:
         _run_restore(context, prepare_from_repository(context, name, host=host), yes)
 

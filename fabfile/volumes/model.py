@@ -11,13 +11,15 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import decode, try_decode
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.protocol.volumes import RENAMING, VOLUME_NAME, VolumeHold, VolumePlacement
 
 from ..common.formatting import format_local_time, sanitize_line
-from ..config.model.service import OLD_COPY_PATTERN
+from ..config.model.application import list_applications
+from ..config.model.service import OLD_COPY_PATTERN, Published
 
 VolumeKind = Literal["pinned", "shared", "per-host"]
 AWAITING_RESTORE = "its directory is empty until its backup is restored"
@@ -197,6 +199,21 @@ def colocated_volumes(specs: Iterable[ServiceSpec], name: str) -> tuple[str, ...
     while more := {volume for volumes in per_service if volumes & group for volume in volumes} - group:
         group |= more
     return (name, *sorted(group - {name}))
+
+
+def volume_owners(name: str, published: Published, configured: Iterable[ServiceSpec]) -> set[str]:
+    """Return the applications that have a volume or its old copy, or else those whose deploy may claim it. Never empty.
+
+    Args:
+        configured: Specs from services.yml, whose application may not be deployed yet.
+    """
+    original = copy["name"] if (copy := OLD_COPY_PATTERN.fullmatch(name)) else name
+    applications = list_applications(published)
+    if owners := {app.name for app in applications if name in app.volumes or original in app.volumes}:
+        return owners
+    prefix = name.partition("_")[0] if "_" in name else DEFAULT_APP
+    is_application = prefix in (*(app.name for app in applications), *(spec.app for spec in configured))
+    return {prefix} if is_application else {prefix, DEFAULT_APP}  # a plain name may also contain `_`
 
 
 def parse_placement(key: str, value: bytes | str | None, index: int) -> Placement:

@@ -1,6 +1,6 @@
 """Hold, move and remove volumes.
 
-An operation first quiesces the volume: it takes the cluster lock, sets a hold, and waits until nothing on the host uses
+An operation first quiesces the volume: it locks its application, sets a hold, and waits until nothing on the host uses
 the data. If it is interrupted at any point, the recorded host still has a complete copy.
 See docs/development/operations.md.
 """
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys
@@ -20,12 +20,14 @@ from ..common.formatting import format_file_timestamp
 from ..common.polling import Attempts
 from ..common.refusals import Refusal
 from ..config.model.service import Services
-from ..consul_client import lock
+from ..consul_client.application_lock import application_lock
 from ..consul_client.kv import KvStore
+from ..consul_client.lock_holders import LockHolder
+from ..consul_client.published_services import fetch_published_services
 from ..ssh.fleet import Fleet, for_each_host
-from ..ssh.remote import Remote
+from ..ssh.remote import Remote, guarded_by
 from .checks import LayoutFinding, VolumeChange, check_layout, parse_layout
-from .model import PERSISTENT_HOLDS, Placement, VolumeDirectory, VolumeSurvey, describe_volume_users
+from .model import PERSISTENT_HOLDS, Placement, VolumeDirectory, VolumeSurvey, describe_volume_users, volume_owners
 from .store import PlacementStore
 from .transfer import TransferProgress, copy_volume, run_volume_script
 
@@ -68,18 +70,28 @@ class VolumeContext:
         return PlacementStore(self.servers)
 
     @contextmanager
-    def locked(self, name: str) -> Iterator[lock.ClusterLock]:
-        """Hold the cluster lock, after any running application deploys.
+    def locked(self, *names: str) -> Iterator[LockHolder]:
+        """Hold the locks of the applications that own the volumes, after any running deploys of those applications.
+
+        A host cannot check a Consul session, so each command and request in the block first confirms the locks.
 
         Raises:
-            RefusedError: Another service has started to use the volume `name` since the survey.
+            LockBusyError: A command is changing the hosts, or a volume of the same application.
+            RefusedError: Another service has started to use one of the volumes since the survey.
         """
-        with lock.cluster_lock(self.servers, self.command, self.report) as holder:
+        published = fetch_published_services(self.servers)
+        owners = {app for name in names for app in volume_owners(name, published, self.survey.specs)}
+        with ExitStack() as stack:
+            for app in sorted(owners):
+                lock = application_lock(self.servers, app, self.command, self.report, changes_volumes=True)
+                held = stack.enter_context(lock)
+                stack.enter_context(guarded_by(held.check))
             desired = self.kv_store.read(keys.DESIRED_SERVICES, DesiredServices)
-            if _mounted_by(desired.services.values() if desired else (), name) - _mounted_by(self.survey.specs, name):
-                problem = f"{name}: another process has changed its services"
-                raise RefusedError(Refusal.CONCURRENT_CHANGE, problem, "run the same command again")
-            yield holder
+            for name in names:
+                if _mounted_by(desired.services.values() if desired else (), name) - _mounted_by(self.survey.specs, name):
+                    problem = f"{name}: another process has changed its services"
+                    raise RefusedError(Refusal.CONCURRENT_CHANGE, problem, "run the same command again")
+            yield held.holder
 
     @contextmanager
     def quiesce(self, placement: Placement) -> Iterator[tuple[Placement, str]]:
@@ -93,8 +105,8 @@ class VolumeContext:
         ):
             yield held, holder.id
 
-    def hold(self, placement: Placement, holder: lock.ClusterLock, *, wait: bool) -> AbstractContextManager[Placement]:
-        """Hold the volume under the cluster lock of `holder`. With `wait`, its host must confirm that it is unused."""
+    def hold(self, placement: Placement, holder: LockHolder, *, wait: bool) -> AbstractContextManager[Placement]:
+        """Hold the volume under the lock of `holder`. With `wait`, its host must confirm that it is unused."""
         remote, users = self.fleet[placement.host] if wait else None, self.users(placement.name)
         reason = f"{self.command} ({holder.owner})"
         return hold_volume(self.placements, replace(placement, command=self.command), remote, reason, users, self.report)
@@ -272,7 +284,7 @@ def hold_volume(
 ) -> Iterator[Placement]:
     """Hold the volume while the block runs, and release it afterwards. Only PERSISTENT_HOLDS outlast a failure.
 
-    An existing hold is taken over. The caller has the cluster lock, so no other command can be relying on it.
+    An existing hold is taken over. The caller has the application's lock, so no other command can be relying on it.
 
     Args:
         remote: The volume's host, or None if it is dead.

@@ -17,7 +17,7 @@ from nexus_agents.protocol.volumes import RENAMING
 
 from ..common.errors import HostError, NexusError, RefusedError
 from ..common.refusals import Refusal
-from ..consul_client.kv import Delete, KvEntry, Put, values_by_key
+from ..consul_client.kv import Delete, KvConflictError, KvEntry, Put, values_by_key
 from ..consul_client.ownership import read_ownership
 from .checks import VolumeChange
 from .host_runs import run_on_host
@@ -25,6 +25,8 @@ from .operations import VolumeContext, VolumeUsers, require_safe_layout, wait_un
 from .rename_plan import Rename, RenameStage, Values, plan_backup_copies, plan_rename, record_prefixes, renamed_records
 from .repositories import choose_reader, list_backups, load_keyring
 from .transfer import run_volume_script
+
+_MAX_ATTEMPTS = 10  # to write the records
 
 
 def prepare_rename(context: VolumeContext, old: str, new: str) -> Rename | None:
@@ -56,7 +58,7 @@ def renaming(context: VolumeContext, plan: Rename) -> Iterator[float | None]:
         HostError: A step failed. The same command resumes.
     """
     old, stopped_at = plan.source.name, None
-    with context.locked(old):
+    with context.locked(old, plan.new):
         # The operator confirmed without the lock.
         survey = replace(context.survey, placements=context.placements.all())
         current = plan_rename(survey, _read_records(context, old, plan.new), old=old, new=plan.new, command=context.command)
@@ -109,8 +111,13 @@ def _switch(context: VolumeContext, plan: Rename) -> None:
     key, released = keys.volume_key(plan.new), replace(plan.source, hold=None).value()
     try:
         run_volume_script(remote, "rename", old, plan.new)
-        entries = context.kv_store.get_prefixes((*record_prefixes(old, plan.new), key))
-        _write(context, {**renamed_records(values_by_key(entries), old, plan.new), key: released}, based_on=entries)
+        for remaining in reversed(range(_MAX_ATTEMPTS)):
+            entries = context.kv_store.get_prefixes((*record_prefixes(old, plan.new), key))
+            try:
+                return _write(context, {**renamed_records(values_by_key(entries), old, plan.new), key: released}, entries)
+            except KvConflictError:  # other applications publish to the same keys
+                if not remaining:
+                    raise
     except BaseException:
         context.report(f"the services of {old} stay stopped until you finish: inv {context.command}")
         raise

@@ -16,7 +16,7 @@ from nexus_agents.protocol.restores import PendingRestore, StageRequest, StageRe
 from ..common.errors import InputError, RefusedError
 from ..common.formatting import sanitize_line
 from ..common.refusals import Refusal
-from ..consul_client import lock
+from ..consul_client.lock_holders import LockHolder
 from ..health.queries import fetch_services_health
 from . import operations
 from .backup_file import BackupReader
@@ -193,7 +193,7 @@ def _stage(context: VolumeContext, restore: Restore, copy_id: str, content: Iter
         context.report(f"warning: {sanitize_line(warning)}")
 
 
-def _commit(context: VolumeContext, restore: Restore, holder: lock.ClusterLock) -> None:
+def _commit(context: VolumeContext, restore: Restore, holder: LockHolder) -> None:
     placement, name, target = restore.placement, restore.placement.name, context.fleet[restore.host]
     is_lost = needs_fence(context.survey, placement)
     with context.hold(placement, holder, wait=not is_lost) as held:

@@ -403,7 +403,11 @@ drop() {
 }
 
 clean() {
-  delete ".incoming-$1"-* ".ready-$1" ".removing-$1"
+  for incoming in ".incoming-$1"-*; do
+    # An ID has no hyphen. Another command may be filling the copy of a volume named NAME-MORE.
+    case "${incoming#".incoming-$1-"}" in *-*) ;; *) delete "$incoming" ;; esac
+  done
+  delete ".ready-$1" ".removing-$1"
   if [ -n "$disk" ] && enter_store "$1"; then delete .incoming-* .ready-* .removing-*; fi
 }
 

@@ -42,7 +42,9 @@ def main(directory: str, port: str, machine: str, app: str = "") -> None:
         for name, value in {**SHORT_TIMES, "application_lock._RENEW_INTERVAL": 0.2}.items():
             patch(f"fabfile.consul_client.{name}", value).start()
     servers = managers(Path(directory), int(port))
-    with application_lock(servers, app, "other", print) if app else cluster_lock(servers, "other", print, wait=Wait.ALWAYS):
+    app, _, volume = app.partition("_")  # a volume's name takes the lock as a volume command does
+    own = application_lock(servers, app, "other", print, changes_volumes=bool(volume))
+    with own if app else cluster_lock(servers, "other", print, wait=Wait.ALWAYS):
         print("held")
         sys.stdin.read()
 

@@ -231,16 +231,14 @@ def test_deploy_that_loses_its_lock_after_publishing_prunes_nothing(
         assert "the lock of application blog" in deploy.result()
 
 
-def test_volume_command_waits_for_the_deploy_of_another_application(
-    projects: dict[str, Repository], services_lab: Lab
-) -> None:
+def test_volume_command_waits_for_the_deploy_of_its_application(projects: dict[str, Repository], services_lab: Lab) -> None:
     lab, blog = services_lab, projects["blog"]
     blog.commit({"site/index.html": "blog 4"})
-    lab.run("w1", "mkdir /var/lib/nexus-volumes/unused")
+    lab.run("w1", "mkdir /var/lib/nexus-volumes/blog_unused")
     with ThreadPoolExecutor() as pool:
         deploy = pool.submit(blog.inv_ok, "deploy", "--yes")
         eventually(lambda: lab.consul("m1", f"kv get -keys {keys.APPLICATION_LOCKS}").strip())
-        output = lab.inv_ok("volume.remove", "unused", "--yes")
+        output = lab.inv_ok("volume.remove", "blog_unused", "--yes")
         deploy.result()
     assert "holds the lock of application blog" in output
 

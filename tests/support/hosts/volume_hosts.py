@@ -58,10 +58,12 @@ class FakeKV:
     Attributes:
         entries: (modify index, value) by key.
         written: Every value that was written, in order.
+        locks: The key that each session has acquired. There is no contention.
     """
 
     entries: dict[str, tuple[int, Any]] = field(default_factory=dict)
     written: list[Any] = field(default_factory=list)
+    locks: dict[str, str] = field(default_factory=dict)
     index: int = 10
     members: dict[str, bool] = field(default_factory=lambda: dict.fromkeys(NAMES, True))
 
@@ -78,6 +80,11 @@ class FakeKV:
         if url.path == "/v1/health/state/any":
             live = (name for name, alive in self.members.items() if alive)
             return _response([{"Node": name, "CheckID": "serfHealth", "Status": "passing"} for name in live])
+        if url.path.startswith("/v1/session/"):
+            return self._session(*url.path.split("/")[3:])
+        if "acquire" in options:
+            self.locks[options["acquire"][0]] = key
+            return _response(True)
         if url.path == "/v1/txn":  # only reads
             trees = (self._get(operation["KV"]["Key"], {"recurse": ""}).body for operation in json.loads(data))
             return _response({"Results": [{"KV": entry} for tree in trees if tree for entry in json.loads(tree)]})
@@ -91,6 +98,13 @@ class FakeKV:
         else:
             self.put(key, json.loads(data))
         return _response(True)
+
+    def _session(self, verb: str, session: str = "") -> SimpleNamespace:
+        if verb == "create":
+            return _response({"ID": os.urandom(8).hex()})
+        if verb == "destroy":
+            self.locks.pop(session, None)
+        return _response([{"ID": session}], 200 if session in self.locks else 404)
 
     def _get(self, key: str, options: dict[str, Any]) -> SimpleNamespace:
         is_prefix = "recurse" in options or "keys" in options

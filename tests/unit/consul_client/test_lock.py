@@ -162,6 +162,27 @@ def test_application_lock_queues_only_the_same_application(servers: list[Any], s
         assert [report.endswith("application shop: other") for report in other.reports] == [True]
 
 
+def test_volume_command_excludes_host_commands_and_its_own_application(servers: list[Any], start: Start) -> None:
+    other = start("shop_data")
+    with application_lock(servers, "blog", "mine", no_wait, changes_volumes=True):
+        pass
+    with pytest.raises(LockBusyError), cluster_lock(servers, "host.remove", no_wait):
+        pass
+    with pytest.raises(LockBusyError), application_lock(servers, "shop", "mine", no_wait, changes_volumes=True):
+        pass
+    with application_lock(servers, "shop", "deploy", other.finish):
+        assert other.reports
+
+
+def test_volume_command_waits_for_a_deploy_but_not_for_a_host_command(servers: list[Any], start: Start) -> None:
+    deploy = start("shop")
+    with application_lock(servers, "shop", "mine", deploy.finish, changes_volumes=True):
+        assert deploy.reports
+    start()
+    with pytest.raises(LockBusyError), application_lock(servers, "shop", "mine", no_wait, changes_volumes=True):
+        pass
+
+
 def test_lost_application_lock_cannot_publish(servers: list[Any]) -> None:
     store = KvStore(servers)
     with application_lock(servers, "shop", "mine", no_wait) as held:

@@ -15,13 +15,14 @@ from typing import Any
 
 import pytest
 
-from fabfile.common.errors import HostError, InputError
+from fabfile.common.errors import HostError, InputError, LockLostError
 from fabfile.common.refusals import Refusal
 from fabfile.volumes import operations as volumes_operations
 from fabfile.volumes.backup import back_up_to_file
 from fabfile.volumes.backup_file import TRAILER_SIZE
 from fabfile.volumes.checks import plan_removal
 from fabfile.volumes.restore import prepare_restore, restore_volume
+from fabfile.volumes.transfer import run_volume_script
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backup_runs import ExportRequest
 from nexus_agents.protocol.backups import SnapshotKind
@@ -297,6 +298,41 @@ def test_move_refuses_concurrently_changed_placement(hosts: VolumeHosts) -> None
     with refused(Refusal.CONCURRENT_CHANGE):
         volumes_operations.move_volume(context, context.survey.placements["data"], "w2")
     assert hosts.placement("data") == {"host": "w2", "hold": None}
+
+
+@pytest.mark.parametrize(
+    ("names", "applications"),
+    [
+        (["shop-pr-1_data"], ["shop-pr-1"]),
+        (["shop-pr-1_data.replaced-20260101T000000Z"], ["shop-pr-1"]),
+        (["shop-pr-1_new"], ["shop-pr-1"]),
+        (["pg_data.moved-20260101T000000Z"], ["default"]),
+        (["unknown_data"], ["default", "unknown"]),
+        (["shop-pr-1_new", "data"], ["default", "shop-pr-1"]),
+    ],
+)
+def test_only_the_owners_are_locked(hosts: VolumeHosts, names: list[str], applications: list[str]) -> None:
+    hosts.consul.put(keys.APPLICATIONS + "shop-pr-1", {"volumes": ["shop-pr-1_data"]})
+    hosts.consul.put(keys.APPLICATIONS + "default", {"volumes": ["pg_data"]})
+    with hosts.context("data").locked(*names):
+        assert list(hosts.consul.locks.values()) == [keys.APPLICATION_LOCKS + app for app in applications]
+        assert not (hosts.root / "run/nexus/lock").exists()
+    assert not hosts.consul.locks
+
+
+def test_command_that_lost_its_lock_changes_no_data(hosts: VolumeHosts) -> None:
+    with hosts.context("data").locked("data"):
+        hosts.consul.locks.clear()
+        with pytest.raises(LockLostError):
+            run_volume_script(hosts.fleet["w1"], "drop", "data")
+    assert hosts.names("w1") == ["data"]
+
+
+def test_cleanup_leaves_the_incoming_copy_of_another_application(hosts: VolumeHosts) -> None:
+    for name in (".incoming-data-0a1b", ".incoming-data-staging_files-0a1b"):
+        hosts.volume_dir("w2", name).mkdir(parents=True)
+    move(hosts, "w1")
+    assert hosts.names("w2") == [".incoming-data-staging_files-0a1b"]
 
 
 def test_adopt_changes_placement_without_copying(hosts: VolumeHosts) -> None:
