@@ -21,12 +21,13 @@ from ..deploy.operations import DeployRequest, prepare_deploy
 from ..deploy.publish import fetch_application
 from ..health.queries import manager_remotes
 from ..ssh.fleet import Fleet
+from ..state.inventory import load_deployed_cluster
 from ..state.operations import ClusterVault
 from ..volumes import checks as volume_checks
 from ..volumes.model import VolumeDirectory
 from ..volumes.operations import VolumeContext, VolumeUsers, remove_volume, wait_until_unused
 from ..volumes.store import survey_volumes
-from ..workspace.vault.service_secrets import load_service_secrets, remove_app_secrets
+from ..workspace.vault.service_secrets import app_secret_names, delete_secrets, load_service_secrets
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +120,8 @@ def _forget(fleet: Fleet, application: ApplicationState, command: str) -> None:
     with application_lock(servers, application.name, command, print_message) as lock:
         if fetch_application(servers, application.name).service_names:
             raise OutdatedPlanError(f"the application {application.name}")
-        remove_app_secrets(fleet.cluster, application.name, vault=ClusterVault(fleet.cluster))
+        names = app_secret_names(fleet.cluster, application.name, load_deployed_cluster(fleet.cluster))
+        delete_secrets(fleet.cluster, names, application.name, vault=ClusterVault(fleet.cluster))
         store = KvStore(servers)
         for service in application.service_names:
             store.delete(keys.previous_version_key(service))

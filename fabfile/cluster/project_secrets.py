@@ -18,15 +18,19 @@ from ..common.errors import HostError, InputError
 from ..config.inventory.alerts import alert_secret_names
 from ..config.inventory.dns import dns_secret_names
 from ..config.inventory.registries import inventory_uses_of_secret
+from ..config.model.application import deployed_services
 from ..config.model.cluster import Cluster
 from ..config.model.record import ApplicationRecord
 from ..config.model.secrets import ServiceSecret
 from ..config.model.service import Services
 from ..config.services.conflicts import find_identity_conflict
-from ..config.services.keys.secrets import services_by_secret
+from ..config.services.keys.secrets import instance_secret_names, services_by_secret
 from ..consul_client.kv import KvStore
+from ..consul_client.published_services import fetch_published_services
 from ..health.queries import manager_remotes
 from ..ssh.fleet import Fleet
+from ..state.cache import read_cached_state
+from ..state.inventory import load_deployed_cluster
 from ..workspace.editing import read_config_text
 from ..workspace.services_file import SERVICES_FILE, SERVICES_FILE_HINT, load_application, load_services_file
 from ..workspace.vault.service_secrets import load_service_secrets
@@ -71,13 +75,20 @@ class ProjectSecrets:
         return [DEFAULT_APP, self.app] if self.service_users(name) else [DEFAULT_APP]
 
     def label(self, name: str) -> str:
-        """Return the name for a message, with its owners unless the application is the default one."""
-        owners = ("the cluster" if owner == DEFAULT_APP else owner for owner in self.owners(name))
-        return name if self.app == DEFAULT_APP else f"{name} of {' and '.join(owners)}"
+        """Return the name for a message, with its owners."""
+        owners = (
+            "the cluster" if owner == DEFAULT_APP and name in self.settings else f"the application {owner}"
+            for owner in self.owners(name)
+        )
+        return f"{name} of {' and '.join(owners)}"
+
+    def stored(self, name: str, owner: str) -> ServiceSecret | None:
+        """Return the secret of one of its `owners`, or None if it is not set."""
+        return (self.own if owner == self.app else self.of_cluster).get(name)
 
     def set_at(self, name: str) -> int | None:
         """Return when a secret was set, in Unix seconds, or None if one of its owners lacks it."""
-        stored = [(self.own if owner == self.app else self.of_cluster).get(name) for owner in self.owners(name)]
+        stored = [self.stored(name, owner) for owner in self.owners(name)]
         return max(secret.at for secret in stored if secret) if all(stored) else None
 
 
@@ -98,6 +109,19 @@ def load_project_secrets(cluster: Cluster, environment: str) -> ProjectSecrets:
         services=services,
         settings={name: inventory_uses_of_secret(cluster, name) for name in settings},
         invalid_text=invalid_text,
+    )
+
+
+def fetch_deployed_users(cluster: Cluster, app: str, name: str) -> tuple[str, ...]:
+    """Return the deployed services and settings that use a secret. Raises HostError if Consul does not respond."""
+    if read_cached_state(cluster.state) is None:
+        return ()
+    with Fleet(cluster) as fleet:
+        services = deployed_services(fetch_published_services(manager_remotes(fleet)))
+    settings = inventory_uses_of_secret(load_deployed_cluster(cluster), name) if app == DEFAULT_APP else ()
+    return (
+        *(service.name for service in services if service.app == app and name in instance_secret_names(service)),
+        *settings,
     )
 
 

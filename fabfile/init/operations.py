@@ -108,7 +108,9 @@ def apply(proposal: Proposal) -> None:
         if not os.path.lexists(cluster.state):
             undo.callback(shutil.rmtree, cluster.state, ignore_errors=True)
         for name, value in values.items():
-            set_secret(cluster, name, value, int(time.time()), application.name, vault=ClusterVault(cluster))
+            set_secret(
+                cluster, name, value, int(time.time()), application.name, vault=ClusterVault(cluster), overwrite=False
+            )
         undo.pop_all()
 
 

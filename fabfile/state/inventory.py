@@ -19,6 +19,7 @@ from ..ssh.connect import iter_hops, new_connection
 from ..ssh.host_keys.known_hosts import AUTHORITY_MARKER, known_hosts_files, load_pinned_keys
 from ..workspace.git import blob_id, compare_commits, read_blob, read_commit, read_file_history
 from ..workspace.hosts_file import load_hosts_text
+from .cache import read_cached_state
 from .model import MAX_ANCESTORS, DeployedInventory, Endpoint
 
 # In the state directory: the ID of the last deployed text that the checkout has had, and of its committed version then.
@@ -135,6 +136,14 @@ def find_undeployed_edits(cluster: Cluster, deployed: DeployedInventory) -> list
         *(_KEYS.get(name, name) for name in settings if getattr(old, name) != getattr(cluster, name)),
         *(name for name in {**before, **after} if before.get(name) != after.get(name)),
     ]
+
+
+def load_deployed_cluster(cluster: Cluster) -> Cluster:
+    """Return the hosts.yml of the pulled state, or `cluster` if there is none. Raises InputError if it is invalid here."""
+    state = read_cached_state(cluster.state)
+    if not (cluster.has_hosts_file and state and state.inventory) or state.inventory.text == cluster.text:
+        return cluster
+    return load_hosts_text(state.inventory.text, cluster.source, os.environ, Path.cwd())[0]
 
 
 def _known_hosts_name(hostname: str, port: int) -> str:

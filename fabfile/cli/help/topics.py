@@ -185,7 +185,9 @@ _VOLUMES = (
 )
 
 _SECRETS = (
-    Entry("secrets.set", "Store a secret for services", ["DB_PASSWORD", "SIGNING_KEY --file signing.pem"]),
+    Entry(
+        "secrets.set", "Store a secret for services", ["DB_PASSWORD", "SIGNING_KEY --file signing.pem", "API_KEY --previous"]
+    ),
     Entry("secrets.list", "List the names of the services' secrets", [""]),
     Entry("secrets.unset", "Remove an unused secret", ["OLD_API_KEY"]),
     Entry("secrets.export", "Export all secrets to an encrypted file", ["prod-secrets.age", "prod.key --recovery-key"]),

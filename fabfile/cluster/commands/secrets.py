@@ -11,7 +11,8 @@ import os
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
@@ -42,16 +43,23 @@ from ...state.recovery import describe_recovery, download_state, read_recovery_k
 from ...workspace.maintenance_history import record_export, record_recovery_key, record_rotation
 from ...workspace.services_file import SERVICES_FILE
 from ...workspace.vault.export import export_state, import_files, import_state
-from ...workspace.vault.service_secrets import require_secrets, set_secret, unset_secret
+from ...workspace.vault.service_secrets import (
+    delete_secrets,
+    load_service_secrets,
+    require_secrets,
+    set_secret,
+    unset_secret,
+)
 from ...workspace.vault.store import Vault
 from .. import rotation
-from ..project_secrets import load_project_secrets
+from ..project_secrets import fetch_deployed_users, load_project_secrets
 
 ROTATION_KINDS = ("gossip", "tokens", "certs", "mesh")
 _MIN_PASSPHRASE = 8  # characters
 _PASSPHRASE_HELP = "file whose first line is the passphrase (default: prompt)"
 _NAME_HELP = "letters, digits and _, like a variable name: DB_PASSWORD"
 _FILE_HELP = "file that contains the value (default: stdin, or prompt)"
+_PREVIOUS_HELP = "restore the value from before the last change or removal"
 
 
 @command(positional=["kind"], help={"kind": "gossip, tokens, certs or mesh"})
@@ -188,24 +196,63 @@ def _read_passphrase(file: str, twice: bool = False) -> str:
     return passphrase
 
 
-@command(name="set", positional=["name"], help={"name": _NAME_HELP, "file": _FILE_HELP})
-def set_(c: Context, name: str, file: str = "", env: str = "", inventory_: str = "", debug: bool = False) -> None:
+@command(name="set", positional=["name"], help={"name": _NAME_HELP, "file": _FILE_HELP, "previous": _PREVIOUS_HELP})
+def set_(
+    c: Context,
+    name: str,
+    file: str = "",
+    previous: bool = False,
+    env: str = "",
+    inventory_: str = "",
+    yes: bool = False,
+    debug: bool = False,
+) -> None:
     """Store a secret for this application or hosts.yml, from stdin, a file or a prompt. The next deploy applies it."""
     _validate_secret_name(name)
+    if previous and file:
+        raise InputError(["--previous cannot be combined with --file"], "inv --help secrets.set")
     cluster = load_inventory(inventory_)
     project = load_project_secrets(cluster, env)
-    value = _read_secret_value(name, file)
-    vault = ClusterVault(cluster)
+    if previous:
+        values = _previous_values(cluster, name, project.owners(name))
+    else:
+        values = dict.fromkeys(project.owners(name), _read_secret_value(name, file))
+    overwrite = any((old := project.stored(name, owner)) and old.value != value for owner, value in values.items())
+    if overwrite and not yes:
+        _confirm_change(f"{project.label(name)} in {cluster.name}")
+    store = partial(set_secret, cluster, name, at=int(time.time()), vault=ClusterVault(cluster), overwrite=overwrite or yes)
     with _audited_change(cluster, f"set the secret {scoped_secret_name(project.app, name)}"):
-        changed = [set_secret(cluster, name, value, int(time.time()), owner, vault=vault) for owner in project.owners(name)]
+        changed = [store(value, app=owner) for owner, value in values.items()]
     if any(changed):
         print_message(
             f"{project.label(name)}: set. The next deploy applies it, and restarts the services and agents that use it."
         )
+        if overwrite:
+            _print_undo_hint(name, env)
         if read_cached_state(cluster.state) is None:
             print_message("no deployed manager was found, so it is stored only on this machine until the first deploy")
     else:
         print_message(f"{project.label(name)}: already has this value")
+
+
+def _previous_values(cluster: Cluster, name: str, owners: list[str]) -> dict[str, str]:
+    """Return a secret's previous value for each owner that has one. Raises InputError if none has."""
+    stored = {owner: load_service_secrets(cluster, owner, previous=True).values.get(name) for owner in owners}
+    if not any(stored.values()):
+        raise InputError([f"{name} has no previous value in the application {owners[-1]}"], "inv secrets.list")
+    return {owner: secret.value for owner, secret in stored.items() if secret}
+
+
+def _confirm_change(label: str) -> None:
+    if sys.stderr.isatty() and not sys.stdin.isatty():  # the value came from a pipe, which cannot answer
+        with suppress(OSError):
+            sys.stdin = Path("/dev/tty").open(encoding="utf-8")  # noqa: SIM115  open until the process ends
+    print_message(f"{label} already has a different value.")
+    confirm("Replace it?", yes=False, recorded=False)
+
+
+def _print_undo_hint(name: str, env: str) -> None:
+    print_message(f"to undo this: inv secrets.set {name} --previous{env and f' --env {env}'}")
 
 
 @command(name="list")
@@ -226,20 +273,40 @@ def list_(c: Context, env: str = "", inventory_: str = "", json: bool = False, d
         print_message(f"no service secrets are set; add one with inv secrets.set NAME{env and f' --env {env}'}")
 
 
-@command(positional=["name"], help={"name": "name of the secret"})
-def unset(c: Context, name: str, env: str = "", inventory_: str = "", debug: bool = False) -> None:
+@command(positional=["name"], help={"name": "name of the secret", "previous": "permanently delete only its previous value"})
+def unset(
+    c: Context,
+    name: str,
+    previous: bool = False,
+    env: str = "",
+    inventory_: str = "",
+    yes: bool = False,
+    debug: bool = False,
+) -> None:
     """Remove a secret that is no longer used."""
     _validate_secret_name(name)
     cluster = load_inventory(inventory_)
     project = load_project_secrets(cluster, env)
+    if previous:
+        owners = _previous_values(cluster, name, project.owners(name))
+        with Fleet(cluster, cluster.hosts_with_role("manager")):  # for the audit log
+            confirm(f"Permanently delete the previous value of {project.label(name)}?", yes)
+            for owner in owners:
+                delete_secrets(cluster, [name], owner, only_previous=True, vault=ClusterVault(cluster))
+        print_message(f"{project.label(name)}: the previous value is deleted")
+        return
     if users := project.users(name):
         file = SERVICES_FILE if project.service_users(name) else cluster.source.name
         raise RefusedError(Refusal.SECRET_IN_USE, f"{name} is used by {', '.join(users)}", f"remove it from {file} first")
+    if users := fetch_deployed_users(cluster, project.app, name):
+        hint = "deploy the change that stops using it first; if you made none, update the checkout"
+        raise RefusedError(Refusal.SECRET_IN_USE, f"{name} is still used in the cluster, by {', '.join(users)}", hint)
     with _audited_change(cluster, f"remove the secret {scoped_secret_name(project.app, name)}"):
         was_set = unset_secret(cluster, name, project.app, vault=ClusterVault(cluster))
     if not was_set:
         raise InputError([with_suggestion(f"{quote_value(name)} is not set", name, project.own)], "inv secrets.list")
-    print_message(f"{name}: removed. Deploys remove it from the workers once no revert or rollback needs it.")
+    print_message(f"{project.label(name)}: removed. Deploys remove it from the workers once no revert or rollback needs it.")
+    _print_undo_hint(name, env)
 
 
 def _validate_secret_name(name: str) -> None:

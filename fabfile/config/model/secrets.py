@@ -12,6 +12,7 @@ from .network import MeshNode
 
 SCRAPE_CERT = "scrape/metrics"  # key in `Secrets.certs`; the slash prevents a collision with a host name
 SCRAPE_NAME = "nexus-metrics"  # the only DNS name in that certificate, the same on all hosts
+PREVIOUS_PREFIX = ".previous/"  # in `ServiceSecrets.values`; no application's name starts with a dot
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,15 +59,16 @@ class ServiceSecrets:
         key: The hexadecimal key for digests of secret values. Without it, a value cannot be guessed from its digest.
         changes: A counter that increases with each change.
         values: The secrets of all applications, by `scoped_secret_name`. Use `for_app` to look up a service's secrets.
+            The value before the last change or removal has the same key after `PREVIOUS_PREFIX`.
     """
 
     key: str = field(repr=False)
     changes: int = 0
     values: Mapping[str, ServiceSecret] = field(default_factory=dict)
 
-    def for_app(self, app: str) -> ServiceSecrets:
-        """Return only the secrets of one application, under the names that its services.yml uses."""
-        prefix = scoped_secret_name(app, "")
+    def for_app(self, app: str, *, previous: bool = False) -> ServiceSecrets:
+        """Return only the current or previous secrets of one application, under the names that its services.yml uses."""
+        prefix = (PREVIOUS_PREFIX if previous else "") + scoped_secret_name(app, "")
         values = {key.removeprefix(prefix): secret for key, secret in self.values.items() if key.startswith(prefix)}
         return replace(self, values={name: secret for name, secret in values.items() if "/" not in name})
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Set
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from secrets import token_hex
 
@@ -16,7 +16,7 @@ from ...config.inventory.alerts import alert_secret_names, check_alert_secrets
 from ...config.inventory.dns import read_dns_secret
 from ...config.inventory.registries import check_registry_passwords, inventory_uses_of_secret, used_registries
 from ...config.model.cluster import Cluster
-from ...config.model.secrets import Secrets, ServiceSecret, ServiceSecrets, scoped_secret_name
+from ...config.model.secrets import PREVIOUS_PREFIX, Secrets, ServiceSecret, ServiceSecrets, scoped_secret_name
 from ...config.model.service import Services
 from ...config.services.keys.certificates import find_certificate_errors, find_wildcard_errors
 from ...config.services.keys.secrets import all_secret_names, check_service_secrets
@@ -26,10 +26,10 @@ from .backups import check_backup_secrets
 from .store import Vault
 
 
-def load_service_secrets(cluster: Cluster, app: str = DEFAULT_APP) -> ServiceSecrets:
+def load_service_secrets(cluster: Cluster, app: str = DEFAULT_APP, *, previous: bool = False) -> ServiceSecrets:
     """Return an application's secrets, which may be empty. Raises NexusError if the vault cannot be read."""
     secrets = Vault(cluster.state).load()
-    return secrets.services.for_app(app) if secrets and secrets.services else ServiceSecrets("")
+    return secrets.services.for_app(app, previous=previous) if secrets and secrets.services else ServiceSecrets("")
 
 
 def require_secrets(cluster: Cluster, services: Services) -> None:
@@ -61,7 +61,14 @@ def require_secrets(cluster: Cluster, services: Services) -> None:
 
 
 def set_secret(
-    cluster: Cluster, name: str, value: str, at: int, app: str = DEFAULT_APP, *, vault: Vault | None = None
+    cluster: Cluster,
+    name: str,
+    value: str,
+    at: int,
+    app: str = DEFAULT_APP,
+    *,
+    vault: Vault | None = None,
+    overwrite: bool = True,
 ) -> bool:
     """Set a secret and return whether it changed. Create the vault if the cluster has not been deployed yet.
 
@@ -69,36 +76,56 @@ def set_secret(
         at: The time of the change, in Unix seconds.
         app: The application that owns it. The secrets of hosts.yml are stored with those of the default application.
         vault: Where to store it. By default only on this machine, which suits a cluster that has not been deployed.
+        overwrite: Whether it may have another value, which becomes its previous one. If not, RefusedError is raised.
     """
     key = scoped_secret_name(app, name)
 
     def change(current: ServiceSecrets) -> ServiceSecrets:
         if key in current.values and current.values[key].value == value:
             return current
+        if key in current.values and not overwrite:
+            raise RefusedError(Refusal.CONCURRENT_CHANGE, f"another command has just set {key}", "run this command again")
         changes = current.changes + 1
-        return replace(current, changes=changes, values={**current.values, key: ServiceSecret(value, at, changes)})
+        return replace(current, changes=changes, values={**_retire(current, key), key: ServiceSecret(value, at, changes)})
 
     _ensure_vault(cluster)
     return _update_service_secrets(vault or Vault(cluster.state), change)
 
 
+def _retire(secrets: ServiceSecrets, key: str) -> dict[str, ServiceSecret]:
+    """Return the values, in which that of `key`, if it has one, has become its previous value."""
+    values = dict(secrets.values)
+    if key in values:
+        values[PREVIOUS_PREFIX + key] = values.pop(key)
+    return values
+
+
 def unset_secret(cluster: Cluster, name: str, app: str = DEFAULT_APP, *, vault: Vault | None = None) -> bool:
-    """Remove one of an application's secrets and return whether it was set."""
-    return _remove_secrets(cluster, {scoped_secret_name(app, name)}, vault)
+    """Remove one of an application's secrets, retain its value as the previous one, and return whether it was set."""
+    return _replace_values(cluster, lambda current: _retire(current, scoped_secret_name(app, name)), vault)
 
 
-def remove_app_secrets(cluster: Cluster, app: str, *, vault: Vault | None = None) -> tuple[str, ...]:
-    """Remove all secrets of an application, except those that hosts.yml uses. Return their sorted names."""
-    stored = load_service_secrets(cluster, app).values
-    names = sorted(name for name in stored if app != DEFAULT_APP or not inventory_uses_of_secret(cluster, name))
-    if names:
-        _remove_secrets(cluster, {scoped_secret_name(app, name) for name in names}, vault)
-    return tuple(names)
+def app_secret_names(cluster: Cluster, app: str, deployed: Cluster) -> tuple[str, ...]:
+    """Return the sorted names with a current or previous value, except those that either version of hosts.yml uses."""
+    names = {*load_service_secrets(cluster, app).values, *load_service_secrets(cluster, app, previous=True).values}
+    inventories = (cluster, deployed) if app == DEFAULT_APP else ()
+    return tuple(name for name in sorted(names) if not any(inventory_uses_of_secret(each, name) for each in inventories))
 
 
-def _remove_secrets(cluster: Cluster, keys: Set[str], vault: Vault | None) -> bool:
+def delete_secrets(
+    cluster: Cluster, names: Iterable[str], app: str, *, only_previous: bool = False, vault: Vault | None = None
+) -> bool:
+    """Permanently delete secrets of an application with their previous values. Return whether there were any."""
+    prefixes = (PREVIOUS_PREFIX,) if only_previous else (PREVIOUS_PREFIX, "")
+    keys = {prefix + scoped_secret_name(app, name) for name in names for prefix in prefixes}
+    return _replace_values(cluster, lambda current: {k: v for k, v in current.values.items() if k not in keys}, vault)
+
+
+def _replace_values(
+    cluster: Cluster, edit: Callable[[ServiceSecrets], dict[str, ServiceSecret]], vault: Vault | None
+) -> bool:
     def change(current: ServiceSecrets) -> ServiceSecrets:
-        values = {key: secret for key, secret in current.values.items() if key not in keys}
+        values = edit(current)
         return current if values == current.values else replace(current, changes=current.changes + 1, values=values)
 
     return load_service_secrets(cluster).key != "" and _update_service_secrets(vault or Vault(cluster.state), change)

@@ -68,7 +68,7 @@ def listed(lab: Lab) -> dict[str, dict[str, Any]]:
 
 def set_token(repository: Repository, value: str, *options: str) -> None:
     (file := repository.home / "token").write_text(value)
-    repository.inv_ok("secrets.set", "TOKEN", "--file", str(file), *options)
+    repository.inv_ok("secrets.set", "TOKEN", "--yes", "--file", str(file), *options)
 
 
 @pytest.fixture(scope="module")

@@ -39,7 +39,7 @@ def inbox(baseline: Baseline) -> Iterator[Inbox]:
         lab.inventory.with_name("services.yml").write_text(plain_services() + service_lines({"crowd": CROWD}))
         secret = lab.inventory.with_name("ping")
         secret.write_text("ping-1\n")
-        lab.inv_ok("secrets.set", "PING", "--file", str(secret))
+        lab.inv_ok("secrets.set", "PING", "--yes", "--file", str(secret))
         demo_services.ensure_demo_image()
         lab.deploy()
         yield Inbox(lab, posted, mails)

@@ -79,7 +79,7 @@ def repair(cluster: Lab) -> Iterator[Callable[[], str]]:
 
     for name, text in zip(("dated.pem", "dated.key"), expiring_certificate("dated.lab.test", 12), strict=True):
         (directory / name).write_text(text)
-    lab.inv_ok("secrets.set", "DATED_KEY", "--file", str(directory / "dated.key"))
+    lab.inv_ok("secrets.set", "DATED_KEY", "--yes", "--file", str(directory / "dated.key"))
     try:
         file.write_text(before + service_lines(BROKEN_SERVICES))
         assert lab.inv("service.deploy", "--yes").returncode == 1

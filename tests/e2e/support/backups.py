@@ -77,7 +77,7 @@ def set_secret(lab: Lab, name: str, value: str) -> None:
     with tempfile.NamedTemporaryFile("w") as file:
         file.write(value)
         file.flush()
-        lab.inv_ok("secrets.set", name, "--file", file.name)
+        lab.inv_ok("secrets.set", name, "--yes", "--file", file.name)
 
 
 def backup_health(lab: Lab) -> dict[str, Any]:

@@ -53,7 +53,7 @@ class DnsServer:
         file = self.lab.inventory.with_name("dns.key")
         file.touch(0o600)
         file.write_text(self.key)
-        self.lab.inv_ok("secrets.set", SECRET_NAME, "--file", str(file))
+        self.lab.inv_ok("secrets.set", SECRET_NAME, "--yes", "--file", str(file))
         file.unlink()
 
     def lookup(self, name: str, kind: str = "A") -> set[str]:

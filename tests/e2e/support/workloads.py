@@ -20,7 +20,7 @@ def set_services(lab: Lab, entries: Mapping[str, Any]) -> None:
 def set_secret(lab: Lab, name: str, value: str) -> None:
     file = lab.inventory.with_name("secret-value")
     file.write_text(value)
-    lab.inv_ok("secrets.set", name, "--file", str(file))
+    lab.inv_ok("secrets.set", name, "--yes", "--file", str(file))
     file.unlink()
 
 

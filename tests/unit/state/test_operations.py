@@ -18,6 +18,7 @@ from fabfile.config.model.application import ApplicationState
 from fabfile.config.model.cluster import Cluster
 from fabfile.ssh.fleet import Fleet, shared_remote
 from fabfile.ssh.remote import Remote
+from fabfile.state.inventory import load_deployed_cluster
 from fabfile.state.operations import (
     ClusterVault,
     pull_state,
@@ -29,7 +30,7 @@ from fabfile.state.operations import (
 )
 from fabfile.workspace.state import StateDirectory
 from fabfile.workspace.vault.export import export_state, import_state
-from fabfile.workspace.vault.service_secrets import load_service_secrets, set_secret
+from fabfile.workspace.vault.service_secrets import app_secret_names, load_service_secrets, set_secret
 from fabfile.workspace.vault.store import Vault
 from tests.support.refusals import refused
 from tests.unit.state.conftest import MANAGERS, Site
@@ -219,6 +220,22 @@ def test_export_restores_lost_managers_but_never_rewinds_running_ones(site: Site
     store(ann, "NEW_BUCKET_KEY")
     site.deploy(ann)
     assert names(site.operator("bo")) == {"NEW_BUCKET_KEY"}
+
+
+def test_value_that_a_colleague_has_just_set_is_not_lost(site: Site, ann: Cluster) -> None:
+    store(bo := site.operator("bo"), "DB")
+    with refused(Refusal.CONCURRENT_CHANGE, naming="DB"):
+        set_secret(ann, "DB", "other", 2, vault=ClusterVault(ann), overwrite=False)
+    set_secret(ann, "DB", "other", 2, vault=ClusterVault(ann))
+    assert (names(bo), load_service_secrets(bo, previous=True).values["DB"].value) == ({"DB"}, "value")
+
+
+def test_secret_of_a_newer_hosts_file_is_not_the_default_applications(site: Site, ann: Cluster) -> None:
+    push_inventory(replace(ann, text=ann.text + "\nregistries: {a.example: {username: u, password: PULL}}\n"), ann.hosts)
+    bo = site.operator("bo")
+    for name in ("PULL", "DB"):
+        store(bo, name)
+    assert app_secret_names(bo, "default", load_deployed_cluster(bo)) == ("DB",)
 
 
 def test_removed_application_loses_its_secrets_on_the_managers(

@@ -16,7 +16,8 @@ from fabfile.cli.program import NexusProgram
 from fabfile.common.errors import InputError
 from fabfile.console.inputs import load_inventory
 from fabfile.workspace.services_file import load_services_file
-from fabfile.workspace.vault.service_secrets import remove_app_secrets, require_secrets
+from fabfile.workspace.vault.redaction import collect_secret_values
+from fabfile.workspace.vault.service_secrets import app_secret_names, delete_secrets, require_secrets
 from fabfile.workspace.vault.store import Vault
 
 RunLines = Callable[..., tuple[int, list[str]]]
@@ -72,7 +73,10 @@ def test_secret_is_set_listed_and_unset(run_command: RunLines, project: Path, se
     set_stdin(b"hunter2\n")
     assert run_command("secrets.set", "DB")[0] == 0
     (project / "value").write_text("hunter2")
-    assert run_command("secrets.set", "DB", "--file", "value") == (0, ["DB: already has this value"])
+    assert run_command("secrets.set", "DB", "--file", "value") == (
+        0,
+        ["DB of the application default: already has this value"],
+    )
     code, lines = run_command("secrets.list", "--json")
     [entry] = json.loads("\n".join(lines))
     assert (code, entry["name"], entry["services"]) == (0, "DB", ["web"])
@@ -80,6 +84,7 @@ def test_secret_is_set_listed_and_unset(run_command: RunLines, project: Path, se
     (project / "services.yml").write_text("services: {}\n")
     assert run_command("secrets.unset", "DB")[0] == 0
     assert run_command("secrets.unset", "DB")[0] == 1
+    assert [run_command("secrets.unset", "DB", "--previous", *yes)[0] for yes in ((), ("--yes",))] == [1, 0]
     assert "hunter2" not in "".join(p.read_text() for p in (project / ".nexus").rglob("*") if p.is_file())
 
 
@@ -128,8 +133,9 @@ def test_each_application_and_environment_has_its_own_secrets(
     assert run_command("secrets.unset", "OLD", "--env", "pr-1")[0] == 0
 
     cluster = load_inventory(None)
-    assert (remove_app_secrets(cluster, "shop"), remove_app_secrets(cluster, "default")) == (("DB",), ())
-    assert stored_values(project) == {"DB": "a", "PULL": "b", "shop-pr-1/DB": "c"}
+    for app in ("shop", "default"):
+        delete_secrets(cluster, app_secret_names(cluster, app, cluster), app)
+    assert stored_values(project) == {"DB": "a", "PULL": "b", "shop-pr-1/DB": "c", ".previous/shop-pr-1/OLD": "d"}
     with pytest.raises(InputError, match="the secret DB is not set") as caught:
         require_secrets(cluster, load_services_file(cluster, "pr-2"))
     assert caught.value.hint == "inv secrets.set DB --env pr-2"
@@ -144,4 +150,25 @@ def test_commands_work_while_the_services_have_errors(
         set_stdin(b"x")
         assert run_command("secrets.set", name)[0] == 0
     assert [run_command(*line.split())[0] for line in ("secrets.list", "secrets.unset DB", "secrets.unset OLD")] == [0, 1, 0]
-    assert stored_values(project) == {"shop/DB": "x"}
+    assert stored_values(project) == {"shop/DB": "x", ".previous/shop/OLD": "x"}
+
+
+@pytest.mark.parametrize("source", [(), ("--file", "value")])
+def test_change_is_confirmed_and_can_be_undone(
+    project: Path, run_command: RunLines, set_stdin: Callable[[bytes], None], source: tuple[str, ...]
+) -> None:
+    def store(value: bytes, *options: str) -> tuple[int, list[str]]:
+        set_stdin(value)
+        (project / "value").write_bytes(value)
+        return run_command("secrets.set", "DB", *source, *options)
+
+    (project / "services.yml").write_text("app: shop\nservices: {}\n")
+    assert (store(b"first")[0], run_command("secrets.set", "DB", "--previous")[0]) == (0, 1)
+    code, lines = store(b"second")
+    assert (code, "application shop" in lines[0], stored_values(project)) == (1, True, {"shop/DB": "first"})
+    assert (store(b"second", "--yes")[0], store(b"second")[0]) == (0, 0)
+    assert {"first", "second"} <= collect_secret_values(Vault(project / ".nexus/c").load(), {}).keys()
+    assert [run_command("secrets.set", "DB", "--previous", *yes)[0] for yes in ((), ("--yes",))] == [1, 0]
+    assert stored_values(project) == {"shop/DB": "first", ".previous/shop/DB": "second"}
+    assert (run_command("secrets.unset", "DB")[0], run_command("secrets.set", "DB", "--previous")[0]) == (0, 0)
+    assert stored_values(project)["shop/DB"] == "first"
