@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import os
+
 from invoke.context import Context
 
 from ..common.formatting import format_bytes
 from ..config.model.application import ApplicationState, list_applications
+from ..config.services.environments import NAME_VARIABLE
 from ..console.command import command
 from ..console.inputs import load_inventory
+from ..console.options import check_environment
 from ..console.output import confirm_by_name, print_json, print_message, print_table
 from ..consul_client.published_services import fetch_published_services
 from ..health.queries import fetch_services_health, manager_remotes
@@ -46,6 +50,7 @@ def remove(
     with Fleet(cluster) as fleet:
         require_state_present(fleet)
         removal = operations.plan_removal(fleet, name, delete_volumes=volumes)
+        check_environment(_environment_of(removal.application), "name the application of that environment")
         if not (removal.application.service_names or removal.is_complete):
             print_message(f"nothing changed: {name} is removed; to delete its volumes: inv app.remove {name} --volumes")
             return
@@ -54,6 +59,14 @@ def remove(
         operations.remove_application(fleet, removal)
     remainder = "" if removal.is_complete else f"; to delete its volumes and secrets: inv app.remove {name} --volumes"
     print_message(f"removed {name}{remainder}")
+
+
+def _environment_of(application: ApplicationState) -> str:
+    """Return the environment that the application is, or "". One that was never deployed has only its name to show it."""
+    if application.record:
+        return application.record.environment
+    named = os.environ.get(NAME_VARIABLE, "")
+    return named if application.name.endswith(f"-{named}") else ""
 
 
 def _show_removal(application: ApplicationState, directories: tuple[VolumeDirectory, ...], *, is_complete: bool) -> None:

@@ -23,7 +23,7 @@ from ..common.errors import NexusError
 from ..common.paths import display_path
 from . import output
 from .audit_hooks import audited_command, record_failure
-from .options import Command, convert_options
+from .options import Command, check_environment, convert_options
 from .output import print_error_json, print_errors, print_json, print_message
 from .signals import TerminationInterrupt, raise_on_termination
 from .terminal import flush_output, sanitized_output
@@ -65,7 +65,10 @@ def command(json_lines: bool = False, **task_options: Any) -> Callable[[Callable
 
         def validate_and_run(*args: Any, **kwargs: Any) -> Any:
             with raise_on_termination(), verbose_output(bool(kwargs.get("verbose"))):
-                return function(*args, **convert_options(kwargs, parameters, option_help))
+                options = convert_options(kwargs, parameters, option_help)
+                if "env" in parameters:
+                    check_environment(options.get("env") or "", "pass --env with the same name")
+                return function(*args, **options)
 
         parameters = inspect.signature(function).parameters
         option_help = {k: v for k, v in {**SHARED_OPTION_HELP, **extra_help}.items() if k in parameters}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterable, Mapping
 from inspect import Parameter
@@ -12,6 +13,7 @@ from invoke.tasks import Task
 
 from ..common.errors import InputError, MultipleErrors
 from ..common.formatting import quote_value
+from ..config.services.environments import NAME_VARIABLE
 from ..config.yaml.schema import did_you_mean
 
 MAX_NUMBER = 999_999_999
@@ -86,6 +88,17 @@ def convert_options(
     if errors:
         raise MultipleErrors(errors)
     return converted
+
+
+def check_environment(selected: str, remedy: str) -> None:
+    """Raise InputError if $NEXUS_ENV is set, and the command selects another environment, or "" for none.
+
+    The variable selects nothing, so an operator who relies on it would change production.
+    """
+    if (named := os.environ.get(NAME_VARIABLE)) and named != selected:
+        target = f"the environment {quote_value(selected)}" if selected else "the application itself"
+        message = f"{NAME_VARIABLE} is {quote_value(named)}, but this command selects {target}"
+        raise InputError([message], f"{remedy}, or unset {NAME_VARIABLE}")
 
 
 def describe_negative_number(name: str, value: str) -> str:

@@ -89,7 +89,7 @@ class CommandRunner:
                         stdout=subprocess.PIPE,
                         stderr=subprocess.STDOUT,
                         start_new_session=True,
-                        env={**os.environ, **_PLAIN_OUTPUT_ENV, **password},
+                        env={**os.environ, **_PLAIN_OUTPUT_ENV, **password, "NEXUS_ENV": ""},  # the target is explicit
                         pass_fds=inherited,
                     )
             except OSError as error:  # for example during an upgrade of Nexus Ops; a later attempt may succeed

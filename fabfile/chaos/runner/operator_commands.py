@@ -104,7 +104,7 @@ class OperatorCommands:
                     stdout=output,
                     stderr=subprocess.STDOUT,
                     start_new_session=True,
-                    env={**os.environ, **_PLAIN_OUTPUT_ENV, **password},
+                    env={**os.environ, **_PLAIN_OUTPUT_ENV, **password, "NEXUS_ENV": ""},  # the target is explicit
                     pass_fds=inherited,
                     check=False,
                 )

@@ -14,7 +14,8 @@ _VARIABLES = {
         "NEXUS_SUDO_PASSWORD_FILE": "A file with the sudo password on its first line. Only its owner may have access to it.",
         "NEXUS_VERBOSE": "Set it to `1` to show every file and step of a deploy, like `--verbose`.",
         "NEXUS_PYTHON": "The Python interpreter with which `./inv` creates its virtual environment.",
-        "NEXUS_ENV": "With `--env`, `${NEXUS_ENV}` in `services.yml` is the name of the environment.",
+        "NEXUS_ENV": "With `--env`, `${NEXUS_ENV}` in `services.yml` is the name of the environment. "
+        "Setting it selects nothing: a command that acts on another environment, or on none, is then an error.",
         "GIT_COMMIT": "Overrides `${GIT_COMMIT}` in `services.yml`. Default: the current commit of the project.",
     },
     "Standard variables": {

@@ -172,3 +172,16 @@ def test_change_is_confirmed_and_can_be_undone(
     assert stored_values(project) == {"shop/DB": "first", ".previous/shop/DB": "second"}
     assert (run_command("secrets.unset", "DB")[0], run_command("secrets.set", "DB", "--previous")[0]) == (0, 0)
     assert stored_values(project)["shop/DB"] == "first"
+
+
+@pytest.mark.parametrize(
+    "line", ["secrets.set DB", "secrets.list --env pr-2", "deploy", "service.stop web", "volume.remove data"]
+)
+def test_contradicting_environment_variable_is_an_error(
+    project: Path, run_command: RunLines, monkeypatch: pytest.MonkeyPatch, line: str
+) -> None:
+    (project / "services.yml").write_text(f"app: shop\n{SERVICES}environments: {{pr-*: }}\n")
+    monkeypatch.setenv("NEXUS_ENV", "pr-1")
+    code, lines = run_command(*line.split())
+    assert (code, "NEXUS_ENV" in lines[0]) == (1, True)
+    assert run_command("secrets.list", "--env", "pr-1")[0] == 0
