@@ -6,7 +6,7 @@ import os
 
 from invoke.context import Context
 
-from ..common.formatting import format_bytes
+from ..common.formatting import format_bytes, pluralize
 from ..config.model.application import ApplicationState, list_applications
 from ..config.services.environments import NAME_VARIABLE
 from ..console.command import command
@@ -14,10 +14,11 @@ from ..console.inputs import load_inventory
 from ..console.options import check_environment
 from ..console.output import confirm_by_name, print_json, print_message, print_table
 from ..consul_client.published_services import fetch_published_services
+from ..deploy.data_risks import review_risks
 from ..health.queries import fetch_services_health, manager_remotes
 from ..ssh.fleet import Fleet
+from ..state.inventory import require_deployed_hosts
 from ..state.operations import require_state_present
-from ..volumes.model import VolumeDirectory
 from . import operations
 from .model import COLUMNS, ApplicationSummary
 
@@ -40,23 +41,36 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
 
 @command(
     positional=["name"],
-    help={"name": "the application, as in app.list", "volumes": "also delete its volumes; their backups are retained"},
+    help={
+        "name": "the application, as in app.list",
+        "volumes": "also delete its volumes, their old copies and its secrets; backups are retained",
+    },
 )
 def remove(
-    c: Context, name: str, volumes: bool = False, inventory_: str = "", yes: bool = False, debug: bool = False
+    c: Context,
+    name: str,
+    volumes: bool = False,
+    inventory_: str = "",
+    yes: bool = False,
+    accept_risk: str = "",
+    debug: bool = False,
 ) -> None:
     """Stop an application and remove its services and routes. Safe to re-run if interrupted."""
     cluster = load_inventory(inventory_)
+    require_deployed_hosts(cluster)
     with Fleet(cluster) as fleet:
         require_state_present(fleet)
         removal = operations.plan_removal(fleet, name, delete_volumes=volumes)
         check_environment(_environment_of(removal.application), "name the application of that environment")
         if not (removal.application.service_names or removal.is_complete):
-            print_message(f"nothing changed: {name} is removed; to delete its volumes: inv app.remove {name} --volumes")
+            print_message(f"nothing changed: {name} is removed; to delete its data: inv app.remove {name} --volumes")
             return
-        _show_removal(removal.application, removal.directories, is_complete=removal.is_complete)
-        confirm_by_name(f"Remove {name}{' and its data' * volumes} from cluster {cluster.name}?", name, yes)
-        operations.remove_application(fleet, removal)
+        deploy = operations.plan_empty_deploy(fleet, removal.application)
+        _show_removal(removal)
+        risks = operations.removal_risks(removal.application, deploy.data_risks if deploy else (), delete_volumes=volumes)
+        accepted = review_risks(risks, accept_risk, yes=yes)
+        confirm_by_name(f"Remove {name}{' and its data' * volumes} from cluster {cluster.name}{accepted}?", name, yes)
+        operations.remove_application(fleet, removal, deploy)
     remainder = "" if removal.is_complete else f"; to delete its volumes and secrets: inv app.remove {name} --volumes"
     print_message(f"removed {name}{remainder}")
 
@@ -69,12 +83,14 @@ def _environment_of(application: ApplicationState) -> str:
     return named if application.name.endswith(f"-{named}") else ""
 
 
-def _show_removal(application: ApplicationState, directories: tuple[VolumeDirectory, ...], *, is_complete: bool) -> None:
-    data = [f"{d.name} on {d.host} ({format_bytes(d.size)})" for d in directories]
+def _show_removal(removal: operations.Removal) -> None:
+    application = removal.application
+    data = [f"{d.name} on {d.host} ({format_bytes(d.size)})" for d in removal.directories]
+    secrets = [pluralize(len(removal.secrets), "secret")] if removal.secrets else []
     lines = {
         "stop": sorted(application.service_names),
         "withdraw": [route.domain + route.path for route in application.routes],
-        "delete" if is_complete else "retain": [*data, "its secrets"],
+        "delete" if removal.is_complete else "retain": [*data, *secrets],
         "backups": [f"no new ones of {volume}; the existing ones remain" for volume in application.policies],
     }
     for topic, items in lines.items():

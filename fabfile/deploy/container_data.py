@@ -12,6 +12,7 @@ from ..common.errors import HostError, parsing_host_data
 from ..common.formatting import join_truncated, sanitize_line
 from ..common.scripts import load_python_script
 from ..facts.model import Facts
+from ..health.capacity import Workload
 from ..ssh.errors import command_error
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
@@ -43,6 +44,29 @@ def fetch_container_risks(fleet: Fleet, facts: Mapping[str, Facts], specs: Colle
         return ()
     workers = [host for host in fleet.cluster.hosts_with_role("worker") if host.name in facts]
     found, errors = for_each_host(fleet.select(workers), lambda remote: _find_databases(remote, list(services)))
+    return container_risks(services, found, errors)
+
+
+def fetch_instance_risks(
+    fleet: Fleet, workload: Workload, *, service: str = "", hosts: Collection[str] | None = None
+) -> tuple[DataRisk, ...]:
+    """Return the risks of stopping the assigned instances of one service or all, on some hosts or all.
+
+    Dead hosts are skipped. A live one that cannot be inspected, even because hosts.yml lacks it, is a risk.
+    """
+    selected = set(workload.assignments if hosts is None else hosts) - workload.dead
+    instances = {
+        (host, spec.name)
+        for host in selected
+        for spec in workload.assignments.get(host, {}).values()
+        if service in ("", spec.name) and spec.image and not spec.is_job
+    }
+    if not instances:
+        return ()
+    services, workers = {keys.instance_id(name): name for _, name in instances}, {host for host, _ in instances}
+    remotes = [remote for remote in fleet if remote.host.name in workers]
+    found, errors = for_each_host(remotes, lambda remote: _find_databases(remote, list(services)))
+    errors += [HostError(host, f"not in {fleet.cluster.source.name}") for host in sorted(workers - fleet.remotes.keys())]
     return container_risks(services, found, errors)
 
 

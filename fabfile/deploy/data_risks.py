@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import redirect_stdout
 from dataclasses import replace
 from functools import partial
 
@@ -15,12 +16,13 @@ from ..common.formatting import pluralize, quote_value
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
 from ..config.model.service import Services
+from ..console.options import parse_comma_list
 from ..console.output import prompt_for_name
 from ..facts import paths
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from ..state.cache import read_cached_state
-from ..state.inventory import find_undeployed_edits
+from ..state.inventory import find_undeployed_edits, require_deployed_hosts
 from ..volumes.risks import (
     STATE_PREFIXES,
     DataRisk,
@@ -31,10 +33,12 @@ from ..volumes.risks import (
     with_cluster,
     with_services,
 )
+from ..workspace.hosts_file import HOSTS_FILE
 from .checkouts import hosts_checkout_risks
 from .plan.diff import HostPlan
 from .plan.model import DeployPlan
 from .retention import read_key_trees
+from .views import show_risks
 
 _BACKUP_FILES = (paths.BACKUP_SETTINGS_FILE, paths.BACKUP_SERVER_SETTINGS_FILE, paths.BACKUP_MANAGER_SECRETS_FILE)
 
@@ -78,6 +82,15 @@ def refuse_undeployed_edits(cluster: Cluster, except_host: str = "") -> None:
     if names := ", ".join(name for name in edits if name != except_host):
         message = f"{cluster.source.name} has changes that are not deployed, and this command would apply them: {names}"
         raise RefusedError(Refusal.UNDEPLOYED_EDITS, message, "undo them, or deploy them first: inv deploy")
+
+
+def unlisted_host_risks(cluster: Cluster) -> tuple[DataRisk, ...]:
+    """Return the refusal of `require_deployed_hosts` as a risk, for a command that must also work in a recovery."""
+    try:
+        require_deployed_hosts(cluster)
+    except RefusedError as error:
+        return (DataRisk(RiskKind.BEHIND, (HOSTS_FILE,), error.message, error.hint),)
+    return ()
 
 
 def fetch_spec_risks(servers: Iterable[Remote], spec: ServiceSpec, services: Services) -> tuple[DataRisk, ...]:
@@ -153,6 +166,17 @@ def accept_risks(risks: Sequence[DataRisk], named: Collection[str] | None, *, ye
         raise _refusal(pending, f"nothing was changed; if this is intended, add --accept-risk {','.join(ids)}")
     for risk in pending:
         prompt_for_name("Accept this data risk?", risk.id, yes=False)
+
+
+def review_risks(
+    risks: Sequence[DataRisk], accept_risk: str, *, yes: bool, json: bool = False, dry_run: bool = False
+) -> str:
+    """Show the risks and call `accept_risks`, given a command's options. Returns the result of `describe_accepted`."""
+    with redirect_stdout(sys.stderr if json else sys.stdout):
+        show_risks(risks)
+    if not dry_run:
+        accept_risks(risks, parse_comma_list("--accept-risk", accept_risk), yes=yes)
+    return describe_accepted(risks)
 
 
 def describe_accepted(risks: Sequence[DataRisk]) -> str:

@@ -29,13 +29,12 @@ from ..console.options import parse_comma_list
 from ..console.output import confirm, print_json, print_message
 from ..consul_client.api import query_first_server
 from ..consul_client.published_services import read_deployed_services
-from ..deploy.container_data import fetch_container_risks
-from ..deploy.data_risks import accept_risks, describe_accepted, fetch_spec_risks
+from ..deploy.container_data import fetch_container_risks, fetch_instance_risks
+from ..deploy.data_risks import accept_risks, fetch_spec_risks, review_risks
 from ..deploy.file_edits import revert_on_failure
 from ..deploy.operations import DeployRequest, run_deploy
 from ..deploy.plan.observe import probe_when_unlocked
 from ..deploy.previous_versions import check_rollback_files, plan_service_rollback
-from ..deploy.views import show_risks
 from ..deploy.wait import wait_for_services
 from ..facts.managers import reachable_managers
 from ..facts.paths import AGENT_ZIPAPP
@@ -184,7 +183,9 @@ def _editing_checkout(cluster: Cluster, spec: ServiceSpec, edit: Callable[[Path,
 
 
 @command(positional=["name"], help={"name": "service name"})
-def restart(c: Context, name: str, env: str = "", inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
+def restart(
+    c: Context, name: str, env: str = "", inventory_: str = "", yes: bool = False, accept_risk: str = "", debug: bool = False
+) -> None:
     """Restart a service's instances one at a time. Unless it is stop-first, each replacement becomes healthy first."""
     cluster = load_inventory(inventory_)
     name = resolve_service(cluster, name, env)
@@ -193,7 +194,9 @@ def restart(c: Context, name: str, env: str = "", inventory_: str = "", yes: boo
         hosts = ", ".join(summarize_places(instance.host for instance in state.service.instances))
         if hosts and state.in_place_reason:
             print_message(f"Each instance of {name} stops before it starts again, because {state.in_place_reason}.")
-        confirm(f"Restart {name} on {hosts or 'no host'}, one at a time?", yes)
+        workload = fetch_services_health(manager_remotes(fleet)).workload
+        accepted = review_risks(fetch_instance_risks(fleet, workload, service=name), accept_risk, yes=yes)
+        confirm(f"Restart {name} on {hosts or 'no host'}, one at a time{accepted}?", yes)
         restart_service(fleet, state, print_message)
 
 
@@ -272,8 +275,7 @@ def rollback(
         services = read_deployed_services(servers)
         risks = () if planned.is_running else fetch_spec_risks(servers, planned.spec, services)
         risks += () if planned.is_running else fetch_container_risks(fleet, facts, [planned.application.specs[name]])
-        show_risks(risks)
-        accept_risks(risks, parse_comma_list("--accept-risk", accept_risk), yes=yes)
+        accepted = review_risks(risks, accept_risk, yes=yes)
         if planned.is_running:
             print_message(f"{name} was reverted and already runs the previous version")
             confirm("Keep that version, so that deploys do not retry the failed one?", yes)
@@ -282,7 +284,7 @@ def rollback(
             workload = fetch_services_health(manager_remotes(fleet)).workload
             check_change_fits(workload, workload.with_spec(planned.spec))
             print_message(f"{name} will roll back to the previous version; changes: {', '.join(planned.changed_keys)}")
-            confirm(f"Replace the instances of {name}{describe_accepted(risks)}?", yes)
+            confirm(f"Replace the instances of {name}{accepted}?", yes)
         before = planned.application
         changes.publish_service(
             fleet, name, before, before.with_spec(planned.spec), f"service.rollback {name}", planned.writes

@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import Any
 
 from ..common.atomic_write import write_atomically
-from ..common.errors import HostError, InputError
+from ..common.errors import HostError, InputError, RefusedError
+from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
 from ..config.model.record import Ancestry
 from ..config.yaml.document import parse_yaml
@@ -144,6 +145,15 @@ def load_deployed_cluster(cluster: Cluster) -> Cluster:
     if not (cluster.has_hosts_file and state and state.inventory) or state.inventory.text == cluster.text:
         return cluster
     return load_hosts_text(state.inventory.text, cluster.source, os.environ, Path.cwd())[0]
+
+
+def require_deployed_hosts(cluster: Cluster) -> None:
+    """Raise RefusedError if hosts.yml lacks a host of the pulled state, whose data a deletion would overlook."""
+    state = read_cached_state(cluster.state)
+    deployed = set(state.inventory.endpoints if state and state.inventory else ())
+    if unlisted := sorted(deployed - {host.name for host in cluster.hosts}):
+        message = f"the cluster has hosts that {cluster.source.name} does not list: {', '.join(unlisted)}"
+        raise RefusedError(Refusal.UNLISTED_MEMBER, message, "update the checkout: git pull")
 
 
 def _known_hosts_name(hostname: str, port: int) -> str:

@@ -31,6 +31,7 @@ from ..health.capacity import check_change_fits
 from ..health.queries import fetch_backup_health, fetch_services_health
 from ..health.wait import SERVICE_READY_TIMEOUT, wait_until_converged
 from ..ssh.fleet import Fleet
+from ..state.inventory import require_deployed_hosts
 from ..state.operations import push_history
 from ..workspace.maintenance_history import record_backup
 from ..workspace.services_file import load_services_file
@@ -480,6 +481,7 @@ def remove(
 ) -> None:
     """Permanently delete a volume or an old copy. Fails if a service uses it."""
     cluster, name = load_volume(inventory_, name, env)
+    require_deployed_hosts(cluster)
     with open_context(cluster, f"volume.remove {name}", name) as context:
         directory, placement = plan_removal(context.survey, name, host)
         changed = f", last changed {format_local_time(directory.changed, '%Y-%m-%d %H:%M')}" if directory.changed else ""

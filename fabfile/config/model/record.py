@@ -99,7 +99,7 @@ class ServiceSettings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ApplicationRecord:
-    """The last deploy of an application. After `app.remove`, it remains for as long as the application has volumes.
+    """The last deploy of an application. After `app.remove`, it remains for as long as it has volumes or secrets.
 
     Attributes:
         commit: None outside a Git repository.

@@ -5,16 +5,20 @@ from __future__ import annotations
 from invoke.context import Context
 from invoke.exceptions import Exit
 
-from ...common.errors import RefusedError
+from ...common.errors import HostError, RefusedError
 from ...common.paths import display_path
 from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster
 from ...console.command import command
 from ...console.inputs import load_inventory, require_hosts_file, select_hosts
 from ...console.output import confirm_by_name, print_errors, print_json, print_message
+from ...deploy.container_data import fetch_instance_risks
+from ...deploy.data_risks import review_risks, unlisted_host_risks
 from ...deploy.plan.observe import probe_when_unlocked
 from ...deploy.progress_views import create_progress
 from ...facts.identity import read_identities, resolve_cluster_id
+from ...facts.managers import running_managers
+from ...health.queries import fetch_services_health
 from ...ssh.fleet import Fleet
 from ...workspace.state import StateDirectory, archive_state, has_state
 from .. import destroy as hosts_destroy
@@ -39,6 +43,7 @@ def destroy(
     inventory_: str = "",
     json: bool = False,
     yes: bool = False,
+    accept_risk: str = "",
     verbose: bool = False,
     debug: bool = False,
 ) -> None:
@@ -69,12 +74,22 @@ def destroy(
                 print_message("the DNS records remain: delete them, and the _nexus TXT records, at your DNS provider")
         to_clean = plan.hosts_to_clean(volumes=volumes)
         must_archive = not remaining and has_state(inventory.state)
+        risks = unlisted_host_risks(inventory)
+        if to_clean and not volumes:
+            try:
+                workload = fetch_services_health(fleet.select(running_managers(inventory, facts))).workload
+                risks += fetch_instance_risks(fleet, workload, hosts=to_clean)
+            except HostError:  # a broken cluster must remain removable
+                print_message("warning: Consul does not respond, so containers were not checked for databases")
+        accepted = review_risks(risks, accept_risk, yes=yes, json=json, dry_run=dry_run)
         if dry_run or not (to_clean or must_archive):
             if json:
                 print_json({"cluster": inventory.name, "hosts": [views.destroy_plan_json(host, plan) for host in selected]})
             print_message("nothing was changed" if to_clean or must_archive else "nothing to remove")
             raise Exit(code=1 if plan.unreachable and not dry_run else 0)
-        confirm_by_name(_confirmation_prompt(inventory, to_clean, plan, volumes=volumes), inventory.name, yes)
+        confirm_by_name(
+            f"{_confirmation_prompt(inventory, to_clean, plan, volumes=volumes)}{accepted}.", inventory.name, yes
+        )
         progress = create_progress()
         with progress.running():
             cleaned, errors = hosts_destroy.destroy_hosts(
@@ -106,10 +121,10 @@ def _check_cluster_name(cluster: Cluster, given_name: str, *, yes: bool) -> None
 
 def _confirmation_prompt(cluster: Cluster, to_clean: list[str], plan: DestroyPlan, *, volumes: bool) -> str:
     if not to_clean:
-        return f"The hosts of {cluster.name} are already clean; its secrets will be archived."
+        return f"The hosts of {cluster.name} are already clean; its secrets will be archived"
     deletes_volumes = volumes and any(footprint.volumes for footprint in plan.footprints.values())
     suffix = ", including volumes" if deletes_volumes else ""
-    return f"All data of {cluster.name} on {', '.join(to_clean)} will be permanently deleted{suffix}."
+    return f"All data of {cluster.name} on {', '.join(to_clean)} will be permanently deleted{suffix}"
 
 
 def _finish(cluster: Cluster, *, whole: bool, missing: list[str]) -> str | None:

@@ -19,6 +19,8 @@ from ...console.audit_hooks import record_change_start
 from ...console.command import command
 from ...console.inputs import load_inventory, select_hosts
 from ...console.output import confirm, print_json, print_message
+from ...deploy.container_data import fetch_instance_risks
+from ...deploy.data_risks import review_risks
 from ...facts.diagnostics import HostDiagnostics
 from ...health.capacity import describe_shortages, shortages_without
 from ...health.maintenance import DrainedHost
@@ -69,6 +71,7 @@ def drain(
     no_wait: bool = False,
     inventory_: str = "",
     yes: bool = False,
+    accept_risk: str = "",
     json: bool = False,
     debug: bool = False,
 ) -> None:
@@ -79,7 +82,8 @@ def drain(
         health = fetch_services_health(manager_remotes(fleet))
         for line in describe_shortages(shortages_without(health.workload, name)):
             print_message(f"warning: without {name}, {line}")
-        confirm(f"Drain {name}? {_describe_drain(health, host, allow_downtime)}", yes)
+        accepted = review_risks(fetch_instance_risks(fleet, health.workload, hosts=[name]), accept_risk, yes=yes, json=json)
+        confirm(f"Drain {name}{accepted}? {_describe_drain(health, host, allow_downtime)}", yes)
         hosts_drain.drain_host(fleet, name, reason, allow_downtime)
         if no_wait:
             print_message(f"{name} is being drained; inv status shows what remains")
@@ -148,6 +152,7 @@ def reboot(
     allow_downtime: bool = False,
     inventory_: str = "",
     yes: bool = False,
+    accept_risk: str = "",
     debug: bool = False,
 ) -> None:
     """Drain and reboot hosts one at a time, waiting until each is healthy. Safe to re-run if interrupted."""
@@ -177,6 +182,7 @@ def reboot(
             reason=reason,
             allow_downtime=allow_downtime,
             yes=yes,
+            accept_risk=accept_risk,
         )
 
 
@@ -195,6 +201,7 @@ def update(
     allow_downtime: bool = False,
     inventory_: str = "",
     yes: bool = False,
+    accept_risk: str = "",
     debug: bool = False,
 ) -> None:
     """Drain hosts and upgrade their OS packages (Debian, Ubuntu), one at a time. Safe to re-run if interrupted."""
@@ -230,6 +237,7 @@ def update(
             reason=reason,
             allow_downtime=allow_downtime,
             yes=yes,
+            accept_risk=accept_risk,
         )
 
 
@@ -242,6 +250,7 @@ def _confirm_and_run(
     reason: str,
     allow_downtime: bool,
     yes: bool,
+    accept_risk: str,
 ) -> None:
     """Confirm the plan of the command `host.VERB`, and run `work` on each drained host."""
     if not allow_downtime:
@@ -249,6 +258,8 @@ def _confirm_and_run(
     for line in rolling_notes(fleet, plan):
         print_message(line)
     suffix = ", one at a time" if len(plan.order) > 1 else ""
+    risks = fetch_instance_risks(fleet, plan.workload, hosts=[host.name for host in plan.order])
+    suffix += review_risks(risks, accept_risk, yes=yes)
     confirm(f"{verb.capitalize()} {', '.join(host.name for host in plan.order)}{suffix}?", yes)
     drain_reason = f"{verb}: {reason}" if reason else verb
     run_rolling(fleet, plan, RollingOperation(f"host.{verb}", drain_reason, allow_downtime, work))

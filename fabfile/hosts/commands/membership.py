@@ -21,7 +21,8 @@ from ...console.inputs import load_inventory, require_hosts_file, select_hosts
 from ...console.options import parse_comma_list
 from ...console.output import confirm, print_errors, print_message
 from ...consul_client.published_services import read_deployed_services
-from ...deploy.data_risks import refuse_pending_risks
+from ...deploy.container_data import fetch_instance_risks
+from ...deploy.data_risks import refuse_pending_risks, review_risks
 from ...deploy.operations import DeployRequest, apply_deploy, confirm_deploy, prepare_deploy, run_deploy
 from ...ssh.fleet import Fleet
 from ...state.discovery import find_entry_points
@@ -176,6 +177,7 @@ def remove(
     dry_run: bool = False,
     inventory_: str = "",
     yes: bool = False,
+    accept_risk: str = "",
     verbose: bool = False,
     debug: bool = False,
 ) -> None:
@@ -196,9 +198,11 @@ def remove(
         remove_host(cluster.source, name, write=False)  # fail before the drain if hosts.yml cannot be edited
         refuse_pending_risks(fleet, leaving=name)
         show_removal(removal)
+        risks = () if removal.dead else fetch_instance_risks(fleet, removal.workload, hosts=[name])
+        accepted = review_risks(risks, accept_risk, yes=yes, dry_run=dry_run)
         if dry_run:
             return
-        confirm(f"Permanently remove {name} from {cluster.name}?", yes)
+        confirm(f"Permanently remove {name} from {cluster.name}{accepted}?", yes)
         if removal.restores:
             _restore_volumes(inventory_, removal.restores, yes)
             removal = plan_removal(fleet, host, dead, leave_volumes)
@@ -292,6 +296,7 @@ def replace(
     dry_run: bool = False,
     inventory_: str = "",
     yes: bool = False,
+    accept_risk: str = "",
     verbose: bool = False,
     debug: bool = False,
 ) -> None:
@@ -317,13 +322,15 @@ def replace(
             check_removal(removal)
             refuse_pending_risks(fleet, leaving=name)
             hosts_replace.show_replacement(removal, new, edits)
+            risks = () if removal.dead else fetch_instance_risks(fleet, removal.workload, hosts=[name])
+            accepted = review_risks(risks, accept_risk, yes=yes, dry_run=dry_run)
         else:
             print_message(f"{new.ssh} is already {name}; running the remaining steps")
         if dry_run:
             return
         if removal:
             hosts_replace.validate_new_machine(cluster, services, new, fingerprint, yes)
-            confirm(f"Replace {name} with {new.ssh}?", yes)
+            confirm(f"Replace {name} with {new.ssh}{accepted}?", yes)
             hosts_replace.retire_old_machine(fleet, removal, new, edits, allow_downtime)
     cluster = load_inventory(inventory_)
     request = DeployRequest(command=command, hosts=cluster.hosts, required_hosts=(cluster.host(name),), yes=True)

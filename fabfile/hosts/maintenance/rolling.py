@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Callable, Collection, Hashable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from nexus_agents.protocol.hosts import DrainPurpose
 from nexus_agents.protocol.keys import ROLLING_OPERATIONS
@@ -26,6 +26,7 @@ from ...consul_client import lock
 from ...consul_client.kv import KvStore
 from ...deploy.rollout import gates
 from ...facts.diagnostics import HostDiagnostics, parse_host_diagnostics
+from ...health.capacity import Workload
 from ...health.model import ClusterHealth
 from ...health.queries import fetch_cluster_health, fetch_services_health, manager_remotes
 from ...health.services import ServicesHealth
@@ -67,6 +68,7 @@ class RollingPlan:
     resumed: bool
     unhealthy: tuple[str, ...] = ()
     pinned: tuple[tuple[str, str], ...] = ()
+    workload: Workload = field(default_factory=Workload)
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,6 +133,7 @@ def plan_rolling(fleet: Fleet, selected: Collection[Host], command: str, needs_w
         state=state,
         diagnostics={name: diagnostics for name, (_, diagnostics) in captured.items()},
         resumed=bool(pending),
+        workload=health.consul.services_health.workload,
         unhealthy=tuple(service.name for service in services if awaited.get(service.name) != service.revision),
         pinned=_pinned_services(health.consul.services_health, [name for name, b in baselines.items() if not b.drained]),
     )

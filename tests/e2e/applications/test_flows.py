@@ -90,7 +90,7 @@ def projects(services_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Ite
     assert (generations(lab), {name: published(lab)[name] for name in before[1]}) == before
     yield repositories
     for app in listed(lab).keys() - {"default"}:
-        lab.inv_ok("app.remove", app, "--volumes", "--yes")
+        assert repositories["shop"].delete_application(app) == 0
 
 
 def test_applications_with_the_same_names_are_independent(projects: dict[str, Repository], services_lab: Lab) -> None:
@@ -145,7 +145,7 @@ def test_environment_has_its_own_secrets_data_and_domain(
     namesake.commit({"services.yml": {"app": "shop-staging", "cluster": ENTRY_POINTS, "services": {}}})
     assert "the environment staging of shop" in namesake.refusal("secrets.unset", "TOKEN")
 
-    lab.inv_ok("app.remove", "shop-staging", "--yes")
+    lab.inv_ok("app.remove", "shop-staging", "--yes", "--accept-risk", "remove:shop-staging_db")
     assert not [name for name in services(lab) if name.startswith("shop-staging")]
     assert (listed(lab)["shop-staging"]["services"], lab.run("w1", owner)) == ([], "shop-staging\n")
     lab.inv_ok("app.remove", "shop-staging", "--volumes", "--yes")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import subprocess
 from collections.abc import Iterator, Mapping
@@ -75,6 +76,13 @@ class Repository:
         assert result.returncode == 0, f"inv {' '.join(arguments)}: {result.returncode}\n{result.stdout}\n{result.stderr}"
         return result.stdout + result.stderr
 
+    def delete_application(self, name: str) -> int:
+        """Remove an application with its data, accepting every risk, and return the exit code."""
+        result = self.inv(*(command := ("app.remove", name, "--volumes", "--yes")))
+        if risks := re.search(r"--accept-risk\s+(\S+)", result.stderr):
+            result = self.inv(*command, "--accept-risk", risks[1])
+        return result.returncode
+
     def refusal(self, *arguments: str) -> str:
         """Run `inv`, assert that it fails, and return stderr."""
         result = self.inv(*arguments)
@@ -94,4 +102,4 @@ def application(directory: Path, document: Mapping[str, Any], **secrets: str) ->
         repository.inv_ok("deploy", "--yes")
         yield repository
     finally:
-        repository.inv("app.remove", directory.name, "--volumes", "--yes")
+        repository.delete_application(directory.name)

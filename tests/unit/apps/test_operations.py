@@ -63,8 +63,19 @@ def test_secrets_of_an_undeployed_preview_can_be_removed(monkeypatch: pytest.Mon
             operations.plan_removal(fleet, name, delete_volumes=delete_volumes)
 
 
-@pytest.mark.parametrize(("mount", "is_complete"), [("/srv/db:/data", False), ("/etc/ssl:/etc/ssl:ro", True)])
-def test_data_in_a_host_path_keeps_the_secrets(monkeypatch: pytest.MonkeyPatch, mount: str, is_complete: bool) -> None:
-    published = published_applications(parse_application("shop", db={"image": "db:1", "volumes": [mount]}))
+def test_secrets_stay_even_without_a_volume(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    published = published_applications(parse_application("shop", web={"image": "web:1"}))
     monkeypatch.setattr(operations, "fetch_published_services", lambda _: published)
-    assert operations.plan_removal(Mock(cluster=CLUSTER), "shop", delete_volumes=False).is_complete is is_complete
+    fleet = Mock(cluster=replace(CLUSTER, state=tmp_path / "state"))
+    assert operations.plan_removal(fleet, "shop", delete_volumes=False).is_complete
+    set_secret(fleet.cluster, "PASSWORD", "x", 1, "shop")
+    assert not operations.plan_removal(fleet, "shop", delete_volumes=False).is_complete
+
+
+def test_only_old_copies_of_its_own_volumes_are_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
+    own = [f"shop_data.{reason}-20260101T000000Z" for reason in ("replaced", "moved", "failed")]
+    claimed = "shop_data.moved-20250101T000000Z"
+    names = (*own, claimed, "shop_data.other", "shop-pr-1_data.replaced-20260101T000000Z")
+    survey = VolumeSurvey(directories=tuple(VolumeDirectory(name, "w1") for name in names))
+    fleet = observe(monkeypatch, survey, shop="shop_data", default=claimed)
+    assert [d.name for d in operations.plan_removal(fleet, "shop", delete_volumes=True).directories] == own

@@ -245,7 +245,7 @@ def test_removed_application_loses_its_secrets_on_the_managers(
     for name in ("application_lock", "KvStore"):
         monkeypatch.setattr(apps, name, MagicMock())
     monkeypatch.setattr(apps, "fetch_application", lambda _, name: ApplicationState(name=name))
-    apps._forget(Fleet(ann), ApplicationState(name="shop"), "app.remove shop")
+    apps._forget(Fleet(ann), ApplicationState(name="shop"), ["DB"], "app.remove shop")
     bo = site.operator("bo")
     pull_state(bo)
     assert not load_service_secrets(bo, "shop").values
