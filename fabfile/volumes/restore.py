@@ -76,6 +76,9 @@ def prepare_restore(context: VolumeContext, name: str, kind: SnapshotKind, *, ho
         request = replace(request, spec=spec, load=load)
         if others := ", ".join(other for other in spec.pinned_volumes if other != name):
             warnings.append(f"only {name} is restored: what {spec.name} writes to {others} while loading is discarded")
+    else:
+        writers = (spec for spec in survey.specs if any(m.source == name and not m.read_only for m in spec.volumes))
+        request = replace(request, writers=tuple(writers))
     operations.require_safe_layout(context, name, host, VolumeChange.REPLACE)
     if kind is SnapshotKind.FILES and placement.host != host and placement.host in survey.free:
         check_matching_uids(survey, name, context.fleet[placement.host], context.fleet[host])
@@ -189,6 +192,9 @@ def _stage(context: VolumeContext, restore: Restore, copy_id: str, content: Iter
     if request.source is None and file.kind is not request.kind:
         problem = "the backup is incomplete or corrupt, or was not written by volume.backup"
         raise InputError([problem], "nothing was changed")
+    if request.writers and request.source is None and not result.checked_owners:
+        problem = f"the agents on {restore.host} are outdated, so files from another environment may not be writable"
+        context.report(f"warning: {problem}; inv deploy --hosts all updates them")
     for warning in result.warnings:
         context.report(f"warning: {sanitize_line(warning)}")
 

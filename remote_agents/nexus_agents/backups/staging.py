@@ -28,7 +28,9 @@ from ..protocol.restores import StageRequest, StageResult, StoredBackup
 from ..worker.exec_command import SETTINGS_FILE
 from ..worker.files.secret_masking import make_masker
 from ..worker.units.service import AGENTS_COMMAND
+from ..worker.volumes.mounts import VOLUMES_DIR
 from .errors import BackupError
+from .file_owners import adopt_files
 from .isolated import IsolatedCopy
 from .progress import Progress
 from .restic import Restic
@@ -66,6 +68,7 @@ def stage(volume: str, request: bytes, progress: Progress) -> StageResult:
     with open_workspace(volume, spec.name if spec else "none", for_commit=True) as workspace:
         if staged.kind is not SnapshotKind.DUMP:
             warnings = restore_files(workspace, staged.source, progress)
+            warnings += adopt_files(workspace.directory, Path(VOLUMES_DIR, volume), staged.writers)
         elif spec is None:
             raise BackupError(FailureReason.LOAD_FAILED, f"the backup is a dump, but no service of {volume} can load it")
         else:
@@ -76,7 +79,7 @@ def stage(volume: str, request: bytes, progress: Progress) -> StageResult:
             warnings += [f"only {volume} is restored; the copy could not write to {source}" for source in unwritten]
         progress.step("writing to disk")
         workspace.keep(staged.copy_id)
-    return StageResult(warnings=tuple(warnings))
+    return StageResult(warnings=tuple(warnings), checked_owners=True)
 
 
 def host_name() -> str:

@@ -5,9 +5,10 @@ They contain credentials, so they travel only on the standard input of `nexus-ag
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from .backups import Credentials, SnapshotInfo, SnapshotKind
+from .codec import OPTIONAL
 from .spec import ServiceSpec
 
 
@@ -27,6 +28,7 @@ class StageRequest:
     copy_id: str
     kind: SnapshotKind
     source: StoredBackup | None = None  # None: a gzipped tar archive or dump follows the request
+    writers: tuple[ServiceSpec, ...] = field(default=(), metadata=OPTIONAL)  # the services that must own restored files
     # Only for a dump.
     spec: ServiceSpec | None = None
     load: tuple[str, ...] = ()  # the service's `restore` command
@@ -37,6 +39,7 @@ class StageResult:
     """A complete incoming copy."""
 
     warnings: tuple[str, ...] = ()  # for display
+    checked_owners: bool = field(default=False, metadata=OPTIONAL)  # the agents of 0.3.0 ignore `writers`
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -23,7 +23,7 @@ def main(argv: Sequence[str]) -> int:
     image, user, path, mount = argv
     try:
         has_data = any(name not in _IGNORED for name in os.listdir(path))
-        if has_data or (not user and os.stat(path).st_uid != 0) or not (owner := _resolve_owner(image, user)):
+        if has_data or (not user and os.stat(path).st_uid != 0) or not (owner := resolve_owner(image, user)):
             return 0
         if user:
             # Creating a container copies the image's files into the volume. They must change owner too.
@@ -38,7 +38,7 @@ def main(argv: Sequence[str]) -> int:
     return 0
 
 
-def _resolve_owner(image: str, user: str) -> tuple[int, int] | None:
+def resolve_owner(image: str, user: str) -> tuple[int, int] | None:
     """Return the UID and the GID, which is -1 if no group is given. Return None if the image has no such user."""
     try:
         name, _, group = (user or default_user(image)).partition(":")
