@@ -232,3 +232,21 @@ def test_backups_follow_a_rename_and_its_reversal(
     assert run_cli("volume.restore", "notes", "--yes")[0] == 0
     assert run_cli("volume.rename", "notes", "data", "--yes")[0] == 0
     assert (times("data"), hosts.volume_dir("w1", "data/note").read_text()) == (history, "second")
+
+
+@needs_mounts
+@pytest.mark.slow
+def test_rename_survives_the_deploy_of_another_application(
+    api: Any, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    request, other = api.request, Service(name="blog_web", app="blog", command=("web",))
+    pending = [desired_services(Services((service("data"), other)))]
+
+    def deploy_first(method: str, target: str, body: Any, headers: Any) -> Any:
+        if pending and '"cas"' in str(body) and keys.DESIRED_SERVICES in str(body):
+            request("PUT", f"/v1/kv/{keys.DESIRED_SERVICES}", encode(pending.pop()), {})
+        return request(method, target, body, headers)
+
+    monkeypatch.setattr(api, "request", deploy_first)
+    assert run_cli(*RENAME)[0] == 0
+    assert stored(api)[keys.DESIRED_SERVICES] == to_data(desired_services(Services((service("notes"), other))))
