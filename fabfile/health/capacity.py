@@ -26,6 +26,7 @@ class Workload:
         assignments: Host -> instance -> spec.
         volume_hosts: Volume -> the host that has its data.
         counts: The autoscaler's replica counts, by service.
+        environments: The applications that are environments, and are placed last.
     """
 
     hosts: Mapping[str, ClusterHost] = field(default_factory=dict)
@@ -35,6 +36,7 @@ class Workload:
     counts: Mapping[str, int] = field(default_factory=dict)
     dead: frozenset[str] = frozenset()
     drained: frozenset[str] = frozenset()
+    environments: frozenset[str] = frozenset()
 
     def forecast(self) -> Forecast:
         """Return the state in which placement settles if every instance starts."""
@@ -47,6 +49,7 @@ class Workload:
             drained=self.drained,
             volume_hosts=self.volume_hosts,
             counts={name: max(r.min, min(r.max, self.counts.get(name, 0))) for name, r in limits.items()},
+            environments=self.environments,
         )
 
     def recovered(self) -> Workload:
@@ -107,6 +110,28 @@ def failover_shortages(workload: Workload) -> dict[str, Shortages]:
                 before.shortages, replace(settled, dead=settled.dead | {name}).forecast().shortages
             )
     return results
+
+
+def blocking_environments(workload: Workload) -> tuple[list[str], dict[str, int]]:
+    """Return the services that would fit better without environments, and each environment's MiB on their workers."""
+    if not workload.environments:
+        return [], {}
+    production = {name: spec for name, spec in workload.specs.items() if spec.app not in workload.environments}
+    without = replace(workload, specs=production).forecast().shortages
+    blocked = [production[name] for name in added_shortages(without, workload.forecast().shortages) if name in production]
+
+    def could_use(spec: ServiceSpec, name: str) -> bool:
+        host = workload.hosts[name]
+        has_labels = spec.labels.items() <= {"host": name, **host.labels}.items()
+        has_data = all(workload.volume_hosts.get(volume, name) == name for volume in spec.pinned_volumes)
+        return has_labels and has_data and can_run_on(spec.architectures, host.architecture)
+
+    held = Counter[str]()
+    for name in sorted(workload.hosts.keys() - workload.dead - workload.drained):
+        if any(could_use(spec, name) for spec in blocked):
+            for spec in workload.assignments.get(name, {}).values():
+                held[spec.app] += request_mb(spec)
+    return [spec.name for spec in blocked], {app: size for app, size in held.most_common() if app in workload.environments}
 
 
 def _has_ample_capacity(workload: Workload, failed: str, free_mb: Mapping[str, int]) -> bool:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any, TypeVar
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.applications import DEFAULT_APP
+from nexus_agents.protocol.applications import DEFAULT_APP, environment_names
 from nexus_agents.protocol.assignments import Assignment, PlacementFailure, ReleaseRecord, ReleaseState
 from nexus_agents.protocol.capacity import Shortage
 from nexus_agents.protocol.codec import try_from_data, valid_entries
@@ -32,6 +32,7 @@ from .updates import Update, parse_updates
 T = TypeVar("T")
 KV_PREFIXES = (
     keys.DESIRED,
+    keys.APPLICATIONS,
     keys.ASSIGNMENTS,
     keys.REPORTS,
     keys.REPLICA_COUNTS,
@@ -145,6 +146,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
             counts=replica_counts,
             dead=frozenset(hosts.keys() - live),
             drained=frozenset(state.host for state in drained),
+            environments=environment_names(values),
         ),
     )
 

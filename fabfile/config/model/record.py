@@ -1,4 +1,4 @@
-"""The record that a deploy stores for an application. Only the operator's commands read it."""
+"""The record that a deploy stores for an application. The agents read only its `environment`."""
 
 from __future__ import annotations
 

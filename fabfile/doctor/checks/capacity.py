@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
-from ...health.capacity import describe_shortages, shortage_hint
+from ...common.formatting import sanitize_line
+from ...health.capacity import blocking_environments, describe_shortages, shortage_hint
 from ...health.problems import Severity
 from ..model import Check, Diagnostics, Issue
 
@@ -13,6 +15,16 @@ def _check_failover(diagnostics: Diagnostics) -> Iterator[Issue]:
     for host, shortages in diagnostics.failovers.items():
         if shortages:
             yield Issue((host,), {"what": "; ".join(describe_shortages(shortages))}, hint=shortage_hint(shortages))
+
+
+def _check_environments(diagnostics: Diagnostics) -> Iterator[Issue]:
+    workload = diagnostics.health.consul.services_health.workload
+    failures = [(host,) for host, shortages in diagnostics.failovers.items() if shortages]
+    for hosts in filter(None, (tuple(sorted(workload.dead)), *failures)):
+        services, held = blocking_environments(replace(workload, dead=workload.dead.union(hosts)))
+        if held:
+            environments = sanitize_line(", ".join(f"{app} ({size} MiB)" for app, size in held.items()))
+            yield Issue(hosts, {"services": sanitize_line(", ".join(services)), "environments": environments})
 
 
 def _check_overcommitment(diagnostics: Diagnostics) -> Iterator[Issue]:
@@ -28,6 +40,14 @@ CAPACITY_CHECKS: tuple[Check[Diagnostics], ...] = (
         "if it fails, {what}",
         "docs/concepts/placement.md",
         _check_failover,
+    ),
+    Check(
+        "environment memory",
+        "no environment holds memory that another application needs when a worker fails",
+        Severity.RISK,
+        "a failover of {services} needs memory that environments hold: {environments}",
+        "remove one: inv app.remove NAME\nor lower their `memory` or `replicas`, or add a worker",
+        _check_environments,
     ),
     Check(
         "overcommitted",

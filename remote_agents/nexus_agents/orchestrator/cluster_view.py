@@ -18,6 +18,7 @@ from ..common.consul import Consul, decode_entry
 from ..common.runtime import Event
 from ..common.watch import Watch
 from ..protocol import keys
+from ..protocol.applications import environment_names
 from ..protocol.assignments import AssignmentVersion
 from ..protocol.codec import MAX_TEXT, try_from_data
 from ..protocol.hosts import Drain
@@ -50,6 +51,7 @@ _WATCHES = {
     "promotion": (f"/v1/kv/{keys.PROMOTION}", True),
     "heartbeat": (f"/v1/kv/{keys.HEARTBEAT}", True),
     "desired": (f"/v1/kv/{keys.DESIRED_SERVICES}", False),
+    "applications": (f"/v1/kv/{keys.APPLICATIONS}?recurse", False),
     "volumes": (f"/v1/kv/{keys.VOLUMES}?recurse", False),
     "releases": (f"/v1/kv/{keys.RELEASES}?recurse", False),
     "restarts": (f"/v1/kv/{keys.RESTART_REQUESTS}?recurse", False),
@@ -137,6 +139,10 @@ class ClusterView:
     def desired_specs(self) -> DesiredServices | None:
         """Return the desired services, or None if they are unpublished or invalid. None must not stop any service."""
         return self._decode(_read_desired, self._values.get("desired"))
+
+    def environments(self) -> frozenset[str]:
+        """Return the names of the applications that are environments."""
+        return self._decode(_read_environments, self._values.get("applications"))
 
     def reports(self) -> InstanceReports:
         """Return the instance reports by host and instance."""
@@ -232,6 +238,10 @@ def _read_heartbeat(entries: Sequence[Mapping[str, Any]]) -> Heartbeat | None:
 
 def _read_desired(entries: Sequence[Mapping[str, Any]]) -> DesiredServices | None:
     return try_from_data(DesiredServices, decode_entry(entries[0])) if entries else None
+
+
+def _read_environments(entries: Sequence[Mapping[str, Any]]) -> frozenset[str]:
+    return environment_names({entry["Key"]: decode_entry(entry) for entry in entries})
 
 
 def _read_hosts(entries: Sequence[Mapping[str, Any]]) -> DesiredHosts | None:

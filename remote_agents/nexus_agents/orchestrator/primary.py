@@ -370,6 +370,7 @@ class PrimaryLoop:
             volume_placements=self._view.volume_placements(),
             volume_copies=copies,
             unreadable=unreadable,
+            environments=self._view.environments(),
         )
 
     def _with_claims(self, observed: ObservedState, published: Specs) -> ObservedState:

@@ -66,9 +66,9 @@ DNS_STATUS = "nexus/dns"  # dns.DnsStatus
 
 METRICS = "nexus/metrics/"  # monitoring.MetricsHistory
 DRILL_HOLD = "nexus/drills/hold"  # monitoring.DrillHold
+APPLICATIONS = "nexus/applications/"  # the last deploy of each application; see applications.environment_names
 
 # Used only by the operator.
-APPLICATIONS = "nexus/applications/"  # the deployed definition of each application
 APPLICATION_LOCKS = "nexus/application-locks/"  # the command that is changing each application
 AUDIT = "nexus/audit/"
 ROLLING_OPERATIONS = "nexus/rolling-operations/"

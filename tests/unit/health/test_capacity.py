@@ -11,12 +11,16 @@ from hypothesis import strategies as st
 
 from fabfile.common.errors import RefusedError
 from fabfile.common.refusals import Refusal
+from fabfile.config.model.record import ApplicationRecord
 from fabfile.doctor.diagnose import diagnose
 from fabfile.health.capacity import check_change_fits, failover_shortages, shortages_without
 from fabfile.health.problems import Severity
 from fabfile.health.services import ServicesHealth, maintenance_lines
 from fabfile.hosts.checks import Removal, check_remaining_capacity
+from nexus_agents.protocol.applications import environment_names
 from nexus_agents.protocol.capacity import ShortageReason
+from nexus_agents.protocol.codec import to_data
+from nexus_agents.protocol.keys import APPLICATIONS
 from nexus_agents.protocol.spec import NetworkMode, Replicas, VolumeMount
 from tests.support.refusals import refused
 from tests.support.samples.diagnostics import CLUSTER, WEB, make_diagnostics, status
@@ -33,6 +37,26 @@ def test_doctor_names_the_host_whose_instances_fit_nowhere_else() -> None:
     assert (finding.check, finding.hosts, finding.severity) == ("failover capacity", ("big",), Severity.RISK)
     shortage = diagnosis.json()["failovers"]["big"]["web"]
     assert (shortage["instances"], shortage["request_mb"], shortage["free_mb"]) == (1, 300, 200)
+
+
+@pytest.mark.parametrize("dead", [(), ("big",)])
+@pytest.mark.parametrize(("size", "is_blocked"), [(200, False), (400, True), (600, False)])
+def test_doctor_names_the_environments_that_block_a_failover(size: int, is_blocked: bool, dead: tuple[str, ...]) -> None:
+    """200 MiB fit anyway, and 600 MiB fit nowhere. The environment on the failed host holds nothing of use."""
+    previews = [sized(f"pr-{host}_web", 300, app=f"pr-{host}", labels={"host": host}) for host in HOSTS]
+    workload = running(sized("web", size), *previews, environments=frozenset(spec.app for spec in previews))
+    workload = replace(workload, dead=frozenset(dead))
+    consul = status(services_health=ServicesHealth((WEB,), "m1", 3, workload=workload))
+    diagnosis = diagnose(make_diagnostics(consul=consul, failovers=failover_shortages(workload)))
+    findings = [
+        finding for finding in diagnosis.findings if finding.check == "environment memory" and "big" in finding.hosts
+    ]
+    assert [[spec.app for spec in previews if spec.app in str(f)] for f in findings] == [["pr-s1", "pr-s2"]] * is_blocked
+
+
+def test_environments_are_read_from_the_applications_records() -> None:
+    records = {"shop": ApplicationRecord(), "shop-pr": ApplicationRecord(environment="pr"), "corrupt": 1}
+    assert environment_names({APPLICATIONS + app: to_data(record) for app, record in records.items()}) == {"shop-pr"}
 
 
 def test_failover_needs_the_architecture() -> None:

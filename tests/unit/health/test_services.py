@@ -84,6 +84,7 @@ def test_crash_loop_is_stuck_only_in_desired_revision(revision: str, stuck: bool
 def test_kv_prefixes_cover_keys_written_by_agents() -> None:
     agent_keys = (
         keys.DESIRED_SERVICES,
+        keys.APPLICATIONS + "shop",
         keys.assignment_key("w1"),
         keys.report_key("w1"),
         keys.REPLICA_COUNTS,

@@ -46,6 +46,7 @@ def forecast(
     drained: Collection[str] = (),
     volume_hosts: Mapping[str, str] | None = None,
     counts: Mapping[str, int] | None = None,
+    environments: frozenset[str] = frozenset(),
 ) -> Forecast:
     """Return the result of publishing `hosts` and `specs`.
 
@@ -55,6 +56,7 @@ def forecast(
         drained: The hosts that are drained, without permission for downtime.
         volume_hosts: The host of each volume that has one. Any other volume is where its service is assigned.
         counts: The replica counts of autoscaled services. The default is their minimum.
+        environments: The applications that are placed last.
     """
     workers = {
         name: replace(Worker.from_host(name, host), alive=name not in dead, drained=name in drained)
@@ -70,7 +72,7 @@ def forecast(
     for _ in range(MAX_STEPS):
         revisions = {host: {name: spec.revision for name, spec in on_host.items()} for host, on_host in assigned.items()}
         instances = {(n, h): Instance(r, passing=True) for h in workers.keys() - dead for n, r in revisions[h].items()}
-        observed = ObservedState(workers, revisions, instances, volume_placements=volumes)
+        observed = ObservedState(workers, revisions, instances, volume_placements=volumes, environments=environments)
         observed = replace(observed, claims=ClaimTracker().update(observed, assigned, specs, {}))
         live = [spec for host in sorted(workers.keys() - dead) for spec in assigned[host].values()]
         held, pending = _held_versions(specs, live, awaited)

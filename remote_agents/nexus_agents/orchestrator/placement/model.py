@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from ...protocol import keys
+from ...protocol.applications import DEFAULT_APP
 from ...protocol.capacity import DEFAULT_REQUEST_MB, Shortage, can_run_on, request_mb
 from ...protocol.hosts import RemainingService
 from ...protocol.network import ClusterHost
@@ -128,6 +129,7 @@ class ObservedState:
         capacity: (service, host) -> how many more instances fit there. Unlimited if missing. See `admission`.
         stale: The hosts whose worker agent has stopped reporting. See `stale_reports`.
         claims: By (instance, host). See `claims`.
+        environments: The applications that are environments of another, such as staging.
     """
 
     workers: Mapping[str, Worker]
@@ -140,6 +142,7 @@ class ObservedState:
     capacity: Mapping[tuple[str, str], int] = field(default_factory=dict)
     stale: frozenset[str] = frozenset()
     claims: Mapping[tuple[str, str], MemoryClaim] = field(default_factory=dict)
+    environments: frozenset[str] = frozenset()
 
     def assigned(self, service: str, host: str) -> dict[str, str]:
         """Return the revision of each instance of a service that is assigned to a host."""
@@ -188,6 +191,7 @@ class DesiredService:
     exclusive: bool = False
     request_mb: int = DEFAULT_REQUEST_MB
     architectures: tuple[str, ...] = ()
+    app: str = DEFAULT_APP
 
     def matches(self, worker: Worker) -> bool:
         """Return whether the worker has the service's labels and one of its architectures."""
@@ -216,6 +220,7 @@ def desired_services(specs: Mapping[str, ServiceSpec], counts: Mapping[str, int]
             host_network=spec.uses_host_ports,
             request_mb=request_mb(spec),
             architectures=spec.architectures,
+            app=spec.app,
         )
     return desired
 

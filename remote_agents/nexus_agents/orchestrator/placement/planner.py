@@ -61,7 +61,9 @@ def plan_placement(observed: ObservedState, desired: Mapping[str, DesiredService
         name: {} for name, worker in observed.workers.items() if worker.drained
     }
     deferred: list[Action] = []
-    for name in _by_priority(observed, desired, assigned) if memory.is_limited else sorted(desired):
+    order = _by_priority(observed, desired, assigned) if memory.is_limited else sorted(desired)
+    # Environments get what is left. A service that is held or delayed has reserved its memory by then.
+    for name in sorted(order, key=lambda name: desired[name].app in observed.environments):
         service = desired[name]
         if service.volumes:
             volume_plan = volume_planner.plan(service)

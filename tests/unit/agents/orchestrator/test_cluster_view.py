@@ -834,6 +834,7 @@ def test_watches_cover_only_the_required_paths() -> None:
             keys.PROMOTION,
             keys.HEARTBEAT,
             keys.DESIRED_SERVICES,
+            keys.APPLICATIONS,
             keys.DESIRED_HOSTS,
             keys.CONFIRMATIONS,
             keys.VOLUMES,

@@ -69,6 +69,30 @@ def test_six_default_services_and_a_rollout_fit_on_1_gb() -> None:
     assert [spec.revision for spec in result.assignments["a"].values()] == ["r2"] * 6
 
 
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_production_is_placed_before_environments_and_evicts_none(replicas: int) -> None:
+    previews = ["shop-pr-1", "shop-pr-2", "shop-pr-3"][: 4 - replicas]
+    specs = service("shop_web", 500, replicas, app="shop")
+    for app in previews:
+        specs |= service(f"{app}_web", 500, app=app)
+    workers = hosts(a=1600, b=1600)
+    before = forecast(workers, specs).assignments
+    for failed, survivor in ("ab", "ba"):
+        after = forecast(workers, specs, before, dead=[failed], environments=frozenset(previews))
+        assert [specs[name].app in previews for name in after.shortages] == [True]
+        assert before[survivor].items() <= after.assignments[survivor].items()
+
+
+@pytest.mark.parametrize("fields", [{}, {"volumes": DATA}, {"replicas": Replicas(min=2, max=2), "memory_mb": 300}])
+def test_environment_leaves_memory_for_production_that_waits_for_a_dependency(fields: dict[str, Any]) -> None:
+    production = replace(service("shop_web", 500, app="shop")["shop_web"], **fields)
+    desired = desired_services({"shop_web": production} | service("shop-pr_web", 600, app="shop-pr"), {})
+    desired["shop_web"] = replace(desired["shop_web"], held=True)
+    observed = ObservedState({"a": Worker("a", True, allocatable_mb=1000)}, {}, {}, environments=frozenset({"shop-pr"}))
+    plan = plan_placement(observed, desired)
+    assert (plan.actions, list(plan.shortages)) == ((), ["shop-pr_web"])
+
+
 def test_publishing_sizes_moves_and_evicts_nothing() -> None:
     specs = service("web", 400, 9)
     before = forecast(hosts(arm=None, a=None, b=None), specs)
