@@ -87,7 +87,7 @@ services:
     timeout: 10s                 # how long the load balancer waits for the first byte; default: 1m
     max_body: 20M                # the maximum request body size; default: unlimited
     # Respond with 503 and the default page (true) or an HTML file next to this one, while the instances keep running.
-    # `nexus service.maintenance web on` and `off` set this key.
+    # `nexus service.maintenance web on` does the same without this key.
     maintenance: false
 
     # ports: additional ports for routes, or with another target (PORT:TARGET); append /udp for UDP.

@@ -31,6 +31,7 @@ from nexus_agents.protocol.routes import RouteTable
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 from nexus_agents.protocol.volumes import VolumePlacement
 
+from ..config.model.overrides import with_current_windows
 from ..consul_client.acl_policies import DNS_POLICY, MANAGED_PREFIX
 from ..consul_client.snapshot_format import (
     INDEX,
@@ -61,6 +62,7 @@ RESTORED_ON_NEW_MANAGERS = (
     keys.EVENTS,
     keys.AUDIT,
     keys.HOST_REQUESTS,
+    keys.STOPS,
     keys.ROLLING_OPERATIONS,
     keys.BACKUP_POLICIES,
     keys.DRILL_RECORDS,
@@ -110,7 +112,7 @@ def merge_keys(current: KeyValues, old: KeyValues, hosts: HostDiskStates) -> dic
             _release_command_state(after.get(key)),
         ):
             after[key] = value
-    after |= _restored_reverts(current, old) | _restored_policies(current, old)
+    after |= _restored_reverts(current, old) | _restored_policies(current, old) | _current_windows(current, after)
     running = {name: _valid_specs(host.services) for name, host in hosts.items() if host.services is not None}
     ahead = [name for name in running if hosts[name].epoch > assignment_epoch(current, name)]
     for name in ahead:
@@ -139,6 +141,14 @@ def _restored_reverts(current: KeyValues, old: KeyValues) -> dict[str, bytes]:
         if record and record.state is RolloutState.REVERTED and record.revision == spec.revision != revisions.get(name):
             records[key] = old[key]
     return records
+
+
+def _current_windows(current: KeyValues, after: KeyValues) -> dict[str, bytes]:
+    """Return the restored routes with the current maintenance windows, so that a restore neither opens nor closes a site."""
+    present, saved = (try_decode(RouteTable, values.get(keys.ROUTES)) for values in (current, after))
+    if present and saved and (routes := with_current_windows(saved.routes, present.routes)) != saved.routes:
+        return {keys.ROUTES: encode(RouteTable(routes=routes))}
+    return {}
 
 
 def _restored_policies(current: KeyValues, old: KeyValues) -> dict[str, bytes]:

@@ -24,7 +24,6 @@ class Refusal(Enum):
 
     # Progress of an operation
     ALREADY_RUNNING = auto()
-    NOT_RUNNING = auto()
     INTERRUPTED = auto()
     TIMED_OUT = auto()
     REQUEST_DECLINED = auto()

@@ -9,6 +9,7 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.backups import BackupPolicies
 from nexus_agents.protocol.codec import try_decode, valid_entries
+from nexus_agents.protocol.hosts import OperatorRequest
 from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.routes import RouteTable
 from nexus_agents.protocol.spec import DesiredServices
@@ -77,7 +78,14 @@ def parse_published(values: Mapping[str, bytes]) -> Published:
         hosts=try_decode(DesiredHosts, values.get(keys.DESIRED_HOSTS)),
         backups=try_decode(BackupPolicies, values.get(keys.BACKUP_POLICIES)),
         records=_decode_below(values, keys.APPLICATIONS, ApplicationRecord),
+        stops=parse_stops(values),
     )
+
+
+def parse_stops(values: Mapping[str, bytes]) -> dict[str, OperatorRequest]:
+    """Return the stops by service, including those with a damaged value."""
+    names = (key.removeprefix(keys.STOPS) for key in values if key.startswith(keys.STOPS))
+    return {name: try_decode(OperatorRequest, values[keys.STOPS + name]) or OperatorRequest() for name in names}
 
 
 def _decode_below(values: Mapping[str, bytes], prefix: str, message_type: type[T]) -> dict[str, T]:

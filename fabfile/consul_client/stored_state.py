@@ -48,6 +48,8 @@ def is_desired_state_key(key: str) -> bool:
     """Return whether the key holds desired state or user data, as opposed to runtime state."""
     if key == keys.DESIRED_HOSTS:  # describes the machines and the mesh, which a restore does not change
         return False
+    if key.startswith(keys.STOPS):  # like a drain, a stop lasts until an operator ends it
+        return False
     if key.startswith(keys.SERVICE_FILES):  # immutable, so a restore keeps the current ones and adds the snapshot's
         return False
     return not key.startswith(keys.ROOT) or key.startswith(DESIRED_STATE_PREFIXES)

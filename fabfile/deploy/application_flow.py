@@ -89,7 +89,8 @@ def prepare_application(
     )
     record, ancestry = describe_checkout(services, published.records.get(services.app, ApplicationRecord()))
     plan = plan_application(cluster, services, published, facts=facts, secrets=secrets, record=record, supply=supply)
-    failed = find_failed_releases(fleet.select(running_managers(cluster, facts)), services)
+    active = [service for service in services if service.name not in published.stops]
+    failed = find_failed_releases(fleet.select(running_managers(cluster, facts)), active)
     plan = replace(plan, ancestry=ancestry, failed_releases=tuple(failure.service for failure in failed))
     print_warnings(application_warnings(cluster, plan, published, time.time()))
     print_warnings(unavailable_warnings(supply.replication.unavailable))
@@ -192,7 +193,7 @@ def _publish(
         for change in changes:
             progress.step(subject, change)
     services = resolve_after_docker_install(fleet, services, plan.facts, installed, partial(progress.notice, "services"))
-    after = desired_application(cluster, services, plan.after.record or ApplicationRecord())
+    after = desired_application(cluster, services, plan.after.record or ApplicationRecord()).with_windows_of(plan.before)
     handover = plan_handover(plan.before, after) if plan.handover.interim else plan.handover
     first = handover.interim or after
     save_previous_versions(servers, first.specs)

@@ -9,6 +9,7 @@ from dataclasses import replace
 from invoke.exceptions import Exit
 
 from ..common.polling import Attempts
+from ..config.model.handover import Handover
 from ..console.output import print_message
 from ..consul_client.application_lock import ApplicationLock
 from ..health.queries import fetch_services_health
@@ -41,6 +42,7 @@ def finish_handover(fleet: Fleet, servers: Sequence[Remote], plan: ApplicationPl
     names = handover.receivers | {service.name for service in plan.new_services}
     try:
         wait_for_services(fleet, plan.services, names, plan.new_services, plan.updated_services)
+        _require_running(servers, handover)
     except Exit:
         for move in handover.gradual_moves:
             print_message(f"{move.url} still leads to {move.previous.service}; the next deploy resumes the switch")
@@ -54,8 +56,19 @@ def finish_handover(fleet: Fleet, servers: Sequence[Remote], plan: ApplicationPl
     publish_application(fleet, servers, replace(change, before=switched, after=plan.after), lock)
 
 
+def _require_running(servers: Sequence[Remote], handover: Handover) -> None:
+    """Raise Exit if a route that works would switch to a service that a stop keeps from serving it."""
+    services = fetch_services_health(servers).services
+    stopped = {service.name for service in services if service.is_stopped}
+    needed = {name for move in handover.gradual_moves if move.previous.service not in stopped for name in move.receivers}
+    for service in services:
+        if service.name in needed and (cause := service.name if service.is_stopped else service.deferred_by):
+            print_message(f"error: {service.name} cannot take over a route while {cause} is stopped")
+            raise Exit(code=1)
+
+
 def _wait_until_placed(servers: Sequence[Remote], names: Collection[str]) -> None:
     """A service with `replicas: all` counts as ready while it has no instance, so wait for its first one."""
     for _ in Attempts(_PLACEMENT_TIMEOUT, 0.2) if names else ():
-        if all(service.instances for service in fetch_services_health(servers).services if service.name in names):
+        if all(s.instances or s.desired == 0 for s in fetch_services_health(servers).services if s.name in names):
             return

@@ -186,6 +186,8 @@ def confirm_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> No
         show_risks(plan.data_risks)
     if plan.hosts and plan.observed.published and not request.removed_host:
         check_hosts_retained(plan.cluster, plan.observed.published.hosts)
+    if not plan.has_changes:
+        print_warnings(override.text for override in plan.overrides)
     accept_risks(plan.data_risks, request.accepted_risks, yes=request.yes)
     if plan.has_changes:
         targets = ", ".join(plan.changed_hosts) or f"the {_subject(plan)}"
@@ -216,7 +218,7 @@ def apply_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> None
     if application := plan.application:
         apply_application(fleet, plan, application, request.command, progress, hosts=unpublished, awaited=request.awaited)
         if plan.has_changes:
-            findings = _check_endpoints(fleet, application)
+            findings = _check_endpoints(fleet, application, has_stops=any(o.is_stop for o in plan.overrides))
         elif application.failed_releases or application.updated_services:
             return
     print_message(f"{_describe_result(plan, findings)} ({progress.seconds:.1f} s)")
@@ -244,7 +246,7 @@ def _describe_result(plan: DeployPlan, findings: Collection[UrlFinding]) -> str:
     return "nothing changed: the cluster matches services.yml"
 
 
-def _check_endpoints(fleet: Fleet, plan: ApplicationPlan) -> list[UrlFinding]:
+def _check_endpoints(fleet: Fleet, plan: ApplicationPlan, *, has_stops: bool) -> list[UrlFinding]:
     """Print the URLs and ports, request the URLs of the services that are not stopped, and print and return the problems."""
     cluster = fleet.cluster
     if cluster.dns and (domains := route_domains(plan.after.routes, cluster.dns.zones)):
@@ -252,7 +254,11 @@ def _check_endpoints(fleet: Fleet, plan: ApplicationPlan) -> list[UrlFinding]:
     if lines := endpoint_lines(cluster, plan.services):
         print_message("".join(f"\n  {line}" for line in lines) + "\n")
     stopped = {name for name, spec in plan.after.specs.items() if spec.replicas.is_zero and not spec.is_static_site}
+    if has_stops:  # their dependents are expected to fail too
+        stopped |= {s.name for s in next(poll_services(fleet)).services if s.is_stopped or s.deferred_by}
+        stopped |= {name for name, spec in plan.after.specs.items() if stopped.intersection(spec.depends_on)}
     routes = [route for route in plan.after.routes if route.service not in stopped]
+    routes = [route for route in routes if not (route.forward_auth and route.forward_auth.service in stopped)]
     with Activity("requesting the URLs"):
         findings = check_urls(url_targets(cluster, plan.facts, routes, plan.before.routes))
     for finding in findings:

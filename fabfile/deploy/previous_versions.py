@@ -85,7 +85,7 @@ def _read_health(consul: Consul) -> dict[str, ServiceHealth]:
 
 def _version_works(service: ServiceHealth) -> bool:
     """Return whether the published version was rolled out, and has a healthy instance or needs none."""
-    if service.postponed_reason:
+    if service.postponed_reason or service.deferred_by or service.is_release_deferred:
         return False
     if service.rollout and service.rollout.state is not RolloutState.MONITORING:
         return service.is_converged and not service.rollout.has_failed

@@ -144,4 +144,6 @@ def plan_writes(
         values[keys.DESIRED_HOSTS] = change.hosts
     record_key = keys.APPLICATIONS + application.name
     record = Put(record_key, application.record) if application.record else Delete(record_key)
-    return (*(Put(key, value, index=indexes.get(key, 0)) for key, value in values.items()), record, *change.writes)
+    removed = change.before.service_names - application.service_names
+    writes = (*change.writes, *(Delete(keys.STOPS + name) for name in published.stops if name in removed))
+    return (*(Put(key, value, index=indexes.get(key, 0)) for key, value in values.items()), record, *writes)

@@ -50,7 +50,10 @@ class _Observer:
     def in_state(self, *states: RolloutState) -> dict[str, Rollout]:
         """Return this command's rollouts that are in one of the states, by service."""
         return {
-            s.name: s.rollout for s in self.services if s.name in self._updated and s.rollout and s.rollout.state in states
+            s.name: s.rollout
+            for s in self.services
+            if s.name in self._updated and s.rollout and s.rollout.state in states
+            if not s.is_stopped
         }
 
     @property
@@ -95,10 +98,15 @@ def wait_for_services(
     if is_ready and not observer.failed and (watched := observer.in_state(RolloutState.UPDATING, RolloutState.MONITORING)):
         print_message(f"{', '.join(watched)}: the new version is serving; watching it for {WATCH_PERIOD:.0f} s")
         is_ready = _stays_ready(fleet, observer) or converge()
+    for service in (s for s in observer.services if s.deferral_note):
+        _print_wrapped(f"{service.name}: {service.deferral_note}")
     postponed = [s for s in observer.services if s.postponed_reason and (s.name in updated or not allow_postponed)]
     if is_ready and not (observer.failed or observer.crashes.crashed or postponed):
         if len(services):
-            print_message("All services are ready.")
+            idle = ", ".join(s.name for s in observer.services if s.is_stopped or s.deferred_by)
+            print_message(
+                f"Stopped or waiting: {idle}. All other services are ready." if idle else "All services are ready."
+            )
         return
     for service in observer.services:
         if record := observer.failed.get(service.name):

@@ -166,6 +166,7 @@ class ClusterHealth:
             ],
             "drained": [host.json() for host in consul.services_health.drained],
             "paused": dict(consul.services_health.paused),
+            "overrides": [o.json() for service in consul.services_health.services for o in service.overrides],
             "drills_held": consul.services_health.drill_hold or None,
             "services": [service.json() for service in consul.services_health.services],
             "unmanaged_services": [
@@ -303,7 +304,7 @@ def _service_problems(service: ServiceHealth) -> Iterator[Problem]:
         yield _missing_instances(name, service.verdict)
     if service.waiting_reason:
         yield _waiting_problem(service)
-    if service.job and not service.job.ok:
+    if service.job and not (service.job.ok or service.is_stopped):
         yield Problem(ProblemKind.JOB_FAILED, {"name": name, "why": service.job.problem})
     yield from (_instance_problem(name, note) for note in service.notes())
 

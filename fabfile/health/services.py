@@ -18,6 +18,7 @@ from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.service_health import ServiceVerdict, evaluate_service
 
 from ..common.formatting import join_truncated, sanitize_line, with_count
+from ..config.model.overrides import Override
 from .capacity import Workload
 from .jobs import JobHealth
 from .maintenance import DrainedHost
@@ -150,6 +151,11 @@ class ServiceHealth:
         postponed_reason: Set instead of `waiting_reason` while it keeps its old version because a dependency was reverted.
         shortage: What the workers lack for its instances. Unless it is temporary, it is also the `waiting_reason`.
         has_drained_hosts: Whether any host of the cluster is drained.
+        is_stop_applied: Whether the primary treats it as stopped.
+        is_release_deferred: Whether it is stopped, and the release command of its version has yet to succeed.
+        deferred_by: The stopped service that its new version waits for, or empty.
+        active_hosts: The live hosts that are assigned, or still report, an instance, a run or its release command.
+        unconfirmed_hosts: Likewise, the hosts that are down.
     """
 
     name: str
@@ -171,6 +177,24 @@ class ServiceHealth:
     shortage: Shortage | None = None
     has_drained_hosts: bool = False
     app: str = DEFAULT_APP
+    overrides: tuple[Override, ...] = ()
+    is_stop_applied: bool = False
+    is_release_deferred: bool = False
+    deferred_by: str = ""
+    active_hosts: tuple[str, ...] = field(default=(), compare=False)
+    unconfirmed_hosts: tuple[str, ...] = field(default=(), compare=False)
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether an operator has stopped the service, or suspended the job."""
+        return any(override.is_stop for override in self.overrides)
+
+    @property
+    def deferral_note(self) -> str:
+        """What waits until a stop ends, or empty."""
+        if self.is_release_deferred:
+            return "its release command waits until it resumes"
+        return f"its new version waits until {self.deferred_by} resumes" if self.deferred_by else ""
 
     @property
     def is_reverted(self) -> bool:
@@ -277,7 +301,8 @@ class ServiceHealth:
                 for i in self.instances
             ],
             "placement_failures": [{"host": host, "reason": reason} for host, reason in self.backoff_hosts],
-            "waiting_reason": self.waiting_reason or self.postponed_reason or None,
+            "waiting_reason": self.waiting_reason or self.postponed_reason or self.deferral_note or None,
+            **({"overrides": [override.json() for override in self.overrides]} if self.overrides else {}),
             **({"shortage": to_data(self.shortage)} if self.shortage else {}),
             **({"rollout": _rollout_json(self.rollout)} if self.rollout else {}),
             **({"job": self.job.json()} if self.job else {}),
@@ -347,7 +372,7 @@ class CrashDetector:
 
 
 def maintenance_lines(health: ServicesHealth) -> list[str]:
-    """Describe the pauses, the drained hosts, the services that lack instances for now, and the hold on drills."""
+    """Describe the pauses, the drains, the overrides, the services that lack instances for now, and the hold on drills."""
     paused = [f"{text}; inv resume" + f" --host {host}" * (host != keys.ALL_HOSTS) for host, text in health.paused.items()]
     shortfalls = [
         f"{s.name} is running {s.expected} of {s.desired} instances: no other worker is available"
@@ -356,7 +381,10 @@ def maintenance_lines(health: ServicesHealth) -> list[str]:
     ]
     shortfalls += [note for service in health.services for note in service.delay_notes]
     held = [f"{health.drill_hold}; inv chaos.unhold"] * bool(health.drill_hold)
-    return [*paused, *(f"{host.text}; inv host.undrain {host.host}" for host in health.drained), *shortfalls, *held]
+    drained = [f"{host.text}; inv host.undrain {host.host}" for host in health.drained]
+    overrides = [override.text for service in health.services for override in service.overrides]
+    deferred = [f"{service.name}: {service.deferral_note}" for service in health.services if service.deferral_note]
+    return [*paused, *drained, *overrides, *deferred, *shortfalls, *held]
 
 
 def restart_notes(health: ServicesHealth) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, TypeVar
@@ -16,12 +17,16 @@ from nexus_agents.protocol.hosts import HostRequestStatus
 from nexus_agents.protocol.leadership import PrimaryLock
 from nexus_agents.protocol.ownership import ORIGINAL, Ownership
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, WorkerReport
+from nexus_agents.protocol.routes import RouteTable
 from nexus_agents.protocol.service_health import AssignedInstance, as_count, assigned_instances, desired_count
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
+from nexus_agents.protocol.stops import StopStatus
 from nexus_agents.protocol.volumes import AnonymousVolumes, VolumePlacement
 
 from ..common.formatting import sanitize_line
-from ..consul_client.kv import KvEntry, json_by_key
+from ..config.model.overrides import list_overrides
+from ..consul_client.kv import KvEntry, json_by_key, values_by_key
+from ..consul_client.published_services import parse_stops
 from .capacity import Workload
 from .jobs import parse_jobs
 from .maintenance import parse_drained_hosts, parse_drill_hold, parse_pauses
@@ -33,6 +38,8 @@ T = TypeVar("T")
 KV_PREFIXES = (
     keys.DESIRED,
     keys.APPLICATIONS,
+    keys.ROUTES,
+    keys.STOP_STATUS,
     keys.ASSIGNMENTS,
     keys.REPORTS,
     keys.REPLICA_COUNTS,
@@ -96,10 +103,17 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
         {host: set(map(keys.service_of, _names(assignment))) for host, assignment in assignments.items()},
         {host: set(map(keys.service_of, report.services)) for host, report in reports.items() if host in live},
     )
+    stops, routes = parse_stops(values_by_key(entries)), try_from_data(RouteTable, values.get(keys.ROUTES))
+    overrides = list_overrides(desired.services, routes.routes if routes else (), stops)
+    applied = try_from_data(StopStatus, values.get(keys.STOP_STATUS)) or StopStatus()
+    idle, occupied = stops.keys() | applied.unstarted, _hosts_by_service(assignments, reports, values)
     for name in sorted({*_names(desired), *instances}):
         update = updates.get(name, Update())
         spec, reason = update.spec, sanitize_line(waiting.get(name, ""))
-        count = desired_count(spec, replica_counts.get(name)) if spec else 0
+        count = desired_count(spec, replica_counts.get(name)) if spec and name not in idle else 0
+        release, deferral = try_from_data(ReleaseRecord, values.get(keys.release_key(name))), applied.deferred.get(name)
+        if spec and deferral:
+            spec = replace(spec, revision=deferral.revision)
         services.append(
             ServiceHealth(
                 name,
@@ -108,9 +122,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
                 backoff_hosts=_backoff_hosts(values.get(keys.PLACEMENT_FAILURES), name),
                 waiting_reason="" if update.is_postponed else reason,
                 postponed_reason=reason if update.is_postponed else "",
-                release_command_host=_release_command_host(
-                    spec, try_from_data(ReleaseRecord, values.get(keys.release_key(name)))
-                ),
+                release_command_host=_release_command_host(spec, release),
                 job=jobs.get(name),
                 is_static=spec is not None and spec.is_static_site and bool(spec.static_sha256),
                 shortfall=min(as_count(requests.missing_replicas.get(name)), count or 0),
@@ -119,10 +131,16 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
                 address=network.service_address(name),
                 revision=sanitize_line(spec.revision) if spec else "",
                 rollout=update.rollout,
-                awaits=tuple(map(sanitize_line, update.awaits)),
+                awaits=() if deferral or name in stops else tuple(map(sanitize_line, update.awaits)),
                 shortage=shortages.get(name),
                 has_drained_hosts=bool(drained),
                 app=sanitize_line(apps.get(name, DEFAULT_APP)),
+                overrides=tuple(override for override in overrides if override.service == name),
+                is_stop_applied=name in applied.stopped,
+                is_release_deferred=name in stops and not update.rollout and _needs_release(spec, release),
+                deferred_by=sanitize_line(deferral.stopped) if deferral else "",
+                active_hosts=tuple(sorted(occupied[name] & live)),
+                unconfirmed_hosts=tuple(sorted(occupied[name] - live)),
             )
         )
     epoch = as_count(try_from_data(int, values.get(keys.EPOCH)))
@@ -160,6 +178,26 @@ def _by_host(message_type: type[T], key_of: Callable[[str], str], values: Mappin
 def _names(message: Assignment | DesiredServices) -> set[str]:
     """Return the names of the services or instances, including those with an unreadable spec."""
     return {*message.services, *(entry.key for entry in message.rejected)}
+
+
+def _hosts_by_service(
+    assignments: Mapping[str, Assignment], reports: Mapping[str, WorkerReport], values: Mapping[str, Any]
+) -> defaultdict[str, set[str]]:
+    """Return the hosts on which each service may have a process."""
+    hosts = defaultdict[str, set[str]](set)
+    for host, assignment in assignments.items():
+        for instance in (*_names(assignment), *(reports[host].services if host in reports else ())):
+            hosts[keys.service_of(instance)].add(host)
+    for key in (key for key in values if key.startswith(keys.RELEASES)):
+        if (release := try_from_data(ReleaseRecord, values[key])) and release.state is ReleaseState.RUNNING:
+            hosts[key.removeprefix(keys.RELEASES)].add(release.host)
+    return hosts
+
+
+def _needs_release(spec: ServiceSpec | None, release: ReleaseRecord | None) -> bool:
+    if spec is None or not spec.release or spec.rolled_back_from:
+        return False
+    return release is None or (release.revision, release.state) != (spec.revision, ReleaseState.DONE)
 
 
 def _parse_primary(entries: Sequence[KvEntry]) -> str | None:

@@ -37,6 +37,8 @@ def job_run_lines(health: ServicesHealth) -> list[str]:
 
 def describe_placement(service: ServiceHealth) -> str:
     """Return where a service runs, or when a job runs next. An instance that is not passing shows its state."""
+    if service.is_stopped and not service.active_hosts:
+        return "suspended" if service.job else "stopped"
     if service.job:
         return describe_job_schedule(service.job)
     if service.is_static:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from nexus_agents.protocol.hosts import OperatorRequest
 from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import Replicas, ServiceSpec
 
@@ -41,7 +42,7 @@ def fetch_owner(fleet: Fleet, service: str) -> ApplicationState:
 def with_replicas(spec: ServiceSpec, count: int) -> ServiceSpec:
     """Return the spec with a fixed number of instances. Raises InputError if the service cannot have that many."""
     if spec.is_job:
-        problem, hint = "is a job: it runs on a schedule and has no replicas", "to stop it, remove it from services.yml"
+        problem, hint = "is a job: it runs on a schedule and has no replicas", f"to suspend it: inv service.stop {spec.name}"
     elif spec.is_static_site:
         problem, hint = "is a static site, and has no instances", f"inv service.maintenance {spec.name} on"
     elif spec.replicas.min != spec.replicas.max:
@@ -69,12 +70,21 @@ def read_maintenance_page(cluster: Cluster, file: str) -> str:
     return content.decode("utf-8-sig")
 
 
-def with_maintenance(application: ApplicationState, service: str, page: bool | str | None) -> ApplicationState:
-    """Set `Route.maintenance` on the service's routes. Raises InputError if it needs a page but has no route."""
-    if page and not _routes_of(application, service):
+def with_maintenance(
+    application: ApplicationState, service: str, request: OperatorRequest | None, page: str = ""
+) -> ApplicationState:
+    """Begin a maintenance window or, without a request, end it. An existing window changes only if there is a `page`.
+
+    Raises:
+        InputError: The service needs a page but has no route.
+    """
+    if request and not _routes_of(application, service):
         raise InputError([f"{service} has no domain: the load balancers serve the maintenance page"], "inv service.list")
-    routes = (replace(route, maintenance=page) if route.service == service else route for route in application.routes)
-    return replace(application, routes=tuple(routes))
+
+    def change(route: Route) -> Route:
+        return route.with_window(request and (route.window or request), page or route.maintenance or True)
+
+    return replace(application, routes=tuple(change(r) if r.service == service else r for r in application.routes))
 
 
 def publish_service(

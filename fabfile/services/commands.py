@@ -3,21 +3,20 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
-from functools import partial
-from pathlib import Path
 
 from invoke.context import Context
 from invoke.exceptions import Exit
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.codec import encode
+from nexus_agents.protocol.frames import STDIN, encode_frame
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ..common.errors import HostError, InputError, MultipleErrors
 from ..common.formatting import join_truncated, pluralize, quote_value
-from ..config.model.application import ApplicationState
 from ..config.model.cluster import Cluster
 from ..config.yaml.schema import with_suggestion
 from ..console.attach import AttachedTerminal, run_attached
@@ -40,13 +39,12 @@ from ..facts.managers import reachable_managers
 from ..facts.paths import AGENT_ZIPAPP
 from ..health.capacity import check_change_fits
 from ..health.queries import fetch_service_health, fetch_services_health, find_service, manager_remotes
-from ..health.services import maintenance_lines, restart_notes, summarize_places
+from ..health.services import ServiceHealth, maintenance_lines, restart_notes, summarize_places
 from ..health.views import job_run_lines, placement_backoff_lines, print_instance_table, print_service_table, waiting_lines
 from ..ssh.fleet import Fleet
 from ..state.operations import require_state_present
-from ..workspace.editing import FileEdit
-from ..workspace.services_file import SERVICES_FILE, load_services_file, set_maintenance, set_replicas
-from . import changes, jobs
+from ..workspace.services_file import SERVICES_FILE, load_services_file, set_replicas
+from . import changes, jobs, one_off, stops
 from .restart import fetch_restart_state, restart_service
 
 _INSTANCE_HELP = {
@@ -128,54 +126,51 @@ def scale(
     cluster = load_inventory(inventory_)
     name = resolve_service(cluster, name, env)
     with Fleet(cluster) as fleet:
-        question = f"Scale {name} to {pluralize(int(count), 'instance')} in {cluster.name}?"
-        _scale(fleet, changes.fetch_owner(fleet, name), name, int(count), question, yes)
+        application, servers = changes.fetch_owner(fleet, name), manager_remotes(fleet)
+        spec, instances = changes.with_replicas(application.specs[name], int(count)), pluralize(int(count), "instance")
+        accept_risks(fetch_spec_risks(servers, spec, read_deployed_services(servers)), None, yes=yes)
+        health = fetch_services_health(servers)
+        check_change_fits(health.workload, health.workload.with_spec(spec))
+        with _scaling_checkout(cluster, spec):
+            if spec != application.specs[name]:
+                confirm(f"Scale {name} to {instances} in {cluster.name}?", yes)
+                scaled = application.with_spec(spec)
+                changes.publish_service(fleet, name, application, scaled, f"service.scale {name} {count}")
+        # The cluster has the new count, so a failed wait must not revert the file.
+        wait_for_services(fleet, read_deployed_services(servers), {name})
+    print_message(f"{name}: {instances}" + f" after inv service.start {name}" * find_service(health, name).is_stopped)
 
 
-@command(positional=["name"], help={"name": "service name"})
+@command(positional=["name"], help={"name": "service or job name"})
 def stop(c: Context, name: str, env: str = "", inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
-    """Stop a service by setting `replicas: 0`, or stop the current run of a job."""
+    """Stop a service, or suspend a job and end its current run. This lasts until `service.start`, even across deploys."""
     cluster = load_inventory(inventory_)
     name = resolve_service(cluster, name, env)
     with Fleet(cluster) as fleet:
         application = changes.fetch_owner(fleet, name)
-        if not application.specs[name].is_job:
-            _scale(fleet, application, name, 0, f"Stop {name} on all hosts of {cluster.name}?", yes)
-            return
-        confirm(f"Stop the current run of {name} in {cluster.name}?", yes)
-        run = jobs.stop_run(fleet, name)
-    if run.result == "stopped":
-        print_message(f"{run.host} is stopping the run of {name}. The schedule is unchanged.")
-    else:
-        print_message(f"The run of {name} had already ended: {run.describe()}")
-
-
-def _scale(fleet: Fleet, application: ApplicationState, name: str, count: int, question: str, yes: bool) -> None:
-    spec, servers = changes.with_replicas(application.specs[name], count), manager_remotes(fleet)
-    services = read_deployed_services(servers)
-    accept_risks(fetch_spec_risks(servers, spec, services), None, yes=yes)
-    workload = fetch_services_health(servers).workload
-    check_change_fits(workload, workload.with_spec(spec))
-    with _editing_checkout(fleet.cluster, spec, partial(set_replicas, count=count)):
-        if spec != application.specs[name]:
-            confirm(question, yes)
-            changes.publish_service(fleet, name, application, application.with_spec(spec), f"service.scale {name} {count}")
-    # The cluster has the new count, so a failed wait must not revert the file.
-    wait_for_services(fleet, read_deployed_services(servers), {name})
-    print_message(f"{name}: {pluralize(count, 'instance')}")
+        spec = application.specs[name]
+        if spec.is_static_site:
+            raise InputError([f"{name} is a static site, and has no instances"], f"inv service.maintenance {name} on")
+        if dependents := [other.name for other in application.specs.values() if name in other.depends_on]:
+            print_message(f"warning: this does not stop the services that depend on {name}: {', '.join(dependents)}")
+        action = f"Suspend {name} and end any current run in" if spec.is_job else f"Stop {name} on all hosts of"
+        confirm(f"{action} {cluster.name}?", yes)
+        stops.stop_services(fleet, application, [name], f"service.stop {name}")
+    print_message(f"{name} is {'suspended' if spec.is_job else 'stopped'}; to resume it: inv service.start {name}")
 
 
 @contextmanager
-def _editing_checkout(cluster: Cluster, spec: ServiceSpec, edit: Callable[[Path, str], FileEdit]) -> Iterator[None]:
-    """Apply a change to services.yml too, if that defines the service, and revert it if the block fails."""
+def _scaling_checkout(cluster: Cluster, spec: ServiceSpec) -> Iterator[None]:
+    """Write the spec's replicas to services.yml too, if that defines the service, and revert it if the block fails."""
     try:
         configured = [
             service for service in load_services_file(cluster) if (service.app, service.name) == (spec.app, spec.name)
         ]
-    except InputError:  # an error elsewhere in the file must not keep the operator from stopping a service
+    except InputError:  # an error elsewhere in the file must not keep the operator from scaling a service
         configured = []
     if configured:
-        with revert_on_failure(lambda: edit(cluster.source.parent / SERVICES_FILE, configured[0].short_name)):
+        path = cluster.source.parent / SERVICES_FILE
+        with revert_on_failure(lambda: set_replicas(path, configured[0].short_name, spec.replicas.max)):
             yield
     else:
         yield
@@ -200,14 +195,16 @@ def restart(
         restart_service(fleet, state, print_message)
 
 
-@command(
-    positional=["name"], help={"name": "job name (a service with a schedule)", "detach": "do not wait for it to finish"}
-)
+@command(positional=["name"], help={"name": "service or job name", "detach": "do not wait for the service or the run"})
 def start(c: Context, name: str, detach: bool = False, env: str = "", inventory_: str = "", debug: bool = False) -> None:
-    """Run a job now and wait for it to finish."""
+    """Resume a stopped service or the schedule of a suspended job. A job that is not suspended runs now."""
     cluster = load_inventory(inventory_)
     name = resolve_service(cluster, name, env)
     with Fleet(cluster) as fleet:
+        service = fetch_service_health(fleet, name)
+        if service.is_stopped or service.is_stop_applied or not service.job:
+            _resume(fleet, service, detach=detach)
+            return
         record_change_start(f"run {name}")
         host, due = jobs.start_run(fleet, name)
         print_message(f"{name} is running on {host}; inv service.logs {name} --follow shows its output")
@@ -217,6 +214,23 @@ def start(c: Context, name: str, detach: bool = False, env: str = "", inventory_
     print_message(f"{name}: {run.describe()}")
     if run.result != "ok":
         raise Exit(code=1)
+
+
+def _resume(fleet: Fleet, service: ServiceHealth, *, detach: bool) -> None:
+    name, application = service.name, changes.fetch_owner(fleet, service.name)
+    if service.is_stopped or service.is_stop_applied:
+        record_change_start(f"resume {name}")
+        stops.resume_services(fleet, application, [name], f"service.start {name}")
+        print_message(f"{name} is resumed" + "; it runs at its next scheduled time" * bool(service.job))
+    elif service.desired != 0:
+        print_message(f"{name} is not stopped")
+    if service.job:
+        return
+    if application.specs[name].replicas.is_zero and not service.is_static:
+        raise InputError([f"{name} is deployed with `replicas: 0`, so it does not run"], f"inv service.scale {name} 1")
+    if not detach:
+        updated = () if service.is_reverted else {name}
+        wait_for_services(fleet, read_deployed_services(manager_remotes(fleet)), {name}, updated=updated)
 
 
 @command(
@@ -233,7 +247,7 @@ def maintenance(
     yes: bool = False,
     debug: bool = False,
 ) -> None:
-    """Turn `maintenance` on or off, in the cluster and in services.yml. While it is on, the load balancers return 503."""
+    """Turn the maintenance page on or off. While it is on, even across deploys, the load balancers return 503."""
     if state not in ("on", "off"):
         raise InputError([f"{quote_value(state)}: must be on or off"], f"inv service.maintenance {quote_value(name)} on")
     if page and state == "off":
@@ -241,16 +255,20 @@ def maintenance(
             ["--page: only applies when turning maintenance on"], f"inv service.maintenance {quote_value(name)} off"
         )
     cluster = load_inventory(inventory_)
-    content = changes.read_maintenance_page(cluster, page) if page else None
+    content = changes.read_maintenance_page(cluster, page) if page else ""
     name = resolve_service(cluster, name, env)
     with Fleet(cluster) as fleet:
         before = changes.fetch_owner(fleet, name)
-        after = changes.with_maintenance(before, name, (content or True) if state == "on" else None)
-        with _editing_checkout(cluster, before.specs[name], partial(set_maintenance, on=state == "on", page=page)):
-            if after != before:
-                confirm(f"Turn maintenance {state} for {name} in {cluster.name}?", yes)
-                changes.publish_service(fleet, name, before, after, f"service.maintenance {name} {state}")
-    status = "the load balancers return 503; its instances keep running" if state == "on" else "serving requests again"
+        after = changes.with_maintenance(before, name, stops.new_request() if state == "on" else None, content)
+        if after != before:
+            confirm(f"Turn maintenance {state} for {name} in {cluster.name}?", yes)
+            changes.publish_service(fleet, name, before, after, f"service.maintenance {name} {state}")
+    if state == "off" and any(route.maintenance for route in after.routes if route.service == name):
+        raise InputError(
+            [f"{name} stays in maintenance, because it is deployed with the key `maintenance`"],
+            f"remove that key from {SERVICES_FILE}, then run inv deploy",
+        )
+    status = "the load balancers return 503; its instances keep running" if state == "on" else "maintenance is off"
     print_message(f"{name}: {status}")
 
 
@@ -301,7 +319,7 @@ def exec_(c: Context, name: str, host: str = "", env: str = "", inventory_: str 
 
 @command(positional=["name"], help=_INSTANCE_HELP)
 def run(c: Context, name: str, host: str = "", env: str = "", inventory_: str = "", debug: bool = False) -> None:
-    """Run a command in a temporary instance. Exits with the command's exit code."""
+    """Run a command in a temporary instance, also of a stopped service or an idle job. Exits with its exit code."""
     _run_program("run", load_inventory(inventory_), name, host, env)
 
 
@@ -311,16 +329,21 @@ def _run_program(verb: str, cluster: Cluster, name: str, host: str, env: str) ->
     name = resolve_service(cluster, name, env)
     terminal = AttachedTerminal()
     with Fleet(cluster) as fleet:
-        instance_host, slot = _select_instance(fleet, name, host)
+        instance_host, slot, spec = _select_instance(fleet, name, host, needs_instance=verb == "exec")
+        target, preamble = keys.instance_name(name, slot), b""
+        if spec:
+            one_off.prepare_worker(fleet, spec, instance_host)
+            target, preamble = "-", encode_frame(STDIN, encode(spec))
         if terminal.has_terminal:
             print_message(f"{name} on {keys.instance_place(instance_host, slot)}")
-        argv = ["/usr/bin/python3", "-I", AGENT_ZIPAPP, verb, keys.instance_name(name, slot), *terminal.arguments, *program]
-        run_attached(terminal, fleet[instance_host], argv, f"inv service.{verb} {name} -- …")
+        argv = ["/usr/bin/python3", "-I", AGENT_ZIPAPP, verb, target, *terminal.arguments, *program]
+        run_attached(terminal, fleet[instance_host], argv, f"inv service.{verb} {name} -- …", preamble)
 
 
-def _select_instance(fleet: Fleet, name: str, place: str) -> tuple[str, int]:
+def _select_instance(fleet: Fleet, name: str, place: str, *, needs_instance: bool) -> tuple[str, int, ServiceSpec | None]:
     """Return the host and slot of an instance, preferring a healthy one. `place` is empty, `HOST` or `HOST/SLOT`.
 
+    Without `needs_instance`, a service that has no instance gets a worker and the spec to send to it.
     An explicitly specified worker is accepted even if no manager responds, because it knows its own assignments.
 
     Raises:
@@ -332,16 +355,19 @@ def _select_instance(fleet: Fleet, name: str, place: str) -> tuple[str, int]:
             [f"--host {quote_value(place)}: must be HOST or HOST/SLOT, such as w1/2"], f"inv service.list --name {name}"
         )
     try:
-        instances = fetch_service_health(fleet, name).instances
+        health = fetch_services_health(manager_remotes(fleet))
     except (HostError, MultipleErrors) as error:
         workers = [worker.name for worker in fleet.cluster.hosts_with_role("worker")]
         if host in workers:
-            return host, int(slot or 1)
+            return host, int(slot or 1), None
         message = f"no manager can report where {name} runs ({error.first_line})"
         raise InputError([message], f"specify its worker with --host: {', '.join(workers)}") from error
+    instances = find_service(health, name).instances
+    if not (instances or needs_instance) and (spec := health.workload.specs.get(name)):
+        return one_off.choose_worker(health.workload, spec, host), 1, spec
     matching = [i for i in instances if host in ("", i.host) and slot in ("", str(i.slot))]
     if not matching:
         hint = f"it runs on {join_truncated((i.place for i in instances), 10)}" if instances else "inv service.list"
         raise InputError([f"{name} has no instance{f' on {place}' if place else ''}"], hint)
     chosen = min(matching, key=lambda i: (not i.passing, i.host_down, not i.current))
-    return chosen.host, chosen.slot
+    return chosen.host, chosen.slot, None

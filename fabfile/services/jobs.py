@@ -1,9 +1,8 @@
-"""Start or stop a run of a job and wait for its result."""
+"""Start a run of a job and wait for its result."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.jobs import PastRun
@@ -55,35 +54,8 @@ def start_run(fleet: Fleet, name: str) -> tuple[str, float]:
 
 def wait_for_run(fleet: Fleet, name: str, due: float) -> PastRun:
     """Wait for the run that was due at `due` to finish. There is no timeout."""
-    return next(filter(None, _poll_result(fleet, name, due)))
-
-
-def _poll_result(fleet: Fleet, name: str, due: float) -> Iterator[PastRun | None]:
-    """Yield the result of the run that was due at `due`, or None while it has not ended."""
-    for job in poll(lambda: _read_job(fleet, name)):
-        yield next((run for run in job.recent_runs if run.due == due and run.host), None)
-
-
-def stop_run(fleet: Fleet, name: str) -> PastRun:
-    """Stop the current run, and return its result. The worker then has `stop_timeout` to end the process.
-
-    Raises:
-        RefusedError: The job is not running.
-        HostError: No primary handled the request.
-    """
-    due = _read_job(fleet, name).since
-    if due is None:
-        raise RefusedError(
-            Refusal.NOT_RUNNING, f"{name} is not running", "to cancel future runs, remove it from services.yml and deploy"
-        )
-    KvStore(manager_remotes(fleet)).put(keys.job_stop_request_key(name), due)
-    deadline = time.monotonic() + RESPONSE_TIMEOUT
-    for run in _poll_result(fleet, name, due):
-        if run:
-            return run
-        if time.monotonic() > deadline:
-            break
-    raise HostError("cluster", f"no primary stopped {name} within {RESPONSE_TIMEOUT:.0f} s", "inv status")
+    runs = (run for job in poll(lambda: _read_job(fleet, name)) for run in job.recent_runs)
+    return next(run for run in runs if run.due == due and run.host)
 
 
 def _read_job(fleet: Fleet, name: str) -> JobHealth:

@@ -87,6 +87,7 @@ class DataState:
     volume_hosts: Mapping[str, str] = field(default_factory=dict)
     assigned_hosts: Mapping[str, set[str]] = field(default_factory=dict)
     writers: Mapping[str, set[str]] = field(default_factory=dict)
+    stopped: frozenset[str] = frozenset()
 
     def possible_hosts(self, spec: ServiceSpec) -> set[str]:
         """Return the workers that may run a service. The host of its volume overrides its labels."""
@@ -119,6 +120,7 @@ def parse_data_state(values: Mapping[str, bytes]) -> DataState:
             if key.startswith(keys.VOLUMES)
         },
         assigned_hosts=assigned_hosts,
+        stopped=frozenset(name for name in specs if keys.STOPS + name in values),
     )
 
 
@@ -177,10 +179,11 @@ def _removed_services(before: DataState, after: DataState) -> Iterator[DataRisk]
         renamed = next((new for new in added if not any(_detachment(m, old, new, before, after) for m in mounts)), None)
         if renamed is None:
             yield DataRisk(RiskKind.REMOVE, (name,), f"{name} is removed, and leaves its data behind in {sources}")
-        elif not _is_stopped(old) or name in before.assigned_hosts:  # stop-first orders only the instances of one service
+        elif name in before.assigned_hosts or not (_is_stopped(old) or name in before.stopped):
+            # Stop-first orders only the instances of one service.
             message = f"{name} is removed, and may still be using {sources} when {renamed.name} starts"
             hint = f"to rename it safely, first stop it under its old name: inv service.stop {name}"
-            yield DataRisk(RiskKind.REMOVE, (name,), message, "" if old.is_job else hint)
+            yield DataRisk(RiskKind.REMOVE, (name,), message, hint)
 
 
 def _detached_data(before: DataState, after: DataState) -> Iterator[DataRisk]:
@@ -203,7 +206,7 @@ def _detachment(mount: VolumeMount, old: ServiceSpec, new: ServiceSpec, before: 
         return f"{successor.source} replaces {mount.source}"
     if hidden := [path for path in _targets(new) - _targets(old) if path.startswith(f"{mount.target}/")]:
         return f"a new mount hides {min(hidden)}"
-    # `service.stop` replaces `replicas: all` with 0. Neither that nor its reversal changes any instance's directory.
+    # `service.scale` can replace `replicas: all` with 0. Neither that nor its reversal changes any instance's directory.
     is_pause = _is_stopped(new) or (_is_stopped(old) and mount.source not in before.volume_hosts)
     has_choice = len(before.possible_hosts(old) | after.possible_hosts(new)) > 1
     changes_scope = not mount.shared and old.replicas.all != new.replicas.all and has_choice and not is_pause

@@ -1,11 +1,10 @@
-"""Load services.yml and edit replica counts and maintenance mode.
+"""Load services.yml and edit replica counts.
 
 Edits change only the affected text (see `editing`). Each result is parsed again to verify that nothing else has changed.
 """
 
 from __future__ import annotations
 
-import json
 import os
 from collections.abc import Mapping
 from dataclasses import replace
@@ -20,7 +19,6 @@ from ..artifacts.project_paths import ProjectPaths
 from ..common.errors import InputError, InvalidFile, MultipleErrors
 from ..common.formatting import quote_value
 from ..config.model.cluster import Cluster
-from ..config.model.routes import MaintenancePage
 from ..config.model.service import Application, Service, Services
 from ..config.services import parser
 from ..config.services.keys.replicas import MAX_REPLICAS
@@ -121,7 +119,7 @@ def set_replicas(path: Path, name: str, count: int) -> FileEdit:
         if any(service.short_name == name and service.schedule for service in before):
             raise InputError(
                 [f"{name} is a job: it runs on a schedule and has no replicas"],
-                f"to stop it, remove it from {path.name}, then run inv service.deploy",
+                f"to suspend it: inv service.stop {name}",
             )
         new = _set_replicas_checked(old, before, path, name, count)
         previous = _service(before, name).replicas
@@ -203,59 +201,3 @@ def _write_replicas(body: str, name: str, count: int, location: str) -> str:
             [f"{location}.replicas: is autoscaled"], "change min and max in the file, or replace them with a number"
         )
     return set_scalar(body, service, "replicas", str(count))
-
-
-def set_maintenance(path: Path, name: str, on: bool, page: str = "") -> FileEdit:
-    """Set a service's `maintenance` key to `true`, `false` or a page. `editing.undo_edit` restores the previous value.
-
-    Args:
-        page: The path of a custom maintenance page, relative to services.yml.
-
-    Raises:
-        InputError: The file is invalid before or after the edit, the service is not found, or the edit would affect other
-            lines. Nothing is written.
-    """
-
-    def change(old: str) -> tuple[str, UndoCheck]:
-        before = parse_services_text(old, path)
-        location = f"{path.name}: services.{quote_value(name)}"
-        previous = _service(before, name).maintenance
-        new = (
-            old
-            if _maintenance_matches(previous, on, page)
-            else _write_maintenance(old, name, json.dumps(page) if page else json.dumps(on), location)
-        )
-        after = parse_services_text(new, path)
-        if (
-            not _maintenance_matches(_service(after, name).maintenance, on, page)
-            or _with_maintenance(after, name, previous) != before.entries
-        ):
-            raise InputError(
-                [f"{location}.maintenance: cannot be changed without changing other lines"], "change it manually"
-            )
-        return (
-            new,
-            lambda current, reverted: (
-                parse_services_text(reverted, path).entries
-                == _with_maintenance(parse_services_text(current, path), name, previous)
-            ),
-        )
-
-    return edit_file(path, SERVICES_FILE_HINT, change)
-
-
-def _maintenance_matches(current: MaintenancePage | None, on: bool, page: str) -> bool:
-    return (current is not None and current.file == page) if on else current is None
-
-
-def _with_maintenance(services: Services, name: str, maintenance: MaintenancePage | None) -> tuple[Service, ...]:
-    return tuple(replace(s, maintenance=maintenance) if s.short_name == name else s for s in services)
-
-
-def _write_maintenance(old: str, name: str, text: str, location: str) -> str:
-    bom, body = split_bom(old)
-    services = find_value_node(compose_yaml(body), "services")
-    service = find_value_node(services, name) if services is not None else None
-    if service is None or service.id != "mapping":
-        raise InputError([f"{location}: must be written as its own mapping to set maintenance"], "change it manually")
-    return bom + set_scalar(body, service, "maintenance", text)

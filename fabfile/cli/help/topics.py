@@ -82,8 +82,13 @@ _SERVICES = (
     Entry("service.scale", "Set a service's number of instances", ["web 3"]),
     Entry("service.restart", "Restart a service's instances one at a time", ["web"]),
     Entry("service.rollback", "Return a service to its previous version", ["web"]),
-    Entry("service.stop", "Stop a service or a running job", ["web"]),
-    Entry("service.start", "Run a scheduled job now", ["nightly-report"], {1: "the job failed"}),
+    Entry("service.stop", "Stop a service or suspend a job", ["web"]),
+    Entry(
+        "service.start",
+        "Resume a service or a job, or run a job now",
+        ["web", "nightly-report"],
+        {1: "the job failed, or the service did not become ready"},
+    ),
     Entry("service.logs", "Show a service's logs", ["web --follow", "web --since 1h --grep timeout"]),
     Entry(
         "service.exec",

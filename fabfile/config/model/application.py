@@ -15,6 +15,7 @@ from nexus_agents.protocol.spec import ServiceSpec
 
 from .backups import backup_policies
 from .cluster import Cluster
+from .overrides import with_current_windows
 from .record import ApplicationRecord, ServiceSettings
 from .routes import MaintenancePage, ServiceRoute
 from .service import Published, Service, Services, UpdateOrder, VolumeBackup, desired_routes
@@ -50,6 +51,10 @@ class ApplicationState:
     @property
     def settings(self) -> Mapping[str, ServiceSettings]:
         return self.record.settings if self.record else {}
+
+    def with_windows_of(self, deployed: ApplicationState) -> ApplicationState:
+        """Return the application with the maintenance pages that operators have set for the deployed one."""
+        return replace(self, routes=with_current_windows(self.routes, deployed.routes))
 
     def with_spec(self, spec: ServiceSpec) -> ApplicationState:
         """Return the application with one of its specs replaced."""

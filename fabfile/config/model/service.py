@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 from nexus_agents.protocol.applications import DEFAULT_APP, short_name
 from nexus_agents.protocol.backups import BackupPolicies
 from nexus_agents.protocol.codec import StrEnum
+from nexus_agents.protocol.hosts import OperatorRequest
 from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.routes import Route, RouteTable, Scheme
 from nexus_agents.protocol.spec import (
@@ -298,6 +299,7 @@ class Published:
     versions: ServiceVersions | None = field(default=None, compare=False)  # see `deploy.retention`; None if unknown
     backups: BackupPolicies | None = field(default=None, compare=False)  # None if missing
     records: Mapping[str, ApplicationRecord] = field(default_factory=dict, compare=False)  # by application
+    stops: Mapping[str, OperatorRequest] = field(default_factory=dict)  # by service
 
     @property
     def needed(self) -> tuple[ServiceSpec, ...] | None:

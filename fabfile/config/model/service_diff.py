@@ -62,7 +62,7 @@ def diff_services(published: Published, services: Services) -> tuple[str, ...]:
             details = _describe_exposure(old, spec) + _describe_waits(spec, changed) + _describe_changed_keys(old, spec)
             lines.append(f"~ {name} ({_describe_change(old, spec, services.service(name))}){details}")
     for service in (s for s in services if s.name in before):
-        old_routes = (route for route in published.routes if route.service == service.name)
+        old_routes = (route.with_window(None) for route in published.routes if route.service == service.name)
         lines += _diff_routes(service.name, _routes_by_url(old_routes), _routes_by_url(service.route_entries()))
     removed = (*before, *deployed.unreadable, *(route.service for route in deployed.routes))
     return (*lines, *(f"- {name}" for name in dict.fromkeys(removed) if name not in after))

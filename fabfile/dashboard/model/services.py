@@ -28,6 +28,7 @@ class ServiceState(Enum):
     DEGRADED = "degraded"
     DOWN = "down"
     STOPPED = "stopped"
+    SUSPENDED = "suspended"
     STATIC = "static site"
     JOB = "job"
     JOB_RUNNING = "running on {host}"
@@ -79,7 +80,10 @@ def build_service_rows(evaluated: EvaluatedState) -> tuple[ServiceRow, ...]:
     specs = evaluated.diagnostics.specs if evaluated.diagnostics else {}
     traffic = evaluated.state.traffic or {}
     dead = {name for name, alive in evaluated.status.members.items() if not alive}
-    managed = [_service_row(s, specs.get(s.name), traffic.get(s.name), dead) for s in evaluated.services.services]
+    managed = [
+        _with_overrides(_service_row(s, specs.get(s.name), traffic.get(s.name), dead), s)
+        for s in evaluated.services.services
+    ]
     if any(s.app != DEFAULT_APP for s in evaluated.services.services):
         labeled = (replace(row, app=s.app) for row, s in zip(managed, evaluated.services.services, strict=True))
         managed = sorted(labeled, key=lambda row: row.app)
@@ -88,6 +92,12 @@ def build_service_rows(evaluated: EvaluatedState) -> tuple[ServiceRow, ...]:
         for name, (passing, count) in sorted(evaluated.status.unmanaged_services.items())
     ]
     return tuple(sorted([*managed, *unmanaged], key=lambda row: row.level not in ("bad", "warn")))
+
+
+def _with_overrides(row: ServiceRow, service: ServiceHealth) -> ServiceRow:
+    if service.is_stopped:
+        row = replace(row, level="off", state=ServiceState.SUSPENDED if service.job else ServiceState.STOPPED, scales=False)
+    return replace(row, notes=tuple(filter(None, (*(o.text for o in service.overrides), service.deferral_note, *row.notes))))
 
 
 def _service_row(

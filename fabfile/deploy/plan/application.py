@@ -71,7 +71,7 @@ def plan_application(
     """Compare resolved services with what their application has published. `record` describes this deploy."""
     before = application_in(published, services.app)
     # After `volume.rename`, only the specs have the new name.
-    after = desired_application(cluster, services, replace(record, volumes=before.volumes))
+    after = desired_application(cluster, services, replace(record, volumes=before.volumes)).with_windows_of(before)
     policies = with_volume_policies(published.backups, after.name, after.policies, now=0)
     return ApplicationPlan(
         services=services,
@@ -89,7 +89,7 @@ def plan_application(
 
 def _desired_rollouts(application: ApplicationState, published: Published) -> dict[str, Rollout]:
     records = published.versions.rollouts if published.versions else {}
-    specs = application.specs
+    specs = {name: spec for name, spec in application.specs.items() if name not in published.stops}
     return {name: records[name] for name in specs if name in records and records[name].revision == specs[name].revision}
 
 

@@ -14,10 +14,11 @@ from nexus_agents.protocol.timing import TimingProfile
 
 from ...artifacts.model import Binaries
 from ...common.errors import HostError
-from ...config.model.application import ApplicationState
+from ...config.model.application import ApplicationState, with_application
 from ...config.model.cluster import Cluster, Host
 from ...config.model.handover import Handover
 from ...config.model.image import ImagePlan
+from ...config.model.overrides import Override, list_overrides
 from ...config.model.record import Ancestry
 from ...config.model.secrets import Secrets
 from ...config.model.service import Published, Service, Services
@@ -245,6 +246,14 @@ class DeployPlan:
     @property
     def backup_changes(self) -> tuple[str, ...]:
         return tuple(line for plan in self.flows for line in plan.backup_changes)
+
+    @property
+    def overrides(self) -> tuple[Override, ...]:
+        """The stops and maintenance pages that remain. A deploy of only one application omits those of the others."""
+        after = self.observed.published or Published()
+        after = with_application(after, self.application.after) if self.application else after
+        specs = self.application.after.specs if self.application and not self.hosts else after.services
+        return list_overrides(specs, after.routes, after.stops)
 
     @property
     def first_packages(self) -> dict[str, tuple[str, ...]]:

@@ -14,11 +14,14 @@ from ..protocol.reports import WorkerReport, stale_hosts
 from ..protocol.rollouts import Rollout, running_spec
 from ..protocol.service_health import AssignedInstance, ServiceVerdict, assigned_instances, desired_count, evaluate_service
 from ..protocol.spec import DesiredServices
+from ..protocol.stops import StopStatus
 from .certificates import ServedCertificates
 
 _KV_PREFIXES = (
     keys.PRIMARY_LOCK,
     keys.DESIRED_SERVICES,
+    keys.STOPS,
+    keys.STOP_STATUS,
     keys.REPLICA_COUNTS,
     keys.BLOCKED_SERVICES,
     keys.HOST_REQUEST_STATUS,
@@ -56,6 +59,11 @@ class ClusterState:
     @property
     def desired(self) -> DesiredServices:
         return self.values.get(DesiredServices, keys.DESIRED_SERVICES) or DesiredServices(services={})
+
+    @property
+    def stopped(self) -> set[str]:
+        """The services and jobs that do not run because of a stop, and therefore raise no alerts."""
+        return {*self.values.names(keys.STOPS), *(self.values.get(StopStatus, keys.STOP_STATUS) or StopStatus()).unstarted}
 
     def app_of(self, service: str) -> str:
         """Return the application of a service, or "" if it is not desired."""
@@ -105,13 +113,15 @@ def service_instances(cluster: ClusterState) -> dict[str, list[AssignedInstance]
 
 def service_verdicts(cluster: ClusterState) -> dict[str, ServiceVerdict]:
     """Return the verdict of each desired service, sorted by name."""
-    values, instances = cluster.values, service_instances(cluster)
+    values, instances, stopped = cluster.values, service_instances(cluster), cluster.stopped
     scaled = values.mapping(int, keys.REPLICA_COUNTS)
     requests = values.get(HostRequestStatus, keys.HOST_REQUEST_STATUS) or HostRequestStatus()
     has_drained_hosts = any(key.endswith(f"/{keys.DRAINED}") for key in values.names(keys.HOST_REQUESTS))
     return {
         name: evaluate_service(
-            desired_count(running_spec(spec, values.get(Rollout, keys.rollout_key(name))), scaled.get(name)),
+            0
+            if name in stopped
+            else desired_count(running_spec(spec, values.get(Rollout, keys.rollout_key(name))), scaled.get(name)),
             instances.get(name, ()),
             shortfall=requests.missing_replicas.get(name, 0),
             has_drained_hosts=has_drained_hosts,

@@ -248,7 +248,10 @@ def _rollout_conditions(cluster: ClusterState, min_duration: float) -> Iterator[
 def _job_conditions(cluster: ClusterState, min_duration: float) -> Iterator[Condition]:
     """Yield a condition per job that cannot be scheduled, or whose last run failed, timed out, was lost or was missed."""
     problems = {JobResult.FAILED: "failed", JobResult.LOST: "was lost", JobResult.MISSED: "missed a run"}
+    stopped = cluster.stopped
     for name, state in cluster.values.below(JobState, keys.JOBS).items():
+        if name in stopped:
+            continue
         if state.schedule_error:
             text = f"job {name} cannot be scheduled: {single_line(state.schedule_error)}"
         elif last := failed_run(state.history):
@@ -272,7 +275,7 @@ def _job_conditions(cluster: ClusterState, min_duration: float) -> Iterator[Cond
 def _is_desired(cluster: ClusterState, name: str, revision: str) -> bool:
     """Return whether `revision` is still desired. The record of a failed release command outlives a rollback."""
     spec = cluster.desired.services.get(name)
-    return spec is not None and spec.revision == revision
+    return spec is not None and spec.revision == revision and name not in cluster.stopped
 
 
 def once_ready_services(cluster: ClusterState, previous: Collection[str]) -> list[str]:

@@ -28,7 +28,7 @@ from ..protocol.reports import InstanceState, WaitReason, WorkerReport
 from ..protocol.spec import DesiredServices
 from .admission import MAX_INSTANCES
 from .election.promotion import PromotionRequest, parse_request
-from .jobs import JobState, read_jobs, read_stop_requests
+from .jobs import JobState, read_jobs
 from .maintenance import active_pauses, read_drains, read_pauses
 from .placement.model import Instance, InstanceReports, VolumePlacement, Worker
 from .release_commands import IndexedRelease, ReleaseReports, read_releases
@@ -50,8 +50,8 @@ _WATCHES = {
     "lock": (f"/v1/kv/{keys.PRIMARY_LOCK}", True),
     "promotion": (f"/v1/kv/{keys.PROMOTION}", True),
     "heartbeat": (f"/v1/kv/{keys.HEARTBEAT}", True),
-    "desired": (f"/v1/kv/{keys.DESIRED_SERVICES}", False),
     "applications": (f"/v1/kv/{keys.APPLICATIONS}?recurse", False),
+    "desired": (f"/v1/kv/{keys.DESIRED}?recurse", False),
     "volumes": (f"/v1/kv/{keys.VOLUMES}?recurse", False),
     "releases": (f"/v1/kv/{keys.RELEASES}?recurse", False),
     "restarts": (f"/v1/kv/{keys.RESTART_REQUESTS}?recurse", False),
@@ -136,8 +136,11 @@ class ClusterView:
         """Return the operator's request for a different primary, if any."""
         return self._decode(parse_request, self._values.get("promotion"))
 
-    def desired_specs(self) -> DesiredServices | None:
-        """Return the desired services, or None if they are unpublished or invalid. None must not stop any service."""
+    def desired_state(self) -> tuple[DesiredServices | None, frozenset[str]]:
+        """Return the desired services and the stopped ones. None means unpublished or invalid, and must stop nothing.
+
+        They come from one response. Otherwise a stopped service could start while it is being removed.
+        """
         return self._decode(_read_desired, self._values.get("desired"))
 
     def environments(self) -> frozenset[str]:
@@ -205,10 +208,6 @@ class ClusterView:
         """Return the state of each job, and the names of the jobs with a manual run request."""
         return self._decode(read_jobs, self._values.get("jobs"))
 
-    def job_stop_requests(self) -> dict[str, float | None]:
-        """Return job name -> due time of the run that an operator asked to stop."""
-        return self._decode(read_stop_requests, self._values.get("jobs"))
-
     def reporting_hosts(self) -> frozenset[str]:
         """Return the hosts whose worker agent has written a report."""
         return frozenset(self._raw_reports())
@@ -236,8 +235,11 @@ def _read_heartbeat(entries: Sequence[Mapping[str, Any]]) -> Heartbeat | None:
     return try_from_data(Heartbeat, decode_entry(entries[0])) if entries else None
 
 
-def _read_desired(entries: Sequence[Mapping[str, Any]]) -> DesiredServices | None:
-    return try_from_data(DesiredServices, decode_entry(entries[0])) if entries else None
+def _read_desired(entries: Sequence[Mapping[str, Any]]) -> tuple[DesiredServices | None, frozenset[str]]:
+    by_key = {entry["Key"]: entry for entry in entries}
+    entry = by_key.get(keys.DESIRED_SERVICES)
+    desired = try_from_data(DesiredServices, decode_entry(entry)) if entry else None
+    return desired, frozenset(name for name in (desired.services if desired else ()) if keys.STOPS + name in by_key)
 
 
 def _read_environments(entries: Sequence[Mapping[str, Any]]) -> frozenset[str]:

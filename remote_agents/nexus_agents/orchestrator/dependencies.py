@@ -35,12 +35,14 @@ class Holds:
         releases: Those that wait for a dependency, so that their release command must not start either.
         needed_releases: The services whose release command is awaited. It runs even if they have no replicas.
         blocked: Service -> why its wait needs an operator. A wait that ends automatically is not listed.
+        deferred: Service -> the stopped service that it waits for, directly or through others.
     """
 
     services: frozenset[str]
     releases: frozenset[str]
     needed_releases: frozenset[str]
     blocked: Mapping[str, str]
+    deferred: Mapping[str, str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,10 +60,12 @@ class Dependencies:
     rollouts: Mapping[str, Rollout]
     observed: ObservedState
     blocked: Mapping[str, str]
+    stopped: frozenset[str] = frozenset()
 
     def holds(self) -> Holds:
         """Return the services that must wait."""
         services, releases, needed, blocked = set[str](), set[str](), set[str](), dict[str, str]()
+        awaited: dict[str, list[str]] = {}
         for name, spec in self.specs.items():
             if not spec.waits_for_others or self._has_started(spec):
                 continue
@@ -73,11 +77,20 @@ class Dependencies:
             services.update([name] if unhealthy or owners or unreadable else [])
             releases.update([name] if unhealthy or unreadable else [])
             needed.update(owner.name for owner in owners if _is_enabled(spec))
+            awaited[name] = [other.name for other in (*unhealthy, *owners)]
             problems = [*map(self._release_problem, owners), *map(self._dependency_problem, unhealthy)]
             if problem := next(filter(None, problems), ""):
                 blocked[name] = f"is waiting: {problem}"[:MAX_REASON_LENGTH]
         blocked = {name: text for name, text in blocked.items() if name in needed or _is_enabled(self.specs[name])}
-        return Holds(frozenset(services), frozenset(releases), frozenset(needed), blocked)
+        deferred = self._behind_stops(awaited)
+        blocked = {name: text for name, text in blocked.items() if name not in self.stopped and name not in deferred}
+        return Holds(frozenset(services), frozenset(releases), frozenset(needed - self.stopped), blocked, deferred)
+
+    def _behind_stops(self, awaited: Mapping[str, list[str]]) -> dict[str, str]:
+        causes = {name: name for name in self.stopped}
+        while more := {n: causes[other] for n in awaited.keys() - causes.keys() for other in awaited[n] if other in causes}:
+            causes |= more
+        return {name: cause for name, cause in causes.items() if name != cause}
 
     def approvals(self, holds: Holds) -> dict[str, ServiceSpec | None]:
         """Return the changes to the approved versions. None deletes a record."""
@@ -112,7 +125,8 @@ class Dependencies:
             return True
         assigned, workers = self._assigned(spec), self.observed.workers
         return (
-            self._rollout_state(spec) is not RolloutState.REVERTED
+            spec.name not in self.stopped
+            and self._rollout_state(spec) is not RolloutState.REVERTED
             and all(revision == spec.revision or workers[host].paused for (_, host), revision in assigned.items())
             and any(is_up(self.observed.instances.get(key), spec.revision) for key in assigned)
         )

@@ -82,20 +82,10 @@ def read_jobs(entries: Iterable[Mapping[str, Any]]) -> tuple[dict[str, JobState]
         name = str(entry["Key"]).removeprefix(keys.JOBS)
         if name.endswith(keys.JOB_RUN_SUFFIX):
             run_requests.add(name.removesuffix(keys.JOB_RUN_SUFFIX))
-        elif not name.endswith(keys.JOB_STOP_SUFFIX):
+        else:
             state = try_from_data(JobState, decode_entry(entry)) or JobState()
             states[name] = replace(state, index=int(entry["ModifyIndex"]))
     return states, frozenset(run_requests)
-
-
-def read_stop_requests(entries: Iterable[Mapping[str, Any]]) -> dict[str, float | None]:
-    """Return job name -> due time of the run to stop. A request names its run, so that it cannot stop a later one."""
-    entries_by_name = ((str(entry["Key"]).removeprefix(keys.JOBS), entry) for entry in entries)
-    return {
-        name.removesuffix(keys.JOB_STOP_SUFFIX): try_from_data(float, decode_entry(entry))
-        for name, entry in entries_by_name
-        if name.endswith(keys.JOB_STOP_SUFFIX)
-    }
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +97,7 @@ class JobInputs:
         desired: All services, including jobs, which have a count of 1.
         dead_for: Host -> seconds since Consul reported it as failed.
         run_requests: The jobs that an operator asked to run now.
-        stop_requests: Job -> due time of the run that an operator asked to stop.
+        suspended: The services and jobs that an operator has stopped.
         refusals: (job, host) -> why a run does not fit there. See `admission`.
     """
 
@@ -118,7 +108,7 @@ class JobInputs:
     desired: Mapping[str, DesiredService]
     dead_for: Mapping[str, float] = field(default_factory=dict)
     run_requests: frozenset[str] = frozenset()
-    stop_requests: Mapping[str, float | None] = field(default_factory=dict)
+    suspended: frozenset[str] = frozenset()
     refusals: Mapping[tuple[str, str], str] = field(default_factory=dict)
 
 
@@ -131,7 +121,6 @@ class JobStep:
         action: The change to a worker's assignments.
         spec: The spec of the run that `action` places.
         clears_run_request: Whether to delete the operator's run request.
-        clears_stop_request: Whether to delete the operator's stop request.
     """
 
     name: str
@@ -140,16 +129,12 @@ class JobStep:
     spec: ServiceSpec | None = None
     event: Event | None = None
     clears_run_request: bool = False
-    clears_stop_request: bool = False
 
 
 def next_job_step(specs: Specs, states: Mapping[str, JobState], inputs: JobInputs, now: float) -> JobStep | None:
     """Return the next change to any job, or None if there is nothing to do now."""
     if not inputs.observed.workers:
         return None
-    if inputs.stop_requests:
-        name = min(inputs.stop_requests)
-        return _stop_run(name, states.get(name), inputs.stop_requests[name], inputs)
     for name in sorted((states.keys() | specs.keys() | inputs.run_requests) - inputs.observed.unreadable):
         spec, state = specs.get(name), states.get(name)
         if spec is None or spec.schedule is None:
@@ -160,14 +145,15 @@ def next_job_step(specs: Specs, states: Mapping[str, JobState], inputs: JobInput
     return None
 
 
-def _stop_run(name: str, state: JobState | None, due: float | None, inputs: JobInputs) -> JobStep:
-    """Stop the run that was due at `due`. If it has already ended, only delete the request."""
-    if state is None or state.run is None or state.run.due != due:
-        return JobStep(name, state, clears_stop_request=True)
+def _suspend(name: str, state: JobState, inputs: JobInputs) -> JobStep | None:
+    """Stop the active run and forget the due time, so that the job resumes like a new one, without catching up."""
+    idle, is_requested = replace(state, schedule=None, next_due=None, schedule_error=""), name in inputs.run_requests
+    if state.run is None:
+        return JobStep(name, idle, clears_run_request=is_requested) if is_requested or idle != state else None
     reason = "an operator requested it"
     event = Event(kind=EventKind.JOB_ENDED, service=name, text=f"{name} was stopped on {state.run.host}: {reason}")
-    updated = state.with_result(PastRun(due=state.run.due, host=state.run.host, result=JobResult.STOPPED, reason=reason))
-    return JobStep(name, updated, _removal_action(name, state, inputs, reason), event=event, clears_stop_request=True)
+    updated = idle.with_result(PastRun(due=state.run.due, host=state.run.host, result=JobResult.STOPPED, reason=reason))
+    return JobStep(name, updated, _removal_action(name, state, inputs, reason), event=event)
 
 
 def _forget_job(name: str, state: JobState | None, inputs: JobInputs) -> JobStep:
@@ -184,6 +170,8 @@ def _forget_job(name: str, state: JobState | None, inputs: JobInputs) -> JobStep
 def _plan_job(
     name: str, spec: ServiceSpec, schedule: Schedule, state: JobState, inputs: JobInputs, now: float
 ) -> JobStep | None:
+    if name in inputs.suspended:
+        return _suspend(name, state, inputs)
     if (
         state.schedule != schedule
         or state.computed_at > now + MAX_CLOCK_SKEW

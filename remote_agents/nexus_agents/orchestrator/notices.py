@@ -17,6 +17,7 @@ from ..protocol.capacity import Shortage
 from ..protocol.codec import to_data, try_from_data, valid_entries
 from ..protocol.hosts import HostRequestStatus
 from ..protocol.leadership import Event, EventKind
+from ..protocol.stops import StopStatus
 from ..protocol.volumes import AnonymousVolumes
 from . import maintenance
 from .assignments import Specs
@@ -63,12 +64,13 @@ def anonymous_volume_warnings(
 
 @dataclass(frozen=True, slots=True)
 class Notices:
-    """The values of `keys.BLOCKED_SERVICES`, `ANONYMOUS_VOLUMES`, `HOST_REQUEST_STATUS` and `SHORTAGES`."""
+    """The values of `keys.BLOCKED_SERVICES`, `ANONYMOUS_VOLUMES`, `HOST_REQUEST_STATUS`, `SHORTAGES` and `STOP_STATUS`."""
 
     waiting: Mapping[str, str] = field(default_factory=dict)
     anonymous_volumes: Mapping[str, AnonymousVolumes] = field(default_factory=dict)
     maintenance: HostRequestStatus = field(default_factory=HostRequestStatus)
     shortages: Mapping[str, Shortage] = field(default_factory=dict)
+    stops: StopStatus = field(default_factory=StopStatus)
 
     def write_operations(self, before: Notices) -> list[dict[str, Any]]:
         """Return the KV operations for the values that differ from `before`."""
@@ -77,6 +79,7 @@ class Notices:
             keys.ANONYMOUS_VOLUMES: (self.anonymous_volumes, before.anonymous_volumes),
             keys.HOST_REQUEST_STATUS: (self.maintenance, before.maintenance),
             keys.SHORTAGES: (self.shortages, before.shortages),
+            keys.STOP_STATUS: (self.stops, before.stops),
         }
         return [set_operation(key, to_data(current)) for key, (current, previous) in values.items() if current != previous]
 
@@ -105,6 +108,7 @@ def read_notices(consul: Consul) -> Notices:
         valid_entries(AnonymousVolumes, anonymous_volumes),
         try_from_data(HostRequestStatus, request_status) or HostRequestStatus(),
         valid_entries(Shortage, shortages),
+        try_from_data(StopStatus, consul.read(keys.STOP_STATUS, consistent=True)[1]) or StopStatus(),
     )
 
 

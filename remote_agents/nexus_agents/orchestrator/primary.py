@@ -15,6 +15,7 @@ from ..protocol.hosts import Drain, HostRequestStatus, RemainingReason, Remainin
 from ..protocol.leadership import Event, EventKind
 from ..protocol.network import DesiredHosts
 from ..protocol.spec import DesiredServices, ServiceSpec
+from ..protocol.stops import Deferral, StopStatus
 from ..protocol.volumes import RENAMING
 from .admission import Admission, next_admitted_job_step, plan_within_limits
 from .assignments import (
@@ -63,6 +64,7 @@ _RELOADED_PREFIXES = (
     keys.APPROVED_VERSIONS,
     keys.BLOCKED_SERVICES,
     keys.SHORTAGES,
+    keys.STOP_STATUS,
     keys.ANONYMOUS_VOLUMES,
     keys.HOST_REQUEST_STATUS,
     keys.STALE_REPORTS,
@@ -84,6 +86,7 @@ class PrimaryLoop:
         self._unreadable: Unreadable = {}
         self._notices = Notices()
         self._approved: ApprovedVersions = {}
+        self._stopped: frozenset[str] = frozenset()  # as read in this cycle
         self._rename_index = 0  # of the published services, while a volume is being renamed
         self._report_ages = ReportAges()
         self._stale_reports: Mapping[str, float] = {}  # as stored
@@ -147,7 +150,7 @@ class PrimaryLoop:
         if (hosts := self._view.desired_hosts()) is None:
             return "no hosts have been published yet: nothing was changed"
         self._mark_stale_reports()
-        published = self._view.desired_specs()
+        published, self._stopped = self._view.desired_state()
         self._lock.service_apps |= {name: spec.app for name, spec in (published.services if published else {}).items()}
         fenced = fenced_services(self._view.volume_placements(), published, self._assignments)
         reports = self._relevant_reports(hosts, self._assignments, fenced)
@@ -201,14 +204,16 @@ class PrimaryLoop:
         counts, scale_reasons = self._autoscaler.update(specs, measured, now(), keep=unreadable)
         observed = self._with_claims(self._observe(workers, reports, unreadable), specs)
         releases = self._view.releases()
-        specs, held, release_step = self._order_versions(specs, counts, releases, observed)
+        stopped = dict.fromkeys(self._stopped, 0)
+        specs, held, release_step, deferred = self._order_versions(specs, counts | stopped, releases, observed)
         observed = replace(observed, claims={**observed.claims, **release_claims(release_step.started)})
-        if self._track_rollouts(published.services, {n: s for n, s in specs.items() if n not in held}, observed, reports):
+        ready = {name: spec for name, spec in specs.items() if name not in held and name not in stopped}
+        if self._track_rollouts(published.services, ready, observed, reports):
             inputs = replace(inputs, published=network_specs(published, self._rollouts.records, self._assignments, reports))
         reverted = reverted_specs(published.services, self._rollouts.records)
         specs, held = specs | reverted, held - reverted.keys()
         counts = {name: count for name, count in counts.items() if name not in reverted or reverted[name].replicas.cpu}
-        with_jobs = {name: replace(s, held=name in held) for name, s in desired_services(specs, counts).items()}
+        with_jobs = {name: replace(s, held=name in held) for name, s in desired_services(specs, counts | stopped).items()}
         desired = {name: service for name, service in with_jobs.items() if not specs[name].is_job}
         specs, desired = apply_restarts(self._view.restart_requests(), specs, desired, self._assignments)
         backoffs_changed = self._backoffs.update(observed, desired, now(), wall_time())
@@ -218,11 +223,13 @@ class PrimaryLoop:
         drain_blockers = {
             host: {**blockers, **self._one_off_blockers(host, releases)} for host, blockers in plan.drain_blockers.items()
         }
+        deferrals = {n: Deferral(stopped=s, revision="" if n in held else specs[n].revision) for n, s in deferred.items()}
         notices = Notices(
             {**plan.waiting, **release_step.waiting},
             collect_anonymous_volumes(specs, reports, self._notices.anonymous_volumes),
             maintenance_status(drains, pauses, drain_blockers, plan.missing_replicas),
             plan.shortages,
+            StopStatus(stopped=tuple(sorted(stopped)), deferred=deferrals),
         )
         extra = [set_operation(keys.PLACEMENT_FAILURES, to_data(self._backoffs.dump()))] if backoffs_changed else []
         extra += [set_operation(keys.REPLICA_COUNTS, self._autoscaler.dump())] if scale_reasons else []
@@ -252,8 +259,8 @@ class PrimaryLoop:
 
     def _order_versions(
         self, published: Specs, counts: Mapping[str, int], releases: Mapping[str, IndexedRelease], observed: ObservedState
-    ) -> tuple[dict[str, ServiceSpec], set[str], ReleaseStep]:
-        """Record the versions whose wait has ended. Return the results of `ready_specs` and `next_release_step`."""
+    ) -> tuple[dict[str, ServiceSpec], set[str], ReleaseStep, Mapping[str, str]]:
+        """Record the versions whose wait has ended. Return `ready_specs`, `next_release_step` and `Holds.deferred`."""
         dependencies = Dependencies(
             specs=published,
             approved=self._approved,
@@ -261,6 +268,7 @@ class PrimaryLoop:
             rollouts=self._rollouts.records,
             observed=observed,
             blocked=self._notices.waiting,
+            stopped=self._stopped,
         )
         holds = dependencies.holds()
         for name, spec in dependencies.approvals(holds).items():  # one at a time, because a spec can be large
@@ -286,7 +294,7 @@ class PrimaryLoop:
             waiting=holds.services,
             fallbacks=dependencies.fallbacks(),
         )
-        return specs, held, replace(step, waiting={**holds.blocked, **step.waiting})
+        return specs, held, replace(step, waiting={**holds.blocked, **step.waiting}), holds.deferred
 
     def _track_rollouts(self, published: Specs, ready: Specs, observed: ObservedState, reports: InstanceReports) -> bool:
         """Store the next state of all rollouts, before the assignments that follow from it. Return whether any changed."""
@@ -411,9 +419,8 @@ class PrimaryLoop:
         assert self._assignments is not None  # noqa: S101  checked by the caller
         states, run_requests = self._view.jobs()
         jobs = {name: spec.schedule for name, spec in specs.items() if spec.schedule}
-        stop_requests = self._view.job_stop_requests()
         idle = states.keys() == jobs.keys() and all(s.is_idle(jobs[n], wall_time()) for n, s in states.items())
-        if idle and not run_requests and not stop_requests:
+        if idle and not run_requests and self._stopped.isdisjoint(jobs):
             return
         with_single_runs = {
             name: replace(service, count=1) if name in jobs else service for name, service in desired.items()
@@ -430,7 +437,7 @@ class PrimaryLoop:
             with_single_runs,
             dead_for,
             run_requests,
-            stop_requests,
+            self._stopped,
         )
         if (step := next_admitted_job_step(specs, states, inputs, self._network.planner(network), wall_time())) is None:
             return
@@ -512,6 +519,4 @@ def _job_state_operations(step: JobStep) -> list[dict[str, Any]]:
     operations = [{"Verb": "delete", "Key": key} if step.state is None else step.state.write_operation(step.name)]
     if step.clears_run_request:
         operations.append({"Verb": "delete", "Key": keys.job_run_request_key(step.name)})
-    if step.clears_stop_request:
-        operations.append({"Verb": "delete", "Key": keys.job_stop_request_key(step.name)})
     return operations

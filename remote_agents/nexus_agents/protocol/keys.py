@@ -15,6 +15,7 @@ OWNERSHIP = "nexus/ownership"  # ownership.Ownership
 DESIRED = "nexus/desired/"
 DESIRED_SERVICES = "nexus/desired/services"  # spec.DesiredServices
 DESIRED_HOSTS = "nexus/desired/hosts"  # network.DesiredHosts
+STOPS = "nexus/desired/stops/"  # hosts.OperatorRequest, by service
 FORMAT_0_HOSTS = "nexus/wanted/hosts"  # identifies a snapshot that is too old to restore
 PREVIOUS_VERSIONS = "nexus/previous-versions/"  # spec.ServiceSpec; used only by the operator
 ROUTING = "nexus/services/"
@@ -28,6 +29,7 @@ RESTART_REQUESTS = "nexus/restarts/"  # rollouts.RestartRequest
 REPLICA_COUNTS = "nexus/scale"  # service -> the autoscaler's replica count
 PLACEMENT_FAILURES = "nexus/placement-failures"  # service -> host -> assignments.PlacementFailure
 BLOCKED_SERVICES = "nexus/blocked-services"  # service -> why it cannot run, for display only
+STOP_STATUS = "nexus/stop-status"  # stops.StopStatus
 SHORTAGES = "nexus/shortages"  # service -> capacity.Shortage
 REPORTS = "nexus/report/"  # reports.WorkerReport, and the markers of `volume_marker_key`
 JOBS = "nexus/jobs/"  # jobs.JobState, and the operator's requests
@@ -80,7 +82,6 @@ PAUSED = "paused"
 ASSIGNMENT_SUFFIX = "/services"
 REPORT_SUFFIX = "/state"
 JOB_RUN_SUFFIX = "/run"
-JOB_STOP_SUFFIX = "/stop"
 
 ALL_HOSTS = "all"  # in place of a host name in `pause_key`; no host can have this name
 
@@ -160,11 +161,6 @@ def job_key(job: str) -> str:
 def job_run_request_key(job: str) -> str:
     """Return the key whose presence requests an immediate run."""
     return JOBS + job + JOB_RUN_SUFFIX
-
-
-def job_stop_request_key(job: str) -> str:
-    """Return the key that holds the due time of the run to stop."""
-    return JOBS + job + JOB_STOP_SUFFIX
 
 
 def drain_key(host: str) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from .applications import DEFAULT_APP
 from .codec import (
@@ -13,6 +13,7 @@ from .codec import (
     TracksRejected,
     wire,
 )
+from .hosts import OperatorRequest
 
 
 class Scheme(StrEnum):
@@ -30,6 +31,13 @@ class ForwardAuth(Extensible):
     service: str
     uri: str
     copy_headers: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MaintenanceWindow(OperatorRequest):
+    """The request behind a page that `service.maintenance` has set. Only the operator reads it."""
+
+    configured: bool | str | None = field(default=None, metadata=OPTIONAL)  # `maintenance` according to services.yml
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,6 +67,7 @@ class Route(Extensible):
     allow_from: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # networks
     custom_certificate: str = field(default="", metadata=OPTIONAL)  # the digest of its file
     maintenance: bool | str | None = field(default=None, metadata=OPTIONAL)  # True for the default page, or HTML
+    window: MaintenanceWindow | None = field(default=None, metadata=OPTIONAL)
     static_sha256: str | None = field(default=None, metadata=OPTIONAL)
     static_only: bool = field(default=False, metadata=OPTIONAL)  # the route has no instances
     spa: bool = field(default=False, metadata=OPTIONAL)  # a static site answers unknown paths with its index.html
@@ -77,6 +86,14 @@ class Route(Extensible):
         if isinstance(self.maintenance, str):
             return self.maintenance
         return "" if self.maintenance else None
+
+    def with_window(self, request: OperatorRequest | None, page: bool | str | None = True) -> Route:
+        """Return the route with an operator's maintenance page or, without a request, as services.yml defines it."""
+        configured = self.window.configured if self.window else self.maintenance
+        if request is None:
+            return replace(self, maintenance=configured, window=None)
+        window = MaintenanceWindow(since=request.since, requested_by=request.requested_by, configured=configured)
+        return replace(self, maintenance=page, window=window)
 
     @property
     def probe_host(self) -> str:

@@ -140,6 +140,11 @@ class AttachedProcess:
                 os.write(self._hangup_write, b"x")
 
 
+def read_frame() -> bytes:
+    """Return the content of the next frame on stdin."""
+    return _read(HEADER.unpack(_read(HEADER.size))[1])
+
+
 def _resize(terminal: int, rows: int, columns: int) -> None:
     fcntl.ioctl(terminal, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
 

@@ -3,7 +3,7 @@
 Usage, as root: `nexus-agents.pyz exec|run INSTANCE ROWSxCOLUMNS|- TERM PROGRAM [ARGUMENT...]`
 
 `exec` enters an instance on this host. `run` starts a temporary copy of it and removes that afterwards. The name of a
-service selects its instance with the lowest slot.
+service selects its instance with the lowest slot. If INSTANCE is `-`, the first frame on stdin has the spec to run.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import json
 import os
 import subprocess
 import sys
+import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -21,11 +22,12 @@ from ..protocol.codec import decode
 from ..protocol.keys import SERVICES_SLICE, instance_id, unit_name
 from ..protocol.spec import ServiceSpec
 from . import network
-from .attached import EXIT_CANNOT_RUN, AttachedProcess
+from .attached import EXIT_CANNOT_RUN, AttachedProcess, read_frame
+from .images import pulls
 from .namespaces import instance_environment, make_enter_hook
 from .systemd import systemctl
 from .units.one_off import clean_up_one_off, one_off_spec, parse_exec_start, prepare_one_off, render_one_off_unit
-from .units.service import UNIT_DIR, secret_owner_argv, stop_wrapper
+from .units.service import RUNTIME_DIR, UNIT_DIR, secret_owner_argv, stop_wrapper
 from .volumes import host_paths
 from .volumes.mounts import host_sources
 from .volumes.setup_unit import render_volumes_unit
@@ -42,6 +44,8 @@ def main(argv: Sequence[str]) -> int:
     except FileNotFoundError:
         specs = {}
     spec = min((s for s in specs.values() if service in (s.name, s.instance)), key=lambda s: s.slot, default=None)
+    if service == "-":
+        spec = decode(ServiceSpec, read_frame())
     if spec is None:
         return _fail(f"{service} has no instance on {settings['host']}")
     rows, _, columns = size.partition("x")
@@ -49,7 +53,7 @@ def main(argv: Sequence[str]) -> int:
     try:
         return runner.execute(command) if verb == "exec" else runner.run(command)
     except OSError as error:  # for example, its secrets are missing or its process has just exited
-        return _fail(f"{service}: {error.strerror or error}")
+        return _fail(f"{spec.name}: {error.strerror or error}")
 
 
 class CommandRunner:
@@ -88,6 +92,9 @@ class CommandRunner:
             prepare_one_off(self._spec, name, self._host)
             if is_container:
                 systemctl("start", "docker.service", SERVICES_SLICE)  # they may not have been started since boot
+                _pull_image(one_off)
+                for argv in _unit_commands(render_volumes_unit(self._spec) or "")[1:]:  # these need the image
+                    _run_checked(argv)
                 if owner_argv := secret_owner_argv(one_off):
                     subprocess.run(owner_argv, stdin=subprocess.DEVNULL, check=False)
                 docker_run = network.docker_run(one_off)
@@ -121,11 +128,28 @@ def _check_volumes(spec: ServiceSpec) -> None:
     """Run the checks of the volumes unit, which a container that is started directly bypasses. Raises OSError."""
     host_paths.check_paths(host_sources(spec))
     if text := render_volumes_unit(spec):
-        result = subprocess.run(
-            parse_exec_start(text), stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
-        )
-        if result.returncode:
-            raise OSError((result.stdout or result.stderr).strip())
+        _run_checked(parse_exec_start(text))
+
+
+def _pull_image(one_off: ServiceSpec) -> None:
+    """Pull the image if it is missing, as on a worker that has never run this version. Raises OSError."""
+    try:
+        with tempfile.TemporaryDirectory(dir=RUNTIME_DIR) as directory:  # for the registry's login
+            for argv in _unit_commands(pulls.render_pull_unit(one_off)):
+                _run_checked(argv, RUNTIME_DIRECTORY=directory)
+    finally:
+        for path in (pulls.pull_output_path(one_off.instance), pulls.pull_layers_path(one_off.instance)):
+            Path(path).unlink(missing_ok=True)
+
+
+def _unit_commands(text: str) -> list[list[str]]:
+    return [parse_exec_start(line) for line in text.splitlines() if line.startswith("ExecStart=:")]
+
+
+def _run_checked(argv: Sequence[str], **env: str) -> None:
+    result = subprocess.run(argv, input="", capture_output=True, text=True, check=False, env=os.environ | env)
+    if result.returncode:
+        raise OSError((result.stdout or result.stderr).strip())
 
 
 def _fail(message: str) -> int:

@@ -173,7 +173,7 @@ def test_outdated_checkout_scales_one_service_and_deploys_only_on_request(
     assert ("shop_extra" in services(lab), page("shop")) == (False, "shop 1")
 
 
-def test_change_made_during_the_prompt_is_shown_before_it_is_overwritten(
+def test_change_made_during_the_prompt_is_shown_in_a_new_plan(
     projects: dict[str, Repository], services_lab: Lab, tmp_path: Path
 ) -> None:
     lab, slow = services_lab, projects["blog"].clone(tmp_path / "slow")
@@ -194,7 +194,9 @@ def test_change_made_during_the_prompt_is_shown_before_it_is_overwritten(
             os.write(terminal, b"n\nn\n")
     os.close(terminal)
     os.close(stdin)
-    assert (run.returncode, "maintenance removed" in log.read_text().partition("[y/N]")[2]) == (1, True), log.read_text()
+    assert (run.returncode, "blog_web is in maintenance" in log.read_text().partition("[y/N]")[2]) == (1, True), (
+        log.read_text()
+    )
     lab.inv_ok("service.maintenance", "blog_web", "off", "--yes")
     assert page("blog") == "blog 1"
 

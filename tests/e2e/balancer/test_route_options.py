@@ -212,7 +212,6 @@ def test_tls_key_and_password_are_not_exposed_on_hosts(site_lab: Lab) -> None:
 
 
 def test_maintenance_page_is_served_without_restarting_instances(site_lab: Lab) -> None:
-    """The command also records the maintenance page in services.yml."""
     directory = site_lab.inventory.parent
     (directory / "soon.html").write_text("<p>{soon}</p>")
     site = instance(site_lab, "site")
@@ -220,7 +219,7 @@ def test_maintenance_page_is_served_without_restarting_instances(site_lab: Lab) 
     site_lab.inv_ok("service.maintenance", "site", "on", "--page", "soon.html", "--yes")
     try:
         eventually(responds_with("<p>{soon}</p>", 503), describe=lambda: request_site("/x"))
-        assert '"maintenance": "soon.html"' in (directory / "services.yml").read_text()
+        assert "soon.html" not in (directory / "services.yml").read_text()
     finally:
         site_lab.inv_ok("service.maintenance", "site", "off", "--yes")
     eventually(responds_with("/x"), describe=lambda: request_site("/x"))

@@ -68,7 +68,7 @@ def test_database_in_a_container_is_a_risk_and_can_be_kept(cluster: Lab, tmp_pat
     cluster.run(
         HOST, f"mkdir -p {directory}; docker cp {container(cluster)}:/data/. - | tar -x --numeric-owner -C {directory}"
     )
-    configure(cluster, volumes=["data:/data"], maintenance=True)
+    configure(cluster, volumes=["data:/data"])
     cluster.inv("plan", "--out", plan := str(tmp_path / "plan"))
     print(cluster.inv_ok("deploy", plan, "--yes", "--accept-risk", "no-volume:web"))
     cluster.inv_ok("service.maintenance", "web", "off", "--yes")

@@ -65,10 +65,8 @@ def test_manual_run_reports_exit_code_and_masked_output(jobs_lab: Lab) -> None:
     assert "PRINTED" not in jobs_lab.inv_ok("secrets.list")
 
 
-def test_start_refuses_service_that_is_not_a_job(jobs_lab: Lab) -> None:
-    result = jobs_lab.inv("service.start", "hello")
-    assert result.returncode != 0
-    assert "is not a job" in result.stderr
+def test_start_leaves_a_running_service_as_it_is(jobs_lab: Lab) -> None:
+    assert "is not stopped" in jobs_lab.inv_ok("service.start", "hello")
 
 
 def test_hung_run_is_stopped_by_timeout_or_service_stop(jobs_lab: Lab) -> None:
@@ -85,12 +83,11 @@ def test_hung_run_is_stopped_by_timeout_or_service_stop(jobs_lab: Lab) -> None:
         result = jobs_lab.inv("service.start", "limited")
         assert (result.returncode, "exceeded its timeout" in result.stderr) == (1, True), result.stderr
         assert not sleep_pids()
-        assert "is not running" in jobs_lab.inv("service.stop", "hanging", "--yes").stderr
         jobs_lab.inv_ok("service.start", "hanging", "--detach")
         eventually(lambda: len(sleep_pids().split()) == 1, describe=sleep_pids)
         jobs_lab.inv_ok("service.stop", "hanging", "--yes")
         assert recent_runs(jobs_lab, "hanging")[0]["result"] == "stopped"
-        eventually(lambda: not sleep_pids())
+        assert not sleep_pids()
 
 
 def test_job_runs_exactly_once_per_minute_despite_crashes(jobs_lab: Lab) -> None:

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from fabfile.common.errors import InputError
-from fabfile.health import queries, wait
+from fabfile.health import wait
 from fabfile.health.services import ServicesHealth
 from fabfile.health.services_parser import parse_services_health
 from fabfile.health.views import print_instance_table, print_service_table
@@ -173,12 +173,12 @@ def test_restart_waits_for_its_own_instance(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_exec_prefers_a_healthy_instance_unless_a_slot_is_given(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(queries, "fetch_services_health", lambda _: read(reporting("web", passing=False)))
-    chosen = [_select_instance(Mock(), "web", place) for place in ("", "w1", "w1/1", "w2/2")]
+    monkeypatch.setattr("fabfile.services.commands.fetch_services_health", lambda _: read(reporting("web", passing=False)))
+    chosen = [_select_instance(Mock(), "web", place, needs_instance=True)[:2] for place in ("", "w1", "w1/1", "w2/2")]
     assert chosen == [("w1", 2), ("w1", 2), ("w1", 1), ("w2", 2)]
     for place in ("w1/3", "w1/", "w1/x", "/2", "lb1"):
         with pytest.raises(InputError, match=place):
-            _select_instance(Mock(), "web", place)
+            _select_instance(Mock(), "web", place, needs_instance=True)
 
 
 def test_balancer_need_not_confirm_before_services_are_published() -> None:

@@ -85,6 +85,8 @@ def test_kv_prefixes_cover_keys_written_by_agents() -> None:
     agent_keys = (
         keys.DESIRED_SERVICES,
         keys.APPLICATIONS + "shop",
+        keys.ROUTES,
+        keys.STOP_STATUS,
         keys.assignment_key("w1"),
         keys.report_key("w1"),
         keys.REPLICA_COUNTS,
@@ -111,7 +113,6 @@ def test_kv_prefixes_cover_keys_written_by_agents() -> None:
         keys.ADDRESS_LEDGER,
     )
     assert [[p for p in KV_PREFIXES if key.startswith(p)] for key in agent_keys] == [[p] for p in KV_PREFIXES]
-    assert not keys.ROUTES.startswith(KV_PREFIXES)
 
 
 def test_passing_instance_of_desired_revision_is_converged() -> None:

@@ -10,6 +10,7 @@ import pytest
 
 from fabfile.common.errors import InputError
 from fabfile.services.changes import read_maintenance_page, with_maintenance, with_replicas
+from nexus_agents.protocol.hosts import OperatorRequest
 from nexus_agents.protocol.spec import ServiceSpec
 from tests.support.samples.cluster import CLUSTER
 from tests.support.samples.plans import application_plan, parse_application
@@ -44,16 +45,20 @@ def test_impossible_count_is_refused(keys: dict[str, Any], count: int, problem: 
         with_replicas(spec(**keys), count)
 
 
-def test_maintenance_publishes_what_a_deploy_of_the_edited_file_would() -> None:
+def test_end_of_maintenance_restores_what_the_file_defines() -> None:
     others = {"api": WEB | {"domain": "api.test"}, "internal": WEB}
     off, on = (
         application_plan(parse_application("shop", web=WEB | {"domain": "a.test"} | keys, **others)).after
         for keys in ({}, {"maintenance": True})
     )
-    assert (with_maintenance(off, "shop_web", True), with_maintenance(on, "shop_web", None)) == (on, off)
+    for deployed in (off, on):
+        closed = with_maintenance(deployed, "shop_web", OperatorRequest(since=1), "<p>")
+        assert [route.maintenance for route in closed.routes] == ["<p>", None]
+        assert with_maintenance(closed, "shop_web", OperatorRequest(since=2)) == closed
+        assert with_maintenance(closed, "shop_web", None) == deployed
     assert with_maintenance(off, "shop_internal", None) == off
     with pytest.raises(InputError, match="no domain"):
-        with_maintenance(off, "shop_internal", True)
+        with_maintenance(off, "shop_internal", OperatorRequest())
 
 
 def test_maintenance_page_must_be_text_outside_the_state_directory(tmp_path: Path) -> None:

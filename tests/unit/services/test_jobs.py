@@ -25,16 +25,8 @@ STOPPED = JobHealth("@daily", recent_runs=(PastRun(due=20, result=JobResult.STOP
 def fake_job_readings(monkeypatch: pytest.MonkeyPatch, readings: Iterable[JobHealth | HostError]) -> None:
     monkeypatch.setattr(wait, "POLL_INTERVAL", 0)
     monkeypatch.setattr(jobs, "_read_job", Mock(side_effect=readings))
-    monkeypatch.setattr(jobs, "KvStore", Mock())
 
 
-def test_stop_returns_run_result_after_election(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wait_returns_run_result_after_election(monkeypatch: pytest.MonkeyPatch) -> None:
     fake_job_readings(monkeypatch, [RUNNING, RUNNING, HostError("m1", "no cluster leader"), STOPPED])
-    assert jobs.stop_run(Mock(), "job") == STOPPED.recent_runs[0]
-
-
-def test_stop_fails_if_no_primary_handles_the_request(monkeypatch: pytest.MonkeyPatch) -> None:
-    fake_job_readings(monkeypatch, [RUNNING, RUNNING])
-    monkeypatch.setattr(jobs, "RESPONSE_TIMEOUT", -1)
-    with pytest.raises(HostError, match="no primary stopped job"):
-        jobs.stop_run(Mock(), "job")
+    assert jobs.wait_for_run(Mock(), "job", 20) == STOPPED.recent_runs[0]

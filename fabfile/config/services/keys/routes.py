@@ -257,7 +257,7 @@ MAINTENANCE_KEY = Key(
     "maintenance",
     validate_maintenance,
     "the load balancers return 503 with the default page or a custom one, while the instances keep running; "
-    "`inv service.maintenance NAME on` sets this key",
+    "`inv service.maintenance NAME on` does the same without this key",
     "`false`",
 )
 

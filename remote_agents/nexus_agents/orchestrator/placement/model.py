@@ -199,11 +199,11 @@ class DesiredService:
 
 
 def desired_services(specs: Mapping[str, ServiceSpec], counts: Mapping[str, int]) -> dict[str, DesiredService]:
-    """Return the planner's input for the specs. `counts` has the autoscaler's replica counts."""
+    """Return the planner's input for the specs. `counts` has the autoscaler's counts, and 0 for a stopped service."""
     desired = {}
     for name, spec in specs.items():
-        count = None if spec.replicas.all else counts.get(name, spec.replicas.min)
-        volumes = () if count is None else spec.pinned_volumes  # with `replicas: all`, each worker has its own data
+        count = None if spec.replicas.all and counts.get(name) != 0 else counts.get(name, spec.replicas.min)
+        volumes = () if spec.replicas.all else spec.pinned_volumes  # with `replicas: all`, each worker has its own data
         desired[name] = DesiredService(
             name=name,
             revision=spec.revision,

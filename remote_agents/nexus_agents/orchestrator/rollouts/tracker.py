@@ -32,7 +32,7 @@ class RolloutInputs:
     Attributes:
         published: The operator's specs.
         ready: The specs that may run now. While a version waits, for example for its release command, this has an older
-            one or none.
+            one or none. A stopped service has none.
         instances: The result of `assigned_instances`.
         observed: The cluster, with the backoffs.
     """
@@ -103,7 +103,9 @@ class RolloutTracker:
             stored = records.get(name)
             if record := self._next_record(name, stored, inputs, step, now):
                 step.records[name] = record if record is stored else replace(record, at=round(unix_now, 3))
-        current = {(name, record.revision, record.has_failed) for name, record in step.records.items()}
+        current = {
+            (name, record.revision, record.has_failed) for name, record in step.records.items() if name in inputs.ready
+        }
         self._attempts = {key: attempt for key, attempt in self._attempts.items() if key in current}
         self._is_first_cycle = False
         return step

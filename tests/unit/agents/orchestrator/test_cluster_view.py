@@ -231,7 +231,7 @@ def test_view_is_ready_when_every_watch_has_responded() -> None:
     assert not make_view(**dict.fromkeys(list(_WATCHES)[1:])).is_ready()
     full = make_view(**dict.fromkeys(_WATCHES))
     assert full.is_ready()
-    assert (full.desired_specs(), full.reports(), full.promotion_request()) == (None, {}, None)
+    assert (full.desired_state()[0], full.reports(), full.promotion_request()) == (None, {}, None)
     assert (full.desired_hosts(), full.health()) == (None, [])
 
 
@@ -263,7 +263,7 @@ def test_volume_markers_are_not_read_as_worker_reports() -> None:
 )
 def test_invalid_desired_services_differ_from_empty_ones(value: object, services: DesiredServices | None) -> None:
     """Only an explicitly empty value removes services. A corrupt value counts as missing."""
-    assert make_view(desired=[entry(keys.DESIRED_SERVICES, value)]).desired_specs() == services
+    assert make_view(desired=[entry(keys.DESIRED_SERVICES, value)]).desired_state()[0] == services
 
 
 def test_new_watch_value_sets_the_changed_event() -> None:
@@ -325,16 +325,16 @@ def test_refresh_rereads_planner_input_with_consistent_reads() -> None:
     """The values that only wake standbys may be stale, and are not read again."""
     old, new = (DesiredServices(services={name: make_spec(name)}) for name in ("old", "new"))
     view = make_view(desired=[entry(keys.DESIRED_SERVICES, old)], lock=None)
-    assert view.desired_specs() == old
+    assert view.desired_state()[0] == old
     paths = []
 
     def get(path: str) -> tuple[int, Any]:
         paths.append(path)
-        return 1, [entry(keys.DESIRED_SERVICES, new)] if keys.DESIRED_SERVICES in path else []
+        return 1, [entry(keys.DESIRED_SERVICES, new)] if f"{keys.DESIRED}?" in path else []
 
     view._consul = Mock(get=get)
     view.refresh_consistent()
-    assert view.desired_specs() == new
+    assert view.desired_state()[0] == new
     assert all(path.endswith("consistent") for path in paths)
     assert len(paths) == len([stale for _, stale in _WATCHES.values() if not stale])
 
@@ -347,7 +347,7 @@ def test_view_decodes_desired_specs_and_reports() -> None:
             entry(keys.report_key("w2"), {"at": 0}),
         ],
     )
-    assert view.desired_specs() == DesiredServices(services={"web": make_spec()})
+    assert view.desired_state()[0] == DesiredServices(services={"web": make_spec()})
     assert view.reports() == {"w1": {"web": report()}, "w2": {}}
 
 
@@ -833,8 +833,8 @@ def test_watches_cover_only_the_required_paths() -> None:
             keys.PRIMARY_LOCK,
             keys.PROMOTION,
             keys.HEARTBEAT,
-            keys.DESIRED_SERVICES,
             keys.APPLICATIONS,
+            keys.DESIRED,
             keys.DESIRED_HOSTS,
             keys.CONFIRMATIONS,
             keys.VOLUMES,

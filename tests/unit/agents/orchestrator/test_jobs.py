@@ -20,7 +20,6 @@ from nexus_agents.orchestrator.jobs import (
     JobStep,
     next_job_step,
     read_jobs,
-    read_stop_requests,
 )
 from nexus_agents.orchestrator.placement.model import ObservedState, VolumePlacement, desired_services
 from nexus_agents.protocol import keys
@@ -51,7 +50,7 @@ class Cluster:
     assignments: dict[str, dict[str, ServiceSpec]] = field(default_factory=dict)
     reports: dict[str, dict[str, InstanceReport]] = field(default_factory=dict)
     run_requests: set[str] = field(default_factory=set)
-    stops: dict[str, float] = field(default_factory=dict)
+    stops: frozenset[str] = frozenset()
     dead_for: dict[str, float] = field(default_factory=dict)
     volume_placements: dict[str, VolumePlacement] = field(default_factory=dict)
     started: list[tuple[str, str]] = field(default_factory=list)
@@ -78,8 +77,6 @@ class Cluster:
             self.states[step.name] = replace(step.state, index=before.index + 1)
         if step.clears_run_request:
             self.run_requests.discard(step.name)
-        if step.clears_stop_request:
-            del self.stops[step.name]
         if step.action and step.action.kind == "place":
             assert step.spec is not None
             assert step.spec.run_id is not None
@@ -392,19 +389,15 @@ def test_job_state_with_an_active_run_round_trips() -> None:
     )
 
 
-def test_a_stop_request_ends_only_the_run_that_it_names() -> None:
-    cluster = Cluster({"job": spec("job", schedule("* * * * *"))})
+def test_suspended_job_ends_its_run_and_resumes_without_catching_up() -> None:
+    cluster = Cluster({"job": spec("job", replace(schedule("* * * * *"), catch_up=True))})
     cluster.at(1)
     cluster.at(60)
-    cluster.stops["job"] = START + 60
+    cluster.stops, cluster.run_requests = frozenset({"job"}), {"job"}
     cluster.at(61)
-    assert (cluster.results(), cluster.stops, any(cluster.assignments.values())) == (["stopped"], {}, False)
-    cluster.at(120)
-    cluster.stops |= {"job": START + 60, "removed": START}
-    cluster.at(121)
-    assert (cluster.results(), cluster.stops, any(cluster.assignments.values())) == (["stopped"], {}, True)
-
-
-def test_a_stop_request_is_not_read_as_a_job() -> None:
-    entries = [{"Key": keys.job_stop_request_key("job"), "Value": base64.b64encode(b"60.5").decode(), "ModifyIndex": 9}]
-    assert (read_jobs(entries), read_stop_requests(entries)) == (({}, frozenset()), {"job": 60.5})
+    cluster.at(600)
+    cluster.stops = frozenset()
+    cluster.at(601)
+    assert (cluster.results(), any(cluster.assignments.values())) == (["stopped"], False)
+    cluster.at(660)
+    assert len(cluster.started) == 2

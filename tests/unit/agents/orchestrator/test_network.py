@@ -194,8 +194,9 @@ def test_job_runs_take_back_their_address_without_confirmations(primary: Primary
         primary.put(keys.job_run_request_key("job"), True)
         primary.run()
         assert primary.addresses() == {"job": FIRST} == {"job": primary.endpoints("job")[0][1]}
-        primary.put(keys.job_stop_request_key("job"), primary.get(keys.job_key("job"))["run"]["due"])
+        primary.put(keys.STOPS + "job", {})
         primary.run()
+        primary.consul.transact([{"Verb": "delete", "Key": keys.STOPS + "job"}])
         assert primary.endpoints("job") == []
 
 

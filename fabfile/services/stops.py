@@ -1,0 +1,92 @@
+"""Stop and resume services and jobs, and wait until that has taken effect. See `protocol.stops`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection, Iterable
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.hosts import OperatorRequest
+
+from ..common.errors import HostError, OutdatedPlanError, RefusedError
+from ..common.operator_name import operator_name
+from ..common.refusals import Refusal
+from ..config.model.application import ApplicationState
+from ..console.activity import Activity
+from ..console.output import print_message
+from ..consul_client.application_lock import application_lock
+from ..consul_client.kv import Delete, KvStore, Put
+from ..consul_client.published_services import fetch_published_services
+from ..facts.paths import AGENT_ZIPAPP
+from ..health.queries import manager_remotes
+from ..health.services import ServiceHealth
+from ..health.wait import poll_services
+from ..ssh.fleet import Fleet, for_each_host
+from ..ssh.remote import Remote
+from .jobs import RESPONSE_TIMEOUT
+
+
+def new_request() -> OperatorRequest:
+    """Return a request by this operator, at the current time."""
+    return OperatorRequest(since=round(time.time()), requested_by=operator_name())
+
+
+def require_current_agents(remotes: Iterable[Remote]) -> None:
+    """Raise RefusedError if a reachable host has agents that predate stops. A zip file lists its names as plain text."""
+    results, _ = for_each_host(remotes, lambda remote: remote.run(["grep", "-qF", "protocol/stops.py", AGENT_ZIPAPP]))
+    if outdated := sorted(host for host, result in results.items() if result.code == 1):
+        message = f"the agents on {', '.join(outdated)} are too old for this command; nothing was changed"
+        raise RefusedError(Refusal.NOT_DEPLOYED, message, "upgrade them: inv deploy --hosts all")
+
+
+def stop_services(fleet: Fleet, application: ApplicationState, names: Collection[str], command: str) -> None:
+    """Stop services in one transaction, and wait until their processes have exited. An existing stop is left as it is.
+
+    Raises:
+        RefusedError: A manager would ignore the stop as the primary.
+        HostError: The stop is recorded, but has not taken effect in time.
+    """
+    servers = manager_remotes(fleet)
+    require_current_agents(servers)
+    with application_lock(servers, application.name, command, print_message) as lock:
+        published = fetch_published_services(servers)
+        if not published.services.keys() >= set(names):
+            raise OutdatedPlanError(f"the application {application.name}")
+        writes = [Put(keys.STOPS + name, new_request()) for name in names if name not in published.stops]
+        KvStore(servers).transact((lock.fence, *writes))
+    specs = [application.specs[name] for name in names]
+    seconds = max(spec.drain_timeout + spec.stop_timeout for spec in specs)
+    for service in _wait(fleet, names, RESPONSE_TIMEOUT + seconds, _pending_stop):
+        for host in service.unconfirmed_hosts:
+            print_message(f"warning: {host} is down; if it is only disconnected, it runs {service.name} until it reconnects")
+
+
+def resume_services(fleet: Fleet, application: ApplicationState, names: Collection[str], command: str) -> None:
+    """End the stops in one transaction. Raises HostError if the primary does not apply that in time."""
+    servers = manager_remotes(fleet)
+    with application_lock(servers, application.name, command, print_message) as lock:
+        KvStore(servers).transact((lock.fence, *(Delete(keys.STOPS + name) for name in names)))
+    _wait(fleet, names, RESPONSE_TIMEOUT, lambda service: "is waiting for the primary" if service.is_stop_applied else "")
+
+
+def _pending_stop(service: ServiceHealth) -> str:
+    if not service.is_stop_applied:
+        return "is waiting for the primary"
+    return f"is still running on {', '.join(service.active_hosts)}" if service.active_hosts else ""
+
+
+def _wait(
+    fleet: Fleet, names: Collection[str], seconds: float, pending: Callable[[ServiceHealth], str]
+) -> list[ServiceHealth]:
+    """Return the services once `pending` returns no text for any of them."""
+    deadline, readings = time.monotonic() + seconds, poll_services(fleet)
+    with Activity("services") as activity:
+        while True:
+            services = [service for service in next(readings).services if service.name in names]
+            text = "; ".join(f"{service.name} {reason}" for service in services if (reason := pending(service)))
+            if not text:
+                return services
+            if time.monotonic() > deadline:
+                hint = "the change is recorded; a pause, a release command or a missing primary delays it: inv status"
+                raise HostError("cluster", f"{text} after {seconds:.0f} s", hint)
+            activity.update({"": text})

@@ -1,0 +1,113 @@
+"""Test how deploys and restores treat stops and maintenance pages, and where a service without instances runs."""
+
+from __future__ import annotations
+
+import subprocess
+import zipfile
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from fabfile.cluster.restore_plan import merge_keys
+from fabfile.common.errors import InputError
+from fabfile.common.refusals import Refusal
+from fabfile.config.model.application import application_in, with_application
+from fabfile.config.model.record import ApplicationRecord
+from fabfile.config.model.service import Published
+from fabfile.consul_client.kv import Delete
+from fabfile.consul_client.published_services import parse_published
+from fabfile.deploy.plan.application import plan_application
+from fabfile.deploy.plan.model import ApplicationPlan, Supply
+from fabfile.deploy.publish import ApplicationChange, plan_writes
+from fabfile.deploy.views import plan_json, plan_lines
+from fabfile.health.capacity import Workload
+from fabfile.services.changes import with_maintenance
+from fabfile.services.one_off import choose_worker
+from fabfile.services.stops import require_current_agents
+from nexus_agents.protocol import keys, stops
+from nexus_agents.protocol.codec import encode
+from nexus_agents.protocol.hosts import OperatorRequest
+from nexus_agents.protocol.routes import RouteTable
+from nexus_agents.protocol.spec import DesiredServices, VolumeMount
+from tests.support.messages import make_spec
+from tests.support.refusals import refused
+from tests.support.samples.cluster import CLUSTER, SECRETS
+from tests.support.samples.plans import deploy_plan, parse_application, published_applications
+from tests.unit.agents.orchestrator.test_network import HOSTS
+
+WEB = {"image": "web:1", "port": 80, "domain": "a.test"}
+REQUEST = OperatorRequest(since=1_800_000_000, requested_by="ann@laptop")
+OPEN = published_applications(parse_application("shop", web=WEB))
+CLOSED = replace(
+    with_application(OPEN, with_maintenance(application_in(OPEN, "shop"), "shop_web", REQUEST, "<p>")),
+    stops={"shop_web": REQUEST},
+)
+
+
+def plan(**services: Any) -> ApplicationPlan:
+    parsed = parse_application("shop", **services)
+    return plan_application(CLUSTER, parsed, CLOSED, facts={}, secrets=SECRETS, record=ApplicationRecord(), supply=Supply())
+
+
+def test_plan_without_changes_shows_the_overrides() -> None:
+    deploy = deploy_plan(application=plan(web=WEB))
+    deploy = replace(deploy, observed=replace(deploy.observed, published=CLOSED))
+    assert not deploy.has_changes
+    assert sum("ann@laptop" in line for line in plan_lines(deploy, diffs=False)) == 2
+    common = {"service": "shop_web", "since": REQUEST.since, "requested_by": "ann@laptop"}
+    assert plan_json(deploy)["overrides"] == [
+        common | {"kind": "stopped", "end_command": "service.start shop_web"},
+        common | {"kind": "maintenance", "end_command": "service.maintenance shop_web off"},
+    ]
+
+
+@pytest.mark.parametrize("services", [{"web": WEB | {"domain": "b.test", "maintenance": False}}, {"renamed": WEB}])
+def test_page_follows_its_service_and_its_url(services: dict[str, Any]) -> None:
+    planned = plan(**services)
+    for state in (planned.after, planned.handover.interim or planned.after):
+        assert [route.maintenance for route in state.routes] == ["<p>"]
+
+
+@pytest.mark.parametrize("name", ["web", "other"])
+def test_only_removal_ends_a_stop(name: str) -> None:
+    planned = plan(**{name: WEB | {"image": "web:2"}})
+    writes = plan_writes(CLOSED, {}, ApplicationChange(before=planned.before, after=planned.after), 0)
+    assert (Delete(keys.STOPS + "shop_web") in writes) == (name == "other")
+
+
+def stored(published: Published) -> dict[str, bytes]:
+    return {
+        keys.DESIRED_SERVICES: encode(DesiredServices(services=published.services)),
+        keys.ROUTES: encode(RouteTable(routes=published.routes)),
+        **{keys.STOPS + name: encode(request) for name, request in published.stops.items()},
+    }
+
+
+@pytest.mark.parametrize(("current", "snapshot"), [(OPEN, CLOSED), (CLOSED, OPEN), (None, CLOSED)])
+def test_restore_keeps_the_current_overrides_except_on_new_managers(current: Published | None, snapshot: Published) -> None:
+    restored = parse_published(merge_keys(stored(current) if current else {}, stored(snapshot), {}))
+    assert restored == (current or snapshot)
+
+
+def test_agents_that_would_ignore_a_stop_are_refused(tmp_path: Path) -> None:
+    path, remote = tmp_path / "agents.pyz", Mock()
+    remote.host.name = "m2"
+    remote.run = lambda argv: Mock(code=subprocess.call([*argv[:-1], path]))
+    zipfile.ZipFile(path, "w").close()
+    with refused(Refusal.NOT_DEPLOYED, naming="m2"):
+        require_current_agents([remote])
+    with zipfile.ZipFile(path, "a") as archive:
+        archive.write(stops.__file__)
+    require_current_agents([remote])
+
+
+def test_run_uses_only_the_host_of_the_volume() -> None:
+    spec = make_spec(volumes=(VolumeMount(source="data", target="/data"),))
+    workload = Workload(hosts=dict.fromkeys(("w1", "w2"), HOSTS.hosts["m1"]), volume_hosts={"data": "w2"})
+    assert (choose_worker(workload, spec, ""), choose_worker(workload, make_spec(), "")) == ("w2", "w1")
+    for state, requested in ((workload, "w1"), (replace(workload, dead=frozenset({"w2"})), "")):
+        with pytest.raises(InputError, match="needs w2"):
+            choose_worker(state, spec, requested)
