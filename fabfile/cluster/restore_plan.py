@@ -5,7 +5,7 @@ Observed state stays current: the hosts, what runs where, addresses, volume plac
 So does the ownership of the repositories and the DNS records.
 
 Workers and load balancers are not trusted. Their disks can keep what already runs on them and can show that the snapshot is
-outdated, but they never supply a specification or a route for another host.
+outdated for an application, but they never supply a specification or a route for another host.
 
 Consul applies the merged archive in one step. An old lock, an old epoch or an instance that no longer exists is
 therefore never visible, and an interrupted restore leaves either the old state or the new one. The KV API cannot do
@@ -15,7 +15,7 @@ this, because a transaction is limited to 64 keys and 512 KiB.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from nexus_agents.protocol import keys
@@ -27,12 +27,14 @@ from nexus_agents.protocol.keys import DESIRED_SERVICES, EVENTS, REPORTS, ROOT
 from nexus_agents.protocol.ownership import Ownership, OwnershipState
 from nexus_agents.protocol.reports import WorkerReport
 from nexus_agents.protocol.rollouts import Rollout, RolloutState, running_spec
-from nexus_agents.protocol.routes import RouteTable
+from nexus_agents.protocol.routes import Route, RouteTable
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 from nexus_agents.protocol.volumes import VolumePlacement
 
 from ..config.model.overrides import with_current_windows
+from ..config.model.service import Published
 from ..consul_client.acl_policies import DNS_POLICY, MANAGED_PREFIX
+from ..consul_client.published_services import desired_services_value, parse_published
 from ..consul_client.snapshot_format import (
     INDEX,
     KEY,
@@ -123,9 +125,11 @@ def merge_keys(current: KeyValues, old: KeyValues, hosts: HostDiskStates) -> dic
     if ledger := recover_ledger(current, old, hosts, epoch):
         after[keys.ADDRESS_LEDGER] = encode(ledger)
         after.pop(keys.NETWORK_TABLE, None)
-    if keys.DESIRED_SERVICES not in current and _is_outdated(after, running, hosts):
-        # Without these keys the primary and the load balancers change nothing until a deploy publishes services.yml.
-        after = {key: value for key, value in after.items() if key not in (keys.DESIRED_SERVICES, keys.ROUTES)}
+    outdated = _outdated_applications(after, running, hosts)
+    if keys.DESIRED_SERVICES in current:  # running managers revert applications on purpose, unless a recovery is repeated
+        outdated &= withheld_applications(parse_published(current))
+    if outdated:
+        after = _withhold(after, outdated, running, hosts)
     return {**after, keys.EPOCH: encode(epoch)}
 
 
@@ -169,14 +173,56 @@ def _running_specs(values: KeyValues) -> Specs:
     }
 
 
-def _is_outdated(snapshot: KeyValues, running: Mapping[str, Specs], hosts: HostDiskStates) -> bool:
-    """Return whether a worker runs a spec, or a load balancer serves routes, that differ from the snapshot's."""
-    specs, table = _running_specs(snapshot), try_decode(RouteTable, snapshot.get(keys.ROUTES))
-    routes = set(map(encode, table.routes if table else ()))
-    services = (spec for host_specs in running.values() for spec in host_specs.values() if not spec.is_job_run)
-    return any(not _is_published(spec, specs) for spec in services) or any(
-        set(map(encode, host.routes)) != routes for host in hosts.values() if host.routes
-    )
+def _outdated_applications(snapshot: KeyValues, running: Mapping[str, Specs], hosts: HostDiskStates) -> set[str]:
+    """Return the applications whose specs on a worker, or routes on a load balancer, differ from the snapshot's."""
+    specs, saved = _running_specs(snapshot), parse_published(snapshot)
+    instances = (spec for host_specs in running.values() for spec in host_specs.values() if not spec.is_job_run)
+    changed = {spec.name for spec in instances if not _is_published(spec, specs)}
+    for served in (host.routes for host in hosts.values() if host.routes):
+        changed |= {route.service for route in (*served, *saved.routes) if (route in served) != (route in saved.routes)}
+    return {app for service, app in _service_owners(saved, running, hosts).items() if service in changed}
+
+
+def _service_owners(saved: Published, running: Mapping[str, Specs], hosts: HostDiskStates) -> dict[str, str]:
+    """Return the application of each service. The hosts only add services that the snapshot lacks."""
+    routes = (route for host in hosts.values() for route in _valid_routes(host.routes))
+    specs = (spec for host_specs in (*running.values(), saved.services) for spec in host_specs.values())
+    return {route.service: route.app for route in routes} | {spec.name: spec.app for spec in specs} | {**saved.unreadable}
+
+
+def _valid_routes(routes: Sequence[Route]) -> list[Route]:
+    valid = [route for route in routes if all(map(_NAME_PATTERN.fullmatch, (route.service, route.app)))]
+    return valid if len(encode(valid)) <= MAX_ASSIGNMENT_BYTES else []
+
+
+def _withhold(snapshot: KeyValues, apps: set[str], running: Mapping[str, Specs], hosts: HostDiskStates) -> dict[str, bytes]:
+    """Return the values with only the names of these applications' services, which then stay as they are until a deploy.
+
+    They keep their routes if all load balancers have the same ones, so that none decides for another. Otherwise there is no
+    route table, and each load balancer keeps its own until any application is deployed.
+    """
+    saved = parse_published(snapshot)
+    owners = _service_owners(saved, running, hosts)
+    specs = {name: spec for name, spec in saved.services.items() if spec.app not in apps}
+    unreadable = {name: app for name, app in owners.items() if app in apps or name in saved.unreadable}
+    after = {**snapshot, keys.DESIRED_SERVICES: encode(desired_services_value(specs, unreadable))}
+    served = [route for host in hosts.values() for route in _valid_routes(host.routes)]
+    kept = {(r.domain, r.path): r for r in served if r.app in apps and owners[r.service] == r.app}
+    balancers = [name for name, host in (saved.hosts.hosts if saved.hosts else {}).items() if "loadbalancer" in host.roles]
+
+    def is_confirmed(route: Route) -> bool:
+        is_everywhere = all(name in hosts and route in hosts[name].routes for name in balancers)
+        return route in saved.routes or bool(balancers and is_everywhere)
+
+    kept |= {(route.domain, route.path): route for route in saved.routes if route.app not in apps}
+    if not (kept and all(is_confirmed(route) for route in served if route.app in apps)):
+        return {key: value for key, value in after.items() if key != keys.ROUTES}
+    return {**after, keys.ROUTES: encode(RouteTable(routes=tuple(kept[key] for key in sorted(kept))))}
+
+
+def withheld_applications(published: Published) -> set[str]:
+    """Return the applications that a restore has left to their next deploy."""
+    return {*published.unreadable.values()} - {spec.app for spec in published.services.values()}
 
 
 def _is_published(assigned: ServiceSpec, published: Specs) -> bool:

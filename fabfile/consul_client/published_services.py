@@ -8,11 +8,11 @@ from typing import TypeVar
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.backups import BackupPolicies
-from nexus_agents.protocol.codec import try_decode, valid_entries
+from nexus_agents.protocol.codec import to_data, try_decode, valid_entries
 from nexus_agents.protocol.hosts import OperatorRequest
 from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.routes import RouteTable
-from nexus_agents.protocol.spec import DesiredServices
+from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 from nexus_agents.protocol.volumes import AnonymousVolumes, VolumePlacement
 
 from ..common.errors import HostError
@@ -86,6 +86,12 @@ def parse_stops(values: Mapping[str, bytes]) -> dict[str, OperatorRequest]:
     """Return the stops by service, including those with a damaged value."""
     names = (key.removeprefix(keys.STOPS) for key in values if key.startswith(keys.STOPS))
     return {name: try_decode(OperatorRequest, values[keys.STOPS + name]) or OperatorRequest() for name in names}
+
+
+def desired_services_value(specs: Mapping[str, ServiceSpec], unreadable: Mapping[str, str]) -> dict[str, object]:
+    """Return the value of `keys.DESIRED_SERVICES`. `unreadable` has the application of each service without a spec."""
+    # The primary leaves the instances of an unreadable spec running, but would stop those of a missing one.
+    return {"services": {**{name: {"app": app} for name, app in unreadable.items()}, **to_data(specs)}}
 
 
 def _decode_below(values: Mapping[str, bytes], prefix: str, message_type: type[T]) -> dict[str, T]:

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.codec import encode, to_data, try_decode
+from nexus_agents.protocol.codec import encode, try_decode
 from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.routes import Route, RouteTable
 
@@ -24,7 +24,7 @@ from ..config.model.service import Published, Services
 from ..config.services.parser import MAX_DESIRED_SERVICES_BYTES
 from ..consul_client.application_lock import ApplicationLock
 from ..consul_client.kv import Delete, KvConflictError, KvStore, Put, values_by_key
-from ..consul_client.published_services import PUBLISHED_PREFIXES, parse_published
+from ..consul_client.published_services import PUBLISHED_PREFIXES, desired_services_value, parse_published
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from .plan.application import check_conflicts
@@ -124,10 +124,8 @@ def plan_writes(
         RefusedError: All applications together would not fit in a transaction.
     """
     application, merged = change.after, with_application(published, change.after)
-    # The primary leaves the instances of an unreadable spec running, but would stop those of a missing one.
-    specs = {**{name: {"app": app} for name, app in merged.unreadable.items()}, **to_data(merged.services)}
     values: dict[str, object] = {
-        keys.DESIRED_SERVICES: {"services": specs},
+        keys.DESIRED_SERVICES: desired_services_value(merged.services, merged.unreadable),
         keys.ROUTES: RouteTable(routes=merged.routes),
     }
     size = len(encode(values))

@@ -48,7 +48,7 @@ from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
 from ..repository_snapshots import download_repository_snapshot, list_repository_snapshots
 from ..restore import restore_snapshot, volumes_to_restore
-from ..restore_plan import describe_restore_changes, desired_services, snapshot_time, stored_epoch
+from ..restore_plan import describe_restore_changes, desired_services, snapshot_time, stored_epoch, withheld_applications
 
 NO_SNAPSHOT = "none"  # the SNAPSHOT argument that restores without a snapshot
 _LISTED_FROM_REPOSITORIES = 10  # in the table; a repository retains about 200
@@ -296,11 +296,9 @@ def _wait_for_recovery(fleet: Fleet, managers: list[Remote], *, services: bool =
         print_message("hint: inv status")
         raise Exit(code=1)
     print_message(f"{health.primary} is primary, epoch {health.epoch}")
-    if health.services and not (read_published_services(managers) or Published()).services:
-        print_message(
-            "warning: no snapshot matches what the hosts run. The services keep running, but without failover until a "
-            "deploy of each application publishes them again"
-        )
+    if withheld := withheld_applications(read_published_services(managers) or Published()):
+        print_message(f"warning: no snapshot matches what the hosts run for: {', '.join(sorted(withheld))}")
+        print_message("hint: deploy each of these applications; until then, it runs without failover and jobs")
         return
     if not services:
         return

@@ -14,6 +14,7 @@ from fabfile.state.model import STATE_FILE
 from nexus_agents.protocol import keys
 from tests.e2e.support.cluster_state import processes
 from tests.e2e.support.lab import MANAGERS, Lab, eventually, wipe
+from tests.e2e.support.repositories import ENTRY_POINTS, Repository
 
 STAT_PERMISSIONS = "stat -c %a%U /var/lib/nexus-snapshots /var/lib/nexus-snapshots/*"
 
@@ -118,3 +119,39 @@ def test_cluster_recovers_from_loss_of_all_managers(services_lab: Lab, tmp_path:
     lab.deploy()
     lab.wait_healthy()
     lab.inv_ok("verify")
+
+
+def test_application_that_changed_after_the_snapshot_does_not_affect_the_others(services_lab: Lab, tmp_path: Path) -> None:
+    lab, file = services_lab, tmp_path / "lab.snap"
+    blog, shop = (Repository.create(tmp_path / name) for name in ("blog", "shop"))
+
+    def deploy(app: Repository, version: str) -> None:
+        services = {
+            "site": {"static": "./public", "domain": f"{app.directory.name}.lab.test"},
+            "job": {"command": ["true"], "schedule": "0 0 1 1 *"},
+            "queue": {"command": ["sleep", "infinity"], "env": {"VERSION": version}},
+        }
+        document = {"app": app.directory.name, "cluster": ENTRY_POINTS, "services": services}
+        app.commit({"services.yml": document, "public/index.html": version})
+        app.inv_ok("deploy", "--yes")
+
+    def assert_served(domain: str, page: str) -> None:
+        lab.eventually("lb1", f"curl -skL --noproxy '*' --connect-to ::127.0.0.1: http://{domain} | grep -x {page}")
+
+    deploy(blog, "one")
+    deploy(shop, "one")
+    lab.inv_ok("snapshot.save", str(file))
+    deploy(shop, "two")
+    running = processes(lab)
+    wipe(lab, MANAGERS)
+    assert "have no record of the services on" in lab.inv("deploy", "--hosts", "all", "--yes", timeout=300).stderr
+    assert "what the hosts run for: shop\n" in lab.inv_ok("snapshot.restore", str(file), "--yes", timeout=300)
+    lab.deploy()
+    assert "nothing changed" in blog.inv_ok("deploy", "--yes")
+    assert_served("shop.lab.test", "two")
+    deploy(shop, "two")
+    assert_served("blog.lab.test", "one")
+    blog.inv_ok("service.start", "job")
+    assert running <= processes(lab)
+    for app in (blog, shop):
+        app.inv_ok("app.remove", app.directory.name, "--yes")

@@ -133,6 +133,7 @@ def test_new_managers_recover_assignments_from_workers(hosts: VolumeHosts, consu
     epoch = 41 + NEW_MANAGERS_EPOCH_GAP + RESTORE_EPOCH_GAP
     assert read_keys(consul) == {
         keys.EPOCH: epoch,
+        keys.DESIRED_SERVICES: {"services": {"web": {"app": "default"}}},
         keys.health_key("w1"): {"instances": {}},
         ASSIGNMENT_KEY: {"epoch": epoch, "services": {"web": {**WEB, "unverified": True}}},
     }

@@ -10,10 +10,14 @@ from typing import Any
 import pytest
 
 from fabfile.cluster.restore_plan import RESTORE_EPOCH_GAP, disputed_volumes, merge_keys, next_epoch
+from fabfile.config.model.application import application_in
+from fabfile.consul_client.published_services import parse_published
 from fabfile.consul_client.stored_state import NEW_MANAGERS_EPOCH_GAP, HostDiskState, find_orphaned_workers, initial_epoch
+from fabfile.deploy.publish import with_served_routes
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import encode, from_data, to_data
+from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from nexus_agents.protocol.spec import VolumeMount
 from tests.support.messages import make_route, make_spec
 from tests.support.samples.plans import parse_application, published_applications
@@ -114,6 +118,7 @@ def test_new_managers_recover_assignments_from_workers() -> None:
         ASSIGNMENT_KEY: {"epoch": epoch, "services": {"db": to_data(replace(DB, unverified=True))}},
         VOLUME_KEY: {"host": "w1", "hold": None},
         VOLUME_MARKER_KEY: True,
+        keys.DESIRED_SERVICES: {"services": {"db": {"app": "default"}}},
         keys.volume_key("else"): {"host": "w2", "hold": None},
     }
 
@@ -143,9 +148,35 @@ def test_host_disk_cannot_change_what_other_hosts_run(host: HostDiskState) -> No
     hosts = {"w1": HostDiskState(7, {"db": DB}), "w2": host}
     first = merge_keys({}, SNAPSHOT, hosts)
     for result in (first, merge_keys(first, SNAPSHOT, hosts)):
-        assert not {keys.DESIRED_SERVICES, keys.ROUTES} & result.keys()
+        assert not parse_published(result).services
         assert {key for key, value in result.items() if b"root" in value} <= {keys.assignment_key("w2")}
         assert json.loads(result[ASSIGNMENT_KEY])["services"] == {"db": to_data(DB)}
+
+
+@pytest.mark.parametrize("change", ["spec", "route", "route on one load balancer"])
+def test_each_application_is_restored_on_its_own(change: str) -> None:
+    """Static sites and jobs have no instances, so the workers' assignments do not show them."""
+    names = [(app, f"{app}_{name}") for app in ("blog", "shop") for name in ("job", "site", "web")]
+    specs = {name: make_spec(name, app=app) for app, name in names}
+    blog, shop = (replace(ROUTE, service=f"{app}_site", app=app, domain=f"{app}.test") for app in ("blog", "shop"))
+    old = encoded({keys.DESIRED_SERVICES: {"services": specs}, keys.ROUTES: {"routes": [blog, shop]}})
+    web = replace(specs["shop_web"], user="new") if change == "spec" else specs["shop_web"]
+    served = (blog, shop if change == "spec" else replace(shop, allow_from=("10.1.0.0/16",)))
+    agree = change != "route on one load balancer"
+    hosts = {
+        "w1": HostDiskState(7, {"blog_web": specs["blog_web"], "shop_web": web}),
+        "b1": HostDiskState(routes=served),
+        "b2": HostDiskState(routes=served if agree else ()),
+    }
+    balancers = {f"b{n}": ClusterHost(address=f"10.9.{n}.1", roles=("loadbalancer",)) for n in (1, 2)}
+    first = merge_keys(encoded({keys.DESIRED_HOSTS: DesiredHosts(range="10.9.0.0/16", hosts=balancers)}), old, hosts)
+    for result in (first, merge_keys(first, old, hosts)):
+        published = parse_published(result)
+        assert published.services == application_in(parse_published(old), "blog").specs
+        assert published.unreadable == {name: app for app, name in names if app == "shop"}
+        assert (keys.ROUTES in result) == agree
+        assert (published if agree else with_served_routes(published, served)).routes == served
+    assert parse_published(merge_keys(old, old, hosts)).services == specs
 
 
 @pytest.mark.parametrize(
@@ -206,6 +237,7 @@ def test_current_assignment_wins_over_the_workers_disk() -> None:
     assert merged(current, {}, w1=HostDiskState(7, {"db": DB})) == {
         keys.EPOCH: 8 + RESTORE_EPOCH_GAP,
         ASSIGNMENT_KEY: {"epoch": 8, "services": {}},
+        keys.DESIRED_SERVICES: {"services": {"db": {"app": "default"}}},
     }
 
 
