@@ -25,6 +25,7 @@ from ..console.command import command
 from ..console.inputs import load_inventory
 from ..console.names import resolve_volume
 from ..console.output import confirm, confirm_by_name, print_errors, print_json, print_message, print_table, print_warnings
+from ..consul_client.ownership import read_ownership
 from ..consul_client.published_services import read_deployed_services
 from ..health.backups import BACKUP_COLUMNS, backup_problems, backup_rows, volume_backups_json
 from ..health.capacity import check_change_fits
@@ -418,7 +419,9 @@ def _run_restore(context: VolumeContext, plan: Restore, yes: bool, content: Iter
     missing = missing_companions(survey, name, plan.host)
     for other in missing:
         print_message(f"its services also need {other}: inv volume.restore {other} --host {plan.host}")
-    if not missing:
+    if (apps := survey.applications_with_uploads(name)) and not read_ownership(context.servers).is_owner:
+        print_message(f"next: deploy {', '.join(apps)} if you have not yet, because backups contain no images or sources")
+    elif not missing:
         _wait_for_services(context, name, stopped_at)
     finish_restore(context, name)
     if plan.has_newer:

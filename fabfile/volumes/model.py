@@ -19,6 +19,7 @@ from nexus_agents.protocol.volumes import RENAMING, VOLUME_NAME, VolumeHold, Vol
 
 from ..common.formatting import format_local_time, sanitize_line
 from ..config.model.application import list_applications
+from ..config.model.image import LOCAL_IMAGE_REGISTRY
 from ..config.model.service import OLD_COPY_PATTERN, Published
 
 VolumeKind = Literal["pinned", "shared", "per-host"]
@@ -121,6 +122,12 @@ class VolumeSurvey:
     def services(self, name: str, kind: VolumeKind = "pinned") -> tuple[str, ...]:
         """Return the names of the services that use the volume. See `named_volumes` for `kind`."""
         return tuple(sorted({spec.name for spec in self.specs if name in named_volumes(spec, kind)}))
+
+    def applications_with_uploads(self, name: str) -> list[str]:
+        """Return the applications that use the volume and have a source or an image that only a deploy provides."""
+        users = {spec.app for spec in self.specs if spec.name in self.services(name)}
+        uploaded = (spec for spec in self.specs if spec.source_sha256 or (spec.image or "").startswith(LOCAL_IMAGE_REGISTRY))
+        return sorted(users & {spec.app for spec in uploaded})
 
     def stop_timeout(self, name: str) -> float:
         """Return the longest stop timeout of the volume's services, in seconds."""

@@ -210,12 +210,14 @@ def restore(
         with lock.cluster_lock(managers, f"snapshot.restore {snapshot}", print_message, wait=lock.Wait.NEVER):
             safety_snapshot = restore_snapshot(fleet, managers, old, secrets, print_message)
             print_message(f"restored; to undo: inv snapshot.restore {safety_snapshot}")
-            _supply_restored_versions(fleet, managers, secrets)
-        for problem in ownership_problems(cluster, read_ownership(managers)):
+            needs_deploy = _supply_restored_versions(fleet, managers, secrets)
+        ownership = read_ownership(managers)
+        for problem in ownership_problems(cluster, ownership):
             print_message(f"warning: {problem.line}")
             print_message("hint: unless this is a rehearsal, finish the recovery with inv takeover")
         missing = volumes_to_restore(fleet, managers)
-        _wait_for_recovery(fleet, managers, services=not missing)
+        has_further_steps = missing or (needs_deploy and not ownership.is_owner)
+        _wait_for_recovery(fleet, managers, services=not has_further_steps)
     StateDirectory(cluster.state).save_verified_at(time.time())  # `verify` should ignore errors logged during the restore
     push_history(cluster)
     for volume in missing:
@@ -247,8 +249,8 @@ def takeover(c: Context, inventory_: str = "", yes: bool = False, debug: bool = 
     print_message("next: inv status")
 
 
-def _supply_restored_versions(fleet: Fleet, managers: list[Remote], secrets: Secrets) -> None:
-    """Give the hosts what the restored versions need, which new hosts lack and the others may have pruned."""
+def _supply_restored_versions(fleet: Fleet, managers: list[Remote], secrets: Secrets) -> bool:
+    """Give the hosts what the restored versions need, and return whether only a deploy can provide some of it."""
     facts = {name: fact for name, fact in fleet.probe()[0].items() if IDENTITY_FILE in fact.files}
     progress = create_progress()
     try:
@@ -260,6 +262,8 @@ def _supply_restored_versions(fleet: Fleet, managers: list[Remote], secrets: Sec
             supply_hosts(fleet, managers, supply, secrets, progress)
     except (HostError, InputError) as error:
         print_message(f"warning: some hosts cannot run the restored services yet: {error}")
+        return False
+    return any(entry.is_current for entry in supply.replication.unavailable)
 
 
 def _show_restore_plan(cluster: Cluster, managers: list[Remote], old: Snapshot | None, name: str) -> None:
