@@ -3,6 +3,9 @@
 Every deploy writes an identity file to each host. The checks in this module use it to refuse deploys and rollbacks that
 would mix up clusters, hosts or secrets.
 
+A cluster that is recovered on new hosts is another incarnation of the original, which may still run. Its ID is the original
+one with a random suffix, so that each rejects the hosts and the state of the other.
+
 Consul reserves a node name for the first ID that used it. A host that lost its data directory would generate a new ID and
 could never register again (`node name m2 is reserved by node …`). The ID is therefore set in Consul's configuration: the
 host's existing ID if it has one, or else one derived from the cluster ID and the host name.
@@ -17,7 +20,7 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from ..common.errors import RefusedError
+from ..common.errors import HostError, RefusedError
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host, Role
 from .manifest import Manifest
@@ -94,6 +97,30 @@ def hosts_losing_role(role: Role, cluster: Cluster, identities: Mapping[str, Hos
 def hosts_gaining_role(role: Role, cluster: Cluster, identities: Mapping[str, HostIdentity]) -> list[Host]:
     """Return the hosts that have the role in hosts.yml but were not deployed with it."""
     return [h for h in cluster.hosts_with_role(role) if h.name not in identities or not identities[h.name].had_role(role)]
+
+
+def original_id(cluster_id: str) -> str:
+    """Return the ID of the cluster's first incarnation."""
+    return cluster_id.partition("-")[0]
+
+
+def check_incarnation(cluster: Cluster, host: Host, local_id: str | None, host_id: str) -> None:
+    """Check that a host is not in another incarnation of the cluster than the state directory, which has `local_id`.
+
+    Raises:
+        RefusedError: A manager is.
+        HostError: Another host is. A single worker must not be able to block the commands for the whole cluster.
+    """
+    if not local_id or host_id == local_id or original_id(host_id) != original_id(local_id):
+        return
+    found = "the original cluster" if host_id == original_id(host_id) else "a recovered copy of"
+    expected = "the original" if local_id == original_id(local_id) else "a separate, recovered copy"
+    reason = f"belongs to {found} {cluster.name}, but the state directory belongs to {expected}"
+    place = cluster.source.name if cluster.has_hosts_file else "`cluster` in services.yml"
+    hint = f"check the addresses in {place}; only if you mean to switch to those hosts, delete {cluster.state}"
+    if host.has_role("manager"):
+        raise RefusedError(Refusal.OTHER_CLUSTER, f"{host.name}: {reason}", hint)
+    raise HostError(host.name, reason, hint)
 
 
 def resolve_cluster_id(cluster: Cluster, local_id: str | None, identities: Mapping[str, HostIdentity]) -> str | None:

@@ -26,7 +26,9 @@ from ..common.errors import HostError, HostKeyError
 from ..config.model.cluster import Cluster, Host
 from ..config.model.secrets import Secrets
 from ..facts.cluster_format import check_cluster_format
+from ..facts.identity import check_incarnation, parse_identity
 from ..facts.paths import IDENTITY_FILE
+from ..workspace.state import StateDirectory
 from .connect import CONNECT_TIMEOUT, Connector, close_hops, open_channel
 from .consul_http import HttpClient, open_relay, relay_argv
 from .errors import command_error, translate_ssh_error
@@ -244,7 +246,7 @@ class Remote:
             raise translate_ssh_error(self.host, error) from error
 
     def _check_format(self) -> None:
-        """Read the host's identity file, unless it has passed before. Raises like `check_cluster_format`."""
+        """Read the host's identity file, unless it has passed before. Raises like `accept_identity`."""
         if self.is_format_checked:
             return
         result = self._execute(f"cat {IDENTITY_FILE}", (), _IDENTITY_LIMITS)  # every user can read it
@@ -253,8 +255,10 @@ class Remote:
         self.accept_identity(result.stdout)
 
     def accept_identity(self, content: bytes) -> None:
-        """Check the content of the host's identity file, which is empty if missing. Raises like `check_cluster_format`."""
+        """Check the host's identity file, which may be empty. Raises like `check_cluster_format` and `check_incarnation`."""
         check_cluster_format(self.host, content)
+        if (identity := parse_identity(content)) and self.cluster.state.is_dir():
+            check_incarnation(self.cluster, self.host, StateDirectory(self.cluster.state).cluster_id, identity.id)
         self.is_format_checked = True
 
     def _root_command(self, argv: Iterable[str], stdin: Iterable[bytes]) -> tuple[str, Iterable[bytes]]:

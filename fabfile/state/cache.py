@@ -32,7 +32,8 @@ from .model import ClusterState, DeployedInventory, with_local_records, with_loc
 DEPLOY_FILES = ("versions.json", "addresses.json", "acl.json", "maintenance.json")
 HISTORY_FILES = ("maintenance.json", "verified.json")
 _SHARED_FILES = sorted({*DEPLOY_FILES, *HISTORY_FILES})
-_ID = re.compile(r"[0-9a-f]{16}")
+_VERSION = re.compile(r"[0-9a-f]{16}")
+_ID = re.compile(r"[0-9a-f]{16}(-[0-9a-f]{8})?")
 
 
 def serialize_state(state: ClusterState) -> bytes:
@@ -73,7 +74,7 @@ def _build_state(data: dict[str, Any]) -> ClusterState:
         version=data["version"],
         ancestors=tuple(map(str, data["ancestors"])),
     )
-    if not (_ID.fullmatch(state.version) and _ID.fullmatch(state.cluster_id) and isinstance(state.serial, int)):
+    if not (_VERSION.fullmatch(state.version) and _ID.fullmatch(state.cluster_id) and isinstance(state.serial, int)):
         raise JsonError("has an invalid version")
     if not snapshot_public_key(state.secrets):
         raise JsonError("has no recovery key")
@@ -102,14 +103,19 @@ def read_local_records(directory: Path, name: str) -> dict[str, Any]:
     return {}
 
 
-def cache_state(directory: Path, new: ClusterState) -> Path | None:
+def cache_state(directory: Path, new: ClusterState, rejected: ClusterState | None = None) -> Path | None:
     """Update the state directory to a version, and repair its files.
+
+    Args:
+        rejected: A cached version that is not part of the history of `new`. Nothing that derives from it is retained.
 
     Returns:
         The directory with a backup of the secrets, if they are replaced although they did not come from the cluster.
     """
     with StateDirectory(directory).locked():
         old, local, backup = read_cached_state(directory), read_local_secrets(directory), None
+        if old == rejected:
+            old = None
         if old and old.includes(new):  # a concurrent command may have cached a newer version
             new = old
         if local and local != new.secrets and not (old and new.includes(old)):

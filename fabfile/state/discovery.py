@@ -6,7 +6,7 @@ The inventory comes from a manager, so it is untrusted: it is validated like hos
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -28,10 +28,11 @@ from ..workspace.services_file import SERVICES_FILE, load_application
 from ..workspace.state import StateDirectory, restrict_permissions
 from .cache import read_cached_state
 from .copies import Copy, CopyReader
-from .model import DeployedInventory, Endpoint
+from .model import ClusterState, DeployedInventory, Endpoint
 from .operations import pull_state
 
 KNOWN_HOSTS_FILE = "known_hosts"  # next to services.yml, and in the state directory
+_UNKNOWN_MANAGER_TIMEOUT = 5.0  # seconds to wait for listed hosts that the inventory lacks
 _DEPLOY_HINT = f"check `cluster` in {SERVICES_FILE}; a new cluster must first be deployed from the project with {HOSTS_FILE}"
 
 
@@ -68,7 +69,7 @@ def discover_cluster(entry_points: Cluster, env: Mapping[str, str], cwd: Path) -
 
     Raises:
         MultipleErrors: No listed manager is reachable.
-        RefusedError: None has a valid inventory.
+        RefusedError: None has a valid inventory, or they are not all in the cluster of the state directory.
     """
     remotes = [Remote(entry_points, host) for host in entry_points.hosts]
     reader = CopyReader(remotes, None)
@@ -82,6 +83,8 @@ def discover_cluster(entry_points: Cluster, env: Mapping[str, str], cwd: Path) -
         raise RefusedError(Refusal.UNKNOWN_CLUSTER, f"no reachable host in `cluster` is a manager{causes}", _DEPLOY_HINT)
     entry = first.remote.host
     cluster = _build_cluster(entry_points, entry, first, first.state.inventory, env, cwd)
+    if not all(any(_is_same_login(listed, host) for host in cluster.hosts) for listed in entry_points.hosts):
+        _require_one_cluster(entry, first.state, reader.answers(_UNKNOWN_MANAGER_TIMEOUT))
     for remote in remotes:  # reuse the connections
         remote.host = next((h for h in cluster.hosts if _is_same_login(h, remote.host)), remote.host)
         remote.cluster = cluster
@@ -94,6 +97,14 @@ def discover_cluster(entry_points: Cluster, env: Mapping[str, str], cwd: Path) -
     if current.inventory and current.inventory != first.state.inventory:  # the first manager has missed a change
         cluster = _build_cluster(entry_points, entry, first, current.inventory, env, cwd)
     return cluster, warnings
+
+
+def _require_one_cluster(entry: Host, state: ClusterState, others: Iterable[Copy]) -> None:
+    """Raise RefusedError if `cluster` mixes clusters, because the fastest manager would decide which one is changed."""
+    for other in others:
+        if other.state and not other.state.is_same_incarnation(state):
+            message = f"{entry.name} and {other.remote.host.name} belong to different clusters, or to two copies of one"
+            raise RefusedError(Refusal.OTHER_CLUSTER, message, f"remove one of them from `cluster` in {SERVICES_FILE}")
 
 
 def _is_same_login(one: Host, other: Host) -> bool:

@@ -21,7 +21,7 @@ from ..ssh.host_keys.known_hosts import AUTHORITY_MARKER, known_hosts_files, loa
 from ..workspace.git import blob_id, compare_commits, read_blob, read_commit, read_file_history
 from ..workspace.hosts_file import load_hosts_text
 from .cache import read_cached_state
-from .model import MAX_ANCESTORS, DeployedInventory, Endpoint
+from .model import MAX_ANCESTORS, DeployedInventory, Endpoint, known_hosts_name
 
 # In the state directory: the ID of the last deployed text that the checkout has had, and of its committed version then.
 _MATCHED_FILE = "matched-inventory"
@@ -50,7 +50,7 @@ def as_successor(new: DeployedInventory, old: DeployedInventory | None, reached:
     if old is None:
         return new
     kept = {name: old.endpoints[name] for name in new.endpoints if name in old.endpoints and name not in reached}
-    names = {_known_hosts_name(endpoint.hostname, endpoint.port) for endpoint in kept.values()}
+    names = {known_hosts_name(endpoint.hostname, endpoint.port) for endpoint in kept.values()}
     keys = {line for line in new.host_keys if names.isdisjoint(line.split())}
     keys |= {line for line in old.host_keys if not names.isdisjoint(line.split())}
     earlier = (text_id for text_id in dict.fromkeys((*old.earlier, blob_id(old.text))) if text_id != blob_id(new.text))
@@ -156,13 +156,9 @@ def require_deployed_hosts(cluster: Cluster) -> None:
         raise RefusedError(Refusal.UNLISTED_MEMBER, message, "update the checkout: git pull")
 
 
-def _known_hosts_name(hostname: str, port: int) -> str:
-    return hostname if port == 22 else f"[{hostname}]:{port}"
-
-
 def _known_hosts_lines(cluster: Cluster, connection: Any) -> Iterator[str]:
     pinned = load_pinned_keys(connection, known_hosts_files(cluster.ssh.known_hosts, connection))
-    name = _known_hosts_name(connection.host, connection.port)
+    name = known_hosts_name(connection.host, connection.port)
     revoked = {blob for blob, _ in pinned.revoked}
     keys = [("", blob) for _, blob in pinned.keys or pinned.portless_keys]
     for marker, blob in (*keys, *((f"{AUTHORITY_MARKER} ", blob) for blob in pinned.authorities)):

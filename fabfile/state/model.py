@@ -6,7 +6,7 @@ Each version has a random ID and lists its ancestors, so a copy that missed a ch
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -47,6 +47,11 @@ class DeployedInventory:
     earlier: tuple[str, ...] = ()
     commit: Commit | None = None
 
+    def machines(self, hosts: Collection[str]) -> set[tuple[str, str]]:
+        """Return the hosts' names in known_hosts, each with every line that pins it, or with "" if none does."""
+        names = (known_hosts_name(e.hostname, e.port) for host, e in self.endpoints.items() if host in hosts)
+        return {(name, line) for name in names for line in [k for k in self.host_keys if name in k.split()] or [""]}
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterState:
@@ -76,10 +81,23 @@ class ClusterState:
         """Return whether this version is `other`, or descends from it."""
         return other.version == self.version or other.version in self.ancestors
 
+    def is_same_incarnation(self, other: ClusterState) -> bool:
+        """Return whether both versions have an ancestor and a manager's machine in common.
+
+        Ancestry is not enough: a cluster that 0.3.0 has recovered on new hosts continues the history of the original.
+        """
+        own, theirs = (state.inventory and state.inventory.machines(state.managers) for state in (self, other))
+        has_moved = own and theirs and own.isdisjoint(theirs)
+        return not (has_moved or {self.version, *self.ancestors}.isdisjoint((other.version, *other.ancestors)))
+
     def as_version(self, version: str) -> ClusterState:
         """Return this content as the successor of the version that it was derived from."""
         ancestors = (*self.ancestors, self.version)[-MAX_ANCESTORS:] if self.serial else ()
         return replace(self, serial=self.serial + 1, version=version, ancestors=ancestors)
+
+
+def known_hosts_name(hostname: str, port: int) -> str:
+    return hostname if port == 22 else f"[{hostname}]:{port}"
 
 
 def majority(count: int) -> int:
@@ -90,7 +108,7 @@ def newest_version(copies: Mapping[str, ClusterState], cached: ClusterState | No
     """Return the current version, or None if no manager has a copy.
 
     Of diverged copies, the one that a majority stores wins: the others cannot have reached a majority, so no command has
-    acted on them. The cache counts too, so that a manager that missed a change cannot bring old keys back.
+    acted on them. The cache stands in for unreachable managers, so that one that missed a change cannot bring old keys back.
 
     Args:
         copies: The copies by host name.
@@ -104,9 +122,9 @@ def newest_version(copies: Mapping[str, ClusterState], cached: ClusterState | No
     counts = Counter(copy.version for copy in copies.values())
     electorate = max(len(copies), *(len(copy.managers) for copy in copies.values()))
     agreed = next((copy for copy in copies.values() if counts[copy.version] >= majority(electorate)), None)
-    candidates = {**copies, "this machine": cached} if cached else dict(copies)
+    candidates = {**copies, "this machine": cached} if cached and _is_plausible(cached, copies) else dict(copies)
     if agreed:
-        candidates = {name: copy for name, copy in candidates.items() if copy.includes(agreed)}
+        candidates = {name: c for name, c in candidates.items() if c.includes(agreed) and c.is_same_incarnation(agreed)}
     for copy in candidates.values():
         if all(copy.includes(other) for other in candidates.values()):
             return copy
@@ -119,6 +137,14 @@ def newest_version(copies: Mapping[str, ClusterState], cached: ClusterState | No
         "make all managers reachable, so that their majority decides; "
         f"or discard a copy by moving {STATE_FILE} on its manager, or the state directory here",
     )
+
+
+def _is_plausible(cached: ClusterState, copies: Mapping[str, ClusterState]) -> bool:
+    """Return whether the cached version belongs to these managers, and a majority of them may have stored it."""
+    lacking = [name for name in cached.managers if name in copies and not copies[name].includes(cached)]
+    if len(lacking) >= majority(len(cached.managers)):
+        return False
+    return any(cached.is_same_incarnation(copy) for copy in copies.values())
 
 
 def has_same_keys(one: Secrets, other: Secrets) -> bool:

@@ -20,7 +20,7 @@ from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host
 from ..config.model.record import Ancestry
 from ..config.model.secrets import Secrets
-from ..facts.identity import check_secrets_current, read_identities
+from ..facts.identity import check_incarnation, check_secrets_current, read_identities
 from ..ssh.fleet import Fleet, shared_remote
 from ..workspace.state import StateDirectory
 from ..workspace.vault.store import Vault
@@ -45,11 +45,13 @@ class _Survey:
     Attributes:
         copies: By host name. A manager of another cluster has an error instead.
         newest: The current version, or None if no manager that answered has one.
+        rejected: The cached version, if `newest` does not continue it.
     """
 
     copies: Mapping[str, Copy]
     errors: tuple[HostError, ...]
     newest: ClusterState | None
+    rejected: ClusterState | None
 
 
 def _survey(cluster: Cluster, grace: float = 0.0) -> _Survey:
@@ -64,6 +66,8 @@ def _survey(cluster: Cluster, grace: float = 0.0) -> _Survey:
 
     def add(copy: Copy) -> None:
         name, state = copy.remote.host.name, copy.state
+        if state:
+            check_incarnation(cluster, copy.remote.host, own_id, state.cluster_id)
         if state and (state.cluster != cluster.name or (is_deployed and own_id and state.cluster_id != own_id)):
             reader.errors.append(HostError(name, f"{STATE_FILE} belongs to another cluster"))
         else:
@@ -72,14 +76,19 @@ def _survey(cluster: Cluster, grace: float = 0.0) -> _Survey:
     def newest() -> ClusterState | None:
         return newest_version({name: copy.state for name, copy in sorted(copies.items()) if copy.state}, cached)
 
+    def rejects_cache(state: ClusterState | None) -> bool:
+        return bool(state and cached and not (state.includes(cached) and state.is_same_incarnation(cached)))
+
     for copy in reader.answers():
         add(copy)
-        with suppress(RefusedError):  # the remaining managers may resolve a conflict
-            if (state := newest()) and sum(bool(c.state) for c in copies.values()) >= majority(len(state.managers)):
+        with suppress(RefusedError):  # the remaining managers may resolve a conflict, or confirm the cache
+            state, count = newest(), sum(bool(c.state) for c in copies.values())
+            if state and count >= majority(len(state.managers)) and not rejects_cache(state):
                 break
     for copy in reader.answers(grace):
         add(copy)
-    return _Survey(copies, tuple(reader.errors), newest())
+    state = newest()
+    return _Survey(copies, tuple(reader.errors), state, cached if rejects_cache(state) else None)
 
 
 def pull_state(cluster: Cluster) -> list[str]:
@@ -91,7 +100,7 @@ def pull_state(cluster: Cluster) -> list[str]:
     survey, warnings = _survey(cluster), []
     if survey.newest is None:
         return []
-    if backup := cache_state(cluster.state, survey.newest):
+    if backup := cache_state(cluster.state, survey.newest, survey.rejected):
         warnings.append(f"the cluster's secrets replaced those on this machine, which are saved in {display_path(backup)}")
     record_match(cluster, survey.newest.inventory)
     if shortage := _describe_shortage(survey.copies, survey.newest.managers):
@@ -111,7 +120,7 @@ def require_current_state(cluster: Cluster) -> None:
         return
     survey = _survey(cluster)
     if survey.newest:
-        cache_state(cluster.state, survey.newest)
+        cache_state(cluster.state, survey.newest, survey.rejected)
     _require_majority(survey.copies, (survey.newest or cached).managers, survey.errors)
 
 
@@ -161,7 +170,7 @@ def _commit(cluster: Cluster, change: Callable[[ClusterState], ClusterState], *,
                 continue  # the other writer has not reached a majority yet
             raise
         if survey.newest:
-            cache_state(cluster.state, survey.newest)
+            cache_state(cluster.state, survey.newest, survey.rejected)
         elif not adds_copies:
             _require_majority(survey.copies, _manager_names(cluster), survey.errors)
             raise _NoCopiesError
@@ -197,10 +206,13 @@ def _write_copies(copies: list[Copy], state: ClusterState) -> tuple[list[str], l
 
 
 def _local_state(cluster: Cluster) -> ClusterState:
-    """Return the state directory's content, for a new cluster or one that has lost all its managers."""
+    """Return the state directory's content, for a new cluster or one that has lost all its managers.
+
+    The old managers may still run, so it has neither their history nor the inventory that leads to them.
+    """
     secrets = Vault(cluster.state).ensure(cluster)
     if cached := read_cached_state(cluster.state):
-        return replace(cached, secrets=secrets)
+        return replace(cached, secrets=secrets, inventory=None, serial=0, version=NO_VERSION, ancestors=())
     cluster_id = StateDirectory(cluster.state).ensure_cluster_id()
     state = ClusterState(cluster=cluster.name, cluster_id=cluster_id, managers=_manager_names(cluster), secrets=secrets)
     return _with_records(state, cluster, DEPLOY_FILES)

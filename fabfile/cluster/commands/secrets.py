@@ -40,6 +40,7 @@ from ...ssh.fleet import Fleet
 from ...state.cache import read_cached_state
 from ...state.operations import ClusterVault, push_history, require_current_state
 from ...state.recovery import describe_recovery, download_state, read_recovery_key
+from ...workspace.hosts_file import load_hosts_file
 from ...workspace.maintenance_history import record_export, record_recovery_key, record_rotation
 from ...workspace.services_file import SERVICES_FILE
 from ...workspace.vault.export import export_state, import_files, import_state
@@ -141,19 +142,29 @@ def _export_recovery_key(cluster: Cluster, path: Path) -> None:
         "file": "a file written by secrets.export; with a recovery key, the secrets come from the backup bucket",
         "passphrase_file": _PASSPHRASE_HELP,
         "replace": "replace existing secrets, keeping a backup",
+        "new_hosts": "recover or rehearse on new hosts only; later commands refuse the old ones",
     },
 )
 def import_(
-    c: Context, file: str, inventory_: str = "", passphrase_file: str = "", replace: bool = False, debug: bool = False
+    c: Context,
+    file: str,
+    inventory_: str = "",
+    passphrase_file: str = "",
+    replace: bool = False,
+    new_hosts: bool = False,
+    debug: bool = False,
 ) -> None:
     """Import the cluster's secrets after the loss of all managers. A newer version on a manager takes precedence."""
-    cluster, path = load_inventory(inventory_), Path(file)
+    path = Path(file)
+    if new_hosts:  # a pull would cache the state of an old manager that is still listed
+        require_hosts_file(inventory_)
+    cluster = load_hosts_file(inventory_, os.environ, Path.cwd())[0] if new_hosts else load_inventory(inventory_)
     if key := read_recovery_key(path):
         files, warnings = download_state(cluster, key, os.environ)
         print_warnings(warnings)
-        backup_directory = import_files(files, path, cluster.state, replace)
+        backup_directory = import_files(files, path, cluster.state, replace, new_hosts=new_hosts)
     else:
-        backup_directory = import_state(path, cluster.state, _read_passphrase(passphrase_file), replace)
+        backup_directory = import_state(path, cluster.state, _read_passphrase(passphrase_file), replace, new_hosts=new_hosts)
         record_export(cluster.state)
     if backup_directory:
         print_message(f"the previous secrets are saved in {display_path(backup_directory)}")

@@ -24,6 +24,7 @@ from ...config.inventory.dns import read_dns_secret
 from ...config.model.cluster import AlertSettings, Cluster, Host
 from ...config.model.secrets import SCRAPE_CERT, Secrets
 from ...facts.addresses import HostAddress
+from ...facts.identity import original_id
 from ...facts.manifest import Account, Directory, File, Manifest, Unit, compute_stamp, text_file
 from ...facts.paths import (
     AGENT_BY_ROLE,
@@ -219,7 +220,7 @@ def records_manifest(
     """Return the manifest of the agent that maintains the public DNS records. Only managers may get its credential."""
     token, user = secrets.tokens[f"records/{host.name}"].secret, RECORDS_ACCOUNT.name
     # The owner is public. It includes a digest of the ID, because two clusters can have the same name.
-    owner = f"{cluster.name}-{hashlib.sha256(cluster_id.encode()).hexdigest()[:12]}"
+    owner = f"{cluster.name}-{hashlib.sha256(original_id(cluster_id).encode()).hexdigest()[:12]}"
     settings = {
         "salt": _salt(token),
         "token": RECORDS_TOKEN_FILE,

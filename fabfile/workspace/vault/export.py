@@ -6,12 +6,14 @@ content as a deploy would. A corrupt file must be detected now, not when it has 
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import os
 import time
 from collections.abc import Mapping
 from itertools import count
 from pathlib import Path
+from secrets import token_hex
 
 from pyrage import DecryptError
 from pyrage import passphrase as age
@@ -21,8 +23,11 @@ from ...common.errors import InputError, NexusError, RefusedError
 from ...common.paths import display_path, explain_read_error
 from ...common.refusals import Refusal
 from ...common.strict_json import JsonError, parse_json_object
+from ...facts.identity import original_id
 from ..state import REPLICATED_FILE, SECRETS_FILE, StateDirectory
 from . import store
+from .mesh import with_new_keys
+from .serialization import parse_secrets, serialize_secrets
 
 _EXPORTED_FILES = (
     SECRETS_FILE,
@@ -58,8 +63,8 @@ def export_state(directory: Path, passphrase: str) -> bytes:
     return encrypted
 
 
-def import_state(file: Path, directory: Path, passphrase: str, replace: bool) -> Path | None:
-    """Import an export into the state directory.
+def import_state(file: Path, directory: Path, passphrase: str, replace: bool, *, new_hosts: bool = False) -> Path | None:
+    """Import an export into the state directory. With `new_hosts`, it becomes a new incarnation of the cluster.
 
     Returns:
         The directory that contains a backup of the replaced files, or None if no backup was needed.
@@ -68,10 +73,12 @@ def import_state(file: Path, directory: Path, passphrase: str, replace: bool) ->
         RefusedError: The directory has different secrets or a different cluster ID, and `replace` is false.
         NexusError: The file is not an export, the passphrase is wrong, or the content is corrupt. Nothing is written.
     """
-    return import_files(read_export(file, directory.name, passphrase), file, directory, replace)
+    return import_files(read_export(file, directory.name, passphrase), file, directory, replace, new_hosts=new_hosts)
 
 
-def import_files(files: Mapping[str, bytes], file: Path, directory: Path, replace: bool) -> Path | None:
+def import_files(
+    files: Mapping[str, bytes], file: Path, directory: Path, replace: bool, *, new_hosts: bool = False
+) -> Path | None:
     """Like `import_state`, for the decrypted `files` by name. `file` is used in error messages."""
     state = StateDirectory(directory)
     try:
@@ -79,6 +86,8 @@ def import_files(files: Mapping[str, bytes], file: Path, directory: Path, replac
     except NexusError as error:
         hint = "nothing was changed; request a new export"
         raise NexusError(f"{display_path(file)}: the export is corrupt: {error.message}", hint) from None
+    if new_hosts:
+        files = _as_new_incarnation(files)
     with state.locked():
         before = {name: (directory / name).read_bytes() for name in _IRREPLACEABLE_FILES if (directory / name).is_file()}
         conflicting = {name: content for name, content in before.items() if name in files and files[name] != content}
@@ -88,11 +97,27 @@ def import_files(files: Mapping[str, bytes], file: Path, directory: Path, replac
             hint = "if the local file is outdated, use --replace (a backup is kept)"
             raise RefusedError(reason, f"{display_path(directory / conflict)} already has {difference}", hint)
         backup = back_up_files(directory, before) if conflicting else None
-        if SECRETS_FILE in conflicting:
+        if new_hosts or SECRETS_FILE in conflicting:
             (directory / REPLICATED_FILE).unlink(missing_ok=True)  # it describes the replaced secrets
         for name, content in files.items():
             write_atomically(directory / name, content)
     return backup
+
+
+def _as_new_incarnation(files: Mapping[str, bytes]) -> dict[str, bytes]:
+    """Return valid files with a new cluster ID, and without anything that leads to the old hosts.
+
+    With an old mesh key, one handshake would make an old host send its peer's traffic to the new one.
+    """
+    old_id = json.loads(files["cluster.json"])["id"] if "cluster.json" in files else token_hex(8)
+    secrets = parse_secrets(files[SECRETS_FILE])
+    mesh = {name: with_new_keys(node) for name, node in secrets.mesh.items()}
+    return {
+        **{name: content for name, content in files.items() if name != REPLICATED_FILE},
+        "cluster.json": json.dumps({"id": f"{original_id(old_id)}-{token_hex(4)}"}).encode(),
+        "addresses.json": b"{}",
+        SECRETS_FILE: serialize_secrets(dataclasses.replace(secrets, mesh=mesh)),
+    }
 
 
 def read_export(file: Path, cluster: str, passphrase: str) -> dict[str, bytes]:

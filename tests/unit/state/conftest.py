@@ -32,9 +32,10 @@ class Site:
     down: set[str] = field(default_factory=set)
     full: set[str] = field(default_factory=set)
 
-    def operator(self, name: str, managers: Iterable[str] = MANAGERS, settings: str = "") -> Cluster:
+    def operator(self, name: str, managers: Iterable[str] = MANAGERS, settings: str = "", network: int = 0) -> Cluster:
+        """Return a project. Each `network` has its own machines, named like `m1@1`."""
         hosts = "".join(
-            f"  {host}: {{ssh: 198.18.0.{n}, roles: [{'manager' if host in managers else 'worker'}]}}\n"
+            f"  {host}: {{ssh: 198.18.{network}.{n}, roles: [{'manager' if host in managers else 'worker'}]}}\n"
             for n, host in enumerate((*MANAGERS, "w1"), 1)
         )
         text, project = f"cluster: prod\n{settings}hosts:\n{hosts}", self.root / name
@@ -65,6 +66,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
 
     def run(remote: Remote, argv: Iterable[str], stdin: Iterable[bytes] = (), *_: Any, **__: Any) -> CommandResult:
         name = f"m{remote.host.ssh[-1]}".replace("m4", "w1")
+        name += f"@{remote.host.ssh[-3]}".replace("@0", "")
         if name in site.down:
             raise HostError(name, "there is no route")
         limit = ["sh", "-c", 'trap "" XFSZ; ulimit -f 1; exec "$@"', "sh"] * (name in site.full)
