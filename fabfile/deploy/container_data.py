@@ -28,13 +28,13 @@ def replaced_specs(plan: ApplicationPlan) -> Iterator[ServiceSpec]:
     updated = plan.updated_services
     for name, old in plan.before.specs.items():
         new = plan.after.specs.get(name)
-        if (
-            new is None
-            or name in updated
-            or not new.labels.items() <= old.labels.items()
-            or (not new.replicas.all and (old.replicas.all or new.replicas.max < old.replicas.max))
-        ):
+        if new is None or name in updated or not new.labels.items() <= old.labels.items() or scales_down(old, new):
             yield old
+
+
+def scales_down(old: ServiceSpec, new: ServiceSpec) -> bool:
+    """Return whether `new` may have fewer instances than `old`."""
+    return not new.replicas.all and (old.replicas.all or new.replicas.max < old.replicas.max)
 
 
 def fetch_container_risks(fleet: Fleet, facts: Mapping[str, Facts], specs: Collection[ServiceSpec]) -> tuple[DataRisk, ...]:

@@ -28,7 +28,7 @@ from ..console.options import parse_comma_list
 from ..console.output import confirm, print_json, print_message
 from ..consul_client.api import query_first_server
 from ..consul_client.published_services import read_deployed_services
-from ..deploy.container_data import fetch_container_risks, fetch_instance_risks
+from ..deploy.container_data import fetch_container_risks, fetch_instance_risks, scales_down
 from ..deploy.data_risks import accept_risks, fetch_spec_risks, review_risks
 from ..deploy.file_edits import revert_on_failure
 from ..deploy.operations import DeployRequest, run_deploy
@@ -118,7 +118,14 @@ def deploy(
 
 @command(positional=["name", "count"], help={"name": "service name", "count": "number of instances"})
 def scale(
-    c: Context, name: str, count: str, env: str = "", inventory_: str = "", yes: bool = False, debug: bool = False
+    c: Context,
+    name: str,
+    count: str,
+    env: str = "",
+    inventory_: str = "",
+    yes: bool = False,
+    accept_risk: str = "",
+    debug: bool = False,
 ) -> None:
     """Set a service's replicas, in the cluster and in services.yml, and wait until the service is ready."""
     if not re.fullmatch(r"[0-9]{1,9}", count):
@@ -131,9 +138,13 @@ def scale(
         accept_risks(fetch_spec_risks(servers, spec, read_deployed_services(servers)), None, yes=yes)
         health = fetch_services_health(servers)
         check_change_fits(health.workload, health.workload.with_spec(spec))
+        risks = (
+            fetch_instance_risks(fleet, health.workload, service=name) if scales_down(application.specs[name], spec) else ()
+        )
+        accepted = review_risks(risks, accept_risk, yes=yes)
         with _scaling_checkout(cluster, spec):
             if spec != application.specs[name]:
-                confirm(f"Scale {name} to {instances} in {cluster.name}?", yes)
+                confirm(f"Scale {name} to {instances} in {cluster.name}{accepted}?", yes)
                 scaled = application.with_spec(spec)
                 changes.publish_service(fleet, name, application, scaled, f"service.scale {name} {count}")
         # The cluster has the new count, so a failed wait must not revert the file.
@@ -142,7 +153,9 @@ def scale(
 
 
 @command(positional=["name"], help={"name": "service or job name"})
-def stop(c: Context, name: str, env: str = "", inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
+def stop(
+    c: Context, name: str, env: str = "", inventory_: str = "", yes: bool = False, accept_risk: str = "", debug: bool = False
+) -> None:
     """Stop a service, or suspend a job and end its current run. This lasts until `service.start`, even across deploys."""
     cluster = load_inventory(inventory_)
     name = resolve_service(cluster, name, env)
@@ -154,7 +167,9 @@ def stop(c: Context, name: str, env: str = "", inventory_: str = "", yes: bool =
         if dependents := [other.name for other in application.specs.values() if name in other.depends_on]:
             print_message(f"warning: this does not stop the services that depend on {name}: {', '.join(dependents)}")
         action = f"Suspend {name} and end any current run in" if spec.is_job else f"Stop {name} on all hosts of"
-        confirm(f"{action} {cluster.name}?", yes)
+        workload = fetch_services_health(manager_remotes(fleet)).workload
+        accepted = review_risks(fetch_instance_risks(fleet, workload, service=name), accept_risk, yes=yes)
+        confirm(f"{action} {cluster.name}{accepted}?", yes)
         stops.stop_services(fleet, application, [name], f"service.stop {name}")
     print_message(f"{name} is {'suspended' if spec.is_job else 'stopped'}; to resume it: inv service.start {name}")
 

@@ -42,6 +42,8 @@ def notes(lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Reposi
         "app.remove notes",
         "app.remove notes --volumes",
         "service.restart notes_web",
+        "service.stop notes_web",
+        "service.scale notes_web 0",
         "host.drain w2",
         "host.reboot w2 --allow-downtime",
         "host.remove w2 --allow-downtime --leave-volumes",
@@ -53,6 +55,11 @@ def test_database_in_a_container_is_a_risk(notes: Repository, lab: Lab, command:
     result = lab.inv(*command.split(), "--yes")
     print(result.stdout, result.stderr)
     assert (result.returncode, "no-volume:notes_web" in result.stderr, "/users" in result.stderr) == (1, True, True)
+
+
+def test_scaling_up_is_no_risk(notes: Repository, lab: Lab) -> None:
+    lab.inv_ok("service.scale", "notes_web", "2", "--yes")
+    notes.commit({"services.yml": (notes.directory / "services.yml").read_text().replace('"replicas": 1', '"replicas": 2')})
 
 
 def test_checkout_that_lacks_a_host_deletes_nothing(notes: Repository, lab: Lab, tmp_path: Path) -> None:
