@@ -93,3 +93,18 @@ def test_run_has_the_volume_secrets_and_network_of_an_idle_or_suspended_job(serv
         assert services(lab)["repair"]["job"]["history"] == []
         lab.inv_ok("service.start", "repair")
     remove_volumes(lab, "repaired")
+
+
+def test_volume_commands_and_drills_work_during_a_stop(services_lab: Lab) -> None:
+    lab, keeper = services_lab, {"command": ["sleep", "infinity"], "volumes": ["resting:/srv/data"]}
+    with extra_services(lab, service_lines({"keeper": keeper})):
+        target = next(host for host in WORKERS if host not in services(lab)["keeper"]["hosts"])
+        lab.inv_ok("service.stop", "keeper", "--yes")
+        run(lab, "keeper", "echo moved >/srv/data/file", "sh")
+        lab.inv_ok("volume.move", "resting", target, "--yes")
+        assert run(lab, "keeper", "cat /srv/data/file", "sh") == ["moved"]
+        lab.inv_ok("chaos.kill-service", "--yes", "--no-load", "--target", "service:hello")
+        assert services(lab)["keeper"]["instances"] == []
+        lab.inv_ok("service.start", "keeper")
+        assert services(lab)["keeper"]["hosts"] == [target]
+    remove_volumes(lab, "resting")
