@@ -10,7 +10,7 @@ from nexus_agents.protocol.spec import Replicas, ServiceSpec
 from nexus_agents.protocol.volumes import VolumePlacement
 
 from ..common.errors import InputError
-from ..config.model.service import VOLUMES_DIRECTORY
+from ..config.model.service import VOLUMES_DIRECTORY, writes_data
 from ..consul_client.kv import KvStore, Put
 from ..health.capacity import Workload
 from ..health.queries import manager_remotes
@@ -34,9 +34,13 @@ def choose_worker(workload: Workload, spec: ServiceSpec, requested: str) -> str:
         hosts = {
             name
             for name, host in workload.hosts.items()
-            if "worker" in host.roles and spec.labels.items() <= host.labels.items()
+            if "worker" in host.roles and spec.labels.items() <= {"host": name, **host.labels}.items()
             if can_run_on(spec.architectures, host.architecture)
         }
+        has_local_data = any(writes_data(mount) and not mount.shared for mount in spec.volumes)
+        if has_local_data and len(hosts) > 1 and not requested:
+            hint = f"choose one with --host: {', '.join(sorted(hosts))}"
+            raise InputError([f"{spec.name} has different data on each worker"], hint)
     usable = [host for host in (hosts & workload.hosts.keys()) - workload.dead if requested in ("", host)]
     if not usable:
         needs = f": it needs {' or '.join(sorted(hosts))}" if hosts else ""

@@ -111,3 +111,11 @@ def test_run_uses_only_the_host_of_the_volume() -> None:
     for state, requested in ((workload, "w1"), (replace(workload, dead=frozenset({"w2"})), "")):
         with pytest.raises(InputError, match="needs w2"):
             choose_worker(state, spec, requested)
+
+
+def test_run_never_guesses_the_worker_of_a_host_path() -> None:
+    spec = make_spec(volumes=(VolumeMount(source="/srv/data", target="/data"),))
+    workload = Workload(hosts=dict.fromkeys(("w1", "w2"), HOSTS.hosts["m1"]))
+    assert choose_worker(workload, replace(spec, labels={"host": "w2"}), "") == choose_worker(workload, spec, "w2") == "w2"
+    with pytest.raises(InputError, match="different data"):
+        choose_worker(workload, spec, "")
