@@ -70,6 +70,8 @@ def save_previous_versions(servers: Iterable[Remote], specs: Mapping[str, Servic
             store.delete(keys.previous_version_key(name))
         health = _read_health(consul) if replaced else {}
         for name in replaced.keys() & health.keys():
+            if health[name].is_stopped and _was_deployed_during_stop(store, replaced[name]):
+                continue
             record = health[name].rollout
             good = replaced[name] if _version_works(health[name]) else record.previous if record else None
             if good and good.revision != specs[name].revision:
@@ -77,6 +79,12 @@ def save_previous_versions(servers: Iterable[Remote], specs: Mapping[str, Servic
         return True
 
     query_first_server(servers, save)
+
+
+def _was_deployed_during_stop(store: KvStore, spec: ServiceSpec) -> bool:
+    """Return whether a stopped service's version has never run, because its predecessor was saved after the stop."""
+    saved, stop = store.get(keys.previous_version_key(spec.name)), store.get(keys.STOPS + spec.name)
+    return saved.index > stop.index and not spec.rolled_back_from
 
 
 def _read_health(consul: Consul) -> dict[str, ServiceHealth]:

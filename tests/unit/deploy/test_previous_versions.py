@@ -33,7 +33,7 @@ from fabfile.services import changes
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import decode, encode
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
-from nexus_agents.protocol.spec import CheckKind, DesiredServices, HealthCheck
+from nexus_agents.protocol.spec import CheckKind, DesiredServices, HealthCheck, ServiceSpec
 from tests.support.consul.kv_entries import entry, to_api
 from tests.support.messages import make_instance_report
 from tests.support.refusals import refused
@@ -242,3 +242,14 @@ def test_retry_applies_only_to_the_failed_revision(store: Any, revision: str, st
     retry_rollouts([store], {"web": revision})
     record = decode(Rollout, store.values[keys.rollout_key("web")][1])
     assert (record.state, record.previous.revision) == (state, OLD.revision)
+
+
+def test_deploys_during_a_stop_retain_the_version_that_last_ran(store: Any) -> None:
+    store.deploy(OLD)
+    store.deploy(NEW)
+    store.put(keys.STOPS + "web", "{}")
+    for value in ("3", "4"):
+        store.delete(keys.assignment_key("w1"))
+        store.delete(keys.report_key("w1"))
+        store.deploy(replace(OLD, env={"A": value}))
+    assert decode(ServiceSpec, store.values[keys.previous_version_key("web")][1]) == NEW.spec()
