@@ -18,11 +18,11 @@ from ..common.errors import HostError, InputError
 from ..config.inventory.alerts import alert_secret_names
 from ..config.inventory.dns import dns_secret_names
 from ..config.inventory.registries import inventory_uses_of_secret
-from ..config.model.application import deployed_services
+from ..config.model.application import application_in, deployed_services
 from ..config.model.cluster import Cluster
 from ..config.model.record import ApplicationRecord
 from ..config.model.secrets import ServiceSecret
-from ..config.model.service import Services
+from ..config.model.service import Published, Services
 from ..config.services.conflicts import find_identity_conflict
 from ..config.services.keys.secrets import instance_secret_names, services_by_secret
 from ..consul_client.kv import KvStore
@@ -117,12 +117,17 @@ def fetch_deployed_users(cluster: Cluster, app: str, name: str) -> tuple[str, ..
     if read_cached_state(cluster.state) is None:
         return ()
     with Fleet(cluster) as fleet:
-        services = deployed_services(fetch_published_services(manager_remotes(fleet)))
+        published = fetch_published_services(manager_remotes(fleet))
     settings = inventory_uses_of_secret(load_deployed_cluster(cluster), name) if app == DEFAULT_APP else ()
-    return (
-        *(service.name for service in services if service.app == app and name in instance_secret_names(service)),
-        *settings,
-    )
+    return (*services_using_secret(published, app, name), *settings)
+
+
+def services_using_secret(published: Published, app: str, name: str) -> list[str]:
+    """Return the application's services whose instances or routes use a secret. One without a spec may use any."""
+    application = application_in(published, app)
+    users = {s.name for s in deployed_services(published) if s.app == app and name in instance_secret_names(s)}
+    users |= {service for service, settings in application.settings.items() if name in settings.route_secrets}
+    return sorted(users.union(application.unreadable))
 
 
 def _require_own_name(cluster: Cluster, app: str, environment: str) -> None:

@@ -20,6 +20,8 @@ from .record import ApplicationRecord, ServiceSettings
 from .routes import MaintenancePage, ServiceRoute
 from .service import Published, Service, Services, UpdateOrder, VolumeBackup, desired_routes
 
+_SETTING_LABELS = {"disposable": "volumes", "writers": "volumes", "route_secrets": "secret names"}
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ApplicationState:
@@ -118,12 +120,15 @@ def desired_application(cluster: Cluster, services: Services, record: Applicatio
 
 def _settings_of(service: Service) -> ServiceSettings:
     disposable = {volume for volume, backup in service.volume_backups.items() if backup is None}
+    tls_keys = {route.tls.key for route in service.all_routes if route.tls}
+    passwords = {name for route in service.all_routes for name in route.basic_auth.values()}
     return ServiceSettings(
         backup=service.backup,
         restore=service.restore,
         disposable=tuple(mount.target for mount in service.volumes if mount.source in disposable),
         writers=service.volume_writers,
         slo=service.slo,
+        route_secrets=tuple(sorted(tls_keys | passwords)),
     )
 
 
@@ -132,7 +137,7 @@ def diff_settings(before: ApplicationState, after: ApplicationState) -> Iterator
     for name in (name for name in after.specs if name in before.specs):
         old, new = (application.settings.get(name, ServiceSettings()) for application in (before, after))
         changed = (item.name for item in fields(old) if getattr(old, item.name) != getattr(new, item.name))
-        if keys := dict.fromkeys("volumes" if key in ("disposable", "writers") else key for key in changed):
+        if keys := dict.fromkeys(_SETTING_LABELS.get(key, key) for key in changed):
             yield f"~ {name} (settings); changed: {', '.join(keys)}"
 
 

@@ -88,6 +88,7 @@ class ServiceSettings:
     Attributes:
         disposable: The targets of the volumes with `backup: false`. Unlike a volume's name, a target survives a rename.
         writers: `writers`, by target.
+        route_secrets: The names of the secrets in `tls` and `basic_auth`, of which a route has only digests.
     """
 
     backup: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
@@ -95,6 +96,7 @@ class ServiceSettings:
     disposable: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
     writers: Mapping[str, tuple[str, ...]] = field(default_factory=dict, metadata=OPTIONAL)
     slo: Objective | None = field(default=None, metadata=OPTIONAL)
+    route_secrets: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

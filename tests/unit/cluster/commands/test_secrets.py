@@ -6,6 +6,7 @@ import io
 import json
 import sys
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -13,12 +14,15 @@ import pytest
 
 from fabfile.cli.namespace import namespace
 from fabfile.cli.program import NexusProgram
+from fabfile.cluster.project_secrets import services_using_secret
 from fabfile.common.errors import InputError
+from fabfile.config.model.routes import CustomCertificate
 from fabfile.console.inputs import load_inventory
 from fabfile.workspace.services_file import load_services_file
 from fabfile.workspace.vault.redaction import collect_secret_values
 from fabfile.workspace.vault.service_secrets import app_secret_names, delete_secrets, require_secrets
 from fabfile.workspace.vault.store import Vault
+from tests.support.samples.plans import parse_application, published_applications
 
 RunLines = Callable[..., tuple[int, list[str]]]
 SERVICES = "services: {web: {command: run, secrets: [DB]}}\n"
@@ -185,3 +189,13 @@ def test_contradicting_environment_variable_is_an_error(
     code, lines = run_command(*line.split())
     assert (code, "NEXUS_ENV" in lines[0]) == (1, True)
     assert run_command("secrets.list", "--env", "pr-1")[0] == 0
+
+
+def test_deployed_routes_and_services_without_a_spec_use_secrets() -> None:
+    shop = parse_application("shop", web={"image": "web:1", "port": 80, "domain": "a.test"})
+    tls = CustomCertificate("cert.pem", "KEY")
+    web = shop.entries[0].map_routes(lambda route: replace(route, tls=tls, basic_auth={"ann": "WORD"}))
+    published = replace(published_applications(replace(shop, entries=(web,))), unreadable={"blog_web": "blog"})
+    users = [services_using_secret(published, "shop", name) for name in ("KEY", "WORD", "OTHER")]
+    assert users == [["shop_web"], ["shop_web"], []]
+    assert services_using_secret(published, "blog", "KEY") == ["blog_web"]
