@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.spec import ServiceSpec
@@ -23,12 +23,16 @@ _MAX_NAMES = 3
 _MAX_PATH_LENGTH = 200
 
 
-def replaced_specs(plan: ApplicationPlan) -> Iterator[ServiceSpec]:
-    """Yield the deployed specs of the services that may lose an instance: by an update, a removal, scaling or a move."""
+def replaced_specs(plan: ApplicationPlan, assigned: Iterable[ServiceSpec] = ()) -> Iterator[ServiceSpec]:
+    """Yield the deployed specs of the services that may lose an instance: by an update, a removal, scaling or a move.
+
+    The `assigned` specs stand in for those that are not published, as after a snapshot restore.
+    """
     updated = plan.updated_services
-    for name, old in plan.before.specs.items():
-        new = plan.after.specs.get(name)
-        if new is None or name in updated or not new.labels.items() <= old.labels.items() or scales_down(old, new):
+    for old in (*plan.before.specs.values(), *(spec for spec in assigned if spec.name in plan.before.unreadable)):
+        new = plan.after.specs.get(old.name)
+        is_updated = old.name in updated or (new and new.revision != old.revision)
+        if new is None or is_updated or not new.labels.items() <= old.labels.items() or scales_down(old, new):
             yield old
 
 

@@ -27,6 +27,7 @@ from ..facts.identity import read_identities
 from ..facts.managers import running_managers
 from ..health.dns_wait import report_records
 from ..health.endpoints import endpoint_lines
+from ..health.queries import fetch_services_health
 from ..health.url_checks import UrlFinding, UrlProblem, check_urls, url_targets
 from ..health.wait import poll_services
 from ..ssh.fleet import Fleet
@@ -164,7 +165,9 @@ def _with_effects(fleet: Fleet, plan: DeployPlan, read_only: bool) -> DeployPlan
         outdated = application_checkout_risks(cluster, application, before) if application else ()
         plan = replace(plan, data_risks=(*fetch_deploy_risks(servers, plan), *outdated))
     if application:  # the retry of a failed version replaces containers too
-        in_containers = fetch_container_risks(fleet, plan.observed.facts, list(replaced_specs(application)))
+        by_host = fetch_services_health(servers).workload.assignments if application.before.unreadable else {}
+        replaced = replaced_specs(application, (spec for specs in by_host.values() for spec in specs.values()))
+        in_containers = fetch_container_risks(fleet, plan.observed.facts, list(replaced))
         plan = replace(plan, data_risks=(*plan.data_risks, *in_containers))
     if read_only or (hosts and hosts.host_changes) or (application and (application.changes or application.retries)):
         workload = fetch_workload(servers, plan.observed)

@@ -13,6 +13,7 @@ from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Published, Services
+from fabfile.deploy.container_data import replaced_specs
 from fabfile.deploy.plan.application import plan_application
 from fabfile.deploy.plan.model import Supply
 from fabfile.volumes.model import VolumeDirectory, VolumeSurvey
@@ -79,3 +80,13 @@ def test_only_old_copies_of_its_own_volumes_are_deleted(monkeypatch: pytest.Monk
     survey = VolumeSurvey(directories=tuple(VolumeDirectory(name, "w1") for name in names))
     fleet = observe(monkeypatch, survey, shop="shop_data", default=claimed)
     assert [d.name for d in operations.plan_removal(fleet, "shop", delete_volumes=True).directories] == own
+
+
+@pytest.mark.parametrize(("name", "image", "count"), [("web", "web:1", 0), ("web", "web:2", 1), ("other", "web:1", 1)])
+def test_containers_without_a_published_spec_are_checked_for_data(name: str, image: str, count: int) -> None:
+    running = [s.spec() for app in ("shop", "blog") for s in parse_application(app, web={"image": "web:1"})]
+    services, withheld = parse_application("shop", **{name: {"image": image}}), Published(unreadable={"shop_web": "shop"})
+    plan = plan_application(
+        CLUSTER, services, withheld, facts={}, secrets=SECRETS, record=ApplicationRecord(), supply=Supply()
+    )
+    assert list(replaced_specs(plan, running)) == running[:count]
