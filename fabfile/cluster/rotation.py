@@ -244,7 +244,7 @@ def _require_all_alive(fleet: Fleet, consul: Consul) -> None:
     raise RefusedError(
         Refusal.CLUSTER_UNHEALTHY,
         f"{', '.join(absent)} would be locked out: not alive in Consul",
-        "bring them back up (inv status), or remove them from hosts.yml",
+        "bring them back up (inv status), or remove each: inv host.remove NAME --dead",
     )
 
 

@@ -16,22 +16,14 @@ from tests.e2e.support.lab import HOSTS, MANAGERS, Lab
 from tests.e2e.support.security_checks import deployed_files
 
 
-def test_omitted_host_loses_tokens_on_deploy_but_not_on_plan(lab: Lab, tmp_path: Path) -> None:
+def test_omitted_host_keeps_its_tokens(lab: Lab, tmp_path: Path) -> None:
     before = lab.secrets()
     without = lab.variant(tmp_path, "  w2: {", "  # w2: {")
     assert without.inv("plan").returncode == 2  # the other hosts' peer lists change
+    assert without.inv("deploy", "--yes").returncode == 1
     assert lab.secrets()["tokens"] == before["tokens"]
     assert lab.inv("plan").returncode == 0
     assert lab.secrets() == before
-    without.deploy()
-    after = lab.secrets()
-    revoked = before["tokens"].keys() - after["tokens"].keys()
-    assert revoked == {"agent/w2", "metrics/w2", "router/w2", "worker/w2"}
-    accessors = lab.consul("m1", "acl token list")
-    assert before["tokens"]["agent/w2"]["accessor"] not in accessors
-    assert before["tokens"]["agent/w1"]["accessor"] in accessors
-    lab.deploy()
-    assert lab.secrets()["tokens"]["agent/w2"] != before["tokens"]["agent/w2"]
 
 
 def test_sigterm_during_add_worker_restores_hosts_yml(lab: Lab) -> None:
