@@ -140,9 +140,7 @@ def _prepare_application(
         if not cluster.has_hosts_file and load_inventory(str(cluster.source)).hosts != cluster.hosts:
             raise OutdatedPlanError("the hosts")  # they were added while this command waited for the cluster lock
         message = f"the cluster has hosts that {cluster.source.name} does not list: {', '.join(unlisted)}"
-        raise RefusedError(
-            Refusal.UNLISTED_MEMBER, message, "update the checkout, or deploy the hosts: inv deploy --hosts all"
-        )
+        raise RefusedError(Refusal.UNLISTED_MEMBER, message, "update the checkout, or restore the entries")
     fleet.cluster = with_published_roles(cluster, published.hosts)
     return prepare_application(fleet, services, facts, published, secrets)
 
@@ -187,8 +185,8 @@ def confirm_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> No
         request.progress.plan(plan, diffs=not request.yes)
     elif not isinstance(request.progress, JsonProgress):
         show_risks(plan.data_risks)
-    if plan.hosts and plan.observed.published and not request.removed_host:
-        check_hosts_retained(plan.cluster, plan.observed.published.hosts)
+    if plan.hosts and plan.observed.published:
+        check_hosts_retained(plan.cluster, plan.observed.published.hosts, request.removed_host)
     if not plan.has_changes:
         print_warnings(override.text for override in plan.overrides)
     accept_risks(plan.data_risks, request.accepted_risks, yes=request.yes)

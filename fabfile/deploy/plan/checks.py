@@ -205,9 +205,9 @@ def check_duplicate_names(new_hosts: Collection[Host], facts: Mapping[str, Facts
             )
 
 
-def check_hosts_retained(cluster: Cluster, published: DesiredHosts | None) -> None:
+def check_hosts_retained(cluster: Cluster, published: DesiredHosts | None, removed_host: str) -> None:
     """Raise RefusedError if hosts.yml lacks a host of the cluster, even one that is down: it may have volumes."""
-    if published and (dropped := sorted(published.hosts.keys() - {host.name for host in cluster.hosts})):
+    if published and (dropped := sorted(published.hosts.keys() - {removed_host, *(host.name for host in cluster.hosts)})):
         raise RefusedError(
             Refusal.UNLISTED_MEMBER,
             f"{cluster.source.name} does not list {', '.join(dropped)}, and a deploy never removes a host",

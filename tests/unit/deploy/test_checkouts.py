@@ -7,14 +7,18 @@ from pathlib import Path
 
 import pytest
 
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.application import with_application
 from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Published
 from fabfile.deploy.checkouts import application_checkout_risks, describe_checkout, record_without_changes
 from fabfile.deploy.plan.application import plan_application
+from fabfile.deploy.plan.checks import check_hosts_retained
 from fabfile.deploy.plan.model import Supply
 from fabfile.workspace.services_file import parse_services_text
+from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, SECRETS
+from tests.unit.agents.orchestrator.test_network import HOSTS
 from tests.unit.workspace.test_git import clone, commit, git
 
 
@@ -159,3 +163,10 @@ def test_application_in_another_directory_or_repository_is_no_rename(ann: Path, 
     (ann / "blog").mkdir()
     assert not deploys.risks(release(ann / "blog", "blog", "app: blog"))
     assert not deploys.risks(new_repository(ann.with_name("wiki"), "app: wiki"))
+
+
+def test_removal_drops_only_the_named_host() -> None:
+    host = HOSTS.hosts["m1"]
+    check_hosts_retained(CLUSTER, replace(HOSTS, hosts={"m1": host, "w8": host}), "w8")
+    with refused(Refusal.UNLISTED_MEMBER, naming="w9"):
+        check_hosts_retained(CLUSTER, replace(HOSTS, hosts={"w8": host, "w9": host}), "w8")
