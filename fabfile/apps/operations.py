@@ -69,7 +69,7 @@ def plan_removal(fleet: Fleet, name: str, *, delete_volumes: bool) -> Removal:
     mounts = [mount for spec in applications[name].specs.values() for mount in spec.volumes]
     if not (volumes := set(applications[name].volumes) - (others - {mount.source for mount in mounts})):
         return Removal(applications[name], (), secrets, is_complete=delete_volumes or not secrets)
-    survey, _ = survey_volumes(fleet, Services())
+    survey, _ = survey_volumes(fleet, Services(), app=name)
     copies = {d.name for d in survey.directories if (copy := OLD_COPY_PATTERN.fullmatch(d.name)) and copy["name"] in volumes}
     found = {(d.name, d.host): d for d in survey.directories if d.name in volumes | (copies - others)}
     for placement in (survey.placements[volume] for volume in sorted(volumes) if volume in survey.placements):

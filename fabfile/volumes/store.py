@@ -30,6 +30,7 @@ from .model import (
     named_volumes,
     parse_placement,
     parse_volume_listing,
+    volume_owners,
 )
 from .transfer import run_volume_script
 
@@ -76,24 +77,25 @@ class PlacementStore:
 
 
 def survey_volumes(
-    fleet: Fleet, services: Services, name: str = "", read_only: bool = False
+    fleet: Fleet, services: Services, name: str = "", read_only: bool = False, *, app: str = ""
 ) -> tuple[VolumeSurvey, list[Remote]]:
     """Survey the volumes, and return the result with the reachable managers.
 
     Args:
         name: Limit the survey to this volume and those colocated with it, excluding old copies. Empty means all.
         read_only: If no manager is reachable, return only the hosts' directories and no managers, instead of raising.
+        app: Without `name`, the only application whose volumes the caller changes.
 
     Raises:
-        HostError: No manager is reachable or a published spec is corrupt, so it is unknown whether a volume is in use.
+        HostError: No manager is reachable or a service of a volume's application has no spec, so it may be in use.
     """
 
     managers = fleet.select(fleet.cluster.hosts_with_role("manager"))
     published = read_published_services(managers)
-    if published is not None and published.unreadable:
+    if published is not None and (unknown := _applications_without_specs(published, name, app)):
         if not read_only:
-            problem = f"the published spec of {sanitize_line(min(published.unreadable))} is corrupt, and may use a volume"
-            raise HostError("cluster", problem, "inv service.deploy publishes it again; volume.backup --live works now")
+            problem = f"the application {sanitize_line(min(unknown))} may use a volume, but its specs are missing or corrupt"
+            raise HostError("cluster", problem, "deploy it from its project; volume.backup --live works now")
         published = None
     if published is None and not read_only:
         raise HostError("cluster", "no manager reports the running services", "inv status; volume.backup --live needs none")
@@ -126,6 +128,14 @@ def survey_volumes(
         frozenset(host for host in known_hosts if not alive.get(host)),  # Consul drops members that have been down for days
     )
     return survey, servers
+
+
+def _applications_without_specs(published: Published, volume: str, app: str) -> set[str]:
+    """Return the applications with an unreadable spec that own the volume, or are `app`. With neither, return all."""
+    unreadable = published.unreadable
+    owners = volume_owners(volume, published, ()) if volume else {app} if app else {*unreadable.values()}
+    # A corrupt spec may have lost its `app`, which its name still starts with.
+    return owners & {*unreadable.values(), *(name.partition("_")[0] for name in unreadable if "_" in name)}
 
 
 def record_discovered_volumes(

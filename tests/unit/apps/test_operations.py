@@ -37,7 +37,7 @@ def observe(monkeypatch: pytest.MonkeyPatch, survey: VolumeSurvey, **volumes: st
     """Return a fleet whose cluster has these removed applications, each with one volume."""
     published = Published(records={app: ApplicationRecord(volumes=(volume,)) for app, volume in volumes.items()})
     monkeypatch.setattr(operations, "fetch_published_services", lambda _: published)
-    monkeypatch.setattr(operations, "survey_volumes", lambda *_: (survey, []))
+    monkeypatch.setattr(operations, "survey_volumes", lambda *_, **__: (survey, []))
     return Mock(cluster=CLUSTER)
 
 

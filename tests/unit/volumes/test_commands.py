@@ -212,8 +212,16 @@ def test_backup_remove_and_restore_on_another_host(
 def test_corrupt_spec_blocks_volume_changes(hosts: VolumeHosts, run_cli: RunCli) -> None:
     """The service may use the volume."""
     hosts.consul.put(keys.DESIRED_SERVICES, {"services": {"db": {"name": "db", "revision": "r1", "env": 1}}})
-    assert "the published spec of db is corrupt" in run_cli("volume.remove", "data", "--yes")[2]
+    assert "the application default may use a volume" in run_cli("volume.remove", "data", "--yes")[2]
     assert hosts.names("w1") == ["data"]
+
+
+def test_application_without_specs_blocks_only_its_volumes_and_renames(hosts: VolumeHosts, run_cli: RunCli) -> None:
+    """A rename rewrites the specs of all applications, and would drop the unreadable ones."""
+    hosts.consul.put(keys.DESIRED_SERVICES, {"services": {"blog_db": {"app": "blog"}}})
+    for command in (("volume.remove", "blog_data"), ("volume.rename", "data", "new")):
+        assert "the application blog" in run_cli(*command, "--yes")[2]
+    assert run_cli("volume.backup", "data", "data.tar.gz", "--yes")[0] == 0
 
 
 def test_live_backup_works_without_manager(hosts: VolumeHosts, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch) -> None:
