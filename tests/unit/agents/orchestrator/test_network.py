@@ -37,7 +37,15 @@ from nexus_agents.protocol.network import (
     TableVersion,
 )
 from nexus_agents.protocol.reports import WorkerReport
-from nexus_agents.protocol.spec import NetworkMode, PortMapping, Replicas, Schedule, ServiceSpec, VolumeMount
+from nexus_agents.protocol.spec import (
+    DesiredServices,
+    NetworkMode,
+    PortMapping,
+    Replicas,
+    Schedule,
+    ServiceSpec,
+    VolumeMount,
+)
 from tests.sim.consul_model.backends import RealConsul
 from tests.support.consul.real_api import real_consul
 from tests.support.messages import make_instance_report, make_spec
@@ -434,7 +442,7 @@ def test_a_restore_on_new_managers_keeps_all_addresses(primary: Primary, snapsho
         addresses,
     )
     assert primary.table().version > before.version
-    assert bool(primary.get(keys.DESIRED_SERVICES)) == (snapshot == "current")
+    assert bool(from_data(DesiredServices, primary.get(keys.DESIRED_SERVICES)).services) == (snapshot == "current")
     primary.deploy(service("new"))
     assert primary.addresses() == {}
     primary.confirm()

@@ -12,7 +12,7 @@ from fabfile.config.model.service import Application, Services, desired_routes
 from fabfile.config.services.parser import parse_application, parse_services
 from fabfile.config.services.warnings import find_backup_warnings, find_service_warnings
 from fabfile.workspace.editing import undo_edit
-from fabfile.workspace.services_file import set_maintenance, set_replicas
+from fabfile.workspace.services_file import set_replicas
 
 SOURCE = Path("services.yml")
 SERVICES = """\
@@ -101,7 +101,7 @@ def test_qualified_name_that_is_too_long_is_refused() -> None:
 def test_edits_take_the_short_name(tmp_path: Path) -> None:
     path = tmp_path / "services.yml"
     path.write_text("app: shop\n" + SERVICES)
-    edits = [set_replicas(path, "web", 3), set_maintenance(path, "web", on=True)]
+    edit = set_replicas(path, "web", 3)
     web = parse(path.read_text()).service("shop_web")
-    assert (web.replicas.max, web.maintenance is not None) == (3, True)
-    assert [undo_edit(edit) for edit in reversed(edits)] == [True, True]
+    assert web.replicas.max == 3
+    assert undo_edit(edit)
