@@ -171,11 +171,10 @@ def _key_figures(
     up = sum(card.state is not HostState.UNREACHABLE for card in hosts)
     if evaluated.diagnostics:
         yield KeyFigure("hosts", f"{up} of {len(hosts)}", "reachable", "ok" if up == len(hosts) else "bad")
+    without_instances = (ServiceState.JOB, ServiceState.STATIC, ServiceState.STOPPED, ServiceState.SUSPENDED)
     if services and evaluated.services_at is not None:
         yield KeyFigure("services", "unknown", "unavailable without a quorum", "off")
-    elif counted := [
-        row for row in services if row.state not in (ServiceState.JOB, ServiceState.STATIC, ServiceState.STOPPED)
-    ]:
+    elif counted := [row for row in services if row.state not in without_instances]:
         ready = sum(row.level == "ok" for row in counted)
         worst: Level = "bad" if any(row.level == "bad" for row in counted) else "ok" if ready == len(counted) else "warn"
         yield KeyFigure("services", f"{ready} of {len(counted)}", "ready", worst)

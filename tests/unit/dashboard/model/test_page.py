@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from fabfile.config.model.overrides import Override, OverrideKind
 from fabfile.dashboard.model.hosts import HostState
 from fabfile.dashboard.model.page import Page, build_page
 from fabfile.dashboard.model.services import ServiceState, short_version
@@ -14,6 +15,7 @@ from fabfile.health.history import parse_event
 from fabfile.health.jobs import JobHealth
 from fabfile.health.model import ConsulStatus
 from fabfile.health.services import ServiceHealth, ServicesHealth
+from nexus_agents.protocol.hosts import OperatorRequest
 from nexus_agents.protocol.spec import ServiceSpec
 from tests.support.messages import make_spec
 from tests.support.samples.dashboard import CASES, six_hosts
@@ -181,3 +183,15 @@ def test_job_on_host_that_is_down_is_not_shown_as_running() -> None:
     status = replace(state.status, services_health=ServicesHealth((job,), "m1", 7))
     [row] = build_page(replace(state, status=status), NOW).services
     assert (row.level, row.state) == ("warn", ServiceState.JOB_HOST_DOWN)
+
+
+def test_suspended_job_is_not_counted_as_unready() -> None:
+    state = six_hosts(NOW)
+    assert state.status
+    health, request = state.status.services_health, OperatorRequest(since=0, requested_by="ann")
+    overrides = (Override("report", OverrideKind.SUSPENDED, request),)
+    services = (*health.services, ServiceHealth("report", 0, (), job=JobHealth("@daily"), overrides=overrides))
+    status = replace(state.status, services_health=replace(health, services=services))
+    result = build_page(replace(state, status=status), NOW)
+    assert ServiceState.SUSPENDED in {row.state for row in result.services}
+    assert [figure.level for figure in result.figures if figure.name == "services"] == ["ok"]
