@@ -252,7 +252,7 @@ def _check_endpoints(fleet: Fleet, plan: ApplicationPlan, *, has_stops: bool) ->
     cluster = fleet.cluster
     if cluster.dns and (domains := route_domains(plan.after.routes, cluster.dns.zones)):
         report_records(poll_services(fleet), cluster.dns, domains, print_message)
-    if lines := endpoint_lines(cluster, plan.services):
+    if lines := endpoint_lines(cluster, plan.services, plan.after.routes):
         print_message("".join(f"\n  {line}" for line in lines) + "\n")
     stopped = {name for name, spec in plan.after.specs.items() if spec.replicas.is_zero and not spec.is_static_site}
     if has_stops:  # their dependents are expected to fail too

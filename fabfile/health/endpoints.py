@@ -15,14 +15,20 @@ from ..config.model.service import Service, Services
 from ..ssh.openssh import SshConfigError, resolve_ssh_settings
 
 
-def endpoint_lines(cluster: Cluster, services: Services) -> list[str]:
-    """Return an aligned line for each route and published port: `web  https://example.org/`."""
+def endpoint_lines(cluster: Cluster, services: Services, deployed: Iterable[Route]) -> list[str]:
+    """Return an aligned line for each route and published port: `web  https://example.org/`.
+
+    Args:
+        deployed: The published routes, which also have the maintenance pages that an operator has turned on.
+    """
+    closed = {route.service for route in deployed if route.maintenance_page is not None}
     public = {host.name: public_address(cluster, host) for host in cluster.hosts}
     balancers = [public[host.name] for host in cluster.hosts_with_role("loadbalancer")]
     rows = []
     for service in services:
         workers = [public[host.name] for host in cluster.hosts if service.can_run_on(host)]
-        rows += [(service.name, text) for text in (*_urls(service, balancers), *_ports(service, balancers, workers))]
+        urls = _urls(service, balancers, in_maintenance=service.name in closed)
+        rows += [(service.name, text) for text in (*urls, *_ports(service, balancers, workers))]
     width = max((len(name) for name, _ in rows), default=0)
     return [f"{name:<{width}}  {text}" for name, text in rows]
 
@@ -46,9 +52,9 @@ def public_address(cluster: Cluster, host: Host) -> str:
     return f"[{name}]" if ":" in name else name
 
 
-def _urls(service: Service, balancers: list[str]) -> Iterator[str]:
+def _urls(service: Service, balancers: list[str], *, in_maintenance: bool) -> Iterator[str]:
     for route in service.all_routes if balancers else ():
-        yield route_url(route.domain, route.path, balancers[0], in_maintenance=bool(service.maintenance))
+        yield route_url(route.domain, route.path, balancers[0], in_maintenance=in_maintenance)
 
 
 def route_url(domain: str, path: str, balancer: str, *, in_maintenance: bool = False) -> str:

@@ -27,7 +27,7 @@ def test_routes_and_published_ports_are_listed(tmp_path: Path, ssh: str, address
     (tmp_path / "config").write_text("Host alias\n  HostName 192.0.2.9\n")
     cluster = replace(cluster, ssh=replace(cluster.ssh, use_config=True, config=tmp_path / "config"))
     services = parse_services(SERVICES, Path("services.yml"))
-    assert endpoint_lines(cluster, services) == [
+    assert endpoint_lines(cluster, services, ()) == [
         f"web  http://{address}/",
         "doc  https://example.org/docs",
         "git  port 2222/tcp on the workers that run it",

@@ -24,6 +24,7 @@ from fabfile.deploy.plan.model import ApplicationPlan, Supply
 from fabfile.deploy.publish import ApplicationChange, plan_writes
 from fabfile.deploy.views import plan_json, plan_lines
 from fabfile.health.capacity import Workload
+from fabfile.health.endpoints import endpoint_lines
 from fabfile.services.changes import with_maintenance
 from fabfile.services.one_off import choose_worker
 from fabfile.services.stops import require_current_agents
@@ -119,3 +120,9 @@ def test_run_never_guesses_the_worker_of_a_host_path() -> None:
     assert choose_worker(workload, replace(spec, labels={"host": "w2"}), "") == choose_worker(workload, spec, "w2") == "w2"
     with pytest.raises(InputError, match="different data"):
         choose_worker(workload, spec, "")
+
+
+def test_deploy_marks_a_url_that_stays_in_maintenance() -> None:
+    planned = plan(web=WEB, api=WEB | {"domain": "b.test"})
+    lines = endpoint_lines(CLUSTER, planned.services, planned.after.routes)
+    assert {line.split()[0]: "maintenance" in line for line in lines} == {"shop_web": True, "shop_api": False}
