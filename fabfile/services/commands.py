@@ -201,6 +201,7 @@ def restart(
     name = resolve_service(cluster, name, env)
     with Fleet(cluster) as fleet:
         state = fetch_restart_state(fleet, name)
+        stops.require_not_stopped(state.service)
         hosts = ", ".join(summarize_places(instance.host for instance in state.service.instances))
         if hosts and state.in_place_reason:
             print_message(f"Each instance of {name} stops before it starts again, because {state.in_place_reason}.")
@@ -377,9 +378,11 @@ def _select_instance(fleet: Fleet, name: str, place: str, *, needs_instance: boo
             return host, int(slot or 1), None
         message = f"no manager can report where {name} runs ({error.first_line})"
         raise InputError([message], f"specify its worker with --host: {', '.join(workers)}") from error
-    instances = find_service(health, name).instances
+    service = find_service(health, name)
+    instances = service.instances
     if not (instances or needs_instance) and (spec := health.workload.specs.get(name)):
         return one_off.choose_worker(health.workload, spec, host), 1, spec
+    stops.require_not_stopped(service)
     matching = [i for i in instances if host in ("", i.host) and slot in ("", str(i.slot))]
     if not matching:
         hint = f"it runs on {join_truncated((i.place for i in instances), 10)}" if instances else "inv service.list"

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.hosts import OperatorRequest
 
-from ..common.errors import HostError, OutdatedPlanError, RefusedError
+from ..common.errors import HostError, InputError, OutdatedPlanError, RefusedError
 from ..common.operator_name import operator_name
 from ..common.refusals import Refusal
 from ..config.model.application import ApplicationState
@@ -37,6 +37,14 @@ def require_current_agents(remotes: Iterable[Remote]) -> None:
     if outdated := sorted(host for host, result in results.items() if result.code == 1):
         message = f"the agents on {', '.join(outdated)} are too old for this command; nothing was changed"
         raise RefusedError(Refusal.NOT_DEPLOYED, message, "upgrade them: inv deploy --hosts all")
+
+
+def require_not_stopped(service: ServiceHealth) -> None:
+    """Raise InputError if a stop has left the service without instances."""
+    if service.is_stopped and not service.instances:
+        name, state = service.name, "suspended" if service.job else "stopped"
+        hint = f"to resume it: inv service.start {name}; to run a command: inv service.run {name} -- COMMAND"
+        raise InputError([f"{name} is {state}, and has no instance"], hint)
 
 
 def stop_services(fleet: Fleet, application: ApplicationState, names: Collection[str], command: str) -> None:

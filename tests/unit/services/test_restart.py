@@ -8,9 +8,10 @@ from itertools import count
 
 import pytest
 
-from fabfile.common.errors import HostError
+from fabfile.common.errors import HostError, InputError
 from fabfile.health.services_parser import KV_PREFIXES
 from fabfile.services.restart import RestartState, follow_restart, parse_restart_state
+from fabfile.services.stops import require_not_stopped
 from nexus_agents.orchestrator.restarts import FAILURE_RETENTION, RestartTracker
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.reports import InstanceState, WorkerReport
@@ -124,3 +125,12 @@ def test_requests_that_cannot_be_served_are_deleted(primary: Primary) -> None:
     primary.deploy(service("web", in_place=True), service("api"))
     assert not primary.consul.get(f"/v1/kv/{keys.RESTART_REQUESTS}?keys")[1]
     assert read(primary).in_place_reason
+
+
+def test_stopped_service_is_refused_with_the_command_that_resumes_it(primary: Primary) -> None:
+    primary.deploy(service("web", 0))
+    require_not_stopped(read(primary).service)
+    primary.put(keys.STOPS + "web", {})
+    with pytest.raises(InputError) as caught:
+        require_not_stopped(read(primary).service)
+    assert "service.start web" in caught.value.hint
