@@ -38,10 +38,11 @@ def check_conflicts(services: Services, published: Published) -> None:
     record = published.records.get(services.app)
     deployed = Services(app=services.app, environment=record.environment) if record else services
     if errors := find_identity_conflict(services, deployed) or find_conflicts(services, published, owners):
-        raise InputError(
-            [error.render(services.file_name) for error in errors],
-            "nothing was changed; inv app.list shows the applications",
-        )
+        hint = "nothing was changed; inv app.list shows the applications"
+        # A renamed application conflicts with its own domain before the plan can list the `rename` risk.
+        if not (services.environment or application_in(published, services.app).specs):
+            hint += ". If you have changed `app`: docs/guides/rename-application.md"
+        raise InputError([error.render(services.file_name) for error in errors], hint)
 
 
 def check_application(cluster: Cluster, services: Services, facts: Mapping[str, Facts], published: Published) -> None:

@@ -7,17 +7,19 @@ from pathlib import Path
 
 import pytest
 
+from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.application import with_application
 from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Published
 from fabfile.deploy.checkouts import application_checkout_risks, describe_checkout, record_without_changes
-from fabfile.deploy.plan.application import plan_application
+from fabfile.deploy.plan.application import check_conflicts, plan_application
 from fabfile.deploy.plan.checks import check_hosts_retained
 from fabfile.deploy.plan.model import Supply
 from fabfile.workspace.services_file import parse_services_text
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, SECRETS
+from tests.support.samples.plans import parse_application, published_applications
 from tests.unit.agents.orchestrator.test_network import HOSTS
 from tests.unit.workspace.test_git import clone, commit, git
 
@@ -170,3 +172,10 @@ def test_removal_drops_only_the_named_host() -> None:
     check_hosts_retained(CLUSTER, replace(HOSTS, hosts={"m1": host, "w8": host}), "w8")
     with refused(Refusal.UNLISTED_MEMBER, naming="w9"):
         check_hosts_retained(CLUSTER, replace(HOSTS, hosts={"w8": host, "w9": host}), "w8")
+
+
+def test_renamed_application_with_a_domain_is_referred_to_the_guide() -> None:
+    web = {"image": "web:1", "port": 80, "domain": "a.test"}
+    with pytest.raises(InputError) as caught:
+        check_conflicts(parse_application("new", web=web), published_applications(parse_application("old", web=web)))
+    assert "docs/guides/rename-application.md" in caught.value.hint
