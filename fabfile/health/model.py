@@ -304,6 +304,10 @@ def _service_problems(service: ServiceHealth) -> Iterator[Problem]:
         yield _missing_instances(name, service.verdict)
     if service.waiting_reason:
         yield _waiting_problem(service)
+    if service.is_stopped and (running := sorted({i.host for i in service.instances if i.passing})):
+        yield Problem(
+            ProblemKind.INSTANCE, {"name": name, "places": ", ".join(running), "what": "runs although it is stopped"}
+        )
     if service.job and not (service.job.ok or service.is_stopped):
         yield Problem(ProblemKind.JOB_FAILED, {"name": name, "why": service.job.problem})
     yield from (_instance_problem(name, note) for note in service.notes())

@@ -6,6 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from fabfile.health.model import _service_problems
+from fabfile.health.problems import ProblemKind
 from nexus_agents.alerts.cluster_state import read_cluster_state
 from nexus_agents.alerts.rules import service_conditions
 from nexus_agents.protocol import keys
@@ -102,3 +104,14 @@ def test_suspended_job_raises_no_alert_for_its_last_run(primary: Primary) -> Non
     assert alerts(primary) == ["job:job"]
     stop(primary, "job")
     assert (alerts(primary), primary.get(keys.job_key("job"))["next_due"]) == ([], None)
+
+
+def test_stop_that_the_primary_does_not_apply_is_a_problem(primary: Primary) -> None:
+    """Agents of 0.3.0 ignore stops."""
+    start(primary, DB)
+    primary.put(keys.STOPS + "db", {})
+    found = health(primary, "db")
+    serving = replace(found, instances=tuple(replace(instance, passing=True) for instance in found.instances))
+    assert [problem.kind for problem in _service_problems(serving)] == [ProblemKind.INSTANCE]
+    primary.run()
+    assert not list(_service_problems(health(primary, "db")))
