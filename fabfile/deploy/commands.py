@@ -24,7 +24,7 @@ from ..state.cache import read_cached_state
 from ..state.inventory import find_undeployed_edits
 from . import plan_file
 from .data_risks import accept_risks, describe_accepted, host_rollback_risks
-from .operations import DeployRequest, apply_deploy, confirm_deploy, prepare_deploy, run_deploy
+from .operations import DeployRequest, apply_deploy, confirm_deploy, prepare_deploy, refuse_dropped_hosts, run_deploy
 from .plan.model import DeployPlan, Observation
 from .plan.observe import probe_when_unlocked
 from .plan.resolve import resolve_rollback
@@ -121,6 +121,7 @@ def plan(
         print_json(plan_json(deploy_plan, not brief))
     else:
         show_plan(deploy_plan, not brief)
+    refuse_dropped_hosts(deploy_plan, request)
     if file:
         plan_file.write_plan(file, deploy_plan, hosts)
         print_message(f"plan saved to {out}; to apply it: inv deploy {out}{f' --env {env}' if env else ''}")

@@ -177,6 +177,12 @@ def _with_effects(fleet: Fleet, plan: DeployPlan, read_only: bool) -> DeployPlan
     return replace(plan, record_changes=(*diff_records(cluster, before, after), *adoptions))
 
 
+def refuse_dropped_hosts(plan: DeployPlan, request: DeployRequest) -> None:
+    """Raise RefusedError if the plan removes a host unasked. Show the plan first, because its risks may give the cause."""
+    if plan.hosts and plan.observed.published:
+        check_hosts_retained(plan.cluster, plan.observed.published.hosts, request.removed_host)
+
+
 def confirm_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> None:
     """Show the plan and prompt for confirmation, unless there is nothing to do. Raises RefusedError if it is declined."""
     if plan.has_changes:
@@ -185,8 +191,7 @@ def confirm_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> No
         request.progress.plan(plan, diffs=not request.yes)
     elif not isinstance(request.progress, JsonProgress):
         show_risks(plan.data_risks)
-    if plan.hosts and plan.observed.published:
-        check_hosts_retained(plan.cluster, plan.observed.published.hosts, request.removed_host)
+    refuse_dropped_hosts(plan, request)
     if not plan.has_changes:
         print_warnings(override.text for override in plan.overrides)
     accept_risks(plan.data_risks, request.accepted_risks, yes=request.yes)

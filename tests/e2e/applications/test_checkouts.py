@@ -32,6 +32,7 @@ def test_deploy_never_drops_a_host(lab: Lab) -> None:
     original = lab.inventory.read_text()
     lab.inventory.write_text(re.sub(r"(?m)^  w2:.*\n", "", original))
     try:
+        assert lab.inv("plan").returncode == 1
         result = lab.inv("deploy", "--yes")
     finally:
         lab.inventory.write_text(original)
