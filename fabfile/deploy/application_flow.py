@@ -25,6 +25,18 @@ from ..console.output import print_message, print_warnings
 from ..consul_client.application_lock import ApplicationLock, application_lock
 from ..consul_client.kv import KvStore
 from ..consul_client.published_services import read_published_hosts
+from ..delivery.build_sources import build_and_pack_sources
+from ..delivery.file_contents import with_secret_digests
+from ..delivery.file_plan import plan_service_files
+from ..delivery.images import extract_assets
+from ..delivery.model import with_rolled_back_versions
+from ..delivery.prune import has_leftovers, prune_unused
+from ..delivery.replicate import plan_earlier_versions
+from ..delivery.replication_plan import unavailable_warnings
+from ..delivery.resolve_images import resolve_after_docker_install, resolve_service_images
+from ..delivery.service_files import prune_service_files, store_service_files
+from ..delivery.source_variants import build_source_variants
+from ..delivery.sources import plan_source_uploads
 from ..facts.managers import reachable_managers, running_managers
 from ..facts.model import Facts
 from ..ssh.fleet import Fleet
@@ -35,12 +47,10 @@ from ..workspace.state import StateDirectory
 from ..workspace.vault.store import Vault
 from .checkouts import describe_checkout, record_without_changes
 from .data_risks import refuse_unplanned_risks
-from .desired.services import with_secret_digests
 from .handover import finish_handover
 from .plan.application import application_warnings, check_application, plan_application
 from .plan.model import ApplicationPlan, DeployPlan, Supply
 from .plan.observe import fetch_published
-from .plan.service_files import plan_service_files
 from .previous_versions import retry_rollouts, save_previous_versions
 from .progress_views import ConsoleProgress
 from .publish import ApplicationChange, fetch_application, is_same_deploy, publish_application
@@ -48,16 +58,6 @@ from .release_commands import find_failed_releases, retry_failed_releases
 from .rollout.existing_backups import guard_existing_backups
 from .rollout.new_managers import require_no_orphaned_workers
 from .supply import plan_docker_installs, supply_hosts
-from .uploads.build_sources import build_and_pack_sources
-from .uploads.images import extract_assets
-from .uploads.model import with_rolled_back_versions
-from .uploads.prune import has_leftovers, prune_unused
-from .uploads.replicate import plan_earlier_versions
-from .uploads.replication_plan import unavailable_warnings
-from .uploads.resolve_images import resolve_after_docker_install, resolve_service_images
-from .uploads.service_files import prune_service_files, store_service_files
-from .uploads.source_variants import build_source_variants
-from .uploads.sources import plan_source_uploads
 from .wait import wait_for_services
 
 

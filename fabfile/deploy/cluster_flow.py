@@ -19,6 +19,9 @@ from ..consul_client.lock import Wait, cluster_lock
 from ..consul_client.published_backups import publish_repositories
 from ..consul_client.published_services import publish_hosts, read_published_hosts
 from ..consul_client.snapshots import take_safety_snapshot
+from ..delivery.progress import ProgressListener
+from ..delivery.replication_plan import unavailable_warnings
+from ..delivery.service_files import prune_service_files
 from ..facts.managers import demoted_managers
 from ..network.packages import require_available
 from ..network.timing import Distance
@@ -33,14 +36,11 @@ from .plan.checks import check_host_requirements
 from .plan.model import ClusterPlan, DeployPlan, Observation
 from .plan.planner import cluster_warnings, plan_cluster
 from .plan.resolve import resolve_cluster
-from .progress import ProgressListener
 from .rollout.execute import TimingChangedError, hosts_to_lock, roll_out, withdraw_former_balancers
 from .rollout.existing_backups import guard_joining_workers, refuse_earlier_cluster
 from .rollout.gates import has_leader
 from .rollout.network import connect_hosts
 from .supply import install_packages, plan_published_supply, supply_hosts
-from .uploads.replication_plan import unavailable_warnings
-from .uploads.service_files import prune_service_files
 
 
 def prepare_cluster(

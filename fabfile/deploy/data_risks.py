@@ -18,6 +18,7 @@ from ..config.model.cluster import Cluster
 from ..config.model.service import Services
 from ..console.options import parse_comma_list
 from ..console.output import prompt_for_name
+from ..delivery.retention import read_key_trees
 from ..facts import paths
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
@@ -37,7 +38,6 @@ from ..workspace.hosts_file import HOSTS_FILE
 from .checkouts import hosts_checkout_risks
 from .plan.diff import HostPlan
 from .plan.model import DeployPlan
-from .retention import read_key_trees
 from .views import show_risks
 
 _BACKUP_FILES = (paths.BACKUP_SETTINGS_FILE, paths.BACKUP_SERVER_SETTINGS_FILE, paths.BACKUP_MANAGER_SECRETS_FILE)

@@ -23,12 +23,12 @@ from ..config.model.versions import (
 from ..consul_client.api import Consul, query_first_server
 from ..consul_client.kv import KvStore, Put, values_by_key
 from ..consul_client.published_services import PUBLISHED_PREFIXES, parse_published
+from ..delivery.file_contents import can_run_on
 from ..facts.model import Facts
 from ..facts.service_files import files_of_spec, is_installed
 from ..health.queries import query_services_health
 from ..health.services import ServiceHealth
 from ..ssh.remote import Remote
-from .desired.services import can_run_on
 
 _MANUAL_ROLLBACK_HINT = "restore the old version in services.yml and its files, then run inv service.deploy"
 

@@ -25,10 +25,10 @@ from ..config.services.parser import MAX_DESIRED_SERVICES_BYTES
 from ..consul_client.application_lock import ApplicationLock
 from ..consul_client.kv import Delete, KvConflictError, KvStore, Put, values_by_key
 from ..consul_client.published_services import PUBLISHED_PREFIXES, desired_services_value, parse_published
+from ..delivery.retention import with_running_services
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from .plan.application import check_conflicts
-from .retention import with_running_services
 from .rollout.new_managers import read_disk_states
 
 _PUBLISH_TIMEOUT = 30.0  # seconds for which other applications may keep getting in between

@@ -11,6 +11,13 @@ from ..common.scripts import load_shell_script
 from ..config.model.cluster import Host
 from ..config.model.secrets import Secrets
 from ..config.model.service import Published
+from ..delivery.file_plan import plan_service_files
+from ..delivery.images import upload_images
+from ..delivery.progress import ProgressListener, run_with_progress
+from ..delivery.replicate import plan_replication, replicate
+from ..delivery.replication_plan import unavailable_warnings
+from ..delivery.service_files import install_service_files
+from ..delivery.sources import upload_sources
 from ..facts.model import Facts
 from ..facts.service_files import app_of_path
 from ..network.packages import APT_TIMEOUT, require_available
@@ -18,13 +25,6 @@ from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from .plan import checks
 from .plan.model import Supply
-from .plan.service_files import plan_service_files
-from .progress import ProgressListener, run_with_progress
-from .uploads.images import upload_images
-from .uploads.replicate import plan_replication, replicate
-from .uploads.replication_plan import unavailable_warnings
-from .uploads.service_files import install_service_files
-from .uploads.sources import upload_sources
 
 
 def plan_published_supply(

@@ -15,12 +15,12 @@ from ..config.model.network import MESH_PORT
 from ..console.output import substitute_program_name
 from ..console.terminal import create_console
 from ..console.verbosity import is_verbose
+from ..delivery.model import SourceUpload
 from ..network.timing import MOST_TOLERANT, describe_distances, describe_profile
 from ..volumes.risks import DataRisk
 from .plan.diff import HostPlan, describe_host_plan
 from .plan.model import ClusterPlan, DeployPlan
 from .plan.summary import count_additions, disruptions, group_hosts, host_summaries
-from .uploads.model import SourceUpload
 
 
 def summary_lines(plan: DeployPlan) -> Iterator[str]:

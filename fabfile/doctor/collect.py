@@ -29,8 +29,8 @@ from ..consul_client.api import Consul
 from ..consul_client.lock_holders import is_other_process
 from ..consul_client.published_services import read_published_services
 from ..consul_client.unknown_credentials import UnknownCredential
+from ..delivery.file_plan import plan_service_files
 from ..deploy.plan.observe import fetch_published
-from ..deploy.plan.service_files import plan_service_files
 from ..facts.diagnostics import ClockOffset, HostDiagnostics, parse_host_diagnostics
 from ..facts.identity import read_identities
 from ..facts.managers import running_managers

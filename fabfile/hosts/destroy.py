@@ -10,7 +10,7 @@ from ..common.errors import HostError
 from ..config.model.cluster import Host
 from ..consul_client import lock
 from ..consul_client.api import Consul
-from ..deploy.progress import ProgressListener
+from ..delivery.progress import ProgressListener
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
 from .checks import destroy_waves

@@ -12,8 +12,8 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from fabfile.artifacts.source_store import SourceStore
-from fabfile.deploy.uploads.model import SourceUpload
-from fabfile.deploy.uploads.sources import upload_source
+from fabfile.delivery.model import SourceUpload
+from fabfile.delivery.sources import upload_source
 from fabfile.ssh.execute import CommandResult
 from fabfile.ssh.remote import Remote
 

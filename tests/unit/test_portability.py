@@ -45,7 +45,7 @@ REVIEWED = {
     "chaos/runner/operator_commands.py": ["subprocess.run"],  # this program
     "consul_client/lock_holders.py": ["/proc", "subprocess.check_output"],  # one for each system
     "dashboard/command_runner.py": ["subprocess.Popen"],  # this program
-    "deploy/uploads/build_sources.py": ["subprocess.Popen", "subprocess.run"],  # the user's build command
+    "delivery/build_sources.py": ["subprocess.Popen", "subprocess.run"],  # the user's build command
     "ssh/host_keys/known_hosts.py": ["subprocess.run"],  # ssh-keygen
     "ssh/openssh.py": ["subprocess.Popen"],  # ssh -G
     "ssh/sudo.py": ["os.memfd_create"],  # falls back to an unnamed file

@@ -31,11 +31,11 @@ from ...consul_client.ownership import cluster_fingerprint, read_ownership, writ
 from ...consul_client.published_services import read_published_services
 from ...consul_client.snapshot_format import Snapshot, parse_snapshot
 from ...consul_client.snapshots import SavedSnapshot
+from ...delivery.replication_plan import unavailable_warnings
 from ...deploy.data_risks import accept_risks, describe_accepted, fetch_restore_risks, refuse_undeployed_edits
 from ...deploy.plan.observe import fetch_published
 from ...deploy.progress_views import create_progress
 from ...deploy.supply import plan_published_supply, supply_hosts
-from ...deploy.uploads.replication_plan import unavailable_warnings
 from ...deploy.views import show_risks
 from ...facts.paths import IDENTITY_FILE
 from ...health.ownership import owner_duties, ownership_problems

@@ -296,7 +296,7 @@ class Published:
     anonymous_volumes: Mapping[str, tuple[str, ...]] = field(default_factory=dict)  # service -> paths in its container
     hosts: DesiredHosts | None = field(default=None, compare=False)  # read with the same request; None if missing
     unreadable: Mapping[str, str] = field(default_factory=dict)  # service with a corrupt spec -> its application
-    versions: ServiceVersions | None = field(default=None, compare=False)  # see `deploy.retention`; None if unknown
+    versions: ServiceVersions | None = field(default=None, compare=False)  # see `delivery.retention`; None if unknown
     backups: BackupPolicies | None = field(default=None, compare=False)  # None if missing
     records: Mapping[str, ApplicationRecord] = field(default_factory=dict, compare=False)  # by application
     stops: Mapping[str, OperatorRequest] = field(default_factory=dict)  # by service

@@ -26,8 +26,8 @@ from ...config.model.service_diff import diff_services
 from ...config.services import warnings
 from ...config.services.conflicts import find_conflicts, find_identity_conflict
 from ...config.services.keys.certificates import find_expiring_certificates
+from ...delivery.model import rollback_warnings
 from ...facts.model import Facts
-from ..uploads.model import rollback_warnings
 from . import checks
 from .model import ApplicationPlan, Supply
 

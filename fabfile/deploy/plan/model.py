@@ -22,16 +22,16 @@ from ...config.model.overrides import Override, list_overrides
 from ...config.model.record import Ancestry
 from ...config.model.secrets import Secrets
 from ...config.model.service import Published, Service, Services
+from ...delivery.file_plan import ServiceFilesPlan
+from ...delivery.model import SourceUpload
+from ...delivery.replication_plan import ReplicationPlan
 from ...facts.addresses import HostAddress
 from ...facts.managers import reachable_managers, running_managers, stopped_managers
 from ...facts.model import Facts
 from ...network.timing import Distance
 from ...volumes.risks import DataRisk
-from ..uploads.model import SourceUpload
-from ..uploads.replication_plan import ReplicationPlan
 from .diff import HostPlan
 from .hosts import desired_hosts
-from .service_files import ServiceFilesPlan
 from .waves import managers_joining_first
 
 

@@ -18,6 +18,7 @@ from ...consul_client.api import live_members, member_addresses, query_first_ser
 from ...consul_client.application_lock import application_lock
 from ...consul_client.lock_holders import find_blocking_lock, wait_for_cluster_lock
 from ...consul_client.published_services import PUBLISHED_PREFIXES, parse_published
+from ...delivery.retention import VERSION_PREFIXES, parse_service_versions, read_key_trees, with_running_services
 from ...facts.identity import hosts_losing_role, read_identities
 from ...facts.managers import reachable_managers, running_managers
 from ...facts.model import Facts
@@ -29,7 +30,6 @@ from ...ssh.fleet import Fleet
 from ...ssh.remote import Remote
 from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
-from ..retention import VERSION_PREFIXES, parse_service_versions, read_key_trees, with_running_services
 from . import checks
 from .compatibility import check_consul_version_change
 from .dns import may_adopt, route_domains

@@ -24,6 +24,7 @@ from ...consul_client.acl_policies import acl_digest, desired_acls
 from ...consul_client.api import Consul, query_first_server
 from ...consul_client.catalog import complete_node_entries
 from ...consul_client.published_services import publish_hosts, read_published_hosts
+from ...delivery.progress import ProgressListener
 from ...facts.identity import hosts_gaining_role, hosts_losing_role, read_identities
 from ...facts.managers import demoted_managers
 from ...facts.model import Facts
@@ -52,7 +53,6 @@ from ..plan.checks import check_primary
 from ..plan.diff import HostPlan, UnitAction, describe_host_plan, diff_host, summarize_host_plan
 from ..plan.model import ClusterPlan
 from ..plan.waves import plan_waves
-from ..progress import ProgressListener
 from . import apply
 from .apply import apply_plan, upload_size
 from .autopilot import configure_autopilot

@@ -12,13 +12,13 @@ from ...config.model.cluster import Cluster, Host
 from ...consul_client.acl_policies import clients_without_acls
 from ...consul_client.api import Consul, ConsulApiError, member_liveness
 from ...consul_client.quorum import Quorum, parse_quorum
+from ...delivery.progress import ProgressListener
 from ...facts.paths import DNS_UNIT, ROUTER_UNIT
 from ...ssh.fleet import Fleet, for_each_host
 from ...ssh.remote import Remote
 from ..plan.diff import UnitAction
 from ..plan.model import ClusterPlan
 from ..plan.waves import Wave
-from ..progress import ProgressListener
 
 HEALTHY_TIMEOUT = 60.0  # seconds; an election takes 3 and a client joins in 1 (measured)
 # Consul reserves the name of a dead member for 30 s (DeadNodeReclaimTime). A server that reuses it becomes a voter another

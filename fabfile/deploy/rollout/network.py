@@ -5,11 +5,11 @@ from __future__ import annotations
 from functools import partial
 
 from ...consul_client import lock
+from ...delivery.progress import ProgressListener
 from ...network.timing import Distance
 from ...ssh.fleet import Fleet
 from ..plan.model import ClusterPlan
 from ..plan.network import network_only_plan
-from ..progress import ProgressListener
 from .execute import apply_on_hosts, hosts_to_lock, require_new_links
 
 

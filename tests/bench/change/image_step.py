@@ -16,9 +16,9 @@ from fabfile.artifacts import docker
 from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import Cluster
 from fabfile.config.model.image import ImagePlan
+from fabfile.delivery.images import upload_images
+from fabfile.delivery.model import parse_local_image
 from fabfile.deploy.progress_views import ConsoleProgress
-from fabfile.deploy.uploads.images import upload_images
-from fabfile.deploy.uploads.model import parse_local_image
 from fabfile.lab.compose import container_name
 from fabfile.ssh.fleet import Fleet
 from tests.bench.change import django_site

@@ -13,7 +13,7 @@ import pytest
 from fabfile.artifacts import docker
 from fabfile.artifacts.image_export import export_image
 from fabfile.chaos.runner.load import LoadTarget, fetch, make_tls_context
-from fabfile.deploy.uploads.model import parse_local_image
+from fabfile.delivery.model import parse_local_image
 from tests.e2e.support.built_images import create_context, image_id, index_pages
 from tests.e2e.support.cluster_state import WORKERS
 from tests.e2e.support.instances import instances

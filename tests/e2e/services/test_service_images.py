@@ -7,7 +7,7 @@ import json
 
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget
 from fabfile.console.inputs import load_inventory
-from fabfile.deploy.uploads.registry_images import query_registry
+from fabfile.delivery.registry_images import query_registry
 from fabfile.lab import demo_services
 from fabfile.ssh.fleet import Fleet
 from tests.e2e.support.built_images import DOCKERFILE, create_context, image_id, index_pages

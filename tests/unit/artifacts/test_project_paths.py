@@ -21,7 +21,7 @@ from fabfile.artifacts.project_paths import ProjectPaths
 from fabfile.common.errors import NexusError
 from fabfile.common.secret_detection import has_private_key
 from fabfile.config.services.warnings import find_service_warnings
-from fabfile.deploy.uploads.build_sources import build_and_pack_sources
+from fabfile.delivery.build_sources import build_and_pack_sources
 from fabfile.importers.files import import_files
 from fabfile.workspace.services_file import load_services_file
 from fabfile.workspace.vault.store import Vault

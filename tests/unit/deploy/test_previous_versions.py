@@ -21,6 +21,7 @@ from fabfile.consul_client import api
 from fabfile.consul_client.api import Consul, ConsulApiError
 from fabfile.consul_client.kv import CheckSession
 from fabfile.consul_client.published_services import fetch_published_services
+from fabfile.delivery.model import with_rolled_back_versions
 from fabfile.deploy.previous_versions import (
     ServiceRollback,
     can_roll_back,
@@ -28,7 +29,6 @@ from fabfile.deploy.previous_versions import (
     retry_rollouts,
     save_previous_versions,
 )
-from fabfile.deploy.uploads.model import with_rolled_back_versions
 from fabfile.services import changes
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import decode, encode

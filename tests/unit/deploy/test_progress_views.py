@@ -10,8 +10,8 @@ import pytest
 
 from fabfile.common.errors import NexusError
 from fabfile.console.verbosity import verbose_output
+from fabfile.delivery.build_sources import _run_build
 from fabfile.deploy.progress_views import create_progress
-from fabfile.deploy.uploads.build_sources import _run_build
 
 
 def run_wave(outcome: str) -> None:

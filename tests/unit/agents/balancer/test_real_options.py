@@ -13,7 +13,7 @@ import pytest
 
 from fabfile.config.model.secrets import Secrets, ServiceSecret, ServiceSecrets
 from fabfile.config.services.parser import parse_services
-from fabfile.deploy.desired.services import service_files_of, with_secret_digests
+from fabfile.delivery.file_contents import service_files_of, with_secret_digests
 from fabfile.workspace.vault import pki
 from nexus_agents.protocol.routes import Route
 from tests.support.caddy.binaries import caddy_binary, free_ports

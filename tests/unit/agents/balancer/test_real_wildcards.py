@@ -14,7 +14,7 @@ import pytest
 from fabfile.config.model.secrets import ServiceSecret, ServiceSecrets
 from fabfile.config.model.service import Services
 from fabfile.config.services.parser import parse_services
-from fabfile.deploy.desired.services import service_files_of, with_secret_digests
+from fabfile.delivery.file_contents import service_files_of, with_secret_digests
 from fabfile.workspace.vault import pki
 from tests.support.caddy.binaries import caddy_binary, free_ports
 from tests.support.caddy.config_reader import SETTINGS, deployed_routes

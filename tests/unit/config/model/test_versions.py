@@ -18,7 +18,7 @@ from fabfile.config.model.versions import (
     with_current_settings,
     without_rollback_marker,
 )
-from fabfile.deploy.uploads.model import rollback_warnings, with_rolled_back_versions
+from fabfile.delivery.model import rollback_warnings, with_rolled_back_versions
 from nexus_agents.protocol.codec import decode, encode, from_data, to_data
 from nexus_agents.protocol.spec import (
     CheckKind,

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from fabfile.config.model.service import Services
+from fabfile.delivery.model import SourceUpload
 from fabfile.deploy.plan.diff import diff_host
 from fabfile.deploy.plan.model import Supply
-from fabfile.deploy.uploads.model import SourceUpload
 from fabfile.deploy.views import plan_json, plan_lines
 from tests.support.samples.cluster import bare_facts, desired_manifest, facts_for
 from tests.support.samples.plans import application_plan, cluster_plan, deploy_plan

@@ -15,7 +15,7 @@ import pytest
 from fabfile.common.errors import InputError
 from fabfile.config.model.secrets import ServiceSecret, ServiceSecrets
 from fabfile.config.services import parser
-from fabfile.deploy.desired.services import service_files_of, with_secret_digests
+from fabfile.delivery.file_contents import service_files_of, with_secret_digests
 from nexus_agents.protocol.codec import encode, from_data, to_data
 from nexus_agents.protocol.reports import InstanceState, WaitReason
 from nexus_agents.protocol.service_files import SERVICES_DIR

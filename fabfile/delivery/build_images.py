@@ -1,0 +1,160 @@
+"""Build each local image for the architectures of its workers, or leave a build to one of those workers.
+
+A build on a worker runs during the rollout, because planning changes no host and the worker may not have Docker yet. Its
+ID is therefore a digest of its inputs, whereas the ID of an image in the operator's Docker is a digest of its content.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
+from functools import cache
+from pathlib import Path
+
+from nexus_agents.protocol.spec import content_hash
+
+from ..artifacts import docker
+from ..artifacts.build_context import check_context, check_isolation, needs_buildkit, read_context
+from ..common.errors import NexusError
+from ..common.formatting import Reporter
+from ..config.model.image import WORKER_BUILD_TAG, ImageBuild, LocalImage, WorkerBuild
+from ..config.model.service import Service
+from ..console.activity import collapsed_output
+from . import model
+from .variants import Builds, name_version
+
+
+@dataclass(slots=True, kw_only=True)
+class ImageBuilder:
+    """The images of one deploy.
+
+    Attributes:
+        app: The application.
+        directory: The directory of services.yml.
+        state: The cluster's state directory.
+        secrets: The values of the application's secrets, by name.
+        variants: The builds of each image name. It starts with the published ones.
+        local: The images in the operator's Docker, by the ID of the build.
+        deferred: The builds that are left to workers, likewise.
+    """
+
+    app: str
+    directory: Path
+    state: Path
+    secrets: Mapping[str, str] = field(repr=False)
+    report: Reporter
+    variants: dict[str, Builds]
+    local: dict[str, LocalImage] = field(default_factory=dict)
+    deferred: dict[str, WorkerBuild] = field(default_factory=dict)
+
+    def resolve(self, services: Collection[Service], architectures: Mapping[str, Collection[str]]) -> dict[str, str]:
+        """Return the name of each service's image on the workers. Services that use the same image share its builds.
+
+        Args:
+            architectures: Those of each service's workers.
+
+        Raises:
+            NexusError: An image cannot be built, is not found, or can run on none of its workers.
+        """
+        recipes = {_reference(s): s.image_build for s in services if s.image_build}
+        groups: dict[str, list[Service]] = {}
+        for service in services:
+            build = service.image_build or recipes.get(_reference(service))
+            groups.setdefault(repr((_reference(service), build)), []).append(replace(service, image_build=build))
+        names: dict[str, str] = {}
+        for group in groups.values():
+            first = group[0]
+            if first.image_build:
+                builds = self._build(first, first.image_build, {arch for s in group for arch in architectures[s.name]})
+            else:
+                image = self._inspect(first.image or "")
+                for service in group:
+                    model.check_image_arch(image, service, architectures[service.name])
+                builds = {image.arch: image.name}
+            name, all_builds = name_version(builds, self.variants.items())
+            self.variants[name] = all_builds
+            names |= {service.name: name for service in group}
+        return names
+
+    def _build(self, service: Service, build: ImageBuild, architectures: Collection[str]) -> dict[str, str]:
+        """Return the ID of the build for each architecture, or for this machine's if there is none."""
+        reference = service.image or ""
+        directory = check_context(build, self.directory, self.state, reference, self.report)
+        context = cache(lambda: read_context(build, directory))
+        buildkit, secrets = needs_buildkit(build, directory), self._secrets_of(build)
+        prefix = model.worker_repository(reference, self.app) + WORKER_BUILD_TAG
+        on_workers = {name for builds in self.variants.values() for name in builds.values() if name.startswith(prefix)}
+
+        def defer(arch: str) -> str:
+            name = prefix + content_hash([arch, context().digest])[:32]
+            self.deferred[name] = WorkerBuild(
+                settings=build,
+                directory=directory,
+                digest=context().digest,
+                arch=arch,
+                needs_buildkit=buildkit,
+                secrets=secrets,
+            )
+            return name
+
+        def leave_to_worker(arch: str) -> str:
+            check_isolation(context().dockerfile, reference)
+            return defer(arch)
+
+        builds = {arch: name for arch in architectures if on_workers and (name := defer(arch)) in on_workers}
+        pending = set(architectures) - builds.keys()
+        if builds and not pending:
+            return builds
+        try:
+            native = docker.local_arch()
+            if buildkit:
+                docker.require_buildkit()
+        except NexusError as error:
+            if not pending:
+                raise
+            self.report(f"{service.name}: a worker builds {reference} ({error.message})")
+            return builds | {arch: leave_to_worker(arch) for arch in pending}
+        # The classic builder moves the tags of base images to the platform of a build. The native build moves them back.
+        for arch in sorted(pending - {native}):
+            tag = reference if len(architectures) == 1 else f"{model.image_repository(reference)}:nexus-{arch}"
+            builds[arch] = self._try_foreign(service.name, build, directory, tag, arch) or leave_to_worker(arch)
+        if native in pending or not pending:
+            self.report(f"{service.name}: building {reference}")
+            with collapsed_output(f"building {service.name}", replay=0) as output:
+                image_id = docker.build_image(build, directory, reference, native, secrets, output)
+            image = self._inspect(reference, image_id)
+            model.check_image_arch(image, service, architectures)
+            builds.setdefault(image.arch, image.name)
+        return builds
+
+    def _try_foreign(self, service: str, build: ImageBuild, directory: Path, tag: str, arch: str) -> str | None:
+        """Build for another architecture, and return the build's ID. Returns None if this machine cannot.
+
+        Missing or faulty emulation looks like any other failure, so it is the worker that reports an invalid Dockerfile.
+        """
+        self.report(f"{service}: building {tag} for {arch}")
+        with collapsed_output(f"building {service} for {arch}") as output:
+            try:
+                image_id = docker.build_image(build, directory, tag, arch, self._secrets_of(build), output)
+                if (image := self._inspect(tag, image_id)).arch == arch:
+                    return image.name
+                reason = f"the result is for {image.arch}"
+            except NexusError as error:
+                reason = error.message.splitlines()[-1]
+        self.report(f"{service}: a worker builds for {arch}, because this machine cannot ({reason})")
+        return None
+
+    def _secrets_of(self, build: ImageBuild) -> dict[str, str]:
+        return {secret_id: self.secrets[name] for secret_id, name in build.secrets.items()}
+
+    def _inspect(self, reference: str, image_id: str = "") -> LocalImage:
+        try:
+            image = model.parse_local_image(reference, docker.inspect_image(reference, image_id), self.app)
+        except (LookupError, TypeError, AttributeError) as error:
+            raise NexusError(f"cannot parse the output of docker image inspect {reference}: {error!r}") from error
+        self.local[image.name] = image
+        return image
+
+
+def _reference(service: Service) -> str:
+    return (service.image or "").removesuffix(":latest")

@@ -1,0 +1,242 @@
+"""Upload images to hosts or build them there, extract their assets, and prune old images."""
+
+from __future__ import annotations
+
+import json
+import tempfile
+from base64 import b64encode
+from collections import deque
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cache, partial
+from itertools import chain
+from pathlib import Path
+from threading import Lock
+
+from ..artifacts import docker
+from ..artifacts.build_context import read_context
+from ..artifacts.image_archive import Export, ImageArchive, Layer
+from ..artifacts.image_export import export_image
+from ..common.errors import HostError, NexusError, parsing_host_data
+from ..common.formatting import format_bytes, sanitize_line, shorten
+from ..common.scripts import load_shell_script
+from ..config.inventory.registries import docker_auth_key, image_registry
+from ..config.model.cluster import Host
+from ..config.model.image import ImagePlan, LocalImage, WorkerBuild, docker_arch
+from ..config.model.service import Published, Services
+from ..facts.model import Facts
+from ..facts.paths import AGENT_ZIPAPP
+from ..ssh.errors import command_error
+from ..ssh.execute import CommandLimits, CommandResult
+from ..ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
+from ..ssh.remote import Remote
+from .downloads import remote_image
+from .model import ImageAssets, assets_to_extract, image_repository, shared_layers
+from .progress import ProgressListener, run_with_progress
+
+_DOCKER_TIMEOUT = 180.0  # seconds; a Docker daemon that has just started first reads its images
+_LOAD_LIMIT = CommandLimits(idle_timeout=7200, total_timeout=7200)  # `docker load` prints nothing until the upload ends
+_EXTRACT_LIMIT = CommandLimits(idle_timeout=1800, total_timeout=1800)  # a pull prints nothing until it ends
+_BUILD_LIMIT = CommandLimits(idle_timeout=3600, total_timeout=7200, max_output_bytes=0)
+_RETAINED_LINES = 1000  # of a build's output, to find the step that failed
+_MAX_STEP_LENGTH = 60
+
+
+def find_missing_images(
+    fleet: Fleet, required: Mapping[str, Iterable[str]], facts: Mapping[str, Facts]
+) -> dict[str, frozenset[str]]:
+    """Return the images in `required` that each host lacks. A host that cannot be queried is assumed to lack all."""
+    names = {host: tuple(dict.fromkeys(images)) for host, images in required.items()}
+    remotes = [fleet[host] for host in names if facts[host].docker == "ready"]
+    outputs, _ = for_each_host(remotes, lambda r: _run_images_script(r, "missing", *names[r.host.name]))
+    missing = {
+        host: frozenset(line.removeprefix("missing ") for line in lines if line.startswith("missing "))
+        for host, lines in outputs.items()
+    }
+    return {host: missing.get(host, frozenset(images)) for host, images in names.items()}
+
+
+def upload_images(fleet: Fleet, images: ImagePlan, progress: ProgressListener) -> None:
+    """Upload each image to the hosts that lack it. Raises NexusError if a build or a host fails."""
+    for item in images.from_workers:
+        with tempfile.TemporaryDirectory(prefix="nexus-image-") as directory:
+            if item.build:
+                _build_on_worker(fleet[item.origin], item.name, item.build, Path(directory), progress)
+        if item.copies:
+            progress.wave(f"image {image_repository(item.name)} from {item.origin}", item.copies)
+            upload_image(fleet, *remote_image(fleet[item.origin], item.name, item.build_id), item.copies, progress)
+    for image, hosts in images.uploads:
+        progress.wave(f"image {image.local_name}", hosts)
+        upload_image(fleet, image, partial(export_image, image), hosts, progress)
+
+
+def _build_on_worker(remote: Remote, name: str, build: WorkerBuild, temporary: Path, progress: ProgressListener) -> None:
+    host, title, file = remote.host.name, f"{image_repository(name)} for {build.arch}", temporary / "context.tar.gz"
+    context = read_context(build.settings, build.directory)
+    if context.digest != build.digest:
+        raise NexusError(f"the build context of {title} changed after the plan was made", "run the command again")
+    context.pack(file)
+    progress.wave(f"build {title}", [host])
+    tail: deque[str] = deque(maxlen=_RETAINED_LINES)
+
+    def on_line(line: str) -> None:
+        tail.append(docker.printable_line(line, build.secrets))
+        if line.startswith("Step ") or (line.startswith("#") and " [" in line[:6]):  # the classic builder, and BuildKit
+            progress.step(host, shorten(tail[-1], _MAX_STEP_LENGTH))
+
+    script = ["sh", "-c", load_shell_script("build-image"), "build-image", ""]
+    arguments = [name, docker_arch(build.arch), str(int(build.needs_buildkit))]
+    secrets = [b64encode(build.secrets[secret_id].encode()) + b"\n" for secret_id in build.settings.secrets]
+    with file.open("rb") as reader:
+        result = remote.run(
+            [*script, *arguments, *docker.build_options(build.settings, build.arch)],
+            chain(secrets, [b"\n"], iter(lambda: reader.read(1 << 17), b"")),
+            on_line=on_line,
+            limit=_BUILD_LIMIT,
+        )
+    if result.code:
+        if result.connection_lost or not tail:
+            raise command_error(remote.host, result)
+        excerpt = docker.failure_excerpt(tail)
+        lines = [f"building the image {title} on {host} failed", *excerpt, sanitize_line(result.stderr.strip())]
+        is_killed = any("code: 137" in line for line in excerpt)
+        raise NexusError(
+            "\n".join(filter(None, lines)),
+            f"{host} has too little free memory; enable emulation in this machine's Docker, so that it builds the image"
+            if is_killed
+            else f"no service was changed; fix the build, or use labels to keep the service off {build.arch} workers",
+        )
+    progress.done(host, f"built {title}")
+
+
+def upload_image(fleet: Fleet, image: LocalImage, export: Export, hosts: Iterable[str], progress: ProgressListener) -> None:
+    """Load an image on these hosts, sending only the layers that each lacks.
+
+    Raises:
+        MultipleErrors: Some hosts failed.
+        NexusError: `export` failed.
+    """
+    remotes, lock = [fleet[host] for host in hosts], Lock()
+    found, _ = for_each_host(remotes, lambda remote: _find_existing_layers(remote, image))  # the upload reports any error
+    with tempfile.TemporaryDirectory(prefix="nexus-image-") as directory:
+        archive = cache(lambda skip: export(skip, Path(tempfile.mkdtemp(dir=directory))))
+        shared = archive(min(len(found.get(remote.host.name, ())) for remote in remotes))
+
+        def work(remote: Remote) -> str:
+            sent, existing = shared, found.get(remote.host.name, ())
+            result = _load_image(remote, sent, existing, progress)
+            # The host may have lost layers since it was queried, or its Docker may require all of them.
+            if result.code and existing and not (result.connection_lost or _is_disk_full(result)):
+                with lock:
+                    sent, existing = archive(0), ()
+                result = _load_image(remote, sent, existing, progress)
+            if result.code:
+                raise _upload_error(remote.host, image, result)
+            return f"{image.local_name} uploaded ({format_bytes(sent.upload_size(existing))})"
+
+        run_with_progress(remotes, work, progress, MAX_PARALLEL_UPLOADS)
+
+
+def _find_existing_layers(remote: Remote, image: LocalImage) -> Sequence[Layer]:
+    """Return the first layers of the image as the host has them. Raises HostError."""
+    with parsing_host_data(remote.host.name, "its list of images"):
+        images = [
+            [*map(Layer.from_descriptor, item["layers"])] if isinstance(item, dict) else [*map(Layer, item or ())]
+            for item in map(json.loads, _run_images_script(remote, "layers"))
+        ]
+        return shared_layers(image.layers, images)
+
+
+def _load_image(
+    remote: Remote, archive: ImageArchive, existing: Sequence[Layer], progress: ProgressListener
+) -> CommandResult:
+    reused = f", reusing {len(existing)} layers" if existing else ""
+    progress.step(remote.host.name, f"uploading {format_bytes(archive.upload_size(existing))}{reused}")
+    arguments = ["", "load", archive.image.name, archive.manifest(existing).decode()]
+    argv = ["sh", "-c", load_shell_script("images"), "images", *arguments]
+    return remote.run(argv, _RestartableStream(archive, existing), limit=_LOAD_LIMIT, repeat=True)
+
+
+def _is_disk_full(result: CommandResult) -> bool:
+    return "no space left on device" in result.stderr.lower()
+
+
+def _upload_error(host: Host, image: LocalImage, result: CommandResult) -> HostError:
+    if _is_disk_full(result):
+        hint = "no service was changed; free disk space on the host (docker system df), then run the command again"
+        return HostError(host.name, f"not enough disk space for the image {image.local_name}", hint)
+    error = command_error(host, result)
+    hint = error.hint or "no service was changed; run the command again"
+    return HostError(host.name, f"the upload of the image {image.local_name} failed: {error.reason}", hint)
+
+
+@dataclass(frozen=True, slots=True)
+class _RestartableStream:
+    """An image stream that restarts on each iteration, so that the upload can be repeated after a lost connection."""
+
+    archive: ImageArchive
+    existing: Sequence[Layer]
+
+    def __iter__(self) -> Iterator[bytes]:
+        return self.archive.stream(self.existing)
+
+
+def prune_images(remote: Remote, app: str, needed: Iterable[str]) -> list[str]:
+    """Remove all other managed images, except those uploaded by other applications. Raises HostError.
+
+    Returns:
+        `removed IMAGE` for each.
+    """
+    return _run_images_script(remote, "prune", app, *sorted(needed))
+
+
+def _run_images_script(remote: Remote, verb: str, *args: str) -> list[str]:
+    """Run images.sh and return its output lines. Raises HostError."""
+    result = remote.run_script(load_shell_script("images"), "", verb, *args, timeout=_DOCKER_TIMEOUT, repeat=True)
+    return result.stdout.decode("utf-8", "replace").splitlines()
+
+
+def extract_assets(
+    fleet: Fleet, services: Services, hosts: Collection[Host], published: Published, progress: ProgressListener
+) -> None:
+    """Extract the assets of new versions on all eligible workers before those versions are published.
+
+    Instances of the old version can then serve the new files as soon as a client requests them. A host that fails is
+    reported and skipped, because its agent extracts the assets before it starts the new version.
+
+    Args:
+        hosts: The workers that have Docker.
+    """
+    pending = assets_to_extract(services, hosts, published)
+    if not pending:
+        return
+    progress.wave("service assets", pending)
+
+    def on_result(remote: Remote, errors: list[str] | HostError) -> None:
+        name = remote.host.name
+        if isinstance(errors, HostError):
+            progress.failed(name, f"{errors.reason}; skipped")
+        elif errors:
+            progress.failed(name, f"{'; '.join(errors)}; skipped")
+        else:
+            progress.done(name, f"extracted the assets of {', '.join(sorted({assets.service for assets in pending[name]}))}")
+
+    for_each_host([fleet[name] for name in pending], lambda r: _extract_on_host(r, pending[r.host.name]), on_result)
+
+
+def _extract_on_host(remote: Remote, pending: Collection[ImageAssets]) -> list[str]:
+    """Pull the images and extract their assets. Returns a message for each failure."""
+    errors = []
+    for assets in pending:
+        pull = ["sh", "-s", "--", "", "pull", assets.image, docker_auth_key(image_registry(assets.image))]
+        result = remote.run(pull, [load_shell_script("images").encode()], limit=_EXTRACT_LIMIT, repeat=True)
+        if not result.code:
+            argv = ["python3", "-I", AGENT_ZIPAPP, "assets", assets.service, assets.image, assets.directory]
+            result = remote.run(argv, limit=_EXTRACT_LIMIT, repeat=True)
+        if result.code:
+            errors.append(f"{assets.service}: {assets.image}: {_last_error_line(result)}")
+    return errors
+
+
+def _last_error_line(result: CommandResult) -> str:
+    return (result.stderr.strip().splitlines() or [f"exit code {result.code}"])[-1]

@@ -1,0 +1,181 @@
+"""Pin the tags of the images that workers pull, so that all instances of a version run the same image.
+
+A tag is resolved when a service first uses it, or on every deploy with `pull: always`. It is pinned to the registry's
+digest. Without a registry, each worker is pinned to the image that it has under that tag.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
+
+from nexus_agents.protocol.spec import RolledBackVersion, ServiceSpec
+
+from ..common.errors import NexusError, parsing_host_data
+from ..common.formatting import Reporter, join_truncated
+from ..config.inventory.registries import has_local_image
+from ..config.model.service import Published, Service, Services
+from ..facts.model import Facts
+from ..ssh.fleet import Fleet, for_each_host
+from ..ssh.remote import Remote
+from . import model, registry_images
+
+_DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
+_PIN_HINT = "hint: a deploy does not follow a tag that has moved: change the tag, or set pull: always"
+
+
+@dataclass(frozen=True, slots=True)
+class _Pin:
+    """The `image` and `image_ids` of a spec."""
+
+    image: str
+    ids: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def digest(self) -> str:
+        return self.image.partition("@")[2]
+
+
+class _StoredImage(NamedTuple):
+    id: str
+    is_pulled: bool
+
+
+def pin_tags(
+    fleet: Fleet,
+    services: Services,
+    facts: Mapping[str, Facts],
+    published: Published,
+    report: Reporter,
+    docker_installs: Collection[str] = (),
+) -> tuple[Services, tuple[str, ...]]:
+    """Pin each tag, and report the digests. A tag that is already deployed causes no query, unless `pull` is `always`.
+
+    Args:
+        docker_installs: The hosts that have received Docker since the probe. If there are any, only the services that
+            had no worker to query before are pinned.
+
+    Returns:
+        The services, and a line for the plan for each new digest of a service with `pull: always`.
+
+    Raises:
+        NexusError: Neither the registry nor a worker has an image with `pull: always`.
+    """
+    resolver, entries, summary = _Resolver(fleet, report), [], []
+    notes: dict[tuple[str, bool], list[str]] = {}  # (text, whether it needs the hint) -> services
+    for service in services:
+        hosts = model.eligible_hosts(service, fleet.cluster.hosts, facts, published)
+        workers = [name for name in hosts if facts[name].docker == "ready"]
+        if not _has_tag(service) or (docker_installs and workers):
+            entries.append(service)
+            continue
+        workers += [name for name in hosts if name in docker_installs]
+        deployed = _deployed_pin(service, published.services)
+        pin = resolver.resolve(service, deployed, workers)
+        entries.append(replace(service, image=pin.image, image_ids=pin.ids))
+        if not (workers or deployed):
+            continue
+        if service.pull == "always" and pin != deployed and not docker_installs:
+            summary.append(f"{service.name}: {resolver.describe(pin, workers)}")
+        else:
+            is_kept = service.pull != "always" and deployed is not None
+            notes.setdefault((resolver.describe(pin, workers), is_kept), []).append(service.name)
+    for (text, _), names in notes.items():
+        report(f"{join_truncated(names, 3)}: {text}")
+    if any(needs_hint for _, needs_hint in notes):
+        report(_PIN_HINT)
+    return replace(services, entries=tuple(entries)), tuple(summary)
+
+
+def _has_tag(service: Service) -> bool:
+    image = service.image or "@"
+    return not ("@" in image or service.image_ids or has_local_image(service))
+
+
+def _deployed_pin(service: Service, published: Mapping[str, ServiceSpec]) -> _Pin | None:
+    """Return what the service's tag stands for in its application, or None if no service has that tag.
+
+    The version that was rolled back comes first, because a rollback lasts only while services.yml describes it.
+    """
+    own = published.get(service.name)
+    siblings = (spec for spec in published.values() if spec.app == service.app)
+    versions: tuple[ServiceSpec | RolledBackVersion | None, ...] = (own.rolled_back_from if own else None, own, *siblings)
+    pins = (_Pin(version.image, version.image_ids) for version in versions if version and version.image)
+    return next((pin for pin in pins if pin.image.partition("@")[0] == service.image), None)
+
+
+class _Resolver:
+    """The queries of one deploy. The registry and each worker are queried once per tag."""
+
+    def __init__(self, fleet: Fleet, report: Reporter) -> None:
+        self._fleet, self._report = fleet, report
+        self._lookups: dict[str, registry_images.Lookup] = {}
+        self._stored: dict[tuple[str, str], _StoredImage | None] = {}
+
+    def resolve(self, service: Service, deployed: _Pin | None, workers: list[str]) -> _Pin:
+        tag, always = service.image or "", service.pull == "always"
+        if not workers or (not always and deployed and (deployed.digest or deployed.ids)):
+            return deployed or _Pin(tag)
+        if not always:
+            stored = self._find_stored(tag, workers)
+            if deployed and stored:  # it may be running, and a pin would restart it
+                return deployed
+            if len(stored) == len(workers) and not any(image.is_pulled for image in stored.values()):
+                return _Pin(tag, self._stored_ids(tag, workers))  # a registry's image of that name would be another one
+        if tag not in self._lookups:
+            self._lookups[tag] = registry_images.query_registry(self._fleet, workers[0], tag)
+        digest, reason, _ = self._lookups[tag]
+        if _DIGEST.fullmatch(digest):
+            return _Pin(f"{tag}@{digest}")
+        if always:
+            return self._fall_back(service, deployed, workers, reason or "the digest is invalid")
+        return _Pin(tag, self._stored_ids(tag, workers))  # if no worker has it, their pulls report the cause
+
+    def _fall_back(self, service: Service, deployed: _Pin | None, workers: list[str], reason: str) -> _Pin:
+        """Choose the image of a service with `pull: always` while its registry does not respond."""
+        tag = service.image or ""
+        ids = {} if deployed and deployed.digest else self._stored_ids(tag, workers)
+        if deployed and set(ids.values()) <= set(deployed.ids.values()):
+            pin, outcome = deployed, "keeping the deployed image"
+        elif ids:
+            pin, outcome = _Pin(tag, ids), "using the image that the workers have"
+        else:
+            raise NexusError(
+                f"{service.name}: cannot resolve {tag} to a digest: {reason}",
+                "if the registry requires a login, add it under registries in hosts.yml",
+            )
+        self._report(f"warning: {service.name}: cannot resolve {tag} to a digest ({reason}): {outcome}")
+        return pin
+
+    def describe(self, pin: _Pin, workers: list[str]) -> str:
+        """Return `nginx:latest is sha256:…`."""
+        tag = pin.image.partition("@")[0]
+        if pin.digest:
+            return f"{tag} is {pin.digest}"
+        ids = pin.ids or self._stored_ids(tag, workers)
+        if len(set(ids.values())) > 1:
+            text = "differs by worker: " + join_truncated((f"{value[:19]} on {host}" for host, value in ids.items()), 3)
+        else:
+            text = f"is {next(iter(ids.values()))}" if ids else "has no known digest"
+        return f"{tag} {text}" + ("" if pin.ids else ", and is not pinned")
+
+    def _stored_ids(self, tag: str, workers: list[str]) -> dict[str, str]:
+        return {host: image.id for host, image in self._find_stored(tag, workers).items()}
+
+    def _find_stored(self, tag: str, workers: list[str]) -> dict[str, _StoredImage]:
+        """Return the image that each worker has under the tag. A worker that cannot be queried has none."""
+        pending = [name for name in workers if (name, tag) not in self._stored]
+        found, _ = for_each_host((self._fleet[name] for name in pending), lambda remote: _inspect(remote, tag))
+        self._stored |= {(name, tag): found.get(name) for name in pending}
+        return {name: image for name in workers if (image := self._stored[name, tag])}
+
+
+def _inspect(remote: Remote, tag: str) -> _StoredImage | None:
+    """Raises HostError if the worker lacks the image."""
+    result = remote.run(["docker", "image", "inspect", tag], repeat=True)
+    with parsing_host_data(remote.host.name, f"the image {tag}"):
+        [image] = json.loads(result.stdout)
+        return _StoredImage(image["Id"], bool(image.get("RepoDigests"))) if _DIGEST.fullmatch(image["Id"]) else None

@@ -1,0 +1,188 @@
+"""Tests for versions with a build per architecture. The hosts' images and the operator's Docker are simulated."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from fabfile.common.refusals import Refusal
+from fabfile.config.model.cluster import Host
+from fabfile.config.model.image import ImagePlan
+from fabfile.config.model.service import Published
+from fabfile.config.model.versions import ServiceVersions, build_rollback_spec
+from fabfile.config.services.parser import parse_services
+from fabfile.delivery import registry_images
+from fabfile.delivery.registry_images import Lookup
+from fabfile.delivery.resolve_images import resolve_service_images
+from fabfile.delivery.variants import name_version, published_variants
+from fabfile.ssh.fleet import Fleet
+from nexus_agents.protocol.network import ClusterHost, DesiredHosts
+from nexus_agents.protocol.spec import ServiceSpec
+from tests.support.messages import make_spec
+from tests.support.refusals import refused
+from tests.support.samples.cluster import CLUSTER, bare_facts
+
+FACTS = {
+    "x1": bare_facts(docker="ready"),
+    "a1": bare_facts(docker="none", machine="aarch64", memory_kb=1 << 20),
+    "a2": bare_facts(docker="ready", machine="aarch64", memory_kb=24 << 20),
+}
+BOTH = ("amd64", "arm64")
+_DOCKER = """#!/bin/sh
+cd "${0%/*}"
+case "$1 $2" in
+  "version --format") echo amd64 ;;
+  "build --tag") echo "${7#*/}" >>builds; [ "$7" = linux/amd64 ] || [ -e emulation ] ;;
+  "image inspect")
+    printf '[{"Id":"1","Architecture":"%s","RootFS":{"Layers":["%s"]},"Config":{}}]' "$(tail -n 1 builds)" "$(cat code)" ;;
+esac
+"""
+
+
+class Project:
+    """A project whose deploys record the published specs and the images of each host."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory, self.published = directory, Published()
+        self.stored: set[tuple[str, str]] = set()
+
+    def deploy(self, *hosts: str, services: str = "web: {build: .}", app: str = "default") -> tuple[ServiceSpec, ImagePlan]:
+        """Deploy with these hosts reachable. Returns the spec of web and the plan."""
+        cluster = replace(CLUSTER, hosts=tuple(Host(name, name, ("worker",)) for name in FACTS))
+        parsed = parse_services(f"services: {{{services}}}", self.directory / "services.yml")
+        facts = {name: FACTS[name] for name in hosts}
+        resolved, plan = resolve_service_images(
+            Fleet(cluster), replace(parsed, app=app), cluster.hosts, facts, self.published, print
+        )
+        self.stored |= {(host, image.name) for image, targets in plan.uploads for host in targets}
+        self.stored |= {(host, image.name) for image in plan.from_workers for host in (image.origin, *image.copies)}
+        specs = {service.name: service.spec() for service in resolved}
+        versions = ServiceVersions(active=tuple(specs.values()), previous=tuple(self.published.services.values()))
+        self.published = Published(services=specs, versions=versions)
+        return specs["web"], plan
+
+    def missing(self, _fleet: Fleet, required: dict[str, list[str]], _facts: Any) -> dict[str, set[str]]:
+        return {host: {name for name in names if (host, name) not in self.stored} for host, names in required.items()}
+
+
+@pytest.fixture
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Project:
+    for name, text in {"docker": _DOCKER, "Dockerfile": "COPY code /", "code": "one", "builds": "amd64\n"}.items():
+        (tmp_path / name).write_text(text)
+    (tmp_path / "docker").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
+    project = Project(tmp_path)
+    monkeypatch.setattr("fabfile.delivery.resolve_images.find_missing_images", project.missing)
+    monkeypatch.setattr("fabfile.delivery.resolve_images.pin_tags", lambda _fleet, services, *_: (services, ()))
+    return project
+
+
+def test_each_host_gets_its_own_build_under_one_name(project: Project) -> None:
+    (project.directory / "emulation").touch()
+    spec, plan = project.deploy("x1", "a1")
+    assert (spec.architectures, plan.from_workers) == (BOTH, ())
+    assert {(i.name, i.arch, *hosts) for i, hosts in plan.uploads} == {
+        (spec.image, "amd64", "x1"),
+        (spec.image, "arm64", "a1"),
+    }
+
+
+def test_largest_worker_builds_once_what_this_machine_cannot(project: Project) -> None:
+    spec, plan = project.deploy(*FACTS)
+    assert [image.description for image in plan.from_workers] == [f"{spec.image}: build for arm64 on a2, copy to a1"]
+    again, plan = project.deploy(*FACTS)
+    assert (again, plan.has_work) == (spec, False)
+    assert (project.directory / "builds").read_text().count("arm64") == 1
+
+
+def test_workers_build_everything_without_a_local_docker(project: Project) -> None:
+    (project.directory / "docker").write_text("#!/bin/sh\nexit 1")
+    spec, plan = project.deploy("x1", "a1")
+    assert ({image.origin for image in plan.from_workers}, plan.uploads) == ({"x1", "a1"}, ())
+    (project.directory / "docker").write_text(_DOCKER)  # a second operator has Docker
+    assert project.deploy("x1", "a1")[0] == spec
+
+
+@pytest.mark.parametrize("is_upgrade", [False, True])
+def test_new_or_unreachable_architecture_creates_no_version(project: Project, is_upgrade: bool) -> None:
+    first, _ = project.deploy("x1")
+    if is_upgrade:
+        project.published = Published(services={"web": replace(first, architectures=(), variants={})})
+    spec, _ = project.deploy("x1", "a1")
+    assert (spec.revision, spec.architectures) == (first.revision, BOTH)
+    for reachable in (["x1"], ["a1"], []):
+        assert project.deploy(*reachable)[0] == spec
+
+
+def test_version_has_only_the_architectures_that_were_built(project: Project) -> None:
+    old, _ = project.deploy("x1", "a1")
+    (project.directory / "code").write_text("two")
+    new, _ = project.deploy("x1")
+    assert new.architectures == ("amd64",)
+    rolled_back = build_rollback_spec(new, old)
+    assert (rolled_back.architectures, rolled_back.variants) == (BOTH, old.variants)
+
+
+def test_new_worker_gets_the_build_from_its_peer(project: Project) -> None:
+    spec, _ = project.deploy("a1")
+    transfers = [image.description for image in project.deploy("a1", "a2")[1].from_workers]
+    assert transfers == [f"{spec.image}: take from a1, copy to a2"]
+
+
+def test_applications_do_not_share_the_name_of_an_image(project: Project) -> None:
+    """Otherwise one could prune an image on which the plan of the other relies."""
+    web = "web: {image: app, local: true}"
+    assert str(project.deploy("x1", services=web)[0].image).startswith("nexus.invalid/app:")
+    assert str(project.deploy("x1", services=web, app="shop")[0].image).startswith("nexus.invalid/apps/shop/app:")
+
+
+def test_local_image_has_one_architecture_unless_another_service_builds_it(project: Project) -> None:
+    web = "web: {image: app, local: true}"
+    spec, plan = project.deploy(*FACTS, services=web)
+    assert (spec.architectures, [hosts for _, hosts in plan.uploads]) == (("amd64",), [("x1",)])
+    assert project.deploy(*FACTS, services=f"{web}, app: {{build: .}}")[0].architectures == BOTH
+
+
+def test_change_to_one_build_is_a_new_version() -> None:
+    """The previous version has the same image, but from before arm64 was added."""
+    previous = make_spec(image="a:1", variants={"a:1": {"amd64": "a:1"}})
+    current = replace(previous, variants={"a:1": {"amd64": "a:1", "arm64": "a:2"}})
+    known = published_variants(Published(services={"web": current}, versions=ServiceVersions(previous=(previous,))))
+    assert name_version({"amd64": "a:1", "arm64": "a:3"}, known.items())[0] != "a:1"
+
+
+@pytest.mark.parametrize("answer", [Lookup("sha256:1", architectures=("amd64",)), Lookup(error="timeout")])
+def test_registry_is_queried_once_and_only_for_mixed_workers(
+    project: Project, monkeypatch: pytest.MonkeyPatch, answer: Lookup
+) -> None:
+    answers, web = [answer], "web: {image: nginx}"
+    monkeypatch.setattr(registry_images, "query_registry", lambda *_: answers.pop())
+    first, _ = project.deploy("x1", services=web)
+    assert answers
+    for hosts in (FACTS, FACTS, ["x1"]):
+        spec, _ = project.deploy(*hosts, services=web)
+        assert (spec.revision, spec.architectures) == (first.revision, answer.architectures)
+
+
+def test_release_image_needs_a_common_architecture(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(registry_images, "query_registry", lambda _f, _h, image: Lookup(architectures=(image,)))
+    with refused(Refusal.ARCHITECTURE_MISMATCH, naming=("web", *BOTH)):
+        project.deploy(*FACTS, services="web: {image: amd64, release: [up], release_image: arm64}")
+
+
+def test_worker_cannot_supply_a_new_version_by_claiming_to_have_it(project: Project) -> None:
+    spec, _ = project.deploy(*FACTS)
+    project.published, project.stored = Published(), {("a1", str(spec.image))}
+    assert [image.description for image in project.deploy(*FACTS)[1].from_workers] == [
+        f"{spec.image}: build for arm64 on a2"
+    ]
+
+
+def test_registry_is_queried_for_an_unreachable_worker(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(registry_images, "query_registry", lambda *_: Lookup(architectures=("amd64",)))
+    hosts = {"a1": ClusterHost(address="198.19.1.1", roles=("worker",), architecture="arm64")}
+    project.published = Published(hosts=DesiredHosts(range="198.19.0.0/16", hosts=hosts))
+    assert project.deploy("x1", services="web: {image: nginx}")[0].architectures == ("amd64",)
