@@ -30,6 +30,7 @@ PACKAGES = (
     "dbus",
     "openssh-server",
     "python3",
+    "python3-cryptography",
     "iproute2",
     "nftables",
     "curl",
