@@ -11,13 +11,14 @@ from dataclasses import dataclass, field, replace
 from functools import cache
 from pathlib import Path
 
+from nexus_agents.protocol.images import WORKER_BUILD_TAG
 from nexus_agents.protocol.spec import content_hash
 
 from ..artifacts import docker
 from ..artifacts.build_context import check_context, check_isolation, needs_buildkit, read_context
 from ..common.errors import NexusError
 from ..common.formatting import Reporter
-from ..config.model.image import WORKER_BUILD_TAG, ImageBuild, LocalImage, WorkerBuild
+from ..config.model.image import ImageBuild, LocalImage, WorkerBuild
 from ..config.model.service import Service
 from ..console.activity import collapsed_output
 from . import model

@@ -20,13 +20,14 @@ from functools import partial
 from pathlib import Path
 from typing import IO
 
+from nexus_agents.protocol.images import WORKER_BUILD_TAG
 from nexus_agents.protocol.source_manifest import parse_record, split_records
 
 from ..artifacts.image_archive import Export, ImageArchive, read_saved_image
 from ..artifacts.source_store import DamagedObjectError, SourceStore
 from ..common.errors import HostError, parsing_host_data
 from ..common.scripts import load_python_script
-from ..config.model.image import WORKER_BUILD_TAG, LocalImage
+from ..config.model.image import LocalImage
 from ..ssh.errors import command_error
 from ..ssh.execute import CommandLimits
 from ..ssh.remote import Remote

@@ -13,10 +13,10 @@ import json
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 
+from nexus_agents.protocol.images import docker_auth_key, image_registry
 from nexus_agents.protocol.service_files import SERVICES_DIR, file_digest, login_name
 from nexus_agents.protocol.spec import ServiceSpec
 
-from ..config.inventory.registries import docker_auth_key, image_registry
 from ..config.model.cluster import Host, RegistryLogin
 from ..config.model.routes import CustomCertificate, ServiceRoute
 from ..config.model.secrets import Secrets, ServiceSecrets

@@ -15,12 +15,12 @@ from dataclasses import dataclass, field
 
 from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.versions import with_current_settings
 
 from ..common.formatting import join_truncated
 from ..config.model.cluster import Cluster, Host
 from ..config.model.secrets import Secrets
 from ..config.model.service import Published, Services, desired_routes
-from ..config.model.versions import with_current_settings
 from ..facts.model import Facts
 from ..facts.service_files import (
     ServiceFile,

@@ -13,6 +13,8 @@ from itertools import chain
 from pathlib import Path
 from threading import Lock
 
+from nexus_agents.protocol.images import docker_auth_key, image_registry
+
 from ..artifacts import docker
 from ..artifacts.build_context import read_context
 from ..artifacts.image_archive import Export, ImageArchive, Layer
@@ -20,7 +22,6 @@ from ..artifacts.image_export import export_image
 from ..common.errors import HostError, NexusError, parsing_host_data
 from ..common.formatting import format_bytes, sanitize_line, shorten
 from ..common.scripts import load_shell_script
-from ..config.inventory.registries import docker_auth_key, image_registry
 from ..config.model.cluster import Host
 from ..config.model.image import ImagePlan, LocalImage, WorkerBuild, docker_arch
 from ..config.model.service import Published, Services

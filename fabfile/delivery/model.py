@@ -16,6 +16,7 @@ from types import MappingProxyType
 from typing import Any, Literal
 
 from nexus_agents.protocol.applications import DEFAULT_APP
+from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ..artifacts.image_archive import Layer
@@ -23,7 +24,7 @@ from ..common.errors import RefusedError
 from ..common.refusals import Refusal
 from ..config.inventory.registries import has_local_image
 from ..config.model.cluster import Host
-from ..config.model.image import LOCAL_IMAGE_REGISTRY, LocalImage, docker_arch, host_arch
+from ..config.model.image import LocalImage, docker_arch, host_arch
 from ..config.model.service import Published, Service, Services
 from ..config.model.versions import version_digest
 from ..facts.model import Facts

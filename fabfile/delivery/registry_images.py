@@ -7,12 +7,13 @@ import json
 from collections.abc import Collection, Mapping
 from typing import NamedTuple, get_args
 
+from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY, docker_auth_key, image_registry
+
 from ..common.errors import HostError, parsing_host_data
 from ..common.formatting import Reporter
 from ..common.scripts import load_python_script
-from ..config.inventory.registries import docker_auth_key, image_registry
 from ..config.model.cluster import Arch, Cluster
-from ..config.model.image import LOCAL_IMAGE_REGISTRY, host_arch
+from ..config.model.image import host_arch
 from ..config.model.service import Published, Services
 from ..facts.model import Facts
 from ..ssh.fleet import Fleet

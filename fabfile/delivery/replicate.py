@@ -14,6 +14,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Literal
 
+from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY, WORKER_BUILD_TAG
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ..artifacts import docker
@@ -23,7 +24,7 @@ from ..artifacts.source_store import SourceStore
 from ..common.errors import HostError, MultipleErrors, NexusError
 from ..common.formatting import format_bytes
 from ..config.model.cluster import Host
-from ..config.model.image import LOCAL_IMAGE_REGISTRY, WORKER_BUILD_TAG, LocalImage
+from ..config.model.image import LocalImage
 from ..config.model.service import Published, Services
 from ..facts.model import Facts
 from ..ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet

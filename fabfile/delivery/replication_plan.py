@@ -8,10 +8,10 @@ from enum import Enum
 from typing import Literal
 
 from nexus_agents.protocol import capacity
+from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY, WORKER_BUILD_TAG
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ..config.model.cluster import Host
-from ..config.model.image import LOCAL_IMAGE_REGISTRY, WORKER_BUILD_TAG
 from ..config.model.service import Published
 from ..facts.model import Facts
 from .file_contents import can_run_on

@@ -6,11 +6,12 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 
 from nexus_agents.protocol.capacity import can_run_on
+from nexus_agents.protocol.images import WORKER_BUILD_TAG
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ..common.formatting import Reporter
 from ..config.model.cluster import Host
-from ..config.model.image import WORKER_BUILD_TAG, ImagePlan, WorkerImage
+from ..config.model.image import ImagePlan, WorkerImage
 from ..config.model.service import Published, Service, Services
 from ..config.services.keys.secrets import build_secret_names
 from ..facts.model import Facts

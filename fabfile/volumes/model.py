@@ -14,12 +14,12 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import decode, try_decode
+from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.protocol.volumes import RENAMING, VOLUME_NAME, VolumeHold, VolumePlacement
 
 from ..common.formatting import format_local_time, sanitize_line
 from ..config.model.application import list_applications
-from ..config.model.image import LOCAL_IMAGE_REGISTRY
 from ..config.model.service import OLD_COPY_PATTERN, Published
 
 VolumeKind = Literal["pinned", "shared", "per-host"]

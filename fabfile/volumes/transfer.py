@@ -14,12 +14,12 @@ from contextlib import suppress
 from queue import Full, Queue
 from threading import Event, Thread
 
+from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY, docker_auth_key, image_registry
+
 from ..common.errors import HostError, NexusError, RefusedError
 from ..common.formatting import format_bytes, format_seconds
 from ..common.refusals import Refusal
 from ..common.scripts import load_shell_script
-from ..config.inventory.registries import docker_auth_key, image_registry
-from ..config.model.image import LOCAL_IMAGE_REGISTRY
 from ..ssh.errors import command_error
 from ..ssh.execute import CommandLimits
 from ..ssh.remote import Remote

@@ -6,6 +6,8 @@ from collections.abc import Iterable
 
 from voluptuous import Invalid
 
+from nexus_agents.protocol.images import DOCKER_HUB, image_registry
+
 from ...common.errors import InputError, ValidationError
 from ...common.formatting import quote_value
 from ..model.cluster import Cluster
@@ -17,9 +19,7 @@ from ..yaml.validators import validate_variable_name
 from .alerts import alert_secret_names
 from .dns import dns_secret_names
 
-DOCKER_HUB = "docker.io"
 _DOCKER_HUB_ALIASES = ("index.docker.io", "registry-1.docker.io", "hub.docker.com")
-_DOCKER_HUB_AUTH_KEY = "https://index.docker.io/v1/"
 
 _validate_registry_syntax = validators.pattern_validator(
     r"(?=[^/]*[.:])[a-z0-9]([a-z0-9.-]*[a-z0-9])?(:[0-9]{1,5})?",
@@ -55,17 +55,6 @@ REGISTRIES_KEY = Key(
         Key(ANY_NAME, schema_for_keys(REGISTRY_KEYS), "one registry", range=_validate_registry.range, keys=REGISTRY_KEYS),
     ),
 )
-
-
-def image_registry(image: str) -> str:
-    """Return the registry of an image: `ghcr.io` for `ghcr.io/me/app:1`, `docker.io` for `nginx`."""
-    head, slash, _ = image.partition("/")
-    return head if slash and ("." in head or ":" in head or head == "localhost") else DOCKER_HUB
-
-
-def docker_auth_key(registry: str) -> str:
-    """Return the key under which the Docker client looks up the credentials for a registry."""
-    return _DOCKER_HUB_AUTH_KEY if registry == DOCKER_HUB else registry
 
 
 def has_local_image(service: Service) -> bool:

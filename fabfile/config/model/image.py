@@ -6,10 +6,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-# The registry in the name of such an image on the workers. The domain is reserved (RFC 2606), so it can never be pulled.
-LOCAL_IMAGE_REGISTRY = "nexus.invalid"
-WORKER_BUILD_TAG = ":inputs-"  # precedes the digest in the ID of a build on a worker
-
 
 def docker_arch(arch: str) -> str:
     """Return Docker's name for a host's architecture."""

@@ -26,6 +26,7 @@ from nexus_agents.protocol.spec import (
     ServiceSpec,
     VolumeMount,
 )
+from nexus_agents.protocol.versions import ServiceVersions, with_current_settings
 
 from ...common.errors import KeyPath, ValidationError
 from .cluster import Host
@@ -33,7 +34,6 @@ from .image import ImageBuild
 from .objective import Objective
 from .record import ApplicationRecord
 from .routes import MaintenancePage, ServiceRoute
-from .versions import ServiceVersions, with_current_settings
 
 VOLUMES_DIRECTORY = "/var/lib/nexus-volumes"  # on each worker; has one subdirectory per named volume
 OLD_COPY_PATTERN = re.compile(r"(?P<name>.+)\.(?P<why>moved|replaced|failed)-[0-9]{8}T[0-9]{6}Z")

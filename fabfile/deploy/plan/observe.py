@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.versions import VERSION_PREFIXES, parse_service_versions
 
 from ...artifacts.binaries import load_pins
 from ...common.errors import HostError, MultipleErrors
@@ -18,7 +19,7 @@ from ...consul_client.api import live_members, member_addresses, query_first_ser
 from ...consul_client.application_lock import application_lock
 from ...consul_client.lock_holders import find_blocking_lock, wait_for_cluster_lock
 from ...consul_client.published_services import PUBLISHED_PREFIXES, parse_published
-from ...delivery.retention import VERSION_PREFIXES, parse_service_versions, read_key_trees, with_running_services
+from ...delivery.retention import read_key_trees, with_running_services
 from ...facts.identity import hosts_losing_role, read_identities
 from ...facts.managers import reachable_managers, running_managers
 from ...facts.model import Facts

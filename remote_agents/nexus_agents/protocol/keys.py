@@ -17,7 +17,7 @@ DESIRED_SERVICES = "nexus/desired/services"  # spec.DesiredServices
 DESIRED_HOSTS = "nexus/desired/hosts"  # network.DesiredHosts
 STOPS = "nexus/desired/stops/"  # hosts.OperatorRequest, by service
 FORMAT_0_HOSTS = "nexus/wanted/hosts"  # identifies a snapshot that is too old to restore
-PREVIOUS_VERSIONS = "nexus/previous-versions/"  # spec.ServiceSpec; used only by the operator
+PREVIOUS_VERSIONS = "nexus/previous-versions/"  # spec.ServiceSpec; written by the operator
 ROUTING = "nexus/services/"
 ROUTES = "nexus/services/routes"  # routes.RouteTable
 
@@ -45,6 +45,11 @@ NETWORK_TABLE = "nexus/network/table"  # network.NetworkTable
 INSTANCE_HEALTH = "nexus/network/health/"  # network.HostHealth
 CONFIRMATIONS = "nexus/confirmed/"  # network.TableVersion
 ADDRESS_LEDGER = "nexus/addresses"  # network.AddressLedger
+
+DELIVERY = "nexus/delivery/"
+DELIVERY_NEEDS = "nexus/delivery/needs/"  # delivery.HostNeeds, by host
+DELIVERY_REPORTS = "nexus/delivery/reports/"  # delivery.DeliveryReport, by host
+LOGINS = "nexus/logins/"  # `APPLICATION/FILE` of a registry login -> its digest
 
 ALERTS = "nexus/alerts/"
 ALERT_STATE = "nexus/alerts/state"  # alerts.AlertState
@@ -181,6 +186,16 @@ def events_prefix(epoch: int) -> str:
 def event_key(epoch: int, number: int) -> str:
     """Return a key that sorts in the order of the events."""
     return f"{events_prefix(epoch)}{number:08d}"
+
+
+def delivery_needs_key(host: str) -> str:
+    """Return the key of a host's `HostNeeds`."""
+    return DELIVERY_NEEDS + host
+
+
+def delivery_report_key(host: str) -> str:
+    """Return the key of a host's `DeliveryReport`."""
+    return DELIVERY_REPORTS + host
 
 
 def host_facts_key(host: str) -> str:

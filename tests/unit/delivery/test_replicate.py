@@ -21,7 +21,6 @@ from fabfile.artifacts.source_store import SourceStore
 from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import Host
 from fabfile.config.model.service import Published
-from fabfile.config.model.versions import ServiceVersions
 from fabfile.delivery.downloads import download_source, remote_image
 from fabfile.delivery.model import SourceUpload, parse_local_image
 from fabfile.delivery.replicate import plan_replication
@@ -41,6 +40,7 @@ from fabfile.ssh.fleet import Fleet
 from fabfile.ssh.remote import Remote
 from nexus_agents.protocol.source_manifest import FILE, Entry, encode_manifest
 from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.versions import ServiceVersions
 from tests.support.messages import make_spec
 from tests.support.samples.cluster import CLUSTER, SECRETS, bare_facts
 from tests.support.source_host import SourceHost

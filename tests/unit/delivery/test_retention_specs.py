@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from fabfile.delivery.retention import parse_service_versions
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import AssignedRelease, Assignment, ReleaseAssignment
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
+from nexus_agents.protocol.versions import parse_service_versions
 
 
 def spec(revision: str, name: str = "web") -> ServiceSpec:

@@ -19,7 +19,6 @@ import pytest
 from fabfile.config.model.cluster import Host, RegistryLogin
 from fabfile.config.model.secrets import Secrets
 from fabfile.config.model.service import Published, Services, desired_routes
-from fabfile.config.model.versions import ServiceVersions
 from fabfile.config.services.parser import parse_services
 from fabfile.consul_client.kv import KvStore
 from fabfile.consul_client.service_files import read_files, store_files
@@ -31,6 +30,7 @@ from fabfile.facts.service_files import secrets_file
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.service_files import SERVICES_DIR
 from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.versions import ServiceVersions
 from nexus_agents.worker.files import staging
 from tests.support.consul.real_api import Api, real_consul
 from tests.support.samples.cluster import CLUSTER, bare_facts

@@ -12,7 +12,7 @@ from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Host
 from fabfile.config.model.image import ImagePlan
 from fabfile.config.model.service import Published
-from fabfile.config.model.versions import ServiceVersions, build_rollback_spec
+from fabfile.config.model.versions import build_rollback_spec
 from fabfile.config.services.parser import parse_services
 from fabfile.delivery import registry_images
 from fabfile.delivery.registry_images import Lookup
@@ -21,6 +21,7 @@ from fabfile.delivery.variants import name_version, published_variants
 from fabfile.ssh.fleet import Fleet
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.versions import ServiceVersions
 from tests.support.messages import make_spec
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, bare_facts

@@ -9,9 +9,10 @@ import pytest
 
 from fabfile.common.errors import InputError
 from fabfile.config.inventory import parser
-from fabfile.config.inventory.registries import check_registry_passwords, image_registry, inventory_uses_of_secret
+from fabfile.config.inventory.registries import check_registry_passwords, inventory_uses_of_secret
 from fabfile.config.model.cluster import Cluster, RegistryLogin
 from fabfile.config.model.secrets import ServiceSecret, ServiceSecrets
+from nexus_agents.protocol.images import image_registry
 from tests.support.samples.cluster import SECRETS
 
 

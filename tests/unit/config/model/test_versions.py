@@ -15,7 +15,6 @@ from fabfile.config.model.versions import (
     build_rollback_spec,
     changed_version_keys,
     find_rollback_blocker,
-    with_current_settings,
     without_rollback_marker,
 )
 from fabfile.delivery.model import rollback_warnings, with_rolled_back_versions
@@ -32,6 +31,7 @@ from nexus_agents.protocol.spec import (
     ServiceSpec,
     VolumeMount,
 )
+from nexus_agents.protocol.versions import with_current_settings
 from tests.support.messages import make_spec
 from tests.support.samples.cluster import as_published
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.config.inventory.registries import docker_auth_key, image_registry
+from nexus_agents.protocol.images import docker_auth_key, image_registry
 from nexus_agents.protocol.reports import InstanceState
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.worker import agent as worker_agent
