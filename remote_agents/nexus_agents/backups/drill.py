@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from ..common.consul import Consul, ConsulError
+from ..common.manager_client import ManagerError
 from ..common.runtime import now, sleep, wall_time
 from ..protocol import keys
 from ..protocol.assignments import Assignment
@@ -20,7 +21,7 @@ from ..worker.systemd import systemctl
 from ..worker.units.service import RUNTIME_DIR
 from .errors import BackupError
 from .isolated import IsolatedCopy
-from .key_client import KeyServiceError, fetch_credentials
+from .key_client import fetch_credentials
 from .progress import Progress
 from .settings import load_settings
 from .staging import failure_of, has_data, host_name, load_dump, restore_files
@@ -116,7 +117,7 @@ def _run_assigned(volume: str, progress: Progress) -> DrillResult:
         raise BackupError(FailureReason.INTERRUPTED, "the drill is no longer assigned to this host")
     try:
         credentials = {entry.destination: entry for entry in fetch_credentials(settings, token, volume)}
-    except KeyServiceError as error:
+    except ManagerError as error:
         raise BackupError(FailureReason.NO_KEY, str(error)) from error
     if assignment.destination not in credentials:
         raise BackupError(FailureReason.NO_KEY, f"{assignment.destination} is no longer a destination of {volume}")

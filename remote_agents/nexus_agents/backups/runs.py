@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 
 from ..common.consul import Consul, ConsulError
+from ..common.manager_client import ManagerError
 from ..common.runtime import now, sleep, wall_time
 from ..protocol import keys
 from ..protocol.backup_runs import BackupRequest
@@ -17,7 +18,7 @@ from ..protocol.codec import ProtocolError, short_text, to_data, try_from_data
 from ..protocol.volumes import VolumePlacement
 from .capture import Capture
 from .errors import BackupError
-from .key_client import KeyServiceError, fetch_credentials
+from .key_client import fetch_credentials
 from .progress import Progress
 from .restic import CACHE_DIR, Restic
 from .schedule import after_interruption, due_destinations, holds_volume, with_result
@@ -91,7 +92,7 @@ class BackupRun:
                 if credentials.destination == name
             ]
             Capture(self._source, policy, host=settings.host, progress=progress, on_result=self._record).run(repositories)
-        except KeyServiceError as error:
+        except ManagerError as error:
             return Failure(reason=FailureReason.NO_KEY, detail=short_text(str(error)))
         except (OSError, ProtocolError) as error:
             return Failure(detail=short_text(str(error)))

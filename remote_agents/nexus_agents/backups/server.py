@@ -22,10 +22,10 @@ from typing import Any
 
 from ..common import runtime
 from ..common.notify import log, notify
+from ..common.tcp_server import LimitedServer
 from ..common.unix_http import REQUEST_ERRORS, UnixConnection
 from ..protocol.backups import ADMIN_USER, ServerSettings, login_password
 from ..protocol.codec import from_data
-from .tcp_server import LimitedServer
 
 MAX_CONNECTIONS = 128  # per port and client address; each restic opens 5, and the unit's TasksMax is 512
 MAX_RESERVE = 5 << 30  # bytes; a tenth of a smaller disk stays free

@@ -315,6 +315,12 @@ class KvSnapshot:
         return decoded[build, value_type]
 
 
+def read_values(consul: Consul, *prefixes: str, previous: KvSnapshot | None = None) -> KvSnapshot:
+    """Read the prefixes consistently, which fails on the minority side of a partition. Raises ConsulError."""
+    response = consul.put("/v1/txn?consistent", [{"KV": {"Verb": "get-tree", "Key": key}} for key in prefixes])
+    return KvSnapshot((result["KV"] for result in response["Results"] or ()), previous)
+
+
 def _response_error(path: str, response: _Response) -> ConsulError:
     message = f"{path.partition('?')[0]}: {response.code} {response.body.strip()[:300]}"
     return ConsulError(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from ...common.consul import Consul, KvSnapshot, set_operation
+from ...common.consul import Consul, KvSnapshot, read_values, set_operation
 from ...protocol import keys
 from ...protocol.backups import (
     BackupPolicies,
@@ -68,12 +68,6 @@ class State:
 
     def drill_record(self, volume: str) -> DrillRecord:
         return self.values.get(DrillRecord, keys.drill_record_key(volume)) or DrillRecord()
-
-
-def read_values(consul: Consul, *prefixes: str, previous: KvSnapshot | None = None) -> KvSnapshot:
-    """Read the prefixes consistently, which fails on the minority side of a partition. Raises ConsulError."""
-    response = consul.put("/v1/txn?consistent", [{"KV": {"Verb": "get-tree", "Key": key}} for key in prefixes])
-    return KvSnapshot((result["KV"] for result in response["Results"] or ()), previous)
 
 
 class Store:

@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 
-from ...common.consul import Consul, ConsulError
+from ...common.consul import Consul, ConsulError, read_values
 from ...common.notify import log
 from ...common.runtime import Lock, Thread, now
 from ...protocol import keys
@@ -19,7 +19,6 @@ from ...protocol.codec import to_data
 from ...protocol.ownership import OwnershipState
 from ..errors import BackupError
 from ..restic import Restic
-from .store import read_values
 
 _TAG = "takeover"
 VALID_FOR = 30.0  # seconds until a repository is read again

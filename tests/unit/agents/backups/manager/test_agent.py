@@ -20,14 +20,15 @@ import pytest
 import nexus_agents
 from fabfile.consul_client.acl_policies import token_rules
 from fabfile.consul_client.snapshot_format import parse_snapshot
-from nexus_agents.backups.key_client import KeyRefused, KeyServiceError, fetch_credentials
+from nexus_agents.backups.key_client import fetch_credentials
 from nexus_agents.backups.manager.agent import DestinationLoop, reconcile
 from nexus_agents.backups.manager.integrity import Jobs
 from nexus_agents.backups.manager.repository import PRUNE_DELAY, STALE_LOCK_AGE, RepositoryCheck
 from nexus_agents.backups.manager.retention import DAY, HOUR
-from nexus_agents.backups.manager.store import State, Store, read_values
+from nexus_agents.backups.manager.store import State, Store
 from nexus_agents.backups.restic import Restic
-from nexus_agents.common.consul import Consul, ConsulError
+from nexus_agents.common.consul import Consul, ConsulError, read_values
+from nexus_agents.common.manager_client import ManagerError, RequestRefused
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import (
     CONSUL,
@@ -205,13 +206,13 @@ def test_a_standby_gives_the_key_only_to_the_holder(cluster: Cluster) -> None:
     worker = WorkerSettings(host="w1", managers=("127.0.0.9", LOCAL), port=cluster.settings.port)  # the first is dead
     assert fetch_credentials(worker, "w1", "data") == (cluster.keyring.credentials("near", "data"),)
     for token, volume in (("w2", "data"), ("w1", "other"), ("w1", CONSUL), ("w1", "../data")):
-        with pytest.raises(KeyRefused):
+        with pytest.raises(RequestRefused):
             fetch_credentials(worker, token, volume)
-    with pytest.raises(KeyServiceError, match="unknown token"):
+    with pytest.raises(ManagerError, match="unknown token"):
         fetch_credentials(worker, "guess", "data")
     cluster.put(keys.volume_key("data"), VolumePlacement(host="w3"))
     for token in ("w1", "w3"):  # the former holder, and the new one's token from another address
-        with pytest.raises(KeyRefused):
+        with pytest.raises(RequestRefused):
             fetch_credentials(worker, token, "data")
     assert not (cluster.storage / "volume-data").exists()
 

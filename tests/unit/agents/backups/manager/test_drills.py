@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from nexus_agents.backups.key_client import KeyRefused
 from nexus_agents.backups.manager.agent import obsolete_keys
 from nexus_agents.backups.manager.drills import RETRY_INTERVAL, plan_drills
 from nexus_agents.backups.manager.key_service import granted_destinations
 from nexus_agents.backups.manager.store import State
+from nexus_agents.common.manager_client import RequestRefused
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import (
     BackupPolicies,
@@ -120,7 +120,7 @@ def test_a_drill_grants_one_destination_until_its_deadline() -> None:
     cluster = Cluster()
     drill = cluster.step()["w2"]
     assert granted_destinations(cluster.state, "w2", "data", NOW) == ("a",)
-    with pytest.raises(KeyRefused):
+    with pytest.raises(RequestRefused):
         granted_destinations(cluster.state, "w2", "data", drill.deadline)
 
 

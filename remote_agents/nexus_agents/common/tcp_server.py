@@ -1,4 +1,4 @@
-"""The TCP server of the key service and of the backup server."""
+"""The TCP server of the key service, the file service and the backup server."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections import Counter
 from socketserver import BaseRequestHandler, ThreadingTCPServer
 from typing import Any
 
-from ..common.runtime import Lock
+from .runtime import Lock
 
 
 class LimitedServer(ThreadingTCPServer):
