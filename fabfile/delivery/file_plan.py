@@ -45,6 +45,7 @@ class ServiceFilesPlan:
         present: The paths of the files that each host has, for `app` only.
         desired: The content of the files that services.yml describes, by path. Consul must store them.
         has_unneeded: Whether a host has a file that no version needs.
+        logins: The content of the registry logins that any version needs, by path. Consul must store them too.
     """
 
     app: str | None = None
@@ -52,6 +53,7 @@ class ServiceFilesPlan:
     present: Mapping[str, frozenset[str]] = field(default_factory=dict)
     desired: Mapping[str, bytes] = field(default_factory=dict, repr=False)
     has_unneeded: bool = False
+    logins: Mapping[str, bytes] = field(default_factory=dict, repr=False)
 
     @property
     def has_work(self) -> bool:
@@ -96,7 +98,7 @@ def plan_service_files(
         if lacking := tuple(file for file in needed if not is_installed(file, fact)):
             missing[name] = lacking
     desired = service_files_of(services, secrets) if services is not None else {}
-    return ServiceFilesPlan(app, missing, present, desired, has_unneeded)
+    return ServiceFilesPlan(app, missing, present, desired, has_unneeded, needs.logins(cluster, secrets))
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,6 +141,11 @@ class FileNeeds:
             *(self._certificates() if host.has_role("loadbalancer") else ()),
         ]
         return list({file.path: file for file in files}.values())
+
+    def logins(self, cluster: Cluster, secrets: Secrets) -> dict[str, bytes]:
+        """Return the content of the registry logins that any host may need, by path."""
+        files = login_files(self._specs(None), cluster.registries, secrets.services)
+        return {file.path: file.content for file in files if file.content}
 
     def in_consul(self) -> set[str]:
         """Return the paths of the files that Consul must store, even if no current host needs them."""

@@ -42,6 +42,7 @@ def install_service_files(
         HostError: Consul cannot be read.
         MultipleErrors: Some hosts failed.
     """
+    store_files(servers, plan.logins, secrets)  # first, or a host's agent would restore the previous login
     if not plan.has_work:
         return
     files = {file.path: file for lacking in plan.missing.values() for file in lacking}
@@ -86,7 +87,7 @@ def prune_service_files(
             unneeded[name] = sorted(paths)
     errors = []
     try:
-        delete_other_files(servers, plan.app, needs.in_consul())
+        delete_other_files(servers, plan.app, [*needs.in_consul(), *needs.logins(fleet.cluster, secrets)])
     except HostError as error:
         errors.append(error)
     errors += for_each_host([fleet[name] for name in unneeded], lambda r: _run(r, "remove", unneeded[r.host.name]))[1]
@@ -96,6 +97,8 @@ def prune_service_files(
 
 def _run(remote: Remote, verb: str, request: object) -> None:
     argv = ["python3", "-I", "-S", "-c", PYTHON_BOOTSTRAP, verb]
-    result = remote.run(argv, [bundle_python_script("service_files"), json.dumps(request).encode()], repeat=True)
+    result = remote.run(
+        argv, [bundle_python_script("service_files", "common.service_files"), json.dumps(request).encode()], repeat=True
+    )
     if result.code != 0:
         raise command_error(remote.host, result)

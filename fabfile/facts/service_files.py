@@ -21,15 +21,21 @@ class ServiceFile:
         path: Its path on a host, `DIRECTORY/APPLICATION/NAME`.
         digest: The `file_digest` of its content.
         label: What it is, for display: `secrets of web`.
-        content: Set only for a login, which comes from hosts.yml and is not stored in Consul.
+        content: Set only for a login, which comes from hosts.yml.
     """
 
     path: str
     digest: str
     label: str
-    mode: str = "0600"
-    group: str = "root"
     content: bytes | None = field(default=None, repr=False)
+
+    @property
+    def mode(self) -> str:
+        return f"{names.file_permissions(self.path)[0]:04o}"
+
+    @property
+    def group(self) -> str:
+        return names.file_permissions(self.path)[1]
 
 
 def app_of_path(path: str) -> str:
@@ -63,7 +69,7 @@ def files_of_spec(spec: ServiceSpec) -> list[ServiceFile]:
 def certificate_file(app: str, route: Route) -> ServiceFile:
     """Return the file with the route's custom certificate and its key, which Caddy can read but not change."""
     path = f"{CERTIFICATES_DIR}/{app}/{names.certificate_name(route.domain, route.custom_certificate)}"
-    return ServiceFile(path, route.custom_certificate, f"certificate of {route.domain}", "0440", "caddy")
+    return ServiceFile(path, route.custom_certificate, f"certificate of {route.domain}")
 
 
 def service_file_paths(facts: Facts) -> Iterator[str]:

@@ -46,6 +46,16 @@ def token_names(host: Host, cluster: Cluster | None = None) -> tuple[str, ...]:
     return tuple(f"{kind}/{host.name}" for kind in kinds)
 
 
+def service_files_key(secrets: Secrets, purpose: str = "encryption") -> bytes:
+    """Return a key for the service files in Consul. Raises NexusError if there is no recovery key yet.
+
+    It is derived from the recovery key, which no rotation changes, so the files in an old snapshot stay readable.
+    """
+    if not secrets.snapshots:
+        raise NexusError("the cluster's secrets have no snapshot key", "run inv deploy --hosts all to create it")
+    return hmac.digest(secrets.snapshots.encode(), f"service files: {purpose}".encode(), "sha256")
+
+
 def snapshot_public_key(secrets: Secrets) -> str:
     """Return the key (`age1…`) that encrypts snapshots, or "" if it is not set. Raises NexusError if it is corrupt."""
     try:

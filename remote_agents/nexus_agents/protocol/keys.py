@@ -49,7 +49,6 @@ ADDRESS_LEDGER = "nexus/addresses"  # network.AddressLedger
 DELIVERY = "nexus/delivery/"
 DELIVERY_NEEDS = "nexus/delivery/needs/"  # delivery.HostNeeds, by host
 DELIVERY_REPORTS = "nexus/delivery/reports/"  # delivery.DeliveryReport, by host
-LOGINS = "nexus/logins/"  # `APPLICATION/FILE` of a registry login -> its digest
 
 ALERTS = "nexus/alerts/"
 ALERT_STATE = "nexus/alerts/state"  # alerts.AlertState
@@ -79,6 +78,8 @@ APPLICATIONS = "nexus/applications/"  # the last deploy of each application; see
 APPLICATION_LOCKS = "nexus/application-locks/"  # the command that is changing each application
 AUDIT = "nexus/audit/"
 ROLLING_OPERATIONS = "nexus/rolling-operations/"
+
+# Written by the operator, and read by the file service.
 SERVICE_FILES = "nexus-files/"  # encrypted secrets and files; outside ROOT, which the agents on managers can read
 
 # The last segment of a key.

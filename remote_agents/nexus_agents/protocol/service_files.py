@@ -7,11 +7,14 @@ versions of a service therefore never overwrite each other's files, and a spec o
 from __future__ import annotations
 
 import hashlib
+import hmac
+import re
 
 SERVICES_DIR = "/etc/nexus/services"  # on workers; only root can read it
 CERTIFICATES_DIR = "/etc/nexus/certificates"  # on load balancers; Caddy can read it
 DIGEST_LENGTH = 32  # hexadecimal digits
 LOGIN_SUFFIX = ".login"
+FILE_SERVICE_PATH = "/v1/files"  # followed by the file's path on a host
 _MAX_DOMAIN_LENGTH = 200  # a file name has at most 255 characters
 
 
@@ -38,3 +41,23 @@ def certificate_name(domain: str, digest: str) -> str:
 def login_name(auth_key: str) -> str:
     """Return the name of the Docker config.json that has only the login under `auth_key`."""
     return auth_key.replace("/", "+") + LOGIN_SUFFIX
+
+
+def is_service_file(path: str) -> bool:
+    """Return whether the path has the form `DIRECTORY/APPLICATION/NAME`."""
+    return bool(re.fullmatch(rf"({SERVICES_DIR}|{CERTIFICATES_DIR})(/[^./\0][^/\0]*){{2}}", path))
+
+
+def stored_name(path: str) -> str:
+    """Return `APPLICATION/NAME`, which identifies a file below `keys.SERVICE_FILES` and `keys.LOGINS`."""
+    return "/".join(path.split("/")[-2:])
+
+
+def file_permissions(path: str) -> tuple[int, str]:
+    """Return a file's mode and group. root owns it, so Caddy can read a certificate but not change it."""
+    return (0o440, "caddy") if path.startswith(f"{CERTIFICATES_DIR}/") else (0o600, "root")
+
+
+def file_service_token(consul_token: str) -> str:
+    """Return what a host sends to the file service. It is derived from its `delivery` token, and rotates with it."""
+    return hmac.new(consul_token.encode(), b"file-service", "sha256").hexdigest()

@@ -28,7 +28,7 @@ from fabfile.delivery.service_files import install_service_files, prune_service_
 from fabfile.facts.model import Facts, FileFact
 from fabfile.facts.service_files import secrets_file
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.service_files import SERVICES_DIR
+from nexus_agents.protocol.service_files import SERVICES_DIR, file_digest
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.protocol.versions import ServiceVersions
 from nexus_agents.worker.files import staging
@@ -243,6 +243,18 @@ def test_registry_login_goes_only_to_workers_that_pull_from_it(fleet: Fleet) -> 
     assert fleet.holders(b'"auths": {"r.test": {"auth": "bWU6cGFzc3dvcmQtMQ=="}}') == ["w1"]
     fleet.deploy(1, image="nginx", secrets={})
     assert fleet.holders(b"auths") == []
+
+
+def test_login_is_stored_with_its_digest_even_if_no_eligible_worker_is_up(fleet: Fleet) -> None:
+    store, path = KvStore(fleet.servers), f"{SERVICES_DIR}/default/r.test.login"
+    del fleet["w1"]
+    for version, auth in ((1, b"bWU6cGFzc3dvcmQtMQ=="), (2, b"bWU6cGFzc3dvcmQtMg==")):
+        fleet.deploy(version, image="r.test/a", labels=TRUSTED)
+        content = read_files(fleet.servers, [path], secrets_with("x"))[path]
+        assert auth in content
+        assert store.get(f"{keys.LOGINS}default/r.test.login").json() == file_digest(content)
+    fleet.deploy(2, image="nginx")
+    assert (store.list_keys(keys.LOGINS), read_files(fleet.servers, [path], secrets_with("x"))) == ([], {})
 
 
 def test_large_and_many_files_fit_consuls_limits_and_are_encrypted(fleet: Fleet) -> None:

@@ -1,0 +1,35 @@
+"""Define how a service's file is stored in Consul, for the operator and the managers' file service.
+
+The nonce and the AES-GCM ciphertext are encoded in base64, and split into the keys `APPLICATION/NAME/0`,
+`APPLICATION/NAME/1` and so on. No other agent may import this module: only managers have `python3-cryptography`.
+"""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Mapping
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from . import keys
+from .service_files import stored_name
+
+NONCE_BYTES = 12
+
+
+def chunk_prefix(path: str) -> str:
+    """Return the prefix of the keys that store the file with this path on a host."""
+    return f"{keys.SERVICE_FILES}{stored_name(path)}/"
+
+
+def decrypt_file(path: str, values: Mapping[str, object], key: bytes) -> bytes | None:
+    """Return a file's content from Consul's decoded `values`, or None if it is missing or cannot be decrypted."""
+    parts: list[str] = []
+    while isinstance(chunk := values.get(f"{chunk_prefix(path)}{len(parts)}"), str):
+        parts.append(chunk)
+    try:
+        data = base64.b64decode("".join(parts))
+        return AESGCM(key).decrypt(data[:NONCE_BYTES], data[NONCE_BYTES:], None)
+    except (InvalidTag, ValueError):
+        return None
