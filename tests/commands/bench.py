@@ -68,8 +68,9 @@ def change(
     yes: bool = False,
     debug: bool = False,
 ) -> None:
-    """Compare deploys on one host under load with Docker Compose and Nomad. Wipes the lab's spare node."""
+    """Compare deploys with Docker Compose and Nomad, and time them over a slow link. Wipes the lab's hosts."""
     from tests.bench.change import benchmark as change_benchmark
+    from tests.bench.change import distant
     from tests.bench.lab.cluster import require_spare
 
     require_linux(_ALTERNATIVE)
@@ -77,8 +78,9 @@ def change(
     if deploys < 1:
         raise InputError([f"--deploys: must be at least 1, not {deploys}"], "--deploys 20")
     require_spare(cluster)
-    confirm("Wipe the lab's spare node (127.0.7.7)?", yes)
+    confirm("Wipe all hosts of the lab, including the spare node?", yes)
     _publish({"bench.change": change_benchmark.measure(cluster, count, deploys, print_message)}, report)
+    _publish({"bench.change, distant operator": distant.measure(cluster, count, print_message)}, report)
 
 
 @command(help={**_HELP, "runs": "number of runs per tool and size (default: 1)"})

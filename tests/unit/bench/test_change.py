@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import subprocess
 import threading
 from collections.abc import Iterator
@@ -12,8 +13,9 @@ import pytest
 from fabfile.chaos.runner.load import LoadTarget
 from fabfile.common.errors import NexusError
 from fabfile.config.services import parser
-from tests.bench.change import benchmark, peers, report
+from tests.bench.change import benchmark, distant, peers, report
 from tests.bench.change.report import Run, SiteResult
+from tests.bench.change.uplink import Uplink
 from tests.bench.harness.targets import Target
 from tests.bench.harness.tools import NEXUS
 from tests.support import versioned_server
@@ -84,3 +86,22 @@ def test_ssh_config_uses_the_lab_key_and_known_hosts(tmp_path: Path) -> None:
     assert {f"identityfile {tmp_path}/a key", f"userknownhostsfile {tmp_path}/known_hosts", "controlpersist 1"} <= set(
         result.stdout.splitlines()
     )
+
+
+def test_round_trips_are_the_slope_between_two_delays() -> None:
+    text = distant.render({"no change": {distant.NEAR: [7.0], distant.FAR: [11.0]}}, uploaded=21, compressed=20)
+    round_trips, upload = text.splitlines()[-2:]
+    assert (round_trips.split()[1], float(round_trips.split()[-1]), upload.split()[1]) == ("MISSED:", 20, "met:")
+
+
+@pytest.mark.linux
+def test_uplink_relays_both_directions_and_counts_the_upload() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener, Uplink() as uplink:
+        port = uplink.relay(*listener.getsockname())
+        with socket.create_connection(("127.0.0.1", port), 30) as client, listener.accept()[0] as server:
+            for sender, receiver, data in ((client, server, bytes(50_000)), (server, client, b"done")):
+                sender.sendall(data)
+                sender.shutdown(socket.SHUT_WR)
+                with receiver.makefile("rb") as reader:
+                    assert reader.read() == data
+        assert uplink.uploaded == 50_000
