@@ -20,11 +20,12 @@ from pathlib import Path
 from threading import Thread
 from urllib.parse import urlsplit
 
+from nexus_agents.protocol.image_archive import ArchiveError, ImageArchive, describe_blob, read_saved_image
+
 from ..common.errors import NexusError
 from ..common.paths import file_sha256
 from ..config.model.image import LocalImage
 from . import docker
-from .image_archive import ImageArchive, describe_blob, read_saved_image
 
 _REPOSITORY = "nexus-export"
 _TLS_HANDSHAKE = b"\x16"  # the first byte; Docker tries HTTPS before HTTP
@@ -41,7 +42,10 @@ def export_image(image: LocalImage, skip: int, directory: Path) -> ImageArchive:
         with suppress(NexusError, LookupError):
             return _push(image, skip, directory)
     docker.save_image(image.id, directory / "saved.tar")
-    return read_saved_image(image, directory / "saved.tar", skip)
+    try:
+        return read_saved_image(image, directory / "saved.tar", skip)
+    except ArchiveError as error:
+        raise NexusError(f"{image.local_name}: {error}") from error
 
 
 def _push(image: LocalImage, skip: int, directory: Path) -> ImageArchive:

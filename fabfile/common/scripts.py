@@ -85,8 +85,9 @@ def bundle_python_script(name: str, *modules: str) -> bytes:
     """Return the line that makes `PYTHON_BOOTSTRAP` run the `main` function of a program from `python/`.
 
     Args:
-        name: The name of the program.
+        name: The name of the program, or the dotted name of a `nexus_agents` module.
         *modules: The `nexus_agents` modules that it needs, such as `common.runtime`. List each after its own imports.
     """
-    sources = [*((f"nexus_agents.{module}", _agent_source(module)) for module in modules), (name, _program_source(name))]
+    program = (f"nexus_agents.{name}", _agent_source(name)) if "." in name else (name, _program_source(name))
+    sources = [*((f"nexus_agents.{module}", _agent_source(module)) for module in modules), program]
     return (ascii(_LOAD_MODULES.format(sources) + "sys.exit(module.main(sys.argv[1:]))\n") + "\n").encode()

@@ -20,10 +20,11 @@ from functools import partial
 from pathlib import Path
 from typing import IO
 
+from nexus_agents.protocol.image_archive import Export, ImageArchive, read_saved_image
+from nexus_agents.protocol.image_content import verified_image_config
 from nexus_agents.protocol.images import WORKER_BUILD_TAG
 from nexus_agents.protocol.source_manifest import parse_record, split_records
 
-from ..artifacts.image_archive import Export, ImageArchive, read_saved_image
 from ..artifacts.source_store import DamagedObjectError, SourceStore
 from ..common.errors import HostError, parsing_host_data
 from ..common.scripts import load_python_script
@@ -31,7 +32,7 @@ from ..config.model.image import LocalImage
 from ..ssh.errors import command_error
 from ..ssh.execute import CommandLimits
 from ..ssh.remote import Remote
-from .model import SourceUpload, has_content_digest, image_repository, parse_local_image, verified_image_config
+from .model import SourceUpload, has_content_digest, image_repository, parse_local_image
 
 _SHA256 = "[0-9a-f]{64}"
 _MANIFEST_LIMIT = CommandLimits(idle_timeout=60, total_timeout=1800, max_output_bytes=1 << 28)  # 2 million files

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import tempfile
 from base64 import b64encode
 from collections import deque
@@ -13,11 +12,11 @@ from itertools import chain
 from pathlib import Path
 from threading import Lock
 
+from nexus_agents.protocol.image_archive import Export, ImageArchive, Layer, parse_layer_lists, shared_layers
 from nexus_agents.protocol.images import docker_auth_key, image_registry
 
 from ..artifacts import docker
 from ..artifacts.build_context import read_context
-from ..artifacts.image_archive import Export, ImageArchive, Layer
 from ..artifacts.image_export import export_image
 from ..common.errors import HostError, NexusError, parsing_host_data
 from ..common.formatting import format_bytes, sanitize_line, shorten
@@ -32,7 +31,7 @@ from ..ssh.execute import CommandLimits, CommandResult
 from ..ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
 from ..ssh.remote import Remote
 from .downloads import remote_image
-from .model import ImageAssets, assets_to_extract, image_repository, shared_layers
+from .model import ImageAssets, assets_to_extract, image_repository
 from .progress import ProgressListener, run_with_progress
 
 _DOCKER_TIMEOUT = 180.0  # seconds; a Docker daemon that has just started first reads its images
@@ -141,11 +140,7 @@ def upload_image(fleet: Fleet, image: LocalImage, export: Export, hosts: Iterabl
 def _find_existing_layers(remote: Remote, image: LocalImage) -> Sequence[Layer]:
     """Return the first layers of the image as the host has them. Raises HostError."""
     with parsing_host_data(remote.host.name, "its list of images"):
-        images = [
-            [*map(Layer.from_descriptor, item["layers"])] if isinstance(item, dict) else [*map(Layer, item or ())]
-            for item in map(json.loads, _run_images_script(remote, "layers"))
-        ]
-        return shared_layers(image.layers, images)
+        return shared_layers(image.layers, parse_layer_lists(_run_images_script(remote, "layers")))
 
 
 def _load_image(

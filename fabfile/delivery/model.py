@@ -6,20 +6,16 @@ the same files give the same checksum on any machine.
 
 from __future__ import annotations
 
-import hashlib
-import json
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
-from itertools import takewhile
 from types import MappingProxyType
 from typing import Any, Literal
 
 from nexus_agents.protocol.applications import DEFAULT_APP
+from nexus_agents.protocol.image_content import content_digest, runtime_config
 from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY
 from nexus_agents.protocol.spec import ServiceSpec
 
-from ..artifacts.image_archive import Layer
 from ..common.errors import RefusedError
 from ..common.refusals import Refusal
 from ..config.inventory.registries import has_local_image
@@ -30,40 +26,6 @@ from ..config.model.versions import version_digest
 from ..facts.model import Facts
 from .file_contents import can_run_on
 
-# The keys of an image's configuration that affect a container. Build metadata is excluded, so that identical content gives
-# an identical image name.
-_RUNTIME_CONFIG_KEYS = (
-    "Entrypoint",
-    "Cmd",
-    "Env",
-    "ExposedPorts",
-    "Healthcheck",
-    "Labels",
-    "OnBuild",
-    "Shell",
-    "StopSignal",
-    "User",
-    "Volumes",
-    "WorkingDir",
-)
-# The other keys that builders write, in `config` and at the top level. Docker ignores them when it creates a container.
-_INERT_CONFIG_KEYS = frozenset(
-    (
-        "ArgsEscaped",
-        "AttachStderr",
-        "AttachStdin",
-        "AttachStdout",
-        "Domainname",
-        "Hostname",
-        "Image",
-        "OpenStdin",
-        "StdinOnce",
-        "Tty",
-    )
-)
-_INERT_IMAGE_KEYS = frozenset(
-    ("author", "comment", "container", "container_config", "created", "docker_version", "history", "variant")
-)
 _SOURCE_DIRECTORIES = {"source": "/var/lib/nexus-releases", "static": "/var/lib/nexus-static"}
 
 
@@ -188,48 +150,15 @@ def missing_sources(
 def parse_local_image(reference: str, inspected: Any, app: str = DEFAULT_APP) -> LocalImage:
     """Parse one entry of `docker image inspect`. Raises LookupError or TypeError if it is malformed."""
     layers = tuple(str(layer) for layer in inspected["RootFS"]["Layers"] or ())
-    config = _runtime_config(inspected["Config"])
-    content = json.dumps([inspected["Architecture"], layers, config], sort_keys=True)
-    digest = hashlib.sha256(content.encode()).hexdigest()
-    name = f"{worker_repository(reference, app)}:{digest[:32]}"
+    config = runtime_config(inspected["Config"])
+    name = f"{worker_repository(reference, app)}:{content_digest(inspected)}"
     size, volumes = int(inspected.get("Size") or 0), tuple(sorted(config.get("Volumes", {})))
     return LocalImage(reference, inspected["Id"], name, host_arch(inspected["Architecture"]), layers, size, volumes)
-
-
-def _runtime_config(config: Any) -> dict[str, Any]:
-    return {key: value for key, value in (config or {}).items() if key in _RUNTIME_CONFIG_KEYS and value}
 
 
 def has_content_digest(image: LocalImage, build: str) -> bool:
     """Return whether an image from `parse_local_image` is the build with this ID, whatever their repositories are."""
     return image.name.rpartition(":")[2] == build.rpartition(":")[2]
-
-
-def verified_image_config(saved: bytes, inspected: Any) -> bytes:
-    """Return an image configuration that runs exactly what `inspected` describes.
-
-    This is `saved`, from an untrusted archive, if it has nothing else that Docker could act on; the image then keeps its ID.
-    Docker matches keys in any case and merges duplicates, so every unknown or repeated key causes it to be replaced.
-    """
-    essential = {
-        "architecture": inspected["Architecture"],
-        "os": "linux",
-        "config": _runtime_config(inspected["Config"]),
-        "rootfs": {"type": "layers", "diff_ids": inspected["RootFS"]["Layers"]},
-    }
-    with suppress(ValueError, LookupError, AttributeError):
-        parsed = json.loads(saved.decode(), object_pairs_hook=_without_duplicates)
-        found = {key: value for key, value in parsed.items() if key not in _INERT_IMAGE_KEYS}
-        has_known_keys = parsed["config"].keys() <= {*_RUNTIME_CONFIG_KEYS, *_INERT_CONFIG_KEYS}
-        if has_known_keys and found | {"config": _runtime_config(parsed["config"])} == essential:
-            return saved
-    return json.dumps(essential).encode()
-
-
-def _without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    if len(result := dict(pairs)) != len(pairs):
-        raise ValueError("duplicate key")
-    return result
 
 
 def worker_repository(reference: str, app: str) -> str:
@@ -282,18 +211,6 @@ def check_image_arch(image: LocalImage, service: Service, architectures: Collect
             f"but its workers are {' and '.join(sorted(architectures))}",
             f"rebuild it with docker build --platform linux/{docker_arch(min(architectures))}",
         )
-
-
-def shared_layers(layers: Sequence[str], images: Iterable[Sequence[Layer]]) -> Sequence[Layer]:
-    """Return those of these layers, starting at the base, that already exist on a host that has these images.
-
-    Docker identifies a layer together with all layers below it, so only a common prefix counts.
-    """
-    prefixes = (
-        [layer for layer, _ in takewhile(lambda pair: pair[0].content == pair[1], zip(image, layers, strict=False))]
-        for image in images
-    )
-    return max(prefixes, key=len, default=[])
 
 
 def with_images(services: Services, images: Mapping[str, str]) -> Services:

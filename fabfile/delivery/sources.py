@@ -1,6 +1,6 @@
 """Upload the files of sources that hosts lack, resuming after a lost connection.
 
-scripts/python/install_source.py is the receiver, and describes the exchange.
+nexus_agents/delivery/install_source.py is the receiver, and describes the exchange.
 """
 
 from __future__ import annotations
@@ -152,7 +152,7 @@ def _receiver_argv(verb: str, source: SourceUpload) -> list[str]:
 
 
 def _receiver_code() -> bytes:
-    return bundle_python_script("install_source", "protocol.source_manifest")
+    return bundle_python_script("delivery.install_source", "protocol.source_manifest")
 
 
 class _Sender:

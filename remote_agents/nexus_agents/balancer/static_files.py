@@ -16,7 +16,7 @@ from pathlib import Path
 from ..common.runtime import wall_time
 from ..common.versioned_assets import RETENTION
 
-VERSIONS_DIR = Path("/var/lib/nexus-static")  # contains SERVICE/CHECKSUM, written by scripts/python/install_source.py
+VERSIONS_DIR = Path("/var/lib/nexus-static")  # contains SERVICE/CHECKSUM, written by delivery/install_source.py
 SLOTS = ("1", "2", "3", "last")  # in Caddy's lookup order
 
 

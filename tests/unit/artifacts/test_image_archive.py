@@ -13,10 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.artifacts.image_archive import Layer, read_saved_image
-from fabfile.common.errors import NexusError
 from fabfile.common.scripts import load_python_script
 from fabfile.config.model.image import LocalImage
+from nexus_agents.protocol.image_archive import ArchiveError, Layer, read_saved_image
 
 LAYERS = [b"lowest" * 100, b"middle" * 300, b"lowest" * 100]
 DIGESTS = tuple("sha256:" + hashlib.sha256(layer).hexdigest() for layer in LAYERS)
@@ -83,10 +82,10 @@ def test_stream_contains_only_layers_missing_on_host(oci: bool, layers_on_host: 
 def test_mismatched_or_unreadable_archive_is_refused(tmp_path: Path) -> None:
     """The saved archive must have the same layers as the image that was inspected."""
     other = LocalImage("app:1", "sha256:1", "nexus.invalid/app:1", "amd64", DIGESTS[:1])
-    with pytest.raises(NexusError, match="docker save app:1: the image's layers are missing"):
+    with pytest.raises(ArchiveError, match="the image's layers are missing"):
         read_saved_image(other, write_saved_image(tmp_path, oci=True), 0)
     (tmp_path / "saved.tar").write_bytes(b"not a tar")
-    with pytest.raises(NexusError, match="cannot read"):
+    with pytest.raises(ArchiveError, match="cannot read"):
         read_saved_image(IMAGE, tmp_path / "saved.tar", 0)
 
 
@@ -104,5 +103,5 @@ def test_forged_archive_is_refused_before_any_upload(name: str, kind: bytes, siz
     info.type, info.size, info.linkname = kind, size, "layer.tar"
     with tarfile.open(file, "a") as tar:
         tar.addfile(info, io.BytesIO(CONFIG.ljust(size)))
-    with pytest.raises(NexusError, match="cannot read"):
+    with pytest.raises(ArchiveError, match="cannot read"):
         read_saved_image(IMAGE, file, 0)

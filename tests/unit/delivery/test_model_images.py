@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from fabfile.artifacts.image_archive import Layer
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.service import Published
 from fabfile.config.services import parser
 from fabfile.delivery import model as uploads_model
+from nexus_agents.protocol.image_archive import Layer, shared_layers
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, bare_facts
 
@@ -48,7 +48,7 @@ def test_local_image_name_depends_only_on_content() -> None:
 )
 def test_only_common_layer_prefix_is_shared(images: list[str], count: int) -> None:
     """Docker identifies a layer by all the layers below it."""
-    assert uploads_model.shared_layers("abc", [[*map(Layer, image)] for image in images]) == [*map(Layer, "abc"[:count])]
+    assert shared_layers("abc", [[*map(Layer, image)] for image in images]) == [*map(Layer, "abc"[:count])]
 
 
 def test_image_for_other_architecture_is_refused() -> None:

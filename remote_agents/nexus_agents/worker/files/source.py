@@ -10,7 +10,7 @@ import os
 
 from ...protocol.spec import ServiceSpec
 
-SOURCES_DIR = "/var/lib/nexus-releases"  # root only; written by remote_agents/scripts/python/install_source.py
+SOURCES_DIR = "/var/lib/nexus-releases"  # root only; written by delivery/install_source.py
 DEFAULT_TARGET = "/run/source"  # the mount point, unless the service specifies a directory in its container
 
 

@@ -20,13 +20,14 @@ Creating the directories and links of a large source takes about a second. `clon
 `install` only applies the differences.
 
 DIRECTORY contains .app, VERSION/, .VERSION.manifest, .VERSION.clone/, and during an upload .new/ and .incoming/SHA256.
+
+The operator sends this module to hosts as a script, so it may import only `source_manifest` and the standard library.
 """
 
 import fcntl
 import hashlib
 import os
 import shutil
-import signal
 import stat
 import subprocess
 import sys
@@ -34,8 +35,9 @@ import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Protocol
 
-from nexus_agents.protocol.source_manifest import (
+from ..protocol.source_manifest import (
     DIRECTORY,
     EXECUTABLE,
     LINK,
@@ -45,8 +47,22 @@ from nexus_agents.protocol.source_manifest import (
     split_records,
 )
 
+_SIGKILL = 9
 _CHUNK_SIZE = 1 << 17
 _MIN_BYTES_TO_SEARCH = 100_000  # receiving fewer is faster than searching large manifests
+
+
+class Sender(Protocol):
+    """The operator or the peer that provides a version. Everything that it returns is verified."""
+
+    def manifest(self, known: Iterable[bytes], /) -> bytes:
+        """Return the version's manifest, which may share pages with the `known` ones."""
+
+    def request(self, offsets: dict[str, int]) -> None:
+        """Request the files with these checksums, each from its offset in bytes."""
+
+    def chunks(self, size: int) -> Iterator[bytes]:
+        """Yield the next `size` bytes of the requested files."""
 
 
 class _Input:
@@ -76,35 +92,30 @@ class _Input:
             size -= len(chunk)
             yield chunk
 
+    def request(self, offsets: dict[str, int]) -> None:
+        sys.stdout.write("".join(f"need {sha256} {offset}\n" for sha256, offset in offsets.items()) + "send\n")
+        sys.stdout.flush()
 
-def _request(offsets: dict[str, int]) -> None:
-    sys.stdout.write("".join(f"need {sha256} {offset}\n" for sha256, offset in offsets.items()) + "send\n")
-    sys.stdout.flush()
+    def manifest(self, known: Iterable[bytes]) -> bytes:
+        sizes = dict(word.split(":") for word in self.line().split())
+        pages = {hashlib.sha256(page).hexdigest(): page for manifest in known for page in split_pages(manifest)}
+        missing = {sha256: 0 for sha256 in sizes if sha256 not in pages}
+        self.request(missing)
+        for sha256 in missing:
+            pages[sha256] = b"".join(self.chunks(int(sizes[sha256])))
+        return b"".join(pages[sha256] for sha256 in sizes)
 
 
 def _manifest_path(version: Path) -> Path:
     return version.with_name(f".{version.name}.manifest")
 
 
-def _read_manifest(version: Path) -> bytes:
+def read_manifest(version: Path) -> bytes:
     """Return a version's manifest, which is empty if its file is missing."""
     try:
         return _manifest_path(version).read_bytes()
     except FileNotFoundError:
         return b""
-
-
-def _receive_manifest(stdin: _Input, checksum: str, known: Iterable[bytes]) -> bytes:
-    sizes = dict(word.split(":") for word in stdin.line().split())
-    pages = {hashlib.sha256(page).hexdigest(): page for manifest in known for page in split_pages(manifest)}
-    missing = {sha256: 0 for sha256 in sizes if sha256 not in pages}
-    _request(missing)
-    for sha256 in missing:
-        pages[sha256] = b"".join(stdin.chunks(int(sizes[sha256])))
-    manifest = b"".join(pages[sha256] for sha256 in sizes)
-    if hashlib.sha256(manifest).hexdigest() != checksum:
-        raise ValueError("checksum mismatch in the list of files")
-    return manifest
 
 
 def _mode(entry: Entry) -> int:
@@ -199,7 +210,7 @@ def _find_local_copies(contents: dict[str, Entry], manifests: dict[Path, bytes])
     return found
 
 
-def _receive_files(stdin: _Input, contents: dict[str, Entry], incoming: Path) -> None:
+def _receive_files(sender: Sender, contents: dict[str, Entry], incoming: Path) -> None:
     """Store each content as incoming/SHA256, continuing where an interrupted upload stopped."""
     offsets = dict.fromkeys(contents, 0)
     for file in incoming.iterdir():
@@ -210,11 +221,11 @@ def _receive_files(stdin: _Input, contents: dict[str, Entry], incoming: Path) ->
             del offsets[file.name]
         else:
             file.unlink()
-    _request(offsets)
+    sender.request(offsets)
     for sha256, offset in offsets.items():
         entry, path = contents[sha256], f"{incoming}/{sha256}"
         with open(path, "ab") as out:
-            out.writelines(stdin.chunks(entry.size - offset))
+            out.writelines(sender.chunks(entry.size - offset))
         if not _has_content(path, entry):
             raise ValueError(f"checksum mismatch in {entry.path!r}")
 
@@ -238,11 +249,11 @@ def _building(target: Path, clone: Path | None = None) -> Iterator[None]:
         shutil.rmtree(new, ignore_errors=True)
 
 
-def _add_files(missing: list[Entry], stdin: _Input, manifests: dict[Path, bytes], incoming: Path) -> None:
+def _add_files(missing: list[Entry], sender: Sender, manifests: dict[Path, bytes], incoming: Path) -> None:
     """Create these files in the working directory, from other versions or from the upload."""
     contents = {entry.sha256: entry for entry in missing}
     copies = _find_local_copies(contents, manifests)
-    _receive_files(stdin, {sha256: entry for sha256, entry in contents.items() if sha256 not in copies}, incoming)
+    _receive_files(sender, {sha256: entry for sha256, entry in contents.items() if sha256 not in copies}, incoming)
     for entry in missing:
         if entry.sha256 in copies:
             shutil.copyfile(copies[entry.sha256], entry.path)
@@ -259,12 +270,22 @@ def _owner(version: Path) -> str:
     return ""
 
 
-def _install(version: Path, checksum: str, active: str) -> None:
+def install(version: Path, checksum: str, active: str, app: str, sender: Sender) -> None:
+    """Create the directory `version` unless it exists. The caller holds the `lock`. Changes the working directory.
+
+    Raises:
+        ValueError: The sender's data does not match `checksum`.
+    """
+    version.with_name(".app").write_text(f"{app}\n")
+    if version.is_dir():
+        return
     own = sorted(version.parent.glob("[!.]*"), key=lambda path: (path.name != active, -path.stat().st_mtime))
     # Another service with the same source. Those of other applications could be pruned meanwhile.
     shared = [path for path in version.parent.parent.glob(f"*/{version.name}") if _owner(path) == _owner(version)][:1]
-    stdin, manifests = _Input(), {path: _read_manifest(path) for path in (*own, *shared)}
-    manifest = _receive_manifest(stdin, checksum, [manifests[path] for path in shared or own[:1]])
+    manifests = {path: read_manifest(path) for path in (*own, *shared)}
+    manifest = sender.manifest([manifests[path] for path in shared or own[:1]])
+    if hashlib.sha256(manifest).hexdigest() != checksum:
+        raise ValueError("checksum mismatch in the list of files")
     base, clone, incoming = None, None, version.with_name(".incoming")
     if own and manifests[own[0]]:
         clone = _clone_path(own[0]) if _clone_path(own[0]).is_dir() else None
@@ -272,7 +293,7 @@ def _install(version: Path, checksum: str, active: str) -> None:
     incoming.mkdir(exist_ok=True)
     try:
         with _building(version, clone):
-            _add_files(_create_tree(split_records(manifest), base), stdin, manifests, incoming)
+            _add_files(_create_tree(split_records(manifest), base), sender, manifests, incoming)
             _manifest_path(version).write_bytes(manifest)
             incoming.rmdir()
     except (OSError, ValueError) as error:
@@ -288,7 +309,7 @@ def _clone_path(version: Path) -> Path:
 
 def _clone(version: Path) -> None:
     """Make this the service's only version with a clone."""
-    manifest = _read_manifest(version)
+    manifest = read_manifest(version)
     if manifest and not _clone_path(version).exists():
         for other in list(version.parent.glob(".*.clone")):
             shutil.rmtree(other.rename(version.with_name(".new")))
@@ -296,11 +317,11 @@ def _clone(version: Path) -> None:
             _create_tree(split_records(manifest), _Base(version, manifest))
 
 
-def _lock(directory: Path) -> None:
-    """Become the only upload of this service until the process exits.
+def lock(directory: Path) -> int:
+    """Become the only upload of this service until the returned file descriptor is closed.
 
     Uploads run under the lock of the application or the cluster. Another one is therefore waiting for data from a lost
-    connection, which the SSH server may not notice for hours, and is killed.
+    connection, which the SSH server may not notice for hours, and is killed. A fetch from a peer is awaited.
     """
     fd = os.open(directory / ".lock", os.O_RDWR | os.O_CREAT, 0o600)
     try:
@@ -309,12 +330,14 @@ def _lock(directory: Path) -> None:
         with suppress(OSError, ValueError):
             pid = int(os.read(fd, 20))
             if bytes(directory) in Path(f"/proc/{pid}/cmdline").read_bytes():
-                os.kill(pid, signal.SIGKILL)
+                os.kill(pid, _SIGKILL)
         fcntl.flock(fd, fcntl.LOCK_EX)
     os.pwrite(fd, b"%20d" % os.getpid(), 0)
+    return fd
 
 
-def _create_directory(directory: Path, group: str) -> None:
+def create_directory(directory: Path, group: str) -> None:
+    """Create the directory of a service's versions. `group` is GROUP in the usage."""
     directory.parent.mkdir(mode=0o700, exist_ok=True)  # a service can see only its own source
     if group != "-":
         with suppress(LookupError, PermissionError):
@@ -332,15 +355,13 @@ def main(arguments: list[str]) -> int:
     os.umask(0o022)
     try:
         if verb == "clone":
-            _lock(directory)
+            lock(directory)
             _clone(directory / version)
             return 0
         checksum, active, group, app = rest
-        _create_directory(directory, group)
-        _lock(directory)
-        (directory / ".app").write_text(f"{app}\n")
-        if not (directory / version).is_dir():
-            _install(directory / version, checksum, active)
+        create_directory(directory, group)
+        lock(directory)
+        install(directory / version, checksum, active, app, _Input())
     except (OSError, EOFError, ValueError, zlib.error, subprocess.CalledProcessError) as error:
         sys.stderr.write(f"cannot install the files of {directory.name}: {error}\n")
         sys.stdout.write("failed\n")

@@ -11,18 +11,15 @@ import hashlib
 import io
 import json
 import posixpath
-import shutil
 import tarfile
 import zlib
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import takewhile
 from pathlib import Path
-from typing import IO, Any
-
-from ..common.errors import NexusError
-from ..config.model.image import LocalImage
+from typing import IO, Any, Protocol
 
 _MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json"
 _CONTENT_DIGEST = "containerd.io/uncompressed"  # the annotation in which BuildKit also records this
@@ -30,6 +27,20 @@ _CHUNK_SIZE = 1 << 17
 _MAX_JSON_BYTES = 8 << 20  # for the manifest and the configuration, which are read into memory
 _COMPRESSIONS = {b"\x1f\x8b\x08": "+gzip", b"\x28\xb5\x2f": "+zstd"}  # by the first bytes of a blob
 _GZIP_LEVEL = 1  # the fastest level, which outruns most networks; higher levels gain little on most layers
+
+
+class ArchiveError(ValueError):
+    """The output of `docker save` is not an archive of the expected image."""
+
+
+class Image(Protocol):
+    """An image's name on the hosts, and the digests of its uncompressed layers, base layer first."""
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def layers(self) -> tuple[str, ...]: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +78,7 @@ class ImageArchive:
         blobs: The last layers of the image in order, each with its file.
     """
 
-    image: LocalImage
+    image: Image
     config: bytes
     blobs: tuple[tuple[Layer, Path], ...]
 
@@ -117,29 +128,65 @@ class ImageArchive:
         return self.blobs[len(existing) + len(self.blobs) - len(self.image.layers) :]
 
 
-# Writes all but a number of an image's first layers to an empty directory. Raises NexusError.
+# Writes all but a number of an image's first layers to an empty directory.
 Export = Callable[[int, Path], ImageArchive]
 
 
-def read_saved_image(image: LocalImage, file: Path, skip: int) -> ImageArchive:
-    """Extract all but the first `skip` layers from the output of `docker save`, next to `file`.
+@contextmanager
+def open_saved_image(image: Image, file: Path, skip: int) -> Iterator[tuple[bytes, dict[str, Iterator[bytes]]]]:
+    """Read the output of `docker save`. Raises ArchiveError.
 
-    Raises:
-        NexusError: The file is not an archive of `image`.
+    Yields:
+        The configuration, and the compressed chunks of each distinct layer after the first `skip`, by its content digest.
     """
     try:
         with _LimitedFile(file) as limited, tarfile.open(fileobj=limited, mode="r:") as tar:
             config, names = _read_manifest(tar, image)
             pairs = zip(image.layers[skip:], names[skip:], strict=True)
             members = {content: _resolve_member(tar, name) for content, name in pairs}
-        blobs: dict[str, tuple[Layer, Path]] = {}
         with tarfile.open(file, "r:") as tar:
-            for content, member in members.items():
-                with _open_member(tar, member) as reader:
-                    blobs[content] = describe_blob(content, _compress(reader, file.with_name(f"{file.name}.{len(blobs)}")))
+            yield config, {content: _compress(_open_member(tar, member)) for content, member in members.items()}
     except (tarfile.TarError, LookupError, ValueError, TypeError, AttributeError) as error:
-        raise NexusError(f"cannot read the output of docker save {image.local_name}: {error}") from error
+        raise ArchiveError(f"cannot read the output of docker save: {error}") from error
+
+
+def read_saved_image(image: Image, file: Path, skip: int) -> ImageArchive:
+    """Extract all but the first `skip` layers from the output of `docker save`, next to `file`. Raises ArchiveError."""
+    blobs: dict[str, tuple[Layer, Path]] = {}
+    with open_saved_image(image, file, skip) as (config, layers):
+        for content, chunks in layers.items():
+            blob = file.with_name(f"{file.name}.{len(blobs)}")
+            with blob.open("wb") as writer:
+                writer.writelines(chunks)
+            blobs[content] = describe_blob(content, blob)
     return ImageArchive(image, config, tuple(blobs[content] for content in image.layers[skip:]))
+
+
+def gzip_chunks(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Compress a stream. Some of the resulting chunks are empty."""
+    compressor = zlib.compressobj(_GZIP_LEVEL, wbits=16 + zlib.MAX_WBITS)
+    yield from map(compressor.compress, chunks)
+    yield compressor.flush()
+
+
+def parse_layer_lists(lines: Iterable[str]) -> list[list[Layer]]:
+    """Parse the output of `images.sh layers`. Raises LookupError, TypeError or ValueError if it is malformed."""
+    return [
+        [*map(Layer.from_descriptor, item["layers"])] if isinstance(item, dict) else [*map(Layer, item or ())]
+        for item in map(json.loads, lines)
+    ]
+
+
+def shared_layers(layers: Sequence[str], images: Iterable[Sequence[Layer]]) -> Sequence[Layer]:
+    """Return those of these layers, starting at the base, that already exist on a host that has these images.
+
+    Docker identifies a layer together with all layers below it, so only a common prefix counts.
+    """
+    prefixes = (
+        [layer for layer, _ in takewhile(lambda pair: pair[0].content == pair[1], zip(image, layers, strict=False))]
+        for image in images
+    )
+    return max(prefixes, key=len, default=[])
 
 
 def describe_blob(content: str, file: Path) -> tuple[Layer, Path]:
@@ -149,7 +196,7 @@ def describe_blob(content: str, file: Path) -> tuple[Layer, Path]:
         return Layer(content, _digest(reader), file.stat().st_size, media_type), file
 
 
-def _read_manifest(tar: tarfile.TarFile, image: LocalImage) -> tuple[bytes, list[str]]:
+def _read_manifest(tar: tarfile.TarFile, image: Image) -> tuple[bytes, list[str]]:
     """Return the image's configuration and the names of its layers' files."""
     for item in json.loads(_read_member(tar, "manifest.json")):
         config = _read_member(tar, item["Config"])
@@ -158,11 +205,10 @@ def _read_manifest(tar: tarfile.TarFile, image: LocalImage) -> tuple[bytes, list
     raise ValueError("the image's layers are missing")
 
 
-def _compress(reader: IO[bytes], file: Path) -> Path:
-    """Write a layer to `file`. The containerd store has already compressed it."""
-    with file.open("wb") if _compression(reader) else gzip.GzipFile(file, "wb", _GZIP_LEVEL, mtime=0) as writer:
-        shutil.copyfileobj(reader, writer, _CHUNK_SIZE)
-    return file
+def _compress(reader: IO[bytes]) -> Iterator[bytes]:
+    """Return the chunks of a layer's blob. The containerd store has already compressed it."""
+    chunks = iter(partial(reader.read, _CHUNK_SIZE), b"")
+    return chunks if _compression(reader) else gzip_chunks(chunks)
 
 
 def _compression(reader: IO[bytes]) -> str:

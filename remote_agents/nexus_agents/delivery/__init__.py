@@ -1,0 +1,1 @@
+"""Fetch the images, sources and files that a host lacks."""
