@@ -49,6 +49,7 @@ ADDRESS_LEDGER = "nexus/addresses"  # network.AddressLedger
 DELIVERY = "nexus/delivery/"
 DELIVERY_NEEDS = "nexus/delivery/needs/"  # delivery.HostNeeds, by host
 DELIVERY_REPORTS = "nexus/delivery/reports/"  # delivery.DeliveryReport, by host
+LOGINS = "nexus/logins/"  # `APPLICATION/FILE` of a registry login -> its digest
 
 ALERTS = "nexus/alerts/"
 ALERT_STATE = "nexus/alerts/state"  # alerts.AlertState
