@@ -90,8 +90,8 @@ clusters = st.dictionaries(st.sampled_from(["a", "b", "c-1", "c"]), role_sets, m
     ("host", "names"),
     [
         ("m1", ["agent/m1", "orchestrator/m1", "metrics/m1", "snapshot/m1"]),
-        ("w1", ["agent/w1", "worker/w1", "metrics/w1", "router/w1"]),
-        ("lb1", ["agent/lb1", "balancer/lb1", "metrics/lb1", "router/lb1"]),
+        ("w1", ["agent/w1", "worker/w1", "metrics/w1", "router/w1", "delivery/w1"]),
+        ("lb1", ["agent/lb1", "balancer/lb1", "metrics/lb1", "router/lb1", "delivery/lb1"]),
         (
             "all1",
             [
@@ -101,6 +101,7 @@ clusters = st.dictionaries(st.sampled_from(["a", "b", "c-1", "c"]), role_sets, m
                 "balancer/all1",
                 "metrics/all1",
                 "router/all1",
+                "delivery/all1",
                 "snapshot/all1",
             ],
         ),
@@ -212,7 +213,10 @@ def test_removed_role_loses_only_its_tokens() -> None:
     hosts = tuple(replace(h, roles=("manager",)) if h.name == "mw1" else h for h in CLUSTER.hosts)
     changes = plan_acl_changes(desired_acls(replace(CLUSTER, hosts=hosts), SECRETS), *consul_entries(DESIRED))
     assert changes == AclChanges(
-        (), (), ("accessor router/mw1", "accessor worker/mw1"), ("id of nexus-router-mw1", "id of nexus-worker-mw1")
+        (),
+        (),
+        ("accessor delivery/mw1", "accessor router/mw1", "accessor worker/mw1"),
+        ("id of nexus-delivery-mw1", "id of nexus-router-mw1", "id of nexus-worker-mw1"),
     )
 
 
@@ -284,6 +288,7 @@ def test_only_orchestrators_register_services() -> None:
     for grant in DESIRED.tokens:
         permissions.setdefault(grant.name.partition("/")[0], set()).add(access("service", "web", rules(grant.name)))
     assert permissions == {
+        "delivery": {"deny"},
         "agent": {"read"},
         "orchestrator": {"write"},
         "worker": {"deny"},

@@ -124,6 +124,8 @@ def test_other_writes_are_denied(stolen: dict[str, Consul], path: str, body: obj
     [
         (keys.health_key("w2"), ["worker/w2"]),
         (keys.confirmation_key("w2", "router"), ["router/w2"]),
+        (keys.delivery_report_key("w2"), ["delivery/w2"]),
+        (keys.delivery_needs_key("w2"), []),
         (keys.confirmation_key("w2", "balancer"), ["balancer/w2"]),
         (keys.APPLICATION_LOCKS + "shop", []),
         (keys.health_key("w22"), []),

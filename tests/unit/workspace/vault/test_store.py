@@ -79,7 +79,7 @@ def test_generated_secrets_are_unique(vault: Vault, tmp_path: Path) -> None:
     both = (vault.ensure(SMALL), Vault(tmp_path / "else" / "prod").ensure(SMALL))
     values = [s for secrets in both for s in secret_values(secrets) if s]
     values += [t.accessor for secrets in both for t in secrets.tokens.values()]
-    assert len(set(values)) == len(values) == 2 * (3 + 2 + 8 + 8)
+    assert len(set(values)) == len(values) == 2 * (3 + 2 + 9 + 9)
 
 
 def test_gossip_key_is_32_random_bytes() -> None:
@@ -108,7 +108,13 @@ def test_new_host_adds_only_its_own_credentials(vault: Vault) -> None:
     before = vault.ensure(SMALL)
     after = vault.ensure(make_cluster(m1="manager", w1="worker", lb1="loadbalancer"))
     assert set(after.certs) - set(before.certs) == {"lb1"}
-    assert set(after.tokens) - set(before.tokens) == {"agent/lb1", "balancer/lb1", "metrics/lb1", "router/lb1"}
+    assert set(after.tokens) - set(before.tokens) == {
+        "agent/lb1",
+        "balancer/lb1",
+        "metrics/lb1",
+        "router/lb1",
+        "delivery/lb1",
+    }
     certs, tokens = {n: after.certs[n] for n in before.certs}, {n: after.tokens[n] for n in before.tokens}
     assert set(after.mesh) - set(before.mesh) == {"lb1"}
     assert replace(after, certs=certs, tokens=tokens, mesh={n: after.mesh[n] for n in before.mesh}) == before
@@ -156,7 +162,7 @@ def test_reset_host_credentials_affects_only_that_host(vault: Vault) -> None:
     vault.reset_host_credentials("w1")
     after = vault.ensure(cluster)
     new = {name for name in after.tokens if after.tokens[name] != before.tokens[name]}
-    assert new == {"agent/w1", "worker/w1", "metrics/w1", "router/w1"}
+    assert new == {"agent/w1", "worker/w1", "metrics/w1", "router/w1", "delivery/w1"}
     assert {name for name in after.certs if after.certs[name] != before.certs[name]} == {"w1"}
     assert not after.spare
 
