@@ -11,7 +11,7 @@ import pytest
 from nexus_agents.alerts import evaluator, incidents, outbox, sender
 from nexus_agents.alerts.dispatcher import Dispatcher
 from nexus_agents.alerts.evaluator import Evaluator
-from nexus_agents.common.consul import Consul, KvSnapshot, decode_entry
+from nexus_agents.common.consul import KvSnapshot, decode_entry
 from nexus_agents.common.runtime import wall_time
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.alerts import AlertState, HostFacts, Notification, NotificationState, Silence
@@ -24,6 +24,7 @@ from nexus_agents.protocol.reports import InstanceState, WorkerReport
 from nexus_agents.protocol.spec import DesiredServices, Replicas
 from tests.sim.consul_model.backends import RealConsul
 from tests.support.alert_receivers import ReceivedRequests, http_receiver, mail_receiver
+from tests.support.consul.fake_nodes import ConsulWithFakeNodes
 from tests.support.consul.real_api import real_consul
 from tests.support.local_servers import TIMEOUT
 from tests.support.messages import make_instance_report, make_spec
@@ -55,7 +56,7 @@ RULES = {
 class Cluster:
     def __init__(self, consul: RealConsul, receiver: ReceivedRequests, clock: Clock) -> None:
         self.consul, self.receiver, self.clock = consul, receiver, clock
-        self.api = Consul(None, f"127.0.0.1:{consul.port}", TIMEOUT)
+        self.api = ConsulWithFakeNodes(None, f"127.0.0.1:{consul.port}", TIMEOUT)
         self.evaluators = {
             name: Evaluator(self.api.clone(), self.settings(name), ["m1", "m2", "m3"]) for name in ("m1", "m2")
         }
@@ -76,9 +77,7 @@ class Cluster:
         assert self.consul.call("PUT", f"/v1/kv/{key}", to_data(value))[2] is True
 
     def node(self, name: str, status: str) -> None:
-        check = {"CheckID": "serfHealth", "Name": "Serf", "Status": status, "Node": name}
-        node = {"Node": name, "Address": "192.0.2.9", "Check": check}
-        assert self.consul.call("PUT", "/v1/catalog/register", node)[0] == 200
+        self.api.set_node(name, "192.0.2.9", status)
 
     def elect(self, host: str, epoch: int) -> str:
         session = self.consul.call("PUT", "/v1/session/create", {"LockDelay": "0s"})[2]["ID"]

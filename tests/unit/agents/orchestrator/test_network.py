@@ -47,6 +47,7 @@ from nexus_agents.protocol.spec import (
     VolumeMount,
 )
 from tests.sim.consul_model.backends import RealConsul
+from tests.support.consul.fake_nodes import ConsulWithFakeNodes
 from tests.support.consul.real_api import real_consul
 from tests.support.messages import make_instance_report, make_spec
 from tests.unit.agents.orchestrator.test_cluster_view import entry, make_view
@@ -75,7 +76,7 @@ class Primary:
     """The primary's loop. The test acts as the operator, the worker and the routers."""
 
     def __init__(self, server: RealConsul, directory: Path) -> None:
-        self.server, self.consul = server, Consul(None, f"127.0.0.1:{server.port}", timeout=30)
+        self.server, self.consul = server, ConsulWithFakeNodes(None, f"127.0.0.1:{server.port}", timeout=30)
         session: Any = SimpleNamespace(id=self.consul.put("/v1/session/create", {})["ID"])
         self.lock, self.view = FencedLock(self.consul, session, "m1", directory / "epoch"), make_view()
         self.view._consul = self.consul
@@ -134,8 +135,7 @@ class Primary:
         return [(e.revision, e.address, e.draining) for e in self.table().services[name].endpoints]
 
     def add_worker(self) -> None:
-        check = {"CheckID": "serfHealth", "Name": "gossip", "Status": "passing"}
-        self.consul.put("/v1/catalog/register", {"Node": "w2", "Address": "198.19.3.1", "Check": check})
+        self.consul.set_node("w2", "198.19.3.1")
         self.put(
             keys.DESIRED_HOSTS,
             replace(HOSTS, hosts={**HOSTS.hosts, "w2": ClusterHost(address="198.19.3.1", roles=("worker",))}),

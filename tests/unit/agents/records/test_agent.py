@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 
 from fabfile.consul_client.acl_policies import token_rules
-from nexus_agents.common.consul import Consul
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import from_data, to_data
 from nexus_agents.protocol.dns import BalancerState, DnsProvider, DnsStatus, RecordState
@@ -25,6 +24,7 @@ from nexus_agents.records.agent import AgentSettings, RecordsAgent
 from nexus_agents.records.selection import FAILURE_GRACE, RECOVERY_TIME
 from tests.support.caddy.binaries import newest_in_cache
 from tests.support.caddy.server import running_balancer
+from tests.support.consul.fake_nodes import ConsulWithFakeNodes
 from tests.support.consul.real_api import real_consul
 from tests.support.knot import Knot
 from tests.support.local_servers import TIMEOUT, free_ports
@@ -44,7 +44,7 @@ class Cluster:
     def __init__(self, stack: ExitStack, directory: Path, knot: Knot) -> None:
         acl = {"enabled": True, "default_policy": "deny", "tokens": {"master": "root", "default": "root"}}
         self._address = f"127.0.0.1:{stack.enter_context(real_consul(directory, acl=acl, primary_datacenter='dc1')).port}"
-        self.consul = Consul("root", self._address, TIMEOUT)
+        self.consul = ConsulWithFakeNodes("root", self._address, TIMEOUT)
         self.consul.put("/v1/acl/policy", {"Name": "records", "Rules": json.dumps(token_rules("records/m1", ["m1"]))})
         self._token = self.consul.put("/v1/acl/token", {"Policies": [{"Name": "records"}]})["SecretID"]
         self._directory, self._knot, self._ports, self._time = directory, knot, free_ports(2), 0.0
@@ -64,8 +64,7 @@ class Cluster:
         self.put(keys.ROUTES, RouteTable(routes=tuple(Route(service="web", domain=domain) for domain in domains)))
 
     def set_gossip(self, name: str, status: str) -> None:
-        check = {"CheckID": "serfHealth", "Name": "gossip", "Status": status}
-        self.consul.put("/v1/catalog/register", {"Node": name, "Address": HOSTS[name].address, "Check": check})
+        self.consul.set_node(name, HOSTS[name].address, status)
 
     def start_caddy(self, name: str, domain: str) -> None:
         self.caddy[name].close()
@@ -83,7 +82,7 @@ class Cluster:
     def start_agent(self, host: str, **changes: Any) -> None:
         dns = replace(self._knot.settings, **changes)
         settings = AgentSettings(host=host, http_port=self._ports[0], https_port=self._ports[1], dns=dns)
-        self._agent = RecordsAgent(Consul(self._token, self._address, TIMEOUT), settings, lambda: self._time)
+        self._agent = RecordsAgent(ConsulWithFakeNodes(self._token, self._address, TIMEOUT), settings, lambda: self._time)
 
     def run(self, seconds: float = 0, notified: bool = True) -> list[str]:
         """Tick now and after `seconds`, and return the addresses of APP."""
