@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from io import BytesIO
 from pathlib import Path
 
+from ..common.dockerfile import logical_lines
 from ..common.errors import NexusError
 from ..common.formatting import Reporter, sanitize_line
 from ..common.paths import display_path
@@ -89,7 +90,7 @@ def needs_buildkit(build: ImageBuild, directory: Path) -> bool:
         dockerfile = (directory / build.dockerfile).read_bytes()
     except OSError:
         return False  # the build reports it
-    return bool(build.secrets) or any(map(_BUILDKIT_SYNTAX.match, _instructions(dockerfile)))
+    return bool(build.secrets) or any(map(_BUILDKIT_SYNTAX.match, logical_lines(dockerfile)))
 
 
 def check_isolation(dockerfile: bytes, tag: str) -> None:
@@ -97,7 +98,7 @@ def check_isolation(dockerfile: bytes, tag: str) -> None:
 
     The Docker daemon downloads the URLs of ADD, and follows redirects. A checksum ensures that the step gets nothing else.
     """
-    for line in _instructions(dockerfile):
+    for line in logical_lines(dockerfile):
         decoded = re.sub(r"\\u([0-9a-fA-F]{4})", lambda match: chr(int(match[1], 16)), line)  # the JSON form
         plain = re.sub(r"""["'\\]""", "", decoded)
         if _HOST_NETWORK.match(plain):
@@ -122,17 +123,10 @@ def _list_files(root: Path, prefix: str, ignored: PathPatterns) -> Iterator[str]
             yield from _list_files(root, f"{name}/", ignored)
 
 
-def _instructions(dockerfile: bytes) -> list[str]:
-    text = dockerfile.decode("utf-8-sig", "replace")
-    escape = "`" if re.match(r"(?i)(\s*#.*=.*\n)*\s*#\s*escape\s*=\s*`", text) else "\\"
-    lines = (line.rstrip() for line in text.split("\n") if line.strip() and not line.lstrip().startswith("#"))
-    return [line.strip() for line in "\n".join(lines).replace(f"{escape}\n", "").split("\n") if line]
-
-
 def _copied_patterns(dockerfile: bytes) -> list[str]:
     """Return the sources of COPY and ADD, or an empty list if the build may read any file."""
     patterns = []
-    for line in _instructions(dockerfile):
+    for line in logical_lines(dockerfile):
         verb, *words = line.split()
         mounts = [word for word in words if word.startswith("--mount=")]
         if verb.upper() == "ONBUILD" or any(not re.search("from=|type=(cache|tmpfs|secret|ssh)", m) for m in mounts):

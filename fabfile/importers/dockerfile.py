@@ -6,11 +6,12 @@ import posixpath
 import re
 from dataclasses import dataclass, replace
 
+from ..common.dockerfile import instructions
+
 # Files that a development image copies to install packages, while the code itself is mounted.
 _SETUP_FILE = re.compile(
     r"(.*/)?(requirements.*|(Gem|Pip)file.*|package.*|go\.\*|.*\.(txt|json|toml|lock|ya?ml|mod|sum|sh)\*?)"
 )
-_HERE_DOCUMENT = re.compile(r"""<<-?["']?(\w+)""")
 _WEB_SERVER_IMAGE = re.compile(r"(.*/)?((nginx|httpd|caddy)([:@].*)?|(php|wordpress):.*apache.*)")
 
 
@@ -53,26 +54,9 @@ def is_http_port(port: int) -> bool:
     )
 
 
-def _instructions(text: str) -> list[str]:
-    """Return one line per instruction, without comments and the content of here-documents."""
-    text = re.sub(r"\\[ \t]*\r?\n", " ", re.sub(r"(?m)^[ \t]*(#.*|\r)?\n", "", text))
-    lines = text.splitlines()
-    last_line = {line.lstrip("\t"): number for number, line in enumerate(lines)}
-    instructions, terminator = [], ""
-    for number, line in enumerate(lines):
-        if terminator:
-            terminator = "" if line.lstrip("\t") == terminator else terminator
-        elif (start := _HERE_DOCUMENT.search(line)) and last_line.get(start[1], 0) > number:  # not a shift, as in 1<<20
-            terminator = start[1]
-            instructions.append(line[: start.start()])
-        else:
-            instructions.append(line)
-    return instructions
-
-
 def copied_paths(text: str) -> list[str]:
     """Return the paths that a Dockerfile's COPY and ADD instructions take from the build context."""
-    copies = (line for line in _instructions(text) if re.match(r"(?i)\s*(COPY|ADD)\s(?!.*--from)", line))
+    copies = (line for line in instructions(text) if re.match(r"(?i)\s*(COPY|ADD)\s(?!.*--from)", line))
     return [word.rstrip("*") for line in copies for word in re.findall(r'[^\s",\[\]]+', line)[1:-1] if word[:2] != "--"]
 
 
@@ -81,7 +65,7 @@ def parse_dockerfile(text: str, target: str = "") -> Stage:
     stages: dict[str, Stage] = {}
     variables: dict[str, str] = {}
     name, stage = "", Stage()
-    for original in _instructions(text):
+    for original in instructions(text):
         line = re.sub(r"\$\{?(\w+)(?::-([^}]*))?\}?", lambda match: variables.get(match[1], match[2] or match[0]), original)
         instruction, *words = line.split() or [""]
         rest = " ".join(words)

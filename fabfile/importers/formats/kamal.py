@@ -19,7 +19,7 @@ from ...config.services.keys.image import database_data_directory
 from ...config.yaml.document import YamlDocument
 from ...config.yaml.file_reader import describe_read_error
 from ...config.yaml.interpolation import VariableLookup
-from ..builds import read_build
+from ..builds import read_build, read_stage
 from ..model import SUPPORTS_IMAGE_BUILDS, ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
 from ..mounts import add_database_volume, add_mount, find_writable_directories
 from ..networks import join_network
@@ -320,14 +320,9 @@ def _default_proxy_settings(top: Mapping[str, Any], project_files: ProjectFiles)
 
 def _dockerfile_port(builder: Mapping[str, Any], project_files: ProjectFiles) -> str:
     """Return the port that the Dockerfile exposes, if any. Kamal 1 and Kamal 2 have different default ports."""
-    try:
-        text = project_files.read(posixpath.normpath(str(builder.get("dockerfile") or "Dockerfile"))).decode(
-            errors="replace"
-        )
-    except OSError:
-        return ""
-    ports = re.findall(r"^\s*EXPOSE\s+([0-9]+)\s*$", text, re.MULTILINE | re.IGNORECASE)
-    return str(ports[-1]) if ports else ""
+    build = {key: str(builder[key]) for key in ("dockerfile", "target") if builder.get(key)}
+    stage = read_stage({"context": ".", **build}, project_files)
+    return str(stage.http_port) if stage.ports else ""
 
 
 def _read_proxy(
