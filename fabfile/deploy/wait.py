@@ -91,7 +91,6 @@ def wait_for_services(
     changed = [s for s in services if s.name in names]
     desired, observer = {s.name for s in changed}, _Observer(names, new, updated)
     seconds = health_wait.SERVICE_READY_TIMEOUT + startup_allowance(changed, len(fleet.cluster.hosts_with_role("worker")))
-    seconds += max((s.drain_timeout for s in changed if s.name in updated), default=0)  # stop-first drains before it starts
 
     converge = partial(_converge, fleet, names, seconds, desired, observer)
     is_ready = converge()

@@ -332,6 +332,7 @@ class ServicesHealth:
         paused: The description of each placement pause, by host name or `all`.
         drill_hold: The description of the hold on drills, or empty if drills are allowed.
         dns: The last report on the public DNS records. It remains after `dns` is removed from hosts.yml.
+        stopping: The services with an instance that is draining or exiting, even if it is no longer assigned.
     """
 
     services: tuple[ServiceHealth, ...] = ()
@@ -343,6 +344,7 @@ class ServicesHealth:
     network: NetworkHealth = field(default_factory=NetworkHealth)
     dns: DnsStatus | None = None
     ownership: Ownership = ORIGINAL
+    stopping: frozenset[str] = frozenset()
     workload: Workload = field(default_factory=Workload, compare=False, repr=False)
 
 

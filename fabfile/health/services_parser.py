@@ -16,7 +16,7 @@ from nexus_agents.protocol.dns import DnsStatus
 from nexus_agents.protocol.hosts import HostRequestStatus
 from nexus_agents.protocol.leadership import PrimaryLock
 from nexus_agents.protocol.ownership import ORIGINAL, Ownership
-from nexus_agents.protocol.reports import InstanceReport, InstanceState, WorkerReport
+from nexus_agents.protocol.reports import InstanceReport, InstanceState, WorkerReport, stale_hosts
 from nexus_agents.protocol.routes import RouteTable
 from nexus_agents.protocol.service_health import AssignedInstance, as_count, assigned_instances, desired_count
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
@@ -96,7 +96,14 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
         if key.startswith(keys.VOLUMES)
     }
     services, jobs, paused = [], parse_jobs(desired.services, values, live), parse_pauses(requests)
-    instances = assigned_instances(assignments, reports, live, valid_entries(float, values.get(keys.STALE_REPORTS)))
+    marked = valid_entries(float, values.get(keys.STALE_REPORTS))
+    instances = assigned_instances(assignments, reports, live, marked)
+    stopping = frozenset(
+        keys.service_of(name)
+        for host in (reports.keys() & live) - stale_hosts(reports, marked)
+        for name, report in reports[host].services.items()
+        if report.state is InstanceState.STOPPING and name not in jobs
+    )
     drained = parse_drained_hosts(
         values,
         requests,
@@ -156,6 +163,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
         network,
         dns=try_from_data(DnsStatus, values.get(keys.DNS_STATUS)),
         ownership=try_from_data(Ownership, values.get(keys.OWNERSHIP)) or ORIGINAL,
+        stopping=stopping,
         workload=Workload(
             hosts=hosts,
             specs=desired.services,

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.network import TableVersion
-from nexus_agents.protocol.reports import InstanceState
+from nexus_agents.protocol.reports import InstanceState, WaitReason
 from nexus_agents.protocol.rollouts import RolloutState
 
 from ..common.errors import HostError
@@ -86,7 +86,7 @@ def wait_until_converged(
     Args:
         fleet: The connections to the hosts.
         names: The services to wait for, or None for all.
-        seconds: How long to wait for the next instance to become ready, excluding image pulls and release commands.
+        seconds: How long to wait for the next instance to become ready, counted from its own start.
         report: Called with a line of text whenever the progress changes.
         is_current: Returns whether a reading already reflects the latest services.yml.
         observe: Called with each reading.
@@ -126,8 +126,9 @@ def wait_until_converged(
         if "all" in health.paused:
             report(f"{health.paused['all']}: changes are applied when the pause ends, or after: inv resume")
             return False
-        if any(s.release_command_host or any(i.state == InstanceState.PULLING for i in s.instances) for s in services):
-            deadline = time.monotonic() + seconds  # the worker enforces its own timeouts for pulls and release commands
+        stopping = health.stopping if names is None else health.stopping & names
+        if stopping or any(map(_is_preparing, services)):
+            deadline = time.monotonic() + seconds  # the worker enforces its own timeouts for these steps
         ready = sum(i.passing and i.current for s in services for i in s.instances)
         if new := {(s.name, s.is_reverted, len(s.backoff_hosts)) for s in services if s.rollout} - attempts:
             attempts, most_ready = attempts | new, None  # a revert, or an attempt on another host, gets the full time
@@ -138,6 +139,13 @@ def wait_until_converged(
             for reason in (reason for s in services if not (s.is_converged or s.rollout_note) for reason in s.reasons()):
                 report(reason)
             return False
+
+
+def _is_preparing(service: ServiceHealth) -> bool:
+    """Return whether a start waits for a release command, an image pull or a backup."""
+    return bool(service.release_command_host) or any(
+        i.state == InstanceState.PULLING or i.wait_reason is WaitReason.BACKUP for i in service.instances
+    )
 
 
 def _pending_routing(health: ServicesHealth, services: list[ServiceHealth], version: TableVersion) -> str:
@@ -179,6 +187,8 @@ def _describe_progress(service: ServiceHealth) -> str:
         return f"{counts} (waiting for capacity)"
     if service.awaits and not service.waiting_reason:
         return f"{counts} (waiting for {', '.join(service.awaits)})"
+    if stopping := [i.place for i in service.instances if i.state == InstanceState.STOPPING]:
+        return f"{counts} (stopping on {', '.join(stopping)})"
     return f"{counts} (pulling image on {', '.join(dict.fromkeys(pulling))})" if pulling else counts
 
 

@@ -199,6 +199,10 @@ def evaluate(
     if is_current and history.paused_until is not None and now < history.paused_until:
         note = f"crashed {CRASH_LIMIT} times before becoming healthy; retrying in {history.paused_until - now:.0f} s"
         return Evaluation(history, None, False, InstanceState.CRASH_LOOP, note)
+    if is_current and unit.queued and unit.active == "deactivating":
+        # The unit file is already the new one, but its time limits must not include the stop of the old process.
+        note = "waiting for the previous process to exit"
+        return Evaluation(replace(history, started_at=now), None, True, InstanceState.STOPPING, note)
     if not is_current or unit.is_stopped:
         if is_current and history.paused_until is None and now - history.started_at < INITIAL_BACKOFF:
             return Evaluation(history, None, True, InstanceState.STARTING, NOT_STARTED_NOTE, not_started=True)

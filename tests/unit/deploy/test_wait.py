@@ -156,7 +156,7 @@ def test_update_is_watched_after_it_serves(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 @pytest.mark.parametrize(
-    ("first", "verdict_at"), [(reading("updating", "r2", "looping"), 140), (reading("monitoring", "r2"), 3)]
+    ("first", "verdict_at"), [(reading("updating", "r2", "looping"), 110), (reading("monitoring", "r2"), 3)]
 )
 def test_revert_fails_the_command_once_the_previous_version_serves(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], first: ServicesHealth, verdict_at: int
@@ -231,3 +231,9 @@ def test_only_the_same_release_command_is_reported_as_retried(
     plan = application_plan(services, before=application_plan(deployed).after, failed_releases=("web",))
     application_flow._retry_failures([], plan, Mock())
     assert ("retrying" in capsys.readouterr().err) is same_version
+
+
+def test_time_limit_starts_after_the_old_instance_has_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+    readings = {0: reading("updating", "r1", "stopping"), 300: reading("updating", "r2", "starting")}
+    assert follow(monkeypatch, readings | {400: reading("monitoring", "r2")})[0] == 0
+    assert follow(monkeypatch, readings | {500: reading("monitoring", "r2")})[0] == 1

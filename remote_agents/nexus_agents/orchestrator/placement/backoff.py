@@ -93,6 +93,8 @@ class BackoffTracker:
                     self._backoffs.pop((service.name, host), None)
                 elif service.count is not None and not service.volumes:
                     state = instance.state if instance else None
+                    if state is InstanceState.STOPPING:  # the previous process; the worker limits that time
+                        continue
                     key = (name, host, service.revision, state in (PULLING, PULL_FAILED))
                     if state != PULLING:
                         down_since[key] = self._down_since.get(key, now)

@@ -292,3 +292,9 @@ def _apply(assigned: dict[str, dict[str, str]], actions: tuple[Action, ...]) -> 
             del assigned[action.host][action.service]
         else:
             assigned.setdefault(action.host, {})[action.service] = action.revision
+
+
+def test_slow_stop_of_the_previous_process_does_not_move_the_instance() -> None:
+    tracker = BackoffTracker()
+    for now, state in ((0, InstanceState.STOPPING), (100, InstanceState.STOPPING), (101, InstanceState.STARTING)):
+        assert plan_actions(tracker, make_state("w1 w2", "web@w1", w1=Instance("r1", False, state)), now=now) == []

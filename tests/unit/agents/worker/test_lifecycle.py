@@ -642,3 +642,10 @@ def test_failure_count_accumulates_across_backoffs_until_pass() -> None:
     assert host.history.failures > CRASH_LIMIT > host.history.crashes
     host.unit, host.passing, host.now = replace(host.unit, active="active"), True, host.now + MAX_BACKOFF
     assert host.tick().history.failures == 0
+
+
+@pytest.mark.parametrize(("queued", "state"), [(True, InstanceState.STOPPING), (False, InstanceState.STARTING)])
+def test_new_version_is_not_starting_while_the_old_process_exits(queued: bool, state: InstanceState) -> None:
+    """Without a queued restart, it is the new process that exits."""
+    host = Host(unit=Unit("r1", "deactivating", queued=queued))
+    assert ({evaluation.state for evaluation in host.run_for(70)}, host.steps) == ({state}, [])
