@@ -63,7 +63,9 @@ class _Observer:
     def ahead_of_reverts(self, configured: Sequence[Service]) -> dict[str, str]:
         """Map each service that this command updated to a reverted one with the same source or image."""
         code = {s.name: s.source or s.image for s in configured}
-        reverted = {code[name]: name for name in self.in_state(RolloutState.REVERTED) if code.get(name)}
+        reverted = {
+            code[name]: r.reverted_with or name for name, r in self.in_state(RolloutState.REVERTED).items() if code.get(name)
+        }
         ready = (s.name for s in self.services if s.is_converged and not (s.is_reverted or s.postponed_reason))
         return {name: reverted[code[name]] for name in ready if name in self._updated and code.get(name) in reverted}
 
@@ -108,7 +110,11 @@ def wait_for_services(
             )
         return
     for service in observer.services:
-        if record := observer.failed.get(service.name):
+        if (record := observer.failed.get(service.name)) and record.reverted_with:
+            _print_wrapped(f"{service.name}: {service.rollout_note}")
+            if not service.is_converged:
+                _print_wrapped(f"error: {service.name}: the previous version is NOT ready")
+        elif record:
             _report_failed_version(fleet, service, record, next((s for s in changed if s.name == service.name), None))
         elif is_ready:
             _report_crashes(fleet, service, observer.crashes)

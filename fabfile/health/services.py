@@ -210,7 +210,7 @@ class ServiceHealth:
         if record is None or not record.has_failed:
             return ""
         outcome = f"was reverted to {record.previous.revision}" if self.is_reverted else "failed and was not reverted"
-        cause = f": {record.failure.describe()}" if record.failure else ""
+        cause = f": {record.describe_failure()}" if record.failure else ""
         return sanitize_line(f"version {record.revision} {outcome}{cause}")
 
     @property
@@ -317,6 +317,7 @@ def _rollout_json(record: Rollout) -> dict[str, Any]:
         "previous_revision": record.previous.revision,
         "at": record.at,
         "failure": to_data(record.failure) if record.failure else None,
+        **({"reverted_with": record.reverted_with} if record.reverted_with else {}),
     }
 
 

@@ -196,8 +196,9 @@ class ApplicationPlan:
 
     @property
     def retries(self) -> dict[str, str]:
-        """The failed revisions that the deploy tries again, by service."""
-        return {name: record.revision for name, record in self.rollouts.items() if record.has_failed}
+        """The failed revisions that the deploy tries again, by service. The cause of a shared revert comes first."""
+        ordered = sorted(self.rollouts.items(), key=lambda item: bool(item[1].reverted_with))
+        return {name: record.revision for name, record in ordered if record.has_failed}
 
     @property
     def new_services(self) -> tuple[Service, ...]:

@@ -230,7 +230,8 @@ def _rollout_conditions(cluster: ClusterState, min_duration: float) -> Iterator[
     for name, rollout in cluster.values.below(Rollout, keys.ROLLOUTS).items():
         if rollout.has_failed and _is_desired(cluster, name, rollout.revision):
             is_reverted = rollout.state is RolloutState.REVERTED
-            cause = single_line(rollout.failure.describe()) if rollout.failure else "unknown reason"
+            cause = single_line(rollout.describe_failure())
+            fix = "deploy" if is_reverted else f"rollback {name}"
             yield Condition(
                 id=f"rollout:{name}:{rollout.revision}",
                 rule="rollout",
@@ -240,7 +241,7 @@ def _rollout_conditions(cluster: ClusterState, min_duration: float) -> Iterator[
                 action="the previous version runs until the next deploy; data and release commands are not reverted"
                 if is_reverted
                 else "it is not reverted automatically",
-                next_command=f"nexus service.logs {name}; nexus service.{'deploy' if is_reverted else f'rollback {name}'}",
+                next_command=f"nexus service.logs {rollout.reverted_with or name}; nexus service.{fix}",
                 min_duration=min_duration,
             )
 

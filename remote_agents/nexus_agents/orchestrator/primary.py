@@ -301,7 +301,8 @@ class PrimaryLoop:
         instances = assigned_instances(self._service_assignments(), reports, observed, self._stale_reports)
         observed = replace(observed, backoffs=self._backoffs.reasons({name: spec.revision for name, spec in ready.items()}))
         before = self._rollouts.records
-        step = self._tracker.update(before, RolloutInputs(published, ready, instances, observed), now(), wall_time())
+        inputs = RolloutInputs(published, ready, instances, observed, lambda: self._rollouts.saved_versions(published))
+        step = self._tracker.update(before, inputs, now(), wall_time())
         self._rollouts.write(step.records, step.events)
         added = [
             self._backoffs.add(n, ready[n].revision, f.host, f.describe(), wall_time()) for n, f in step.backoffs.items()

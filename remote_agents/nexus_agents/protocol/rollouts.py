@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
-from .codec import LENIENT, LENIENT_TIMESTAMP, StrEnum, short_text, wire
+from .codec import LENIENT, LENIENT_TIMESTAMP, OPTIONAL, StrEnum, short_text, wire
+from .keys import service_of
 from .spec import ServiceSpec
 
 HEALTHY_DEADLINE = 60.0  # seconds for a started instance to pass its check, unless its start_period is longer
@@ -63,6 +64,19 @@ class Rollout:
     previous: ServiceSpec  # the last version that worked
     at: float = field(default=0.0, metadata=LENIENT_TIMESTAMP)  # when it entered this state, in Unix seconds
     failure: RolloutFailure | None = field(default=None, metadata=wire(omit=True, lenient=True))
+    # Whether its revert extends to the services with the same code. Records of 0.3.0 lack it, so an upgrade reverts nothing.
+    linked: bool = field(default=False, metadata=OPTIONAL)
+
+    @property
+    def reverted_with(self) -> str:
+        """The service with the same code whose failure reverted this one, or empty."""
+        failed = service_of(self.failure.instance) if self.failure else ""
+        return "" if failed == self.previous.name else failed
+
+    def describe_failure(self) -> str:
+        """Return why the version failed or was reverted, as a clause."""
+        cause = self.failure.describe() if self.failure else "unknown reason"
+        return f"it shares its code with {self.reverted_with}, and {cause}" if self.reverted_with else cause
 
     @property
     def has_failed(self) -> bool:

@@ -10,7 +10,8 @@ from ...protocol import keys
 from ...protocol.codec import to_data, try_from_data
 from ...protocol.leadership import Event
 from ...protocol.rollouts import Rollout
-from ..assignments import MAX_TRANSACTION_BYTES, value_bytes
+from ...protocol.spec import ServiceSpec
+from ..assignments import MAX_TRANSACTION_BYTES, Specs, value_bytes
 from ..election.lock import MAX_OPERATIONS, FencedLock
 
 _MAX_RECORDS = MAX_OPERATIONS // 2  # per transaction: a write with its event, or a deletion with its condition
@@ -29,11 +30,12 @@ class RolloutStore:
         self.records: dict[str, Rollout] = {}  # by service, without the invalid ones
         self._indexes: dict[str, int] = {}
         self._watched: Mapping[str, int] = {}
+        self._saved: tuple[Specs, Specs] | None = None  # the argument and the result of `saved_versions`
 
     def load(self) -> None:
         """Read all records. The next `write` replaces or deletes the invalid ones."""
         entries = self._consul.get(f"/v1/kv/{keys.ROLLOUTS}?recurse&consistent")[1] or ()
-        self.records, self._indexes = {}, rollout_indexes(entries)
+        self.records, self._indexes, self._saved = {}, rollout_indexes(entries), None
         for name, entry in zip(self._indexes, entries, strict=True):
             if (record := try_from_data(Rollout, decode_entry(entry))) and record.previous.name == name:
                 self.records[name] = record
@@ -43,6 +45,14 @@ class RolloutStore:
         if watched not in (self._watched, self._indexes):
             self.load()
         self._watched = watched
+
+    def saved_versions(self, published: Specs) -> Specs:
+        """Return the targets of `service.rollback`. A deploy saves them before it publishes, so they need no watch."""
+        if self._saved is None or self._saved[0] != published:
+            entries = self._consul.get(f"/v1/kv/{keys.PREVIOUS_VERSIONS}?recurse&consistent")[1] or ()
+            specs = (try_from_data(ServiceSpec, decode_entry(entry)) for entry in entries)
+            self._saved = published, {spec.name: spec for spec in specs if spec}
+        return self._saved[1]
 
     def write(self, records: Mapping[str, Rollout], events: Mapping[str, Event]) -> None:
         """Make `records` the stored ones, in as few transactions as possible. Each event is committed with its record.

@@ -8,7 +8,7 @@ clock can delay a revert but cannot cause one.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from ...protocol import keys
@@ -20,6 +20,7 @@ from ..assignments import Assignments, Specs
 from ..placement.backoff import MAX_PER_SERVICE
 from ..placement.model import InstanceReports, ObservedState
 from .failures import AssignedInstance, FailureDetector, InstanceFailure
+from .shared_code import changes_code, code_of, retries_to_follow, reverts_to_follow
 
 MOVE_TIMEOUT = 10.0  # seconds for placement to try another host after a failed start
 Instances = Sequence[AssignedInstance]
@@ -35,12 +36,14 @@ class RolloutInputs:
             one or none. A stopped service has none.
         instances: The result of `assigned_instances`.
         observed: The cluster, with the backoffs.
+        saved: Returns the versions that deploys have replaced. Called only when a revert needs them.
     """
 
     published: Specs
     ready: Specs
     instances: Mapping[str, Instances]
     observed: ObservedState
+    saved: Callable[[], Specs] = dict
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,11 +101,17 @@ class RolloutTracker:
         self._remember_working(inputs)
         step = RolloutStep({name: record for name, record in records.items() if name in inputs.observed.unreadable})
         for name, published in inputs.published.items():
-            if published.is_job or published.is_static_site:
-                continue
             stored = records.get(name)
+            if published.is_static_site or (stored and stored.previous.is_job != published.is_job):
+                continue
             if record := self._next_record(name, stored, inputs, step, now):
-                step.records[name] = record if record is stored else replace(record, at=round(unix_now, 3))
+                step.records[name] = record
+        for name in retries_to_follow(inputs.published, step.records):
+            step.records[name] = step.records[name].retried()
+        for name, cause in reverts_to_follow(inputs.published, step.records).items():
+            _revert_with(cause, inputs.published[name], inputs, step)
+        for name, record in step.records.items():
+            step.records[name] = record if record is records.get(name) else replace(record, at=round(unix_now, 3))
         current = {
             (name, record.revision, record.has_failed) for name, record in step.records.items() if name in inputs.ready
         }
@@ -123,12 +132,12 @@ class RolloutTracker:
         self, name: str, record: Rollout | None, inputs: RolloutInputs, step: RolloutStep, now: float
     ) -> Rollout | None:
         spec, instances = inputs.ready.get(name), inputs.instances.get(name, ())
-        if spec is None:
-            return record
+        if spec is None:  # it may resume weeks later, when a failure must no longer revert other services
+            return replace(record, linked=False) if record and record.linked and not record.has_failed else record
         is_waiting = spec.revision != inputs.published[name].revision
         if record and record.state is RolloutState.REVERTED and (is_waiting or record.revision == spec.revision):
             return record
-        if spec.replicas.is_zero:
+        if spec.replicas.is_zero or spec.is_job or inputs.published[name].is_job:
             return None
         if record and record.revision == spec.revision:
             return self._follow(spec, record, inputs, step, now)
@@ -149,7 +158,9 @@ class RolloutTracker:
         if previous.revision == spec.revision:
             # Until the abandoned version is gone, only the record shows which of the two is the good one.
             return None if all(i.spec.revision == spec.revision for i in instances) else superseded
-        return Rollout(revision=spec.revision, state=RolloutState.UPDATING, previous=previous)
+        return Rollout(
+            revision=spec.revision, state=RolloutState.UPDATING, previous=previous, linked=changes_code(previous, spec)
+        )
 
     def _working_spec(self, instances: Instances) -> ServiceSpec | None:
         """Return the spec with the most healthy instances. A revert can place it anywhere, so it must be verified."""
@@ -267,6 +278,21 @@ def _failed_move(spec: ServiceSpec, attempt: _Attempt, inputs: RolloutInputs, no
     return None
 
 
+def _revert_with(cause: Rollout, spec: ServiceSpec, inputs: RolloutInputs, step: RolloutStep) -> None:
+    """Add the revert of `spec` to `step`, unless the service could not be reverted after a failure of its own either."""
+    is_waiting = inputs.ready.get(spec.name, spec).revision != spec.revision  # it follows in the cycle that ends its wait
+    if is_waiting or spec.is_static_site or not spec.auto_revert:
+        return
+    record = step.records.get(spec.name)
+    if record is None or record.revision != spec.revision:  # a job, a stopped service, or one that has finished
+        saved = inputs.saved().get(spec.name)
+        if saved is None or code_of(saved) != code_of(cause.previous) or saved.is_job != spec.is_job:
+            return
+        record = Rollout(revision=spec.revision, state=RolloutState.MONITORING, previous=saved, linked=True)
+    if cause.failure and changes_code(record.previous, spec) and not _has_left_volumes(spec, record, inputs):
+        step.records[spec.name], step.events[spec.name] = _fail(spec, record, cause.failure, inputs)
+
+
 def _fail(spec: ServiceSpec, record: Rollout, failure: RolloutFailure, inputs: RolloutInputs) -> tuple[Rollout, Event]:
     if not spec.auto_revert:
         state, outcome = RolloutState.FAILED, "was not reverted (auto_revert is false)"
@@ -274,9 +300,10 @@ def _fail(spec: ServiceSpec, record: Rollout, failure: RolloutFailure, inputs: R
         state, outcome = RolloutState.FAILED, "was not reverted (its named volumes have changed)"
     else:
         state, outcome = RolloutState.REVERTED, f"was reverted to {record.previous.revision}"
-    text = f"version {spec.revision} of {spec.name} {outcome}: {failure.describe()}"
+    record = replace(record, state=state, failure=failure)
+    text = f"version {spec.revision} of {spec.name} {outcome}: {record.describe_failure()}"
     kind = EventKind.REVERTED if state is RolloutState.REVERTED else EventKind.ROLLOUT_FAILED
-    return replace(record, state=state, failure=failure), Event(kind=kind, service=spec.name, target=failure.host, text=text)
+    return record, Event(kind=kind, service=spec.name, target=failure.host, text=text)
 
 
 def _has_left_volumes(spec: ServiceSpec, record: Rollout, inputs: RolloutInputs) -> bool:

@@ -1,0 +1,46 @@
+"""Find the services that must follow a revert because they run the same code. This module does no I/O.
+
+Each cycle derives them from the stored records, so a new primary completes what its predecessor began.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from ...protocol.images import LOCAL_IMAGE_REGISTRY
+from ...protocol.rollouts import Rollout, RolloutState
+from ...protocol.spec import ServiceSpec
+from ..assignments import Specs
+
+
+def code_of(spec: ServiceSpec) -> tuple[str, str] | None:
+    """Return the application and the digest of the source or, without one, of the image that a deploy has built."""
+    image = spec.image or ""
+    # Each service may have its own repository for the same build. The tag is the digest.
+    digest = spec.source_sha256 or (image.rpartition(":")[2] if image.startswith(f"{LOCAL_IMAGE_REGISTRY}/") else "")
+    return (spec.app, digest) if digest else None
+
+
+def changes_code(previous: ServiceSpec, spec: ServiceSpec) -> bool:
+    """Return whether an update deploys new code. A rollback is the operator's choice for one service."""
+    return code_of(spec) not in (None, code_of(previous)) and not spec.rolled_back_from
+
+
+def reverts_to_follow(published: Specs, records: Mapping[str, Rollout]) -> dict[str, Rollout]:
+    """Map each service that has not failed to the record of one that was reverted from the same code."""
+    failed = {n: r for n, r in records.items() if r.has_failed and n in published and r.revision == published[n].revision}
+    causes = {
+        code_of(published[name]): record
+        for name, record in failed.items()
+        if record.linked and record.state is RolloutState.REVERTED and not record.reverted_with
+    }
+    return {
+        name: causes[code_of(spec)] for name, spec in published.items() if code_of(spec) in causes and name not in failed
+    }
+
+
+def retries_to_follow(published: Specs, records: Mapping[str, Rollout]) -> list[str]:
+    """Return the services that were reverted with one that is trying their code again."""
+    current = {n: r for n, r in records.items() if n in published and r.revision == published[n].revision}
+    trying = {(name, code_of(published[name])) for name, record in current.items() if not record.has_failed}
+    return [name for name, record in current.items() if (record.reverted_with, code_of(published[name])) in trying]
