@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.delivery import CATALOG_INPUTS
 from nexus_agents.protocol.spec import content_hash
 
 from ..config.model.cluster import Cluster
@@ -145,6 +146,8 @@ def token_rules(name: str, managers: Collection[str]) -> Mapping[str, Any]:
     if kind == "backup-manager":  # follows the primary and the volumes, reports on the repositories and assigns drills
         outputs = (keys.REPOSITORY_STATUS, keys.DRILL_ASSIGNMENTS, keys.DRILL_RECORDS, keys.REPOSITORY_LEDGERS)
         return {**_READ_NODES, "key_prefix": {keys.ROOT: _READ, **dict.fromkeys((keys.OWNERSHIP, *outputs), _WRITE)}}
+    if kind == "files":  # reads the encrypted files and who needs them, but nothing that a worker can write
+        return {"key_prefix": dict.fromkeys((keys.SERVICE_FILES, keys.DESIRED_HOSTS, *CATALOG_INPUTS), _READ)}
     if kind == "snapshot":  # a snapshot contains all tokens, so Consul requires acl:write to take one
         return {"acl": "write"}
     raise KeyError(name)

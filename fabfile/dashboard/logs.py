@@ -36,6 +36,7 @@ SELECTABLE_UNITS = (
     "nexus-firewall",
     "nexus-network",
     "nexus-mesh",
+    "nexus-files",
     "nexus-snapshot",
     "nexus-firewall-check",
 )

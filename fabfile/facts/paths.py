@@ -118,6 +118,13 @@ RECORDS_SETTINGS_FILE = "/etc/nexus/secret-records.json"
 RECORDS_TOKEN_FILE = "/etc/nexus/secret-records-token"
 RECORDS_PATHS = (RECORDS_SETTINGS_FILE, RECORDS_TOKEN_FILE, RECORDS_UNIT_FILE)
 
+# The file service. Only its socket is always active.
+FILES_SOCKET = "nexus-files.socket"
+FILES_UNITS = (FILES_SOCKET, "nexus-files.service")
+FILES_SETTINGS_FILE = "/etc/nexus/secret-files.json"
+FILES_TOKEN_FILE = "/etc/nexus/secret-files-token"
+FILES_PATHS = (FILES_SETTINGS_FILE, FILES_TOKEN_FILE, *(SYSTEMD_DIRECTORY + unit for unit in FILES_UNITS))
+
 # Snapshots
 SNAPSHOT_TIMER = "nexus-snapshot.timer"
 SNAPSHOT_SCRIPT = "/usr/local/lib/nexus/snapshot.sh"
@@ -177,17 +184,21 @@ MANAGED_SERVICE_UNITS = (
     DNS_UNIT,
     *AGENT_UNITS,
     METRICS_UNIT,
+    FILES_SOCKET,
     "nexus-recover.service",
     RECORDS_UNIT,
     *BACKUP_UNITS,
     ALERTS_UNIT,
 )
 MANAGED_UNITS = (*MANAGED_SERVICE_UNITS, *MANAGED_TIMERS)
+# Hosts that 0.3.0 has deployed lack these, so they must be active only if the host's manifest has them.
+RECENT_UNITS = (FILES_SOCKET,)
 # The additional units are not managed, but they have managed drop-ins or, like firewalld, can block cluster traffic.
 PROBED_UNITS = (*MANAGED_UNITS, "nftables.service", *XTABLES_UNITS, FIREWALLD_UNIT)
 # These lists already include their unit files.
 _COMPONENT_PATHS = (
     *SNAPSHOT_PATHS,
+    *FILES_PATHS,
     *FIREWALL_CHECK_PATHS,
     *ALERTS_PATHS,
     *RECORDS_PATHS,
@@ -234,6 +245,11 @@ def router_units(host: Host) -> tuple[str, ...]:
 def records_units(host: Host, dns: bool) -> tuple[str, ...]:
     """Return the unit that maintains the public DNS records. Only managers have it, and only with `dns` in hosts.yml."""
     return (RECORDS_UNIT,) if dns and host.has_role("manager") else ()
+
+
+def file_service_units(host: Host, mesh: bool) -> tuple[str, ...]:
+    """Return the socket of a manager's file service. Without `mesh`, the host is the only one and misses no deploy."""
+    return (FILES_SOCKET,) if mesh and host.has_role("manager") else ()
 
 
 def backup_units(cluster: Cluster, host: Host) -> tuple[str, ...]:

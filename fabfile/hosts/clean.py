@@ -14,6 +14,7 @@ from ..common.scripts import load_shell_script
 from ..deploy.desired.agents import RECORDS_ACCOUNT
 from ..deploy.desired.backups import MANAGER_ACCOUNT, SERVER_ACCOUNT
 from ..deploy.desired.consul import API_ACCOUNT
+from ..deploy.desired.file_service import FILES_ACCOUNT
 from ..facts.manifest import Account, Directory, File, Manifest, Unit
 from ..facts.paths import MANAGED_PATHS, MANAGED_UNITS
 from ..ssh.errors import command_error
@@ -161,7 +162,8 @@ def fallback_manifest() -> str:
     paths, units = [p for p in MANAGED_PATHS if "caddy" in p], [u for u in MANAGED_UNITS if "caddy" in u]
     balancers = _build_manifest({"caddy": "/var/lib/caddy"}, paths, units)
     homes = {"consul": "/var/lib/consul", **{u: f"/var/lib/{u}" for u in ("nexus-orchestrator", "nexus-alerts")}}
-    homes |= {account.name: account.home for account in (API_ACCOUNT, RECORDS_ACCOUNT, MANAGER_ACCOUNT, SERVER_ACCOUNT)}
+    accounts = (API_ACCOUNT, FILES_ACCOUNT, RECORDS_ACCOUNT, MANAGER_ACCOUNT, SERVER_ACCOUNT)
+    homes |= {account.name: account.home for account in accounts}
     everywhere = _build_manifest(
         homes, [p for p in MANAGED_PATHS if p not in paths], [u for u in MANAGED_UNITS if u not in units]
     )

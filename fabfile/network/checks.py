@@ -16,7 +16,7 @@ from ..facts.addresses import HostAddress
 from ..facts.identity import HostIdentity, consul_address
 from ..facts.manifest import Manifest
 from ..facts.model import Facts
-from ..facts.paths import MESH_PEERS_FILE, router_units
+from ..facts.paths import MESH_PEERS_FILE, file_service_units, router_units
 from .peers import deployed_peers, parse_peers
 
 _MAX_NAMES_SHOWN = 5
@@ -24,6 +24,7 @@ _MAX_NAMES_SHOWN = 5
 _HOST_PACKAGES = {"ip": "iproute2", "nft": "nftables"}
 _MESH_PACKAGES = {"wg": "wireguard-tools", "wireguard": "wireguard-go"}
 _ROUTER_PACKAGES = {"dnsmasq": "dnsmasq-base", "conntrack": "conntrack"}
+_FILE_SERVICE_PACKAGES = {"cryptography": "python3-cryptography"}
 _DNS_PACKAGES = {
     DnsProvider.RFC2136: {"dnspython": "python3-dnspython"},
     DnsProvider.CLOUDFLARE: {"ca-certificates": "ca-certificates"},
@@ -33,6 +34,8 @@ _DNS_PACKAGES = {
 def missing_packages(host: Host, facts: Facts, mesh: bool, dns: DnsSettings | None = None) -> tuple[str, ...]:
     """Return the packages that a host lacks. Without `mesh`, it is the only host and needs no WireGuard."""
     needed = _HOST_PACKAGES | (_MESH_PACKAGES if mesh else {}) | (_ROUTER_PACKAGES if router_units(host) else {})
+    if file_service_units(host, mesh):
+        needed |= _FILE_SERVICE_PACKAGES
     if dns and host.has_role("manager"):
         needed |= _DNS_PACKAGES.get(dns.provider, {})
     return tuple(package for need, package in needed.items() if need in facts.lacks)

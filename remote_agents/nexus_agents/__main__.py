@@ -30,6 +30,7 @@ AGENTS = (
     "metrics",
     "alerts",
     "records",
+    "files",
     "backup-manager",
     "backup-server",
     "backup-scheduler",
@@ -133,6 +134,10 @@ def main(argv: list[str]) -> int:
         from .backups.manager import agent as backup_manager
 
         return backup_manager.main(settings, token)
+    if argv[0] == "files":
+        from .files import server as file_server
+
+        return file_server.main(settings, token)
     if argv[0] == "backup-server":
         from .backups import server
 

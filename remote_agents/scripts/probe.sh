@@ -68,6 +68,7 @@ network() {
     '' | 'Dnsmasq version 2.'[0-7][0-9][!0-9]* | 'Dnsmasq version 2.8'[0-7][!0-9]*) say "lacks dnsmasq" ;;
   esac
   [ -e "$root/usr/lib/python3/dist-packages/dns/update.py" ] || say "lacks dnspython"
+  [ -e "$root/usr/lib/python3/dist-packages/cryptography/exceptions.py" ] || say "lacks cryptography"
   [ -s "$root/etc/ssl/certs/ca-certificates.crt" ] || say "lacks ca-certificates"
   # Some releases install wireguard-go as `wireguard`.
   [ -d /sys/module/wireguard ] || command -v wireguard-go >/dev/null 2>&1 || command -v wireguard >/dev/null 2>&1 ||

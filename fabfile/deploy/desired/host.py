@@ -26,6 +26,7 @@ from ...facts.paths import (
     SERVICES_SLICE_FILE,
     SYSTEMD_DIRECTORY,
     UPSTREAMS_UNIT,
+    file_service_units,
     router_units,
 )
 from ...network.peers import Vantage, list_peers, render_peers
@@ -33,6 +34,7 @@ from . import agents
 from .agents import alerts_manifest, records_manifest
 from .backups import BackupContext, backup_manifests
 from .consul import consul_manifest, consul_view
+from .file_service import file_service_manifest
 from .firewall import cluster_addresses, firewall_manifest, firewall_view
 from .network import NetworkView, network_manifest, router_manifest
 from .timers import firewall_check_manifest, snapshots_manifest
@@ -108,6 +110,8 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
         agents.agents_manifest(context.cluster, host, address, context.secrets, context.agents, caddy, peers, context.timing)
     )
     parts.append(agents.metrics_manifest(context.cluster, host, address, context.secrets, context.agents))
+    if file_service_units(host, context.cluster.has_mesh):
+        parts.append(file_service_manifest(context.cluster, host, address.mesh, context.secrets, context.agents))
     if context.cluster.alerts and has_firewall:
         parts.append(firewall_check_manifest(context.cluster))
     if context.cluster.backups:

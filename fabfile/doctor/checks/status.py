@@ -4,31 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from ...facts.paths import FIREWALL_UNIT, MANAGED_UNITS
 from ...health.problems import Problem, ProblemKind, ProblemSpec, Severity
 from ..model import AutoFix, Diagnostics, Issue
 
 # Units that `--fix` may start. The firewall is excluded: only a deploy verifies that its rules still allow SSH access.
-_STARTABLE_UNITS = tuple(
-    f"{unit}.service"
-    for unit in (
-        "nexus-network",
-        "nexus-mesh",
-        "consul",
-        "caddy",
-        "nexus-upstreams",
-        "nexus-orchestrator",
-        "nexus-router",
-        "nexus-dns",
-        "nexus-worker",
-        "nexus-balancer",
-        "nexus-alerts",
-        "nexus-records",
-        "nexus-backup-server",
-        "nexus-backup-manager",
-        "nexus-backup-scheduler",
-        "nexus-metrics",
-    )
-)
+_STARTABLE_UNITS = frozenset(MANAGED_UNITS) - {FIREWALL_UNIT}
 
 
 def find_unreachable_hosts(diagnostics: Diagnostics) -> Iterator[tuple[ProblemSpec, Issue]]:

@@ -31,12 +31,12 @@ def token_names(host: Host, cluster: Cluster | None = None) -> tuple[str, ...]:
     """Return the names of a host's ACL tokens, as `kind/host`.
 
     There is one each for the Consul agent, each role's agent and the metrics agent. Managers also get one
-    for snapshots, and workers and load balancers one each for the router and the delivery agent. The `cluster` adds those
-    of its optional features: alerts, DNS records and backups.
+    each for snapshots and the file service, and workers and load balancers for the router and the delivery agent. The
+    `cluster` adds those of its optional features: alerts, DNS records and backups.
     """
     kinds = ("agent", *(AGENT_BY_ROLE[role] for role in host.roles), "metrics")
     kinds += ("router", "delivery") * (host.has_role("worker") or host.has_role("loadbalancer"))
-    kinds += ("snapshot",) * host.has_role("manager")
+    kinds += ("snapshot", "files") * host.has_role("manager")
     if cluster and cluster.alerts:
         kinds += ("alerts",)
     if cluster and cluster.dns:

@@ -37,6 +37,7 @@ _FIRST_CERTIFICATE_GRACE = 900.0  # seconds that Caddy may take to obtain a doma
 _MAX_FACTS_AGE = 900.0  # seconds; a host publishes its facts at least every 5 minutes
 _UNIT_IMPACT = {
     "nexus-dns": "instances on the host cannot resolve names",
+    "nexus-files.socket": "hosts that missed a deploy cannot get secrets and files from this manager",
     "nexus-records": "the DNS records are not updated while this host is the primary",
     "nexus-router": "the host may send traffic to instances that have stopped, and new instances on it cannot start",
     "nexus-upstreams": "the load balancer finds no instances, so its requests wait and then fail",

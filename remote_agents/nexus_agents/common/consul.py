@@ -297,6 +297,10 @@ class KvSnapshot:
             if name.endswith(suffix) and (message := self.get(message_type, prefix + name)) is not None
         }
 
+    def raw_values(self) -> dict[str, bytes]:
+        """Return the undecoded values by key."""
+        return {key: base64.b64decode(entry.get("Value") or "") for key, entry in self._entries.items()}
+
     def primary(self) -> PrimaryLock | None:
         """Return the primary's lock if a session holds it."""
         is_held = self._entries.get(keys.PRIMARY_LOCK, {}).get("Session")

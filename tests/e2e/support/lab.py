@@ -298,6 +298,7 @@ systemctl stop 'nexus-backup-*' 'nexus-staging-*' 'nexus-svc-*' 'nexus-pull-*' '
 systemctl stop 'nexus-netns@*' nexus.slice
 [ ! -e /run/docker.pid ] || docker network rm nexus
 systemctl disable --now nexus-dns nexus-router consul caddy nexus-upstreams nexus-firewall
+systemctl disable --now nexus-files.socket; rm -f /etc/systemd/system/nexus-files.socket
 systemctl disable --now nexus-mesh
 systemctl disable --now nexus-network
 ip link delete dev nexus0
@@ -319,6 +320,7 @@ userdel caddy
 userdel nexus-orchestrator
 userdel nexus-alerts
 userdel nexus-records
+userdel nexus-files
 userdel nexus-metrics
 for user in $(cut -d: -f1 /etc/passwd | grep ^nexus-svc-); do userdel $user; done
 """

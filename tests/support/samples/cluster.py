@@ -42,6 +42,7 @@ SECRETS = Secrets(
     ("CA CERT\n",),
     {h.name: KeyPair(f"CERT {h.name}\n", f"KEY {h.name}\n") for h in HOSTS},
     {name: Token(f"accessor {name}", f"token-of-{name}") for h in HOSTS for name in token_names(h)},
+    snapshots="AGE-SECRET-KEY-1" + "GFPYYSJZ" * 6 + "GFPQ4EGAEX",  # 32 times the byte 0x42
     mesh={
         h.name: MeshNode(n, f"public{h.name}".ljust(43, "A") + "=", f"private{h.name}".ljust(43, "A") + "=")
         for n, h in enumerate(HOSTS, 1)

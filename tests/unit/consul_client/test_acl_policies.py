@@ -89,7 +89,7 @@ clusters = st.dictionaries(st.sampled_from(["a", "b", "c-1", "c"]), role_sets, m
 @pytest.mark.parametrize(
     ("host", "names"),
     [
-        ("m1", ["agent/m1", "orchestrator/m1", "metrics/m1", "snapshot/m1"]),
+        ("m1", ["agent/m1", "orchestrator/m1", "metrics/m1", "snapshot/m1", "files/m1"]),
         ("w1", ["agent/w1", "worker/w1", "metrics/w1", "router/w1", "delivery/w1"]),
         ("lb1", ["agent/lb1", "balancer/lb1", "metrics/lb1", "router/lb1", "delivery/lb1"]),
         (
@@ -103,6 +103,7 @@ clusters = st.dictionaries(st.sampled_from(["a", "b", "c-1", "c"]), role_sets, m
                 "router/all1",
                 "delivery/all1",
                 "snapshot/all1",
+                "files/all1",
             ],
         ),
     ],
@@ -295,6 +296,7 @@ def test_only_orchestrators_register_services() -> None:
         "balancer": {"deny"},
         "router": {"deny"},
         "snapshot": {"deny"},
+        "files": {"deny"},
         "metrics": {"deny"},
     }
 
@@ -437,7 +439,7 @@ def test_policy_hash_matches_consuls() -> None:
 
 
 @pytest.mark.parametrize("kind", ["agent", "orchestrator", "worker", "router", "balancer", "alerts", "records", "metrics"])
-def test_no_agent_can_read_the_stored_service_files(kind: str) -> None:
+def test_no_other_agent_can_read_the_stored_service_files(kind: str) -> None:
     for name in (f"{kind}/m1", f"{kind}/w1", "backup/w1", "backup-manager/m1"):
         assert all(prefix.startswith(keys.ROOT) for prefix in rules(name).get("key_prefix", ()))
     assert not keys.SERVICE_FILES.startswith(keys.ROOT)

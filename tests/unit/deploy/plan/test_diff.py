@@ -301,6 +301,7 @@ def test_new_agent_build_restarts_only_agents(name: str, units: list[str]) -> No
     assert rows(diff_host(name, desired_manifest(name, context=context), facts_for(desired_manifest(name))))[3:] == [
         ["put", "/usr/local/lib/nexus/nexus-agents.pyz"],
         *(["unit", f"nexus-{agent}.service", "restart"] for agent in units),
+        *([["unit", "nexus-files.socket", "restart"]] if "orchestrator" in units else []),
         ["end"],
     ]
 

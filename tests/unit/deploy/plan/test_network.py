@@ -19,6 +19,7 @@ from fabfile.facts.paths import (
     MESH_UNIT,
     NETWORK_PATHS,
     NETWORK_UNIT,
+    RECENT_UNITS,
 )
 from tests.support.samples.cluster import (
     ADDRESSES,
@@ -140,9 +141,12 @@ def test_network_pass_reaches_the_desired_generation_if_nothing_else_differs(
     whole = plan_for("mw1", desired, facts)
     part = network_only_plan(whole, facts)
     assert part is not None
-    assert part.desired.id == whole.desired.id
     assert {unit.name: unit.action for unit in part.units} == units
-    assert plan_for("mw1", desired, facts_for(part.desired)).is_empty
+    rest = plan_for("mw1", desired, facts_for(part.desired))
+    if desired is MOVED:
+        assert (part.desired.id, rest.is_empty) == (whole.desired.id, True)
+    else:  # the units for delivery depend on which hosts exist
+        assert {unit.name for unit in rest.units} <= set(RECENT_UNITS)
 
 
 def test_network_pass_leaves_other_changes_to_the_waves() -> None:

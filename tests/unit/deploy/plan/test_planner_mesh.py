@@ -26,6 +26,7 @@ from fabfile.facts.manifest import Manifest
 from fabfile.facts.model import Facts, Route
 from fabfile.facts.paths import (
     CONSUL_CONFIG_FILE,
+    FILES_SOCKET,
     FIREWALL_UNIT,
     MESH_KEY_FILE,
     MESH_PEERS_FILE,
@@ -128,14 +129,19 @@ def test_second_host_leaves_address_and_consul_of_the_first_alone(site: Site, ho
     site.deploy("m1")
     plan = site.plan(hosts)
     assert {name: address.mesh for name, address in plan.addresses.items()} == {"m1": "10.77.1.1", new: "10.77.2.1"}
-    assert unit_actions(plan, "m1") == {FIREWALL_UNIT: UnitAction.RELOAD, MESH_UNIT: UnitAction.START}
+    assert unit_actions(plan, "m1") == {
+        FIREWALL_UNIT: UnitAction.RELOAD,
+        MESH_UNIT: UnitAction.START,
+        FILES_SOCKET: UnitAction.START,
+    }
     assert plan.new_links == {"m1": {new}, new: {"m1"}}
 
 
-def test_third_host_only_reloads_the_mesh_of_the_others(site: Site) -> None:
+def test_third_host_changes_only_the_mesh_and_the_file_service_of_the_others(site: Site) -> None:
     site.deploy("m1 w1")
     plan = site.plan("m1 w1 w2")
-    assert unit_actions(plan, "m1") == unit_actions(plan, "w1") == {MESH_UNIT: UnitAction.RELOAD}
+    assert unit_actions(plan, "m1") == {MESH_UNIT: UnitAction.RELOAD, FILES_SOCKET: UnitAction.RESTART}
+    assert unit_actions(plan, "w1") == {MESH_UNIT: UnitAction.RELOAD}
 
 
 def test_host_is_added_while_another_is_unreachable(site: Site) -> None:

@@ -79,7 +79,7 @@ def test_generated_secrets_are_unique(vault: Vault, tmp_path: Path) -> None:
     both = (vault.ensure(SMALL), Vault(tmp_path / "else" / "prod").ensure(SMALL))
     values = [s for secrets in both for s in secret_values(secrets) if s]
     values += [t.accessor for secrets in both for t in secrets.tokens.values()]
-    assert len(set(values)) == len(values) == 2 * (3 + 2 + 9 + 9)
+    assert len(set(values)) == len(values) == 2 * (3 + 2 + 10 + 10)
 
 
 def test_gossip_key_is_32_random_bytes() -> None:
@@ -174,7 +174,7 @@ def test_prune_deletes_the_credentials_of_a_removed_host(vault: Vault) -> None:
     vault.prune_unused(without(SMALL, "w1"))
     after = vault.load()
     assert after
-    expected = {f"{kind}/m1" for kind in ("agent", "orchestrator", "metrics", "snapshot")}
+    expected = {f"{kind}/m1" for kind in ("agent", "orchestrator", "metrics", "snapshot", "files")}
     assert (set(after.certs), set(after.tokens)) == ({"m1"}, expected)
     assert (after.certs["m1"], after.authority, after.gossip) == (before.certs["m1"], before.authority, before.gossip)
     text = vault.path.read_text()
