@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.peers import IMAGES_SCRIPT
 
 from ..config.model.cluster import Cluster, Host, Role
 
@@ -78,6 +79,11 @@ ROUTER_PATHS = (
     ROUTER_TOKEN_FILE,
     *(SYSTEMD_DIRECTORY + unit for unit in (ROUTER_UNIT, DNS_UNIT, NAMESPACE_UNIT)),
 )
+
+# Transfers between hosts
+PEER_SOCKET = "nexus-peer.socket"
+PEER_UNIT = "nexus-peer@.service"
+PEER_PATHS = (IMAGES_SCRIPT, SYSTEMD_DIRECTORY + PEER_SOCKET, SYSTEMD_DIRECTORY + PEER_UNIT)
 
 # Agents
 AGENT_BY_ROLE: Mapping[Role, str] = {"manager": "orchestrator", "worker": "worker", "loadbalancer": "balancer"}
@@ -182,6 +188,7 @@ MANAGED_SERVICE_UNITS = (
     "caddy.service",
     ROUTER_UNIT,
     DNS_UNIT,
+    PEER_SOCKET,
     *AGENT_UNITS,
     METRICS_UNIT,
     FILES_SOCKET,
@@ -192,7 +199,7 @@ MANAGED_SERVICE_UNITS = (
 )
 MANAGED_UNITS = (*MANAGED_SERVICE_UNITS, *MANAGED_TIMERS)
 # Hosts that 0.3.0 has deployed lack these, so they must be active only if the host's manifest has them.
-RECENT_UNITS = (FILES_SOCKET,)
+RECENT_UNITS = (FILES_SOCKET, PEER_SOCKET)
 # The additional units are not managed, but they have managed drop-ins or, like firewalld, can block cluster traffic.
 PROBED_UNITS = (*MANAGED_UNITS, "nftables.service", *XTABLES_UNITS, FIREWALLD_UNIT)
 # These lists already include their unit files.
@@ -206,6 +213,7 @@ _COMPONENT_PATHS = (
     *METRICS_PATHS,
     *NETWORK_PATHS,
     *ROUTER_PATHS,
+    *PEER_PATHS,
 )
 MANAGED_PATHS = (
     CONSUL_BINARY,

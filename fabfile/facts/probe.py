@@ -24,7 +24,7 @@ from .tar_reader import read_tar_files
 _ADDRESS = re.compile(r"\d+: (\S+) +inet ([0-9.]+)")  # a line of `ip -o addr`
 _IPV6_ADDRESS = re.compile(r"\d+: \S+ +inet6 ([0-9a-f:]+)/(?!.*\b(?:temporary|deprecated|tentative|dadfailed)\b)")
 _MAX_TIMESTAMP = 253_000_000_000  # Unix seconds in the year 9987, just below the limit of datetime
-_UNIT = re.compile(r"(\S+\.(?:service|timer)) +(\S+) +(\S+) +(\S+)")  # a line of `systemctl list-units --plain`
+_UNIT = re.compile(r"(\S+\.(?:service|socket|timer)) +(\S+) +(\S+) +(\S+)")  # a line of `systemctl list-units --plain`
 
 _DOCKER_STATES: Mapping[str, DockerState] = {state: state for state in get_args(DockerState)}
 

@@ -6,6 +6,8 @@
 - `assets`: extract assets from an image, for pulls and deploys (`worker.files.assets`).
 - `secret-owner`, `volume-owner`, `check-paths`: prepare an instance before it starts (`worker.files.secret_owner`,
   `worker.volumes.owner`, `worker.volumes.host_paths`).
+- `grant`, `fetch`, `serve-peer`: copy images and sources between hosts (`delivery.grants`, `delivery.fetch`,
+  `delivery.peer_server`).
 - `failure-log`: print the log lines that explain a failed version (`worker.health.failure_log`).
 - `bad-release`: publish and withdraw a broken version for a drill (`chaos.bad_release`).
 - `backups`, `dump`: back up, restore or drill a volume (`backups.main`), and print a dump (`backups.dump`).
@@ -59,6 +61,18 @@ def main(argv: list[str]) -> int:
         from .worker.files import assets
 
         return assets.main(argv[1:])
+    if argv == ["grant"]:
+        from .delivery import grants
+
+        return grants.main()
+    if argv == ["fetch"]:
+        from .delivery import fetch
+
+        return fetch.main()
+    if argv == ["serve-peer"]:
+        from .delivery import peer_server
+
+        return peer_server.main()
     if argv[:1] == ["failure-log"] and len(argv) == 3:
         from .worker.health import failure_log
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import fcntl
+import os
 import subprocess
 from pathlib import Path
 
@@ -35,6 +37,13 @@ def test_only_needed_and_running_sources_remain(shell: str, tmp_path: Path) -> N
 def test_unpublished_uploads_of_another_application_remain(shell: str, tmp_path: Path) -> None:
     others = {"other/a", "other/.new", "other/.incoming"}
     assert prune(shell, tmp_path, "nexus-releases", f"web/a {' '.join(others)}") == others
+
+
+def test_service_is_not_pruned_during_a_fetch(shell: str, tmp_path: Path) -> None:
+    (directory := tmp_path / "var/lib/nexus-releases/web").mkdir(parents=True)
+    fcntl.flock(fd := os.open(directory, os.O_RDONLY), fcntl.LOCK_EX)
+    assert prune(shell, tmp_path, "nexus-releases", "web/.new worker/.new") == {"web/.new"}
+    os.close(fd)
 
 
 def test_linked_static_files_remain_until_the_service_is_removed(shell: str, tmp_path: Path) -> None:

@@ -15,6 +15,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 
+from nexus_agents.protocol.delivery import FILE_PORT, PEER_PORT
 from nexus_agents.protocol.spec import PortProtocol
 
 from ...common.scripts import load_shell_script
@@ -34,6 +35,8 @@ from ...facts.paths import (
     FIREWALL_UNIT_FILE,
     NFTABLES_DROP_IN,
     XTABLES_DROP_INS,
+    file_service_units,
+    router_units,
 )
 from .backups import backup_ports
 
@@ -60,7 +63,7 @@ class FirewallView:
         ufw_chains: ufw has no syntax for a mark, so that rule is inserted into these chains.
         mesh_only: Whether only the mesh interface is filtered (`firewall: false`).
         metrics_from: Non-overlapping networks that may scrape the metrics.
-        backup_ports: The TCP ports of the key service and the backup server, open on the mesh.
+        agent_ports: The TCP ports for backups and for the delivery of releases, open on the mesh.
     """
 
     cluster: str
@@ -78,7 +81,7 @@ class FirewallView:
     metrics_from: tuple[str, ...] = ()
     ufw_chains: tuple[UnmanagedChain, ...] = ()
     mesh_only: bool = False
-    backup_ports: tuple[int, ...] = ()
+    agent_ports: tuple[int, ...] = ()
     mark: str = ROUTER_MARK
 
     @property
@@ -147,14 +150,14 @@ def firewall_view(
         ufw=ufw,
         others=tuple(c for c in unmanaged_chains if public or not c.ipv6_only),
         metrics_from=tuple(network.removesuffix("/32") for network in _collapse_networks(cluster.metrics_from, 4)),
-        backup_ports=_backup_ports(cluster, host),
+        agent_ports=_agent_ports(cluster, host),
     )
 
 
-def _backup_ports(cluster: Cluster, host: Host) -> tuple[int, ...]:
-    if not cluster.backups:
-        return ()
-    return backup_ports(cluster, host)
+def _agent_ports(cluster: Cluster, host: Host) -> tuple[int, ...]:
+    peers = (PEER_PORT,) if cluster.has_mesh and router_units(host) else ()
+    files = (FILE_PORT,) if file_service_units(host, cluster.has_mesh) else ()
+    return (*backup_ports(cluster, host), *peers, *files)
 
 
 def known_chains(facts: Mapping[str, Facts]) -> dict[str, tuple[UnmanagedChain, ...]]:

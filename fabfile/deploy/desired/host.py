@@ -37,6 +37,7 @@ from .consul import consul_manifest, consul_view
 from .file_service import file_service_manifest
 from .firewall import cluster_addresses, firewall_manifest, firewall_view
 from .network import NetworkView, network_manifest, router_manifest
+from .peers import peer_manifest
 from .timers import firewall_check_manifest, snapshots_manifest
 
 
@@ -106,6 +107,7 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
     if router_units(host):
         token = context.secrets.tokens[f"router/{host.name}"].secret
         parts.append(router_manifest(_network_view(context, host), host, token, context.agents))
+        parts.append(peer_manifest(context.cluster, address.mesh))  # even a single host, for the next one that is added
     parts.append(
         agents.agents_manifest(context.cluster, host, address, context.secrets, context.agents, caddy, peers, context.timing)
     )

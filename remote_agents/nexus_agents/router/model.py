@@ -13,6 +13,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 from ..common.network_state import NetworkState
 from ..protocol.applications import DEFAULT_APP, qualified_name, short_name
+from ..protocol.delivery import FILE_PORT, PEER_PORT
 from ..protocol.network import (
     APP_DNS_PORTS,
     DNS_PORT,
@@ -29,7 +30,7 @@ from ..protocol.spec import PortMapping, PortProtocol
 
 # Consul's RPC and gossip, the mesh, metrics, and dnsmasq. Consul's HTTP API is a Unix socket, and its DNS is on loopback.
 # 870 to 872 are the ports of protocol/backups.py.
-CLUSTER_PORTS = (870, 871, 872, 8300, 8301, 8302, 8303, DNS_PORT, INTERNAL_DNS_PORT)
+CLUSTER_PORTS = (870, 871, 872, PEER_PORT, FILE_PORT, 8300, 8301, 8302, 8303, DNS_PORT, INTERNAL_DNS_PORT)
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,252}")
 _APP = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")  # a DNS label, and a directory's name
 _FIRST_APP_RESOLVER = 56  # the last octet of its address

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Network, collapse_addresses
 
+from ..protocol.delivery import FILE_PORT, PEER_PORT
 from ..protocol.network import APP_DNS_PORTS, DNS_PORT, INSTANCE_OCTETS, INTERNAL_DNS_PORT, ONE_OFF_OCTETS
 from ..protocol.spec import PortMapping
 from .model import RouterSettings, Routing, protected_ports
@@ -86,6 +87,7 @@ def render_rules(settings: RouterSettings, routing: Routing, owns_forwarding: bo
         owns_forwarding: Whether IP forwarding was off until the router enabled it. Other traffic is then not forwarded.
         dns_numbers: The number of the DNS servers of each of `routing.named_apps`.
     """
+    hosts = _set([settings.address, *(host.address for host in routing.hosts.values())])
     chains = {
         "permit": [f"meta mark set meta mark | {PERMIT_MARK} accept"],
         "refuse": ["meta l4proto tcp reject with tcp reset", "reject"],
@@ -114,6 +116,8 @@ def render_rules(settings: RouterSettings, routing: Routing, owns_forwarding: bo
             _hook("filter", "output", -10),
             f"ip daddr {_virtual_ranges(settings)} goto refuse",
             f"oifname {_BRIDGE} icmp type redirect drop",
+            # A service with `network: host` has this host's address. If it runs as root, it still lacks the credentials.
+            f"ip daddr {hosts} tcp dport {{ {PEER_PORT}, {FILE_PORT} }} meta skuid != 0 goto refuse",
         ],
     }
     return f"add table inet {TABLE}\nflush table inet {TABLE}\ntable inet {TABLE} {{\n{_chains(chains)}}}\n"

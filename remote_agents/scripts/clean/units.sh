@@ -20,6 +20,8 @@ stop_units() {
   if is_managed_unit nexus-worker.service; then   # running backups, restores and their isolated copies
     live systemctl stop 'nexus-backup-*' 'nexus-staging-*' 2>/dev/null || :
   fi
+  disable_units nexus-peer.socket
+  if is_managed_unit nexus-peer.socket; then live systemctl stop 'nexus-peer@*.service' 2>/dev/null || :; fi
   disable_units nexus-firewall-check.timer nexus-firewall-check.service
   disable_units nexus-snapshot.timer nexus-snapshot.service nexus-worker.service nexus-orchestrator.service nexus-balancer.service \
     nexus-metrics.service nexus-records.service

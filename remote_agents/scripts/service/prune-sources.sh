@@ -56,7 +56,9 @@ prune_service() {
 prune_kind() {
   kind=$1
   for directory in "$2"/*; do
-    if grep -qsxF -e "$app" "$directory/.app"; then prune_service; fi
+    grep -qsxF -e "$app" "$directory/.app" || continue
+    # A fetch from a peer locks the directory, and must not lose files before it renames them.
+    if flock -n 9; then prune_service; fi 9<"$directory"
   done
 }
 

@@ -23,6 +23,7 @@ from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.cluster_state import fingerprint
 from tests.e2e.support.current_hosts import FIRST, HOME, OUTSIDE_NAME, SECOND, Operator
 from tests.e2e.support.lab import Lab, eventually
+from tests.e2e.support.peers import check_layer_reuse
 from tests.e2e.support.security_checks import ADDRESS
 
 HOSTS = {"server": FIRST, "w1": SECOND}  # the name in hosts.yml -> the lab node
@@ -138,6 +139,10 @@ def test_added_worker_serves_through_the_mesh(fresh_lab: Lab, operator: Operator
     eventually(lambda: page(API) == "one", describe=lambda: page(API))  # Caddy obtains the certificate in the background
     assert in_container(fresh_lab, SECOND, "api", "wget -qO- http://web:8080/") == "one"
     assert in_container(fresh_lab, FIRST, "web", "wget -qO- http://api:8080/") == "one"
+
+
+def test_hosts_copy_missing_layers_through_ufw(fresh_lab: Lab, operator: Operator) -> None:
+    check_layer_reuse(fresh_lab, FIRST, SECOND)
 
 
 def test_containers_resolve_outside_names_through_resolved(fresh_lab: Lab, operator: Operator) -> None:

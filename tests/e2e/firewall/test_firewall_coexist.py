@@ -10,6 +10,7 @@ import pytest
 
 from tests.e2e.support.instances import instances
 from tests.e2e.support.lab import Lab, eventually, service_hosts
+from tests.e2e.support.peers import copy, create_site
 from tests.e2e.support.security_checks import scan
 
 CHECK = "the hosts reach each other's ports"
@@ -94,6 +95,7 @@ def test_coexist_opens_the_cluster_ports_in_iptables(coexist_lab: tuple[Lab, str
     lab, host = coexist_lab
     assert input_rules(lab, host)[0] == JUMP
     assert is_reachable(lab, host)
+    copy(lab, create_site(lab, host), host, "lb1")
     assert f"PASS  {CHECK}: " in lab.inv("verify").stdout
     status = lab.inv("status")
     assert "blocks incoming traffic by default" not in status.stdout + status.stderr

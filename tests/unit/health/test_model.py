@@ -21,6 +21,7 @@ from tests.support.samples.cluster import active, bare_facts, desired_manifest, 
 CLUSTER = make_cluster(m1="manager", m2="manager worker", m3="manager", lb1="loadbalancer")
 NAMES = [h.name for h in CLUSTER.hosts]
 UNITS = dict.fromkeys(("nexus-firewall.service", NETWORK_UNIT, MESH_UNIT, "consul.service", "caddy.service"), active())
+UNITS["nexus-peer.socket"] = active()
 UNITS |= {f"nexus-{agent}.service": active() for agent in (*AGENT_BY_ROLE.values(), "metrics", "router", "dns", "upstreams")}
 SERVING = ServicesHealth(primary="m3", epoch=7)
 HEALTHY = ConsulStatus("m1", "m2", ("m1", "m2", "m3"), dict.fromkeys(NAMES, True), {"web": (2, 2), "api": (1, 1)}, SERVING)

@@ -24,5 +24,6 @@ def test_exactly_the_units_that_call_the_api_are_in_its_group() -> None:
         "nexus-dns",
         "nexus-upstreams",
         "nexus-netns@",
+        "nexus-peer@",
         "nexus-backup-server",
     }

@@ -1,0 +1,157 @@
+"""Send and receive the layers of an image between hosts, with either of Docker's image stores.
+
+The receiver builds its own archive from verified layers, so Docker never gets a path, a tag or a manifest from the peer.
+"""
+
+from __future__ import annotations
+
+import errno
+import gzip
+import hashlib
+import json
+import re
+import subprocess
+import tempfile
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from functools import cache, partial
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from ..protocol.codec import parse_json
+from ..protocol.delivery import Artifact
+from ..protocol.image_archive import (
+    ImageArchive,
+    Layer,
+    describe_blob,
+    gzip_chunks,
+    open_saved_image,
+    parse_layer_lists,
+    shared_layers,
+)
+from ..protocol.image_content import content_digest, verified_image_config
+from ..protocol.images import WORKER_BUILD_TAG
+from ..protocol.peers import IMAGES_SCRIPT
+from .peer_client import CHUNK_SIZE, Peer, require_space
+from .store import DOCKER_TIMEOUT
+
+_MAX_JSON_BYTES = 2 << 20
+_LOAD_TIMEOUT = 1500  # seconds
+_SAVE_BYTES_PER_SECOND = 1 << 20  # `docker save` on a busy host is faster than this
+_MAX_SAVE_SECONDS = 900
+_SPOOL_DIRECTORY = "var/tmp"
+
+
+class _Image(NamedTuple):
+    name: str
+    layers: tuple[str, ...]
+
+
+def inspect_image(name: str) -> bytes:
+    """Return the output of `docker image inspect`. Raises OSError."""
+    return _run(["docker", "image", "inspect", "--", name])
+
+
+@contextmanager
+def open_parts(name: str, root: Path) -> Iterator[dict[str, Iterator[bytes]]]:
+    """Yield an image's compressed configuration and layers for a peer, by part. Raises OSError or ValueError."""
+    [inspected] = json.loads(inspect_image(name))
+    require_space(root / _SPOOL_DIRECTORY, 2 * inspected["Size"])  # the classic store writes its own copy first
+    with ExitStack() as cleanup:
+        with subprocess.Popen(["docker", "save", "--", name], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as save:
+            assert save.stdout is not None  # noqa: S101
+            file = _spool(iter(partial(save.stdout.read, CHUNK_SIZE), b""), root, cleanup)  # the list of layers comes last
+        with open_saved_image(_parse_image(name, inspected), file, 0) as (config, layers):
+            yield {"config": gzip_chunks([config]), **layers}
+
+
+def receive_image(artifact: Artifact, peer: Peer, root: Path) -> None:
+    """Download the layers that this host lacks, verify them, and load the image under the artifact's name.
+
+    Raises:
+        PeerError: The transfer failed.
+        ValueError, LookupError, TypeError, AttributeError: The peer's copy is invalid.
+        OSError: Docker failed, or the disk is almost full.
+    """
+    script = ["sh", f"{root}{IMAGES_SCRIPT}", str(root).rstrip("/")]
+    [inspected] = parse_json(peer.read("index", _MAX_JSON_BYTES))
+    _verify_index(artifact, inspected)
+    image = _parse_image(artifact.name, inspected)
+    existing = shared_layers(image.layers, parse_layer_lists(_run([*script, "layers"]).decode().splitlines()))
+    storage = Path(_run(["docker", "info", "--format", "{{.DockerRootDir}}"]).decode().strip())
+    storage = next(path for path in (storage, *storage.parents) if path.exists())  # the unit's sandbox may hide it
+    save_seconds = max(0, min(_MAX_SAVE_SECONDS, inspected["Size"] // _SAVE_BYTES_PER_SECOND))
+    config = verified_image_config(peer.read("config", _MAX_JSON_BYTES, save_seconds), inspected)
+    with ExitStack() as cleanup:
+        sizes = []
+
+        @cache
+        def download(content: str) -> tuple[Layer, Path]:
+            file = _spool(peer.stream(content), root, cleanup)
+            sizes.append(_verify_layer(file, content, storage) + file.stat().st_size)  # Docker stores both forms
+            return describe_blob(content, file)
+
+        def load(reused: Sequence[Layer]) -> None:
+            archive = ImageArchive(image, config, tuple(map(download, image.layers[len(reused) :])))
+            require_space(storage, sum(sizes))
+            _run([*script, "load", image.name, archive.manifest(reused).decode()], archive.stream(reused), _LOAD_TIMEOUT)
+
+        try:
+            load(existing)
+        except ChildProcessError:  # the host may have lost layers since they were listed, or its Docker requires all
+            if not existing:
+                raise
+            load(())
+
+
+def _verify_index(artifact: Artifact, inspected: Any) -> None:
+    """Raise ValueError unless this is the artifact. 0.3.0 recorded no digest for a build on a worker."""
+    expected = artifact.digest or artifact.build
+    if WORKER_BUILD_TAG not in expected and content_digest(inspected) != expected.rpartition(":")[2]:
+        raise ValueError("it has other layers or settings")
+
+
+def _parse_image(name: str, inspected: Any) -> _Image:
+    layers = tuple(inspected["RootFS"]["Layers"] or ())
+    if not all(re.fullmatch("sha256:[0-9a-f]{64}", layer) for layer in layers):  # they become paths in an archive
+        raise ValueError("invalid layer digest")
+    return _Image(name, layers)
+
+
+def _verify_layer(file: Path, content: str, storage: Path) -> int:
+    """Return a layer's uncompressed size. No digest covers that size, so the space in `storage` is its only limit."""
+    digest, size = hashlib.sha256(), 0
+    with suppress(gzip.BadGzipFile, EOFError), gzip.open(file) as reader:
+        while chunk := reader.read(CHUNK_SIZE):
+            digest.update(chunk)
+            require_space(storage, size := size + len(chunk))
+        if f"sha256:{digest.hexdigest()}" == content:
+            return size
+    raise ValueError(f"checksum mismatch in the layer {content[:19]}")
+
+
+def _spool(chunks: Iterable[bytes], root: Path, cleanup: ExitStack) -> Path:
+    """Write a file that has no name, so that it leaves nothing behind even if the process is killed."""
+    directory = root / _SPOOL_DIRECTORY
+    file = cleanup.enter_context(tempfile.TemporaryFile(dir=directory))  # noqa: SIM115
+    for chunk in chunks:
+        require_space(directory, len(chunk))
+        file.write(chunk)
+    file.flush()
+    return Path(f"/proc/self/fd/{file.fileno()}")
+
+
+def _run(argv: Sequence[str], stdin: Iterable[bytes] = (), seconds: int = DOCKER_TIMEOUT) -> bytes:
+    """Return a command's output. Raises OSError with ENOSPC for a full disk, and otherwise ChildProcessError."""
+    command, pipe = ["timeout", str(seconds), *argv], subprocess.PIPE
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe) as process:
+        assert process.stdin is not None  # noqa: S101
+        with suppress(BrokenPipeError):
+            process.stdin.writelines(stdin)
+        output, errors = process.communicate()
+    if not process.returncode:
+        return output
+    if b"no space left on device" in errors.lower():
+        raise OSError(errno.ENOSPC, "not enough disk space for Docker")
+    reason = errors.decode(errors="replace").strip().rpartition("\n")[2]
+    raise ChildProcessError(reason or f"Docker exited with code {process.returncode}")

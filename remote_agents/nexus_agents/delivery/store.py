@@ -1,0 +1,57 @@
+"""Locate this host's images, sources and static files. The resident agent imports this module, so it stays light."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+
+from ..protocol.codec import encode, try_decode
+from ..protocol.delivery import Artifact, ArtifactKind
+from ..protocol.peers import FailedAttempt, Fetch, FetchError, Fetches, FetchEvent, FetchState
+
+ROOT = Path("/")
+DOCKER_TIMEOUT = 180  # seconds; a Docker daemon that has just started first reads its images
+_DIRECTORIES = {ArtifactKind.SOURCE: "var/lib/nexus-releases", ArtifactKind.STATIC: "var/lib/nexus-static"}
+_VERSION_NAME = re.compile(r"\w[\w.-]*/[0-9a-f]+")
+
+
+def version_path(artifact: Artifact, root: Path) -> Path:
+    """Return the directory of a source or of static files. Raises ValueError for any other artifact."""
+    if not _is_version(artifact):
+        raise ValueError(f"{artifact.name!r} is not a version of a source")
+    return root / _DIRECTORIES[artifact.kind] / artifact.name
+
+
+def _is_version(artifact: Artifact) -> bool:
+    return artifact.kind in _DIRECTORIES and bool(_VERSION_NAME.fullmatch(artifact.name))
+
+
+def find_present(artifacts: Iterable[Artifact], root: Path = ROOT) -> set[Artifact]:
+    """Return the images, sources and static files that this host has. Without a working Docker it has no images."""
+    candidates = set(artifacts)
+    images = {artifact for artifact in candidates if artifact.kind == ArtifactKind.IMAGE}
+    names = _list_images() if images else []
+    versions = {artifact for artifact in filter(_is_version, candidates) if version_path(artifact, root).is_dir()}
+    return versions | {image for image in images if image.name in names}
+
+
+def _list_images() -> list[str]:
+    argv = ["docker", "image", "ls", "--format", "{{.Repository}}:{{.Tag}}"]
+    try:
+        return subprocess.run(argv, capture_output=True, text=True, timeout=DOCKER_TIMEOUT, check=True).stdout.split()
+    except (OSError, subprocess.SubprocessError):
+        return []
+
+
+def fetch_in_subprocess(fetch: Fetch) -> FetchEvent:
+    """Run the zipapp's `fetch` subcommand and return its final event. The memory that it needs is released afterwards."""
+    argv = [sys.executable, "-I", sys.argv[0], "fetch"]
+    result = subprocess.run(argv, input=encode(Fetches((fetch,))), stdout=subprocess.PIPE, check=False)
+    event = try_decode(FetchEvent, result.stdout.strip().rpartition(b"\n")[2])
+    if event and event.state != FetchState.RECEIVING:
+        return event
+    failure = FailedAttempt(origin="", error=FetchError.LOCAL, detail=f"the fetch exited with code {result.returncode}")
+    return FetchEvent(artifact=fetch.artifact, state=FetchState.FAILED, failures=(failure,))
