@@ -29,6 +29,8 @@ SERVICES = {
         "tls": {"certificate": "site.pem", "key": "KEY"},
     },
     "on-host": {**SERVER, "port": 8095, "network": "host"},
+    "as-root": {**SERVER, "port": 8096, "network": "host", "user": "root"},
+    "private": {"image": f"127.0.0.1:5000/app@sha256:{'a' * 64}", "replicas": 0, "labels": {"host": "w1"}},
 }
 NO_CONNECTION = 0
 LIST_FILES = f"find {SERVICES_DIR} {CERTIFICATES_DIR} -printf '%p %m %u %g\\n' -type f -exec sha256sum {{}} + | sort"
@@ -45,6 +47,8 @@ def cluster(lab: Lab) -> Lab:
     try:
         set_secret(lab, "KEY", pair.key)
         set_secret(lab, "PASSWORD", PASSWORD)
+        login = "registries: {'127.0.0.1:5000': {username: me, password: PASSWORD}}"
+        lab.inventory.write_text(f"{lab.inventory.read_text()}\n{login}\n")
         lab.eventually("m1", "consul catalog nodes")
         lab.inv_ok("service.deploy", "--yes")
     finally:
@@ -85,7 +89,7 @@ def test_hosts_get_their_files_from_a_manager_that_missed_the_deploy(cluster: La
         before = cluster.run(host, LIST_FILES)
         cluster.run(host, f"rm -r {directory}/*; systemctl restart nexus-delivery")
         eventually(lambda: cluster.run(host, LIST_FILES) == before, describe=cluster.status)  # noqa: B023
-    assert cluster.run("m3", "journalctl -u nexus-files").count("Sent ") == 3
+    assert cluster.run("m3", "journalctl -u nexus-files").count("Sent ") == 4
     assert FILES_SOCKET in str(cluster.status()["problems"])
     cluster.inv("doctor", "--fix", "--yes")
     assert request(cluster, "w1", token_of(cluster, "w1")) == 200
@@ -110,11 +114,18 @@ def test_worker_gets_no_file_of_a_service_that_it_may_not_run(cluster: Lab) -> N
         cluster.run("w2", f"ip address del {address}/32 dev lo; systemctl start nexus-worker")
 
 
-@pytest.mark.parametrize("service", SERVICES)
+@pytest.mark.parametrize("service", ["web", "on-host"])
 def test_service_cannot_reach_the_file_service_even_with_its_hosts_token(cluster: Lab, service: str) -> None:
     shell, token = shell_of(cluster, "w1", keys.unit_name(service)), token_of(cluster, "w1")
     assert cluster.run("w1", shell, stdin="cat /etc/nexus/secret-delivery-token || echo denied") == "denied\n"
     assert (request(cluster, "w1", token), request(cluster, "w1", token, shell=shell)) == (200, NO_CONNECTION)
+
+
+def test_root_service_on_the_host_network_has_no_token(cluster: Lab) -> None:
+    """Packet rules cannot distinguish it from the delivery agent."""
+    shell = shell_of(cluster, "w1", keys.unit_name("as-root"))
+    assert cluster.run("w1", shell, stdin="cat /etc/nexus/secret-delivery-token || id -u") == "0\n"
+    assert request(cluster, "w1", "guess", shell=shell) in (401, NO_CONNECTION)
 
 
 def test_outsider_cannot_reach_the_file_service(cluster: Lab) -> None:
