@@ -87,7 +87,7 @@ def receive_image(artifact: Artifact, peer: Peer, root: Path) -> None:
 
         @cache
         def download(content: str) -> tuple[Layer, Path]:
-            file = _spool(peer.stream(content), root, cleanup)
+            file = _spool(_within_half_of_free_space(peer.stream(content), root / _SPOOL_DIRECTORY), root, cleanup)
             sizes.append(_verify_layer(file, content, storage) + file.stat().st_size)  # Docker stores both forms
             return describe_blob(content, file)
 
@@ -128,6 +128,14 @@ def _verify_layer(file: Path, content: str, storage: Path) -> int:
         if f"sha256:{digest.hexdigest()}" == content:
             return size
     raise ValueError(f"checksum mismatch in the layer {content[:19]}")
+
+
+def _within_half_of_free_space(chunks: Iterable[bytes], directory: Path) -> Iterator[bytes]:
+    """Stop an endless layer long before it affects the services. Docker would need more than the other half to load it."""
+    size = 0
+    for chunk in chunks:
+        require_space(directory, size := size + len(chunk))
+        yield chunk
 
 
 def _spool(chunks: Iterable[bytes], root: Path, cleanup: ExitStack) -> Path:

@@ -23,6 +23,7 @@ from ..protocol.peers import FetchError, Origin
 CHUNK_SIZE = 1 << 17
 STALL_SECONDS = 30.0
 _CONNECT_SECONDS = 5.0
+_TOTAL_SECONDS = 3600  # for one origin; no digest covers the size of a layer, so it could be endless
 _MIN_BYTES_PER_SECOND = 10_000  # a slower transfer counts as stalled
 _MIN_FREE_BYTES = 1 << 27  # left for Consul, the journal and the running services
 _BUSY_DELAYS = (1, 2, 4, 8, 15)  # seconds; systemd closes the connections that exceed the origin's limit
@@ -84,6 +85,7 @@ class Peer:
     def __init__(self, origin: Origin, artifact: Artifact, on_progress: Callable[[int], None], stall_seconds: float) -> None:
         self._origin, self._artifact, self._on_progress, self._stall_seconds = origin, artifact, on_progress, stall_seconds
         self._connection = http.client.HTTPConnection(origin.address, origin.port)
+        self._deadline = runtime.now() + _TOTAL_SECONDS
         self.received = 0
 
     def close(self) -> None:
@@ -103,6 +105,8 @@ class Peer:
                     reason = "".join(filter(str.isprintable, response.read(_MAX_REASON_BYTES).decode(errors="replace")))
                     raise PeerError(FetchError.MISSING, f"it has no usable copy: {reason}")
                 while chunk := response.read(CHUNK_SIZE):
+                    if runtime.now() > self._deadline:
+                        raise TimeoutError("timed out")
                     self._socket.allowance = 4 * CHUNK_SIZE
                     self.received += len(chunk)
                     self._on_progress(self.received)

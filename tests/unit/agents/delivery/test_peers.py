@@ -10,6 +10,7 @@ import os
 import shutil
 import socket
 import socketserver
+import subprocess
 import tarfile
 import threading
 import time
@@ -23,7 +24,7 @@ from typing import Any
 import pytest
 
 from nexus_agents.common import runtime
-from nexus_agents.delivery import grants, peer_client, peer_server
+from nexus_agents.delivery import grants, install_source, peer_client, peer_server
 from nexus_agents.delivery.fetch import Fetcher
 from nexus_agents.delivery.peer_client import Peer, PeerError
 from nexus_agents.delivery.store import find_present, version_path
@@ -164,6 +165,28 @@ def test_trickle_counts_as_a_stall(hosts: Hosts) -> None:
     assert (event.state, errors(event)) == ("failed", [FetchError.UNREACHABLE])
 
 
+def test_origin_has_a_total_time_limit(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(peer_client, "_TOTAL_SECONDS", 0)
+    assert errors(hosts.fetch(hosts.add_source(FILES), hosts.honest())) == [FetchError.UNREACHABLE]
+
+
+def test_fetch_replaces_an_upload_only_once_it_is_abandoned(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+    source, exit_codes = hosts.add_source(FILES), []
+    (directory := version_path(source, hosts.receiver).parent).mkdir(parents=True)
+    fd = install_source.lock(directory)
+    with subprocess.Popen(["cat", "-", directory], stdin=subprocess.PIPE, pass_fds=[fd]) as upload:
+        os.pwrite(fd, b"%20d" % upload.pid, 0)
+        os.close(fd)
+
+        def pass_time(_: float) -> None:
+            exit_codes.append(upload.poll())
+            os.utime(directory / ".lock", (0, 0))
+
+        monkeypatch.setattr(runtime, "sleep", pass_time)
+        assert hosts.fetch(source, hosts.honest()).origin == "honest"
+    assert (exit_codes, upload.returncode) == ([None], -9)
+
+
 def test_busy_origin_is_tried_again(hosts: Hosts) -> None:
     handlers = iter([socket.socket.close, lambda connection: peer_server.serve(connection, hosts.origin)])
     assert hosts.fetch(hosts.add_source(FILES), hosts.listen("busy", lambda c: next(handlers)(c))).origin == "busy"
@@ -239,6 +262,13 @@ def test_peer_chooses_neither_tag_nor_settings(hosts: Hosts, loaded: Path) -> No
         members = {member.name: (tar.extractfile(member) or io.BytesIO()).read() for member in tar}
     [item] = json.loads(members["manifest.json"])
     assert (item["RepoTags"], json.loads(members[item["Config"]])["config"]) == ([IMAGE.name], {"User": "app"})
+
+
+def test_endless_layer_is_stopped(hosts: Hosts, loaded: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    usage = shutil.disk_usage(hosts.receiver)._replace(free=130 << 20)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    origin = hosts.forged([response(json.dumps([INSPECTED]).encode()), response(b"{}"), UNTIL_CLOSED, bytes(9 << 20)])
+    assert errors(hosts.fetch(IMAGE, origin)) == [FetchError.DISK_FULL]
 
 
 def test_all_layers_are_loaded_if_docker_cannot_reuse_its_own(hosts: Hosts, loaded: Path) -> None:
