@@ -17,27 +17,13 @@ from nexus_agents.protocol.images import docker_auth_key, image_registry
 from nexus_agents.protocol.service_files import SERVICES_DIR, file_digest, login_name
 from nexus_agents.protocol.spec import ServiceSpec
 
-from ..config.model.cluster import Host, RegistryLogin
+from ..config.model.cluster import RegistryLogin
 from ..config.model.routes import CustomCertificate, ServiceRoute
 from ..config.model.secrets import Secrets, ServiceSecrets
 from ..config.model.service import Service, Services
 from ..config.services.keys.secrets import check_service_secrets, instance_secret_names
 from ..facts.service_files import ServiceFile, certificate_file, project_files, secrets_file
 from ..workspace.vault.credentials import with_password_hashes
-
-VolumeHosts = Mapping[str, str]  # volume name -> the host that stores it, according to Consul
-
-
-def can_run_on(spec: ServiceSpec, host: Host, placements: VolumeHosts) -> bool:
-    """Return whether the host is a worker that has the service's labels or stores one of its volumes.
-
-    A service stays with its data when labels change, so it still needs its secrets, files and ports on that host.
-    """
-    if not host.has_role("worker"):
-        return False
-    if not host.missing_labels(spec.labels):
-        return True
-    return any(placements.get(volume.source) == host.name for volume in spec.volumes)
 
 
 def with_secret_digests(services: Services, secrets: Secrets) -> Services:

@@ -1,36 +1,31 @@
-"""Decide which secrets, project files, registry logins and certificates each host needs.
+"""Decide which secrets, project files, registry logins and certificates each host lacks.
 
 They are not part of a host's generation, so deploying an application changes no host. Specs and routes identify them by
 digest, so a plan needs neither a checkout nor their content.
-
-- A worker needs the secrets and project files of each version that it may have to start, and the logins of the registries
-  from which it pulls those versions.
-- A load balancer needs the certificates of all routes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
 
-from nexus_agents.protocol.routes import Route
-from nexus_agents.protocol.spec import ServiceSpec
-from nexus_agents.protocol.versions import with_current_settings
+from nexus_agents.protocol.delivery import ArtifactKind, list_needs, list_stored_files
 
 from ..common.formatting import join_truncated
-from ..config.model.cluster import Cluster, Host
+from ..config.model.cluster import Cluster
 from ..config.model.secrets import Secrets
-from ..config.model.service import Published, Services, desired_routes
+from ..config.model.service import Published, Services
 from ..facts.model import Facts
 from ..facts.service_files import (
     ServiceFile,
     app_of_path,
-    certificate_file,
-    files_of_spec,
     is_installed,
     service_file_paths,
 )
-from .file_contents import can_run_on, login_files, service_files_of
+from .file_contents import login_files, service_files_of
+from .model import describe_host
+from .plan import catalog_of
+from .variants import host_architectures
 
 _MAX_NAMED_FILES = 4
 
@@ -86,85 +81,36 @@ def plan_service_files(
     Args:
         facts: The facts of the hosts to plan for.
         published: The cluster's services, with their routes and versions.
-        services: The application to deploy, after `with_secret_digests` and with resolved images. None plans for all
+        services: Those of the release to deploy. None plans for all
             applications as they are published, so a secret that was set since their deploy is not handed out.
     """
-    app, needs = services.app if services is not None else None, FileNeeds.of(published or Published(), services)
+    app = services.app if services is not None else None
+    by_host, stored = list_needed_files(cluster, published or Published(), secrets, services)
     missing, present, has_unneeded = {}, {}, False
     for name, fact in facts.items():
-        needed = needs.on_host(cluster, cluster.host(name), secrets)
+        needed = by_host[name].values()
         present[name] = frozenset(path for path in service_file_paths(fact) if app in (None, app_of_path(path)))
         has_unneeded |= bool(present[name] - {file.path for file in needed})
         if lacking := tuple(file for file in needed if not is_installed(file, fact)):
             missing[name] = lacking
     desired = service_files_of(services, secrets) if services is not None else {}
-    return ServiceFilesPlan(app, missing, present, desired, has_unneeded, needs.logins(cluster, secrets))
+    logins = {file.path: file.content for file in stored if file.content}
+    return ServiceFilesPlan(app, missing, present, desired, has_unneeded, logins)
 
 
-@dataclass(frozen=True, slots=True)
-class FileNeeds:
-    """The versions and routes whose files must exist.
-
-    Attributes:
-        desired: The specs by name. A removed service needs no files, because each instance has its own copies.
-        active: The other versions that the primary may start.
-        previous: The targets of `service.rollback`.
-        volume_hosts: Volume -> the host that has its data.
-    """
-
-    desired: Mapping[str, ServiceSpec]
-    active: tuple[ServiceSpec, ...]
-    previous: tuple[ServiceSpec, ...]
-    routes: tuple[Route, ...]
-    volume_hosts: Mapping[str, str]
-
-    @classmethod
-    def of(cls, published: Published, services: Services | None = None) -> FileNeeds:
-        """Return the needs of `services` once they are published, or by default those of all published services."""
-        desired = published.services if services is None else {service.name: service.spec() for service in services}
-        routes = published.routes if services is None else desired_routes(services).routes
-
-        def of_desired(specs: Iterable[ServiceSpec]) -> tuple[ServiceSpec, ...]:
-            # An unverified spec comes from a worker's disk, which could name the files of any version.
-            return tuple(s for s in specs if s.name in desired and s.app == desired[s.name].app and not s.unverified)
-
-        versions = published.versions
-        active = of_desired(versions.active if versions else published.services.values())
-        return cls(desired, active, of_desired(versions.previous if versions else ()), routes, published.volume_hosts)
-
-    def on_host(self, cluster: Cluster, host: Host, secrets: Secrets) -> list[ServiceFile]:
-        """Return the files that the host needs, without duplicates."""
-        specs = list(self._specs(host))
-        files = [
-            *(file for spec in specs for file in files_of_spec(spec)),
-            *login_files(specs, cluster.registries, secrets.services),
-            *(self._certificates() if host.has_role("loadbalancer") else ()),
-        ]
-        return list({file.path: file for file in files}.values())
-
-    def logins(self, cluster: Cluster, secrets: Secrets) -> dict[str, bytes]:
-        """Return the content of the registry logins that any host may need, by path."""
-        files = login_files(self._specs(None), cluster.registries, secrets.services)
-        return {file.path: file.content for file in files if file.content}
-
-    def in_consul(self) -> set[str]:
-        """Return the paths of the files that Consul must store, even if no current host needs them."""
-        files = (file for spec in self._specs(None) for file in files_of_spec(spec))
-        return {file.path for file in (*files, *self._certificates())}
-
-    def _specs(self, host: Host | None) -> Iterator[ServiceSpec]:
-        """Yield the versions that the host, or any host, may have to start."""
-
-        def may_run(spec: ServiceSpec) -> bool:
-            return host is None or can_run_on(spec, host, self.volume_hosts)
-
-        yield from filter(may_run, (*self.desired.values(), *self.active))
-        # A rollback keeps the current labels. Wider ones must not spread the secrets of an earlier version.
-        for spec in filter(may_run, self.previous):
-            if may_run(current := self.desired[spec.name]):
-                yield with_current_settings(spec, current)
-
-    def _certificates(self) -> Iterator[ServiceFile]:
-        for route in self.routes:
-            if route.custom_certificate and route.service in self.desired:
-                yield certificate_file(self.desired[route.service].app, route)
+def list_needed_files(
+    cluster: Cluster, published: Published, secrets: Secrets, services: Services | None = None
+) -> tuple[dict[str, dict[str, ServiceFile]], list[ServiceFile]]:
+    """Return the files that each host needs, by host and path, and those that Consul must store."""
+    catalog = catalog_of(published, services)
+    specs = (*catalog.desired.values(), *catalog.versions.specs)
+    logins = {file.path: file for file in login_files(specs, cluster.registries, secrets.services)}
+    catalog = replace(catalog, logins={path: file.digest for path, file in logins.items()})
+    architectures = host_architectures({}, published)
+    hosts = {host.name: describe_host(host, architectures.get(host.name)) for host in cluster.hosts}
+    stored = {a: logins.get(a.name) or ServiceFile(a.name, a.build, a.label) for a in list_stored_files(catalog)}
+    by_host: dict[str, dict[str, ServiceFile]] = {name: {} for name in hosts}
+    for need in list_needs(catalog, hosts):
+        if need.artifact.kind == ArtifactKind.FILE:
+            by_host[need.host][need.artifact.name] = stored[need.artifact]
+    return by_host, list(stored.values())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import tempfile
 from base64 import b64encode
 from collections import deque
@@ -12,17 +13,18 @@ from itertools import chain
 from pathlib import Path
 from threading import Lock
 
-from nexus_agents.protocol.image_archive import Export, ImageArchive, Layer, parse_layer_lists, shared_layers
+from nexus_agents.protocol.image_archive import ImageArchive, Layer, parse_layer_lists, shared_layers
+from nexus_agents.protocol.image_content import content_digest
 from nexus_agents.protocol.images import docker_auth_key, image_registry
 
 from ..artifacts import docker
 from ..artifacts.build_context import read_context
 from ..artifacts.image_export import export_image
 from ..common.errors import HostError, NexusError, parsing_host_data
-from ..common.formatting import format_bytes, sanitize_line, shorten
+from ..common.formatting import Reporter, format_bytes, sanitize_line, shorten
 from ..common.scripts import load_shell_script
 from ..config.model.cluster import Host
-from ..config.model.image import ImagePlan, LocalImage, WorkerBuild, docker_arch
+from ..config.model.image import LocalImage, WorkerBuild, docker_arch
 from ..config.model.service import Published, Services
 from ..facts.model import Facts
 from ..facts.paths import AGENT_ZIPAPP
@@ -30,9 +32,8 @@ from ..ssh.errors import command_error
 from ..ssh.execute import CommandLimits, CommandResult
 from ..ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
 from ..ssh.remote import Remote
-from .downloads import remote_image
 from .model import ImageAssets, assets_to_extract, image_repository
-from .progress import ProgressListener, run_with_progress
+from .progress import ProgressListener, run_with_progress, with_upload_progress
 
 _DOCKER_TIMEOUT = 180.0  # seconds; a Docker daemon that has just started first reads its images
 _LOAD_LIMIT = CommandLimits(idle_timeout=7200, total_timeout=7200)  # `docker load` prints nothing until the upload ends
@@ -56,26 +57,21 @@ def find_missing_images(
     return {host: missing.get(host, frozenset(images)) for host, images in names.items()}
 
 
-def upload_images(fleet: Fleet, images: ImagePlan, progress: ProgressListener) -> None:
-    """Upload each image to the hosts that lack it. Raises NexusError if a build or a host fails."""
-    for item in images.from_workers:
-        with tempfile.TemporaryDirectory(prefix="nexus-image-") as directory:
-            if item.build:
-                _build_on_worker(fleet[item.origin], item.name, item.build, Path(directory), progress)
-        if item.copies:
-            progress.wave(f"image {image_repository(item.name)} from {item.origin}", item.copies)
-            upload_image(fleet, *remote_image(fleet[item.origin], item.name, item.build_id), item.copies, progress)
-    for image, hosts in images.uploads:
-        progress.wave(f"image {image.local_name}", hosts)
-        upload_image(fleet, image, partial(export_image, image), hosts, progress)
+def read_content_digest(remote: Remote, name: str) -> str:
+    """Return the digest against which other hosts verify this host's image. Raises HostError."""
+    result = remote.run(["docker", "image", "inspect", "--", name], timeout=_DOCKER_TIMEOUT, repeat=True)
+    if result.code:
+        raise command_error(remote.host, result)
+    with parsing_host_data(remote.host.name, f"the image {name}"):
+        return content_digest(json.loads(result.stdout)[0])
 
 
-def _build_on_worker(remote: Remote, name: str, build: WorkerBuild, temporary: Path, progress: ProgressListener) -> None:
-    host, title, file = remote.host.name, f"{image_repository(name)} for {build.arch}", temporary / "context.tar.gz"
+def build_on_worker(remote: Remote, name: str, build: WorkerBuild, progress: ProgressListener) -> None:
+    """Build an image under this name. Raises NexusError if the build or the host fails."""
+    host, title = remote.host.name, f"{image_repository(name)} for {build.arch}"
     context = read_context(build.settings, build.directory)
     if context.digest != build.digest:
         raise NexusError(f"the build context of {title} changed after the plan was made", "run the command again")
-    context.pack(file)
     progress.wave(f"build {title}", [host])
     tail: deque[str] = deque(maxlen=_RETAINED_LINES)
 
@@ -87,7 +83,8 @@ def _build_on_worker(remote: Remote, name: str, build: WorkerBuild, temporary: P
     script = ["sh", "-c", load_shell_script("build-image"), "build-image", ""]
     arguments = [name, docker_arch(build.arch), str(int(build.needs_buildkit))]
     secrets = [b64encode(build.secrets[secret_id].encode()) + b"\n" for secret_id in build.settings.secrets]
-    with file.open("rb") as reader:
+    with tempfile.NamedTemporaryFile(prefix="nexus-context-") as reader:
+        context.pack(Path(reader.name))
         result = remote.run(
             [*script, *arguments, *docker.build_options(build.settings, build.arch)],
             chain(secrets, [b"\n"], iter(lambda: reader.read(1 << 17), b"")),
@@ -109,17 +106,17 @@ def _build_on_worker(remote: Remote, name: str, build: WorkerBuild, temporary: P
     progress.done(host, f"built {title}")
 
 
-def upload_image(fleet: Fleet, image: LocalImage, export: Export, hosts: Iterable[str], progress: ProgressListener) -> None:
+def upload_image(fleet: Fleet, image: LocalImage, hosts: Iterable[str], progress: ProgressListener) -> None:
     """Load an image on these hosts, sending only the layers that each lacks.
 
     Raises:
         MultipleErrors: Some hosts failed.
-        NexusError: `export` failed.
+        NexusError: The local Docker failed.
     """
     remotes, lock = [fleet[host] for host in hosts], Lock()
     found, _ = for_each_host(remotes, lambda remote: _find_existing_layers(remote, image))  # the upload reports any error
     with tempfile.TemporaryDirectory(prefix="nexus-image-") as directory:
-        archive = cache(lambda skip: export(skip, Path(tempfile.mkdtemp(dir=directory))))
+        archive = cache(lambda skip: export_image(image, skip, Path(tempfile.mkdtemp(dir=directory))))
         shared = archive(min(len(found.get(remote.host.name, ())) for remote in remotes))
 
         def work(remote: Remote) -> str:
@@ -150,7 +147,8 @@ def _load_image(
     progress.step(remote.host.name, f"uploading {format_bytes(archive.upload_size(existing))}{reused}")
     arguments = ["", "load", archive.image.name, archive.manifest(existing).decode()]
     argv = ["sh", "-c", load_shell_script("images"), "images", *arguments]
-    return remote.run(argv, _RestartableStream(archive, existing), limit=_LOAD_LIMIT, repeat=True)
+    stream = _RestartableStream(archive, existing, partial(progress.step, remote.host.name))
+    return remote.run(argv, stream, limit=_LOAD_LIMIT, repeat=True)
 
 
 def _is_disk_full(result: CommandResult) -> bool:
@@ -172,9 +170,10 @@ class _RestartableStream:
 
     archive: ImageArchive
     existing: Sequence[Layer]
+    report: Reporter
 
     def __iter__(self) -> Iterator[bytes]:
-        return self.archive.stream(self.existing)
+        return with_upload_progress(self.archive.stream(self.existing), self.archive.upload_size(self.existing), self.report)
 
 
 def prune_images(remote: Remote, app: str, needed: Iterable[str]) -> list[str]:

@@ -1,4 +1,4 @@
-"""Decide which sources, images and assets each host needs.
+"""Name the sources, images and assets of services.
 
 On a host, a source is a directory named `SERVICE/CHECKSUM`. The checksum is that of its manifest, which is reproducible:
 the same files give the same checksum on any machine.
@@ -12,8 +12,10 @@ from types import MappingProxyType
 from typing import Any, Literal
 
 from nexus_agents.protocol.applications import DEFAULT_APP
+from nexus_agents.protocol.delivery import is_eligible
 from nexus_agents.protocol.image_content import content_digest, runtime_config
 from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY
+from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ..common.errors import RefusedError
@@ -24,7 +26,6 @@ from ..config.model.image import LocalImage, docker_arch, host_arch
 from ..config.model.service import Published, Service, Services
 from ..config.model.versions import version_digest
 from ..facts.model import Facts
-from .file_contents import can_run_on
 
 _SOURCE_DIRECTORIES = {"source": "/var/lib/nexus-releases", "static": "/var/lib/nexus-static"}
 
@@ -132,19 +133,14 @@ def has_unneeded_sources(
     return any(path.partition("/")[0] not in ignored for path in existing - {source.path for source in sources_of(needed)})
 
 
-def missing_sources(
-    services: Services, host: Host, existing: frozenset[str], published: Published
-) -> tuple[SourceUpload, ...]:
-    """Return the desired sources and static files that the host may need and lacks. `existing` has the paths that it has."""
-    needed = []
-    for service in services:
-        current, spec = published.services.get(service.name), service.spec()
-        desired = sources_of([replace(spec, static_sha256=service.static_sha256 or "")])
-        active = {source.kind: source.sha256 for source in sources_of([current] if current else [])}
-        for source in desired:
-            if host.has_role("loadbalancer") if source.kind == "static" else can_run_on(spec, host, published.volume_hosts):
-                needed.append(replace(source, active_sha256=active.get(source.kind, "")))
-    return tuple(upload for upload in needed if upload.path not in existing)
+def describe_host(host: Host, architecture: str | None = None) -> ClusterHost:
+    """Return the properties of a host that decide what it needs."""
+    return ClusterHost(address="", roles=host.roles, labels=host.labels, architecture=architecture)
+
+
+def is_eligible_host(spec: ServiceSpec, host: Host, volume_hosts: Mapping[str, str]) -> bool:
+    """Apply the protocol's `is_eligible` to a host of the inventory."""
+    return is_eligible(spec, host.name, describe_host(host), volume_hosts)
 
 
 def parse_local_image(reference: str, inspected: Any, app: str = DEFAULT_APP) -> LocalImage:
@@ -199,7 +195,7 @@ def eligible_hosts(
     spec: ServiceSpec, hosts: Iterable[Host], facts: Mapping[str, Facts], published: Published
 ) -> tuple[str, ...]:
     """Return the reachable hosts that can run the service. `published` provides the volume placements."""
-    return tuple(host.name for host in hosts if host.name in facts and can_run_on(spec, host, published.volume_hosts))
+    return tuple(host.name for host in hosts if host.name in facts and is_eligible_host(spec, host, published.volume_hosts))
 
 
 def check_image_arch(image: LocalImage, service: Service, architectures: Collection[str]) -> None:
@@ -250,6 +246,6 @@ def assets_to_extract(
         if current.assets == directory and old == new:
             continue
         for host in hosts:
-            if can_run_on(spec, host, published.volume_hosts):
+            if is_eligible_host(spec, host, published.volume_hosts):
                 by_host[host.name] = (*by_host.get(host.name, ()), *dict.fromkeys((old, new)))
     return by_host

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Protocol
 
 from ..common.errors import HostError, MultipleErrors
+from ..common.formatting import Reporter, format_bytes
 from ..ssh.fleet import MAX_PARALLEL_HOSTS, for_each_host
 from ..ssh.remote import Remote
+
+_REPORT_INTERVAL = 2.0  # seconds between the progress lines of an upload
 
 
 class ProgressListener(Protocol):
@@ -49,3 +53,17 @@ def run_with_progress(
     _, errors = for_each_host(remotes, work, on_result, limit)
     if errors:
         raise MultipleErrors(errors)
+
+
+def with_upload_progress(
+    chunks: Iterable[bytes], total: int, report: Reporter, clock: Callable[[], float] = time.monotonic
+) -> Iterator[bytes]:
+    """Yield the chunks of an upload of `total` bytes, and regularly report `12 MB of 356 MB, 2.5 MB/s`."""
+    done = 0
+    started_at = reported_at = clock()
+    for chunk in chunks:
+        yield chunk
+        done = min(done + len(chunk), total)
+        if (now := clock()) - reported_at >= _REPORT_INTERVAL:
+            reported_at = now
+            report(f"{format_bytes(done)} of {format_bytes(total)}, {format_bytes(round(done / (now - started_at)))}/s")

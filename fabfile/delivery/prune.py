@@ -8,8 +8,7 @@ registry have no owner: they are removed once no application needs them, and can
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Mapping, Sequence
-from types import MappingProxyType
+from collections.abc import Collection, Mapping
 
 from nexus_agents.protocol.spec import ServiceSpec
 
@@ -22,7 +21,8 @@ from ..facts.model import Facts
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
 from .images import prune_images
-from .model import SourceUpload, has_unneeded_sources, sources_of, stored_checksums
+from .model import has_unneeded_sources, sources_of, stored_checksums
+from .plan import DeliveryPlan
 from .progress import ProgressListener
 from .retention import needed_specs
 from .sources import pin_name, prepare_next_upload
@@ -42,14 +42,14 @@ def prune_unused(
     facts: Mapping[str, Facts],
     app: str,
     progress: ProgressListener,
-    uploads: Mapping[str, Sequence[SourceUpload]] = MappingProxyType({}),
+    delivered: DeliveryPlan,
 ) -> None:
     """Prune an application's versions from the reachable hosts and the operator's cache. The caller holds its lock.
 
     This includes the services that it no longer has, once their instances have stopped.
 
     Args:
-        uploads: The sources that were uploaded to each host after its `facts` were gathered.
+        delivered: What the hosts have received since their `facts` were gathered.
     """
     if (needed := needed_specs(fleet.select(reachable_managers(fleet.cluster, facts)))) is None:
         return
@@ -59,10 +59,12 @@ def prune_unused(
 
     def prune(remote: Remote) -> None:
         name, removed = remote.host.name, []
-        if name in uploads or has_unneeded_sources(facts[name].source_archives, needed, app, include_static=True):
+        if delivered.new_sources(name) or has_unneeded_sources(
+            facts[name].source_archives, needed, app, include_static=True
+        ):
             result = remote.run_script(load_shell_script("prune-sources"), "", app, *retained, timeout=_PRUNE_TIMEOUT)
             removed = result.stdout.decode("utf-8", "replace").splitlines()
-        for source in uploads.get(name, ()):
+        for source in delivered.new_sources(name):
             prepare_next_upload(remote, store, source)
         if facts[name].docker == "ready" and remote.host.has_role("worker"):
             removed += prune_images(remote, app, images)

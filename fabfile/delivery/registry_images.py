@@ -19,7 +19,7 @@ from ..facts.model import Facts
 from ..ssh.fleet import Fleet
 from ..workspace.vault.store import Vault
 from . import model
-from .file_contents import can_run_on
+from .model import is_eligible_host
 from .variants import host_architectures, images_of, with_variants
 
 _TAG_LOOKUP_TIMEOUT = 40.0  # seconds per tag
@@ -55,7 +55,7 @@ def with_registry_architectures(
     for service in (s for s in services if s.image):
         hosts = model.eligible_hosts(service, fleet.cluster.hosts, facts, published)
         ready = [name for name in hosts if facts[name].docker == "ready" or name in docker_installs]
-        workers = (host.name for host in fleet.cluster.hosts if can_run_on(service, host, published.volume_hosts))
+        workers = (host.name for host in fleet.cluster.hosts if is_eligible_host(service, host, published.volume_hosts))
         if not ready or len({arches[name] for name in workers if name in arches}) < 2:
             continue
         for image in sorted(pulled.intersection(images_of(service)) - known.keys()):

@@ -22,7 +22,7 @@ from ..facts.service_files import app_of_path
 from ..ssh.errors import command_error
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
-from .file_plan import FileNeeds, ServiceFilesPlan
+from .file_plan import ServiceFilesPlan, list_needed_files
 from .progress import ProgressListener, run_with_progress
 
 
@@ -80,14 +80,14 @@ def prune_service_files(
     """
     if published is None or published.versions is None or published.unreadable:
         return
-    needs, unneeded = FileNeeds.of(published), {}
+    needed, stored = list_needed_files(fleet.cluster, published, secrets)
+    unneeded = {}
     for name, present in plan.present.items():
-        needed = {file.path for file in needs.on_host(fleet.cluster, fleet.cluster.host(name), secrets)}
-        if paths := present.union(file.path for file in plan.missing.get(name, ())) - needed:
+        if paths := present.union(file.path for file in plan.missing.get(name, ())) - needed[name].keys():
             unneeded[name] = sorted(paths)
     errors = []
     try:
-        delete_other_files(servers, plan.app, [*needs.in_consul(), *needs.logins(fleet.cluster, secrets)])
+        delete_other_files(servers, plan.app, [file.path for file in stored])
     except HostError as error:
         errors.append(error)
     errors += for_each_host([fleet[name] for name in unneeded], lambda r: _run(r, "remove", unneeded[r.host.name]))[1]

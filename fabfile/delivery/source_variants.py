@@ -16,7 +16,7 @@ from ..config.model.cluster import Cluster
 from ..config.model.service import ARCH_PLACEHOLDER, Published, Service, Services
 from ..facts.model import Facts
 from .build_sources import SourcePacker
-from .file_contents import can_run_on
+from .model import is_eligible_host
 from .variants import Builds, host_architectures, name_version, published_variants
 
 
@@ -57,7 +57,7 @@ def build_source_variants(
 def _needed_architectures(service: Service, cluster: Cluster, facts: Mapping[str, Facts], published: Published) -> set[str]:
     """Return the architectures of the service's workers, including unreachable ones, or else those of all hosts."""
     by_host = host_architectures(facts, published)
-    eligible = (by_host.get(host.name) for host in cluster.hosts if can_run_on(service, host, published.volume_hosts))
+    eligible = (by_host.get(host.name) for host in cluster.hosts if is_eligible_host(service, host, published.volume_hosts))
     return set(filter(None, eligible)) or set(by_host.values())
 
 

@@ -7,11 +7,9 @@ from __future__ import annotations
 
 import hashlib
 import os
-import time
 import zlib
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import replace
-from functools import cache, partial
+from collections.abc import Iterable, Iterator
+from functools import partial
 from queue import SimpleQueue
 from urllib.parse import quote
 
@@ -22,77 +20,29 @@ from ..artifacts.source_store import DamagedObjectError, SourceStore
 from ..common.errors import HostError
 from ..common.formatting import Reporter, format_bytes, pluralize
 from ..common.scripts import PYTHON_BOOTSTRAP, bundle_python_script
-from ..config.model.cluster import Cluster, Host
-from ..config.model.service import Published, Services
-from ..facts.model import Facts
+from ..config.model.cluster import Cluster
 from ..ssh.errors import command_error
 from ..ssh.execute import CommandLimits
 from ..ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet
 from ..ssh.remote import Remote
 from ..workspace.state import StateDirectory
-from .model import SourceUpload, missing_sources
-from .progress import ProgressListener, run_with_progress
-from .variants import published_variants
+from .model import SourceUpload
+from .progress import ProgressListener, run_with_progress, with_upload_progress
 
 MIN_ENTRIES_TO_CLONE = 2000  # a host links fewer in under 0.1 s
 _COMPRESSION_LEVEL = 4  # each host has its own stream, so speed matters more than the last few percent
-_PROGRESS_INTERVAL = 5.0  # seconds between the progress lines of an upload
 _UPLOAD_LIMIT = CommandLimits(idle_timeout=1800, total_timeout=7200, max_output_bytes=1 << 28)  # 72 bytes per requested file
 
 
-def plan_source_uploads(
-    services: Services, hosts: Collection[Host], facts: Mapping[str, Facts], published: Published
-) -> dict[str, tuple[SourceUpload, ...]]:
-    """Return the sources to upload to each host from the local cache.
-
-    The cache may lack a version to which a service was rolled back. `replicate` provides that one.
-    """
-    by_host = dict[str, tuple[SourceUpload, ...]]()
-    new_bytes = cache(partial(_count_new_bytes, SourceStore(cache_dir(os.environ))))
-    variants = published_variants(published)
-    for name, builds in (item for service in services for item in service.variants.items()):
-        variants[name] = {**variants.get(name, {}), **builds}
-    for host in hosts:
-        pending = []
-        own = {name: builds.get(facts[host.name].arch or "", "") for name, builds in variants.items()}
-        for missing in missing_sources(services, host, facts[host.name].source_archives, published):
-            source = replace(missing, variant=own.get(missing.sha256, ""))
-            if source.sha256 in variants and not source.variant:  # this version is never placed on the host
-                continue
-            paths = (path.partition("/") for path in facts[host.name].source_archives)
-            versions = frozenset(own.get(name) or name for owner, _, name in paths if owner == source.service)
-            if (size := new_bytes(source, versions)) is not None:
-                pending.append(replace(source, size=size))
-        if pending:
-            by_host[host.name] = tuple(pending)
-    return by_host
-
-
-def _count_new_bytes(store: SourceStore, source: SourceUpload, existing: frozenset[str]) -> int | None:
-    """Return the size of the files that differ from the `existing` versions, or None if the source is not stored."""
-    records = set(split_records(store.manifest(source.checksum)))
-    if not records:
-        return None
-    for checksum in existing:
-        records.difference_update(split_records(store.manifest(checksum)))
-    return sum({entry.sha256: entry.size for entry in map(parse_record, records)}.values())
-
-
-def upload_sources(fleet: Fleet, pending: Mapping[str, Sequence[SourceUpload]], progress: ProgressListener) -> None:
-    """Upload the sources to each host. Raises MultipleErrors if any host fails; the others keep what they received."""
-    progress.wave("service sources", pending)
-    store = SourceStore(cache_dir(os.environ))
-    sources = {source for uploads in pending.values() for source in uploads}
-    for app in {source.app for source in sources}:  # now, because the deploy may be interrupted
-        pin = pin_name(fleet.cluster, app)
-        store.pin(pin, store.pinned(pin) | {source.checksum for source in sources if source.app == app})
+def upload_to_hosts(fleet: Fleet, source: SourceUpload, hosts: Iterable[str], progress: ProgressListener) -> None:
+    """Upload a source to each host. Raises MultipleErrors if any host fails; the others keep what they received."""
+    store, pin = SourceStore(cache_dir(os.environ)), pin_name(fleet.cluster, source.app)
+    store.pin(pin, store.pinned(pin) | {source.checksum})  # now, because the deploy may be interrupted
 
     def work(remote: Remote) -> str:
-        report = partial(progress.step, remote.host.name)
-        size = sum(upload_source(remote, store, source, report) for source in pending[remote.host.name])
-        return f"{format_bytes(size)} uploaded"
+        return f"{format_bytes(upload_source(remote, store, source, partial(progress.step, remote.host.name)))} uploaded"
 
-    run_with_progress([fleet[name] for name in pending], work, progress, MAX_PARALLEL_UPLOADS)
+    run_with_progress([fleet[name] for name in hosts], work, progress, MAX_PARALLEL_UPLOADS)
 
 
 def pin_name(cluster: Cluster, app: str) -> str:
@@ -208,18 +158,9 @@ class _Sender:
         self.requested = total = sum(sizes[sha256] - offset for sha256, offset in request.items())
         if request:
             self._report(f"sending {pluralize(len(request), 'file')} ({format_bytes(total)})")
-        yield from self._compress(self._contents(request, total))
+        contents = (chunk for sha256, offset in request.items() for chunk in self._store.read_object(sha256, offset))
+        yield from self._compress(with_upload_progress(contents, total, self._report))
 
     def _compress(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         yield from map(self._compressor.compress, chunks)
         yield self._compressor.flush(zlib.Z_SYNC_FLUSH)
-
-    def _contents(self, offsets: Mapping[str, int], total: int) -> Iterator[bytes]:
-        done, reported_at = 0, time.monotonic()
-        for sha256, offset in offsets.items():
-            for chunk in self._store.read_object(sha256, offset):
-                yield chunk
-                done += len(chunk)
-                if time.monotonic() - reported_at > _PROGRESS_INTERVAL:
-                    reported_at = time.monotonic()
-                    self._report(f"{format_bytes(done)} of {format_bytes(total)}")

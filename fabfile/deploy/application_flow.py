@@ -16,8 +16,6 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.network import DesiredHosts
 
 from ..common.errors import OutdatedPlanError
-from ..config.model.application import desired_application
-from ..config.model.handover import plan_handover
 from ..config.model.record import ApplicationRecord
 from ..config.model.secrets import Secrets
 from ..config.model.service import Published, Services
@@ -25,18 +23,15 @@ from ..console.output import print_message, print_warnings
 from ..consul_client.application_lock import ApplicationLock, application_lock
 from ..consul_client.kv import KvStore
 from ..consul_client.published_services import read_published_hosts
-from ..delivery.build_sources import build_and_pack_sources
 from ..delivery.file_contents import with_secret_digests
 from ..delivery.file_plan import plan_service_files
 from ..delivery.images import extract_assets
-from ..delivery.model import with_rolled_back_versions
+from ..delivery.plan import unavailable_warnings
+from ..delivery.planner import plan_delivery
 from ..delivery.prune import has_leftovers, prune_unused
-from ..delivery.replicate import plan_earlier_versions
-from ..delivery.replication_plan import unavailable_warnings
-from ..delivery.resolve_images import resolve_after_docker_install, resolve_service_images
+from ..delivery.release import build_release, resolve_remaining_tags
 from ..delivery.service_files import prune_service_files, store_service_files
-from ..delivery.source_variants import build_source_variants
-from ..delivery.sources import plan_source_uploads
+from ..delivery.transfer import wait_for_second_copies
 from ..facts.managers import reachable_managers, running_managers
 from ..facts.model import Facts
 from ..ssh.fleet import Fleet
@@ -48,7 +43,7 @@ from ..workspace.vault.store import Vault
 from .checkouts import describe_checkout, record_without_changes
 from .data_risks import refuse_unplanned_risks
 from .handover import finish_handover
-from .plan.application import application_warnings, check_application, plan_application
+from .plan.application import application_warnings, check_application, plan_application, with_completed_release
 from .plan.model import ApplicationPlan, DeployPlan, Supply
 from .plan.observe import fetch_published
 from .previous_versions import retry_rollouts, save_previous_versions
@@ -64,7 +59,7 @@ from .wait import wait_for_services
 def prepare_application(
     fleet: Fleet, services: Services, facts: Mapping[str, Facts], published: Published, secrets: Secrets
 ) -> ApplicationPlan:
-    """Check the services, build their sources and images, and plan the changes. Changes no host.
+    """Check the services, build their release, and plan the changes. Changes no host.
 
     Args:
         facts: Those of the reachable hosts that are deployed, or are about to be.
@@ -76,24 +71,19 @@ def prepare_application(
     cluster, hosts = fleet.cluster, [host for host in fleet.cluster.hosts if host.name in facts]
     check_application(cluster, services, facts, published)
     docker_installs = plan_docker_installs(fleet, services, hosts, facts)
-    services = build_and_pack_sources(cluster, services, print_message)
-    services = build_source_variants(cluster, services, facts, published, print_message)
-    services, images = resolve_service_images(fleet, services, hosts, facts, published, print_message)
-    services = with_rolled_back_versions(with_secret_digests(services, secrets), published)
+    release = build_release(fleet, services, facts, published, secrets, print_message)
     supply = Supply(
         docker_installs=docker_installs,
-        files=plan_service_files(cluster, facts, published, secrets, services),
-        replication=plan_earlier_versions(fleet, services, hosts, facts, published),
-        images=images,
-        sources=plan_source_uploads(services, hosts, facts, published),
+        files=plan_service_files(cluster, facts, published, secrets, release.services),
+        artifacts=plan_delivery(fleet, facts.keys(), facts, published, release),
     )
-    record, ancestry = describe_checkout(services, published.records.get(services.app, ApplicationRecord()))
-    plan = plan_application(cluster, services, published, facts=facts, secrets=secrets, record=record, supply=supply)
+    record, ancestry = describe_checkout(release.services, published.records.get(services.app, ApplicationRecord()))
+    plan = plan_application(cluster, release, published, facts=facts, secrets=secrets, record=record, supply=supply)
     active = [service for service in services if service.name not in published.stops]
     failed = find_failed_releases(fleet.select(running_managers(cluster, facts)), active)
     plan = replace(plan, ancestry=ancestry, failed_releases=tuple(failure.service for failure in failed))
     print_warnings(application_warnings(cluster, plan, published, time.time()))
-    print_warnings(unavailable_warnings(supply.replication.unavailable))
+    print_warnings(unavailable_warnings(supply.artifacts.unavailable))
     return plan
 
 
@@ -119,32 +109,28 @@ def apply_application(
         NexusError: Another step failed.
     """
     servers = _servers(fleet, plan)
-    needs_lock = plan.has_changes or plan.failed_releases or plan.updated_services
-    if not plan.publishes:
-        _record_commit(servers, plan)
-    if not (
-        needs_lock or plan.supply.files.has_unneeded or has_leftovers(plan.facts, plan.after.name, deploy.observed.published)
-    ):
+    _record_commit(servers, plan)
+    if not (plan.has_work or _has_leftovers(deploy, plan)):
         _wait(fleet, plan, awaited)
         return
     with application_lock(servers, plan.after.name, command, print_message) as lock:
-        if plan.has_changes:
-            _require_current(fleet, servers, deploy, plan)
-            with progress.running():
-                supply_hosts(fleet, servers, plan.supply, plan.secrets, progress, deploy.first_packages)
-                lock.check()
-                store_service_files(servers, plan.supply.files, plan.secrets)
-                if plan.publishes:
-                    refuse_unplanned_risks(servers, deploy)
-                    plan = _publish(fleet, servers, plan, hosts, lock, progress)
-        _retry_failures(servers, plan, lock)
+        _require_current(fleet, servers, deploy, plan)
+        with progress.running():
+            delivered = _deliver(fleet, servers, deploy, plan, progress)
+            _publish(fleet, deploy, delivered, hosts, lock, progress)
+        _retry_failures(servers, delivered, lock)
         try:
-            finish_handover(fleet, servers, plan, lock)
-            _wait(fleet, plan, awaited)
+            finish_handover(fleet, servers, delivered, lock)
+            _wait(fleet, delivered, awaited)
         except Exit:  # a failed version leaves files behind too
-            _prune(fleet, servers, plan, lock, progress)
+            _prune(fleet, servers, delivered, lock, progress)
             raise
-        _prune(fleet, servers, plan, lock, progress)
+        _prune(fleet, servers, delivered, lock, progress)
+        wait_for_second_copies(servers, plan.supply.artifacts.second_copies, print_message)
+
+
+def _has_leftovers(deploy: DeployPlan, plan: ApplicationPlan) -> bool:
+    return plan.supply.files.has_unneeded or has_leftovers(plan.facts, plan.after.name, deploy.observed.published)
 
 
 def _servers(fleet: Fleet, plan: ApplicationPlan) -> list[Remote]:
@@ -167,44 +153,50 @@ def _require_current(fleet: Fleet, servers: Sequence[Remote], deploy: DeployPlan
         raise OutdatedPlanError("the hosts")
 
 
+def _deliver(
+    fleet: Fleet, servers: Sequence[Remote], deploy: DeployPlan, plan: ApplicationPlan, progress: ConsoleProgress
+) -> ApplicationPlan:
+    """Bring the release and its assets to the hosts. Returns the plan with the digests that only they could provide."""
+    cluster, installed = fleet.cluster, plan.supply.docker_installs
+    digests = supply_hosts(fleet, servers, plan.supply, plan.secrets, progress, deploy.first_packages)
+    built = plan.release.with_build_digests(digests)
+    release = resolve_remaining_tags(fleet, built, plan.facts, installed, partial(progress.notice, "services"))
+    with_docker = [cluster.host(name) for name, fact in plan.facts.items() if fact.docker == "ready" or name in installed]
+    extract_assets(fleet, release.services, with_docker, deploy.observed.published or Published(), progress)
+    return with_completed_release(cluster, plan, release)
+
+
 def _publish(
     fleet: Fleet,
-    servers: Sequence[Remote],
+    deploy: DeployPlan,
     plan: ApplicationPlan,
     hosts: DesiredHosts | None,
     lock: ApplicationLock,
     progress: ConsoleProgress,
-) -> ApplicationPlan:
-    """Make sure that no service starts without its data or assets, and publish the application or its interim state.
-
-    Returns:
-        The plan with the images that could only be resolved once Docker was installed.
-    """
-    cluster, services, installed = fleet.cluster, plan.services, plan.supply.docker_installs
-    workers = [host for host in cluster.hosts_with_role("worker") if host.name in plan.facts]
-    require_no_orphaned_workers(servers, fleet.select(workers))
-    record_discovered_volumes(PlacementStore(servers), fleet.select(workers), services, progress.notice)
+) -> None:
+    """Make sure that no service starts without its files or data, and publish the application or its interim state."""
+    servers = _servers(fleet, plan)
+    lock.check()
+    store_service_files(servers, plan.supply.files, plan.secrets)
+    if not plan.publishes:
+        return
+    workers = fleet.select(host for host in fleet.cluster.hosts_with_role("worker") if host.name in plan.facts)
+    refuse_unplanned_risks(servers, deploy)
+    require_no_orphaned_workers(servers, workers)
+    record_discovered_volumes(PlacementStore(servers), workers, plan.services, progress.notice)
     if plan.after.policies:
         guard_existing_backups(servers, plan.after.policies, plan.secrets, partial(progress.notice, "backups"))
-    with_docker = [host for host in workers if plan.facts[host.name].docker == "ready" or host.name in installed]
-    if any(spec.assets for spec in plan.after.specs.values()):
-        extract_assets(fleet, services, with_docker, fetch_published(servers) or Published(), progress)
-    for subject, changes in (("services", plan.changes), ("backups", plan.backup_changes)):
-        for change in changes:
-            progress.step(subject, change)
-    services = resolve_after_docker_install(fleet, services, plan.facts, installed, partial(progress.notice, "services"))
-    after = desired_application(cluster, services, plan.after.record or ApplicationRecord()).with_windows_of(plan.before)
-    handover = plan_handover(plan.before, after) if plan.handover.interim else plan.handover
-    first = handover.interim or after
+    for subject, lines in (("services", plan.changes), ("backups", plan.backup_changes)):
+        for line in lines:
+            progress.step(subject, line)
+    first = plan.handover.interim or plan.after
     save_previous_versions(servers, first.specs)
-    publish_application(
-        fleet, servers, ApplicationChange(before=plan.before, after=first, services=services, hosts=hosts), lock
-    )
-    return replace(plan, services=services, after=after, handover=handover)
+    change = ApplicationChange(before=plan.before, after=first, services=plan.services, hosts=hosts)
+    publish_application(fleet, servers, change, lock)
 
 
 def _record_commit(servers: Sequence[Remote], plan: ApplicationPlan) -> None:
-    if (before := plan.before.record) and (after := record_without_changes(plan)):
+    if not plan.publishes and (before := plan.before.record) and (after := record_without_changes(plan)):
         store = KvStore(servers)
         entry = store.get(keys.APPLICATIONS + plan.after.name)
         if entry.try_decode(ApplicationRecord) == before:
@@ -223,7 +215,7 @@ def _retry_failures(servers: Sequence[Remote], plan: ApplicationPlan, lock: Appl
 
 def _wait(fleet: Fleet, plan: ApplicationPlan, awaited: Collection[str]) -> None:
     """Wait for this application's services, including those that it removes. Raises Exit if one is not ready."""
-    if awaited or plan.changes or plan.updated_services or plan.failed_releases:
+    if awaited or plan.affects_services:
         removed = plan.before.service_names - plan.after.service_names
         names = {*(awaited or plan.after.specs), *removed}
         wait_for_services(fleet, plan.services, names, plan.new_services, plan.updated_services, allow_postponed=not awaited)
@@ -234,6 +226,6 @@ def _prune(
     fleet: Fleet, servers: Sequence[Remote], plan: ApplicationPlan, lock: ApplicationLock, progress: ConsoleProgress
 ) -> None:
     lock.check()  # the lock's next holder may have uploaded files that it has not published yet
-    prune_unused(fleet, plan.facts, plan.after.name, progress, plan.supply.sources)
+    prune_unused(fleet, plan.facts, plan.after.name, progress, plan.supply.artifacts)
     if plan.supply.files.has_files or plan.changes:  # Consul may store files that no host has
         prune_service_files(fleet, servers, plan.supply.files, fetch_published(servers), plan.secrets, progress)

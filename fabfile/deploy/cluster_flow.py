@@ -19,8 +19,8 @@ from ..consul_client.lock import Wait, cluster_lock
 from ..consul_client.published_backups import publish_repositories
 from ..consul_client.published_services import publish_hosts, read_published_hosts
 from ..consul_client.snapshots import take_safety_snapshot
+from ..delivery.plan import unavailable_warnings
 from ..delivery.progress import ProgressListener
-from ..delivery.replication_plan import unavailable_warnings
 from ..delivery.service_files import prune_service_files
 from ..facts.managers import demoted_managers
 from ..network.packages import require_available
@@ -65,7 +65,7 @@ def prepare_cluster(
     supply = plan_published_supply(fleet, selected, facts, observed.published, plan.secrets, except_app)
     plan = replace(plan, supply=supply, starts_upgrade=observe.check_consul_upgrade(fleet, plan, print_message))
     print_warnings(vulnerability_warnings(plan.binaries), cluster_warnings(plan))
-    print_warnings(unavailable_warnings(supply.replication.unavailable))
+    print_warnings(unavailable_warnings(supply.artifacts.unavailable))
     if plan.has_changes:
         observe.refuse_unlisted_members(fleet, facts, print_message, removed_host)
     return plan
@@ -135,7 +135,7 @@ def _supply_published(
         facts, _ = observe.probe_hosts(fleet, plan.selected)
         app = deploy.application.services.app if deploy.application else None
         supply = plan_published_supply(fleet, plan.selected, facts, published, plan.secrets, app)
-        print_warnings(unavailable_warnings(supply.replication.unavailable))
+        print_warnings(unavailable_warnings(supply.artifacts.unavailable))
     supply_hosts(fleet, servers, supply, plan.secrets, progress, deploy.first_packages if supply is plan.supply else ())
     # New managers have no services until a snapshot is restored, but the workers still run them.
     if supply.files.has_files and published and published.services:

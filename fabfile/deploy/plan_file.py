@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 from nexus_agents.protocol.codec import encode
@@ -114,7 +115,8 @@ def outline_plan(plan: DeployPlan) -> saved.PlanOutline:
     inputs = {
         **saved.secret_inputs(plan.flows[0].secrets, services.app),
         **{path.name: file_sha256(path) for path in files},
-        **{f"the spec of {service.name}": encode(service.spec()).decode() for service in services},
+        # The deploy itself adds the digests of its builds on workers.
+        **{f"the spec of {s.name}": encode(replace(s.spec(), build_digests={})).decode() for s in services},
         **{f"the desired state of {name}": saved.manifest_input(part.desired) for name, part in host_plans.items()},
     }
     steps = [step for host_plan in host_plans.values() for step in saved.host_steps(host_plan)]
@@ -129,11 +131,8 @@ def _cluster_steps(plan: DeployPlan) -> Iterator[str]:
         yield from (f"{name}: + package {package}" for name, packages in hosts.packages.items() for package in packages)
     yield from (f"{name}: + a container engine" for name in plan.docker_installs)
     for supply in (flow.supply for flow in plan.flows):
-        for name, uploads in supply.sources.items():
-            yield from (f"{name}: + source of {upload.service} {upload.checksum[:12]}" for upload in uploads)
-        yield from (f"{name}: + image {image.name}" for image, names in supply.images.uploads for name in names)
-        yield from (f"+ image {image.description}" for image in supply.images.from_workers)
-        yield from supply.replication.lines
+        # No origins, so that the plan is valid on another machine.
+        yield from (f"{name}: + {t.artifact.title}" for t in supply.artifacts.transfers for name in t.targets)
         yield from (f"{name}: + {file.label}" for name, files in supply.files.missing.items() for file in files)
     yield from (f"services: {line}" for line in (plan.application.changes if plan.application else ()))
     yield from (f"backups: {line}" for line in plan.backup_changes)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
@@ -12,7 +12,6 @@ from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 from ..common.errors import InputError, NexusError, RefusedError, parsing_host_data
 from ..common.refusals import Refusal
 from ..config.model.application import ApplicationState, application_in
-from ..config.model.cluster import Cluster
 from ..config.model.versions import (
     build_rollback_spec,
     changed_version_keys,
@@ -23,12 +22,19 @@ from ..config.model.versions import (
 from ..consul_client.api import Consul, query_first_server
 from ..consul_client.kv import KvStore, Put, values_by_key
 from ..consul_client.published_services import PUBLISHED_PREFIXES, parse_published
-from ..delivery.file_contents import can_run_on
+from ..consul_client.service_files import read_files
+from ..delivery.file_plan import list_needed_files
+from ..delivery.plan import Reason
 from ..facts.model import Facts
-from ..facts.service_files import files_of_spec, is_installed
 from ..health.queries import query_services_health
 from ..health.services import ServiceHealth
+from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
+from ..workspace.vault.store import Vault
+from .plan.hosts import with_published_roles
+from .plan.observe import fetch_published
+from .progress_views import create_progress
+from .supply import plan_published_supply, supply_hosts
 
 _MANUAL_ROLLBACK_HINT = "restore the old version in services.yml and its files, then run inv service.deploy"
 
@@ -158,15 +164,34 @@ def plan_service_rollback(consul: Consul, name: str) -> ServiceRollback:
         )
 
 
-def check_rollback_files(spec: ServiceSpec, cluster: Cluster, facts: Mapping[str, Facts]) -> None:
-    """Raise RefusedError if a reachable worker that may run the version lacks its secrets or files."""
-    workers = [name for name in facts if can_run_on(spec, cluster.host(name), {})]
-    if lacking := [name for name in workers if not all(is_installed(f, facts[name]) for f in files_of_spec(spec))]:
-        raise RefusedError(
-            Refusal.ROLLBACK_UNSUPPORTED,
-            f"{spec.name} cannot be rolled back automatically: its secrets or files are missing on {', '.join(lacking)}",
-            _MANUAL_ROLLBACK_HINT,
-        )
+def supply_rollback(fleet: Fleet, servers: Sequence[Remote], spec: ServiceSpec, facts: Mapping[str, Facts]) -> None:
+    """Give the reachable hosts what they lack of the version. The caller holds the application's lock.
+
+    A host that cannot get an image or a source only causes a warning, because the others can still run the version.
+
+    Raises:
+        RefusedError: No host has its image or source, or a worker cannot get its secrets or files.
+    """
+    published, secrets = fetch_published(servers), Vault(fleet.cluster.state).load()
+    if not (published and published.hosts and secrets):
+        raise RefusedError(Refusal.NO_LEADER, "cannot read the cluster's hosts and secrets", "inv status")
+    # Without registries, because a login that was changed since the last deploy must not be handed out.
+    cluster = fleet.cluster = replace(with_published_roles(fleet.cluster, published.hosts), registries={})
+    deployed = {name: fact for name, fact in facts.items() if name in published.hosts.hosts}
+    target = replace(published, services={spec.name: spec}, routes=(), versions=None)
+    supply = plan_published_supply(fleet, [cluster.host(name) for name in deployed], deployed, target, secrets)
+    lost = [entry.need.artifact.title for entry in supply.artifacts.unavailable if entry.reason is Reason.NO_ORIGIN]
+    # Labels that were widened since then must not spread the secrets of the earlier version.
+    allowed, _ = list_needed_files(cluster, published, secrets)
+    files = [(host, file) for host, missing in supply.files.missing.items() for file in missing]
+    stored = read_files(servers, {file.path for _, file in files}, secrets)
+    lost += (f"{file.label} on {host}" for host, file in files if file.path not in stored or file.path not in allowed[host])
+    if lost:
+        message = f"{spec.name} cannot be rolled back automatically; missing: {', '.join(dict.fromkeys(lost))}"
+        raise RefusedError(Refusal.ROLLBACK_UNSUPPORTED, message, _MANUAL_ROLLBACK_HINT)
+    progress = create_progress()
+    with progress.running():
+        supply_hosts(fleet, servers, supply, secrets, progress)
 
 
 def can_roll_back(servers: Iterable[Remote], name: str) -> bool:

@@ -9,15 +9,15 @@ from nexus_agents.protocol.spec import ServiceSpec
 
 from ..common.scripts import load_shell_script
 from ..config.model.cluster import Host
+from ..config.model.network import host_address
 from ..config.model.secrets import Secrets
 from ..config.model.service import Published
 from ..delivery.file_plan import plan_service_files
-from ..delivery.images import upload_images
+from ..delivery.planner import plan_delivery
 from ..delivery.progress import ProgressListener, run_with_progress
-from ..delivery.replicate import plan_replication, replicate
-from ..delivery.replication_plan import unavailable_warnings
 from ..delivery.service_files import install_service_files
-from ..delivery.sources import upload_sources
+from ..delivery.transfer import deliver
+from ..delivery.variants import Variants
 from ..facts.model import Facts
 from ..facts.service_files import app_of_path
 from ..network.packages import APT_TIMEOUT, require_available
@@ -53,7 +53,7 @@ def plan_published_supply(
     return Supply(
         docker_installs=docker_installs,
         files=replace(files, present=present),
-        replication=plan_replication(fleet, others.needed or tuple(others.services.values()), hosts, facts, others),
+        artifacts=plan_delivery(fleet, [host.name for host in hosts], facts, others),
     )
 
 
@@ -74,24 +74,22 @@ def supply_hosts(
     secrets: Secrets,
     progress: ProgressListener,
     installed: Collection[str] = (),
-) -> None:
+) -> Variants:
     """Install and upload what is planned. A published version that cannot be copied is only reported.
 
     Args:
         installed: The hosts that have already got their packages, together with those of the cluster network.
+
+    Returns:
+        The result of `deliver`.
 
     Raises:
         NexusError: A host or a build failed. The other hosts keep what they have received.
     """
     install_packages(fleet, {host: names for host, names in supply.packages.items() if host not in installed}, progress)
     install_service_files(fleet, servers, supply.files, secrets, progress)
-    if (unavailable := replicate(fleet, supply.replication, progress)) != supply.replication.unavailable:
-        for warning in unavailable_warnings(unavailable):
-            progress.notice("cluster", f"warning: {warning}")
-    if supply.images.has_work:
-        upload_images(fleet, supply.images, progress)
-    if supply.sources:
-        upload_sources(fleet, supply.sources, progress)
+    addresses = {name: host_address(fleet.cluster.network, peer.subnet) for name, peer in secrets.mesh.items()}
+    return deliver(fleet, supply.artifacts, addresses, progress)
 
 
 def install_packages(fleet: Fleet, packages: Mapping[str, Sequence[str]], progress: ProgressListener) -> None:

@@ -10,7 +10,6 @@ from rich.text import Text
 from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.timing import LAN
 
-from ..common.formatting import format_bytes
 from ..config.model.network import MESH_PORT
 from ..console.output import substitute_program_name
 from ..console.terminal import create_console
@@ -28,7 +27,7 @@ def summary_lines(plan: DeployPlan) -> Iterator[str]:
     hosts = _cluster_summary(plan.hosts, engine_lines(plan)) if plan.hosts else engine_lines(plan)
     sections = {
         f"cluster {plan.cluster.name}": hosts,
-        "uploads": [*source_archive_lines(plan), *image_lines(plan), *_replication_lines(plan), *_file_lines(plan)],
+        "uploads": [*_artifact_lines(plan), *_file_lines(plan)],
         **_application_sections(plan),
     }
     for title, lines in sections.items():
@@ -77,9 +76,7 @@ def plan_lines(plan: DeployPlan, diffs: bool, verbose: bool = True) -> Iterator[
     sections = {
         **(_cluster_sections(plan.hosts, diffs, verbose) if plan.hosts else {}),
         "container engine": engine_lines(plan),
-        "service sources": list(source_archive_lines(plan)),
-        "images": list(image_lines(plan)) if plan.has_changes else [],
-        "published versions": _replication_lines(plan),
+        "images and sources": _artifact_lines(plan),
         "secrets and files": _file_lines(plan),
         **_application_sections(plan),
     }
@@ -159,27 +156,9 @@ def engine_lines(plan: DeployPlan) -> list[str]:
     return [template.format(hosts) for template, hosts in group_hosts(by_host).items()]
 
 
-def source_archive_lines(plan: DeployPlan) -> Iterator[str]:
-    """Yield a line for each source archive, with its size and target hosts."""
-    hosts: dict[SourceUpload, list[str]] = {}
-    for name, uploads in plan.application.supply.sources.items() if plan.application else ():
-        for upload in uploads:
-            hosts.setdefault(upload, []).append(name)
-    for upload, names in hosts.items():
-        yield f"+ {upload.service} {upload.sha256[:12]}, {format_bytes(upload.size)} of new files, to {', '.join(names)}"
-
-
-def image_lines(plan: DeployPlan) -> Iterator[str]:
-    """Yield lines that describe the resolved images and their uploads."""
-    for images in (flow.supply.images for flow in plan.flows):
-        yield from images.summary_lines
-        for image, hosts in images.uploads:
-            yield f"+ {image.local_name} ({format_bytes(image.size)} at most) to {', '.join(hosts)}"
-        yield from (f"+ {image.description}" for image in images.from_workers)
-
-
-def _replication_lines(plan: DeployPlan) -> list[str]:
-    return [line for flow in plan.flows for line in flow.supply.replication.lines]
+def _artifact_lines(plan: DeployPlan) -> list[str]:
+    resolved = plan.application.release.images.summary_lines if plan.application and plan.has_changes else ()
+    return [*resolved, *(line for flow in plan.flows for line in flow.supply.artifacts.lines)]
 
 
 def _file_lines(plan: DeployPlan) -> list[str]:
@@ -234,6 +213,8 @@ def _print_colored(lines: Iterable[str], wrap: bool) -> None:
 def plan_json(plan: DeployPlan, diffs: bool = True) -> dict[str, object]:
     """Return the plan for `--json`, optionally with unified diffs."""
     hosts = plan.hosts
+    transfers = plan.application.supply.artifacts.transfers if plan.application else ()
+    sources = [f"+ {t.description}" for t in transfers if t.is_required and isinstance(t.local, SourceUpload)]
     return {
         "cluster": plan.cluster.name,
         "application": plan.application.after.name if plan.application else None,
@@ -248,9 +229,9 @@ def plan_json(plan: DeployPlan, diffs: bool = True) -> dict[str, object]:
         "overrides": [override.json() for override in plan.overrides],
         "packages": {name: list(packages) for name, packages in hosts.packages.items()} if hosts else {},
         "engines": list(plan.docker_installs),
-        "sources": list(source_archive_lines(plan)),
+        "sources": sources,
         "files": _file_lines(plan),
-        "images": [*image_lines(plan), *_replication_lines(plan)],
+        "images": [line for line in _artifact_lines(plan) if line not in sources],
         "timing": hosts.timing.name if hosts and hosts.timing else None,
         **({"dns": list(plan.record_changes)} if plan.record_changes else {}),
         "hosts": [

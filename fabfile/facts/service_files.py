@@ -61,11 +61,6 @@ def project_files(spec: ServiceSpec) -> dict[str, ServiceFile]:
     }
 
 
-def files_of_spec(spec: ServiceSpec) -> list[ServiceFile]:
-    """Return the files without which an instance of the version cannot start."""
-    return [*([secrets_file(spec)] if spec.secrets_digest else []), *project_files(spec).values()]
-
-
 def certificate_file(app: str, route: Route) -> ServiceFile:
     """Return the file with the route's custom certificate and its key, which Caddy can read but not change."""
     path = f"{CERTIFICATES_DIR}/{app}/{names.certificate_name(route.domain, route.custom_certificate)}"

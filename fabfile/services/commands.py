@@ -27,13 +27,14 @@ from ..console.names import resolve_service
 from ..console.options import parse_comma_list
 from ..console.output import confirm, print_json, print_message
 from ..consul_client.api import query_first_server
+from ..consul_client.application_lock import application_lock
 from ..consul_client.published_services import read_deployed_services
 from ..deploy.container_data import fetch_container_risks, fetch_instance_risks, scales_down
 from ..deploy.data_risks import accept_risks, fetch_spec_risks, review_risks
 from ..deploy.file_edits import revert_on_failure
 from ..deploy.operations import DeployRequest, run_deploy
 from ..deploy.plan.observe import probe_when_unlocked
-from ..deploy.previous_versions import check_rollback_files, plan_service_rollback
+from ..deploy.previous_versions import plan_service_rollback, supply_rollback
 from ..deploy.wait import wait_for_services
 from ..facts.managers import reachable_managers
 from ..facts.paths import AGENT_ZIPAPP
@@ -314,15 +315,15 @@ def rollback(
             print_message(f"{name} was reverted and already runs the previous version")
             confirm("Keep that version, so that deploys do not retry the failed one?", yes)
         else:
-            check_rollback_files(planned.spec, cluster, facts)
             workload = fetch_services_health(manager_remotes(fleet)).workload
             check_change_fits(workload, workload.with_spec(planned.spec))
             print_message(f"{name} will roll back to the previous version; changes: {', '.join(planned.changed_keys)}")
             confirm(f"Replace the instances of {name}{accepted}?", yes)
-        before = planned.application
-        changes.publish_service(
-            fleet, name, before, before.with_spec(planned.spec), f"service.rollback {name}", planned.writes
-        )
+        before, command_line = planned.application, f"service.rollback {name}"
+        with application_lock(servers, before.name, command_line, print_message):
+            if not planned.is_running:
+                supply_rollback(fleet, servers, planned.spec, facts)
+            changes.publish_service(fleet, name, before, before.with_spec(planned.spec), command_line, planned.writes)
         print_message("services.yml was not changed: deploys keep this version until its definition or source changes")
         wait_for_services(fleet, services, {name}, updated={name})
 

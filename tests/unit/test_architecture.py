@@ -39,7 +39,7 @@ OTHER_PURE_MODULES = {
     "console": "prompts",
     "consul_client": "acl_policies quorum snapshot_format unknown_credentials",
     "deploy/plan": "compatibility diff hosts network placement saved waves",
-    "delivery": "file_contents file_plan replication_plan variants",
+    "delivery": "file_contents file_plan plan variants",
     "doctor": "diagnose outdated",
     "health": "capacity drift guarantees history jobs log_errors maintenance problems reachability services services_parser",
     "importers": "builds convert mounts ports secrets values writer",

@@ -31,7 +31,7 @@ from ...consul_client.ownership import cluster_fingerprint, read_ownership, writ
 from ...consul_client.published_services import read_published_services
 from ...consul_client.snapshot_format import Snapshot, parse_snapshot
 from ...consul_client.snapshots import SavedSnapshot
-from ...delivery.replication_plan import unavailable_warnings
+from ...delivery.plan import unavailable_warnings
 from ...deploy.data_risks import accept_risks, describe_accepted, fetch_restore_risks, refuse_undeployed_edits
 from ...deploy.plan.observe import fetch_published
 from ...deploy.progress_views import create_progress
@@ -257,13 +257,13 @@ def _supply_restored_versions(fleet: Fleet, managers: list[Remote], secrets: Sec
         supply = plan_published_supply(
             fleet, [fleet.cluster.host(n) for n in facts], facts, fetch_published(managers), secrets
         )
-        print_warnings(unavailable_warnings(supply.replication.unavailable))
+        print_warnings(unavailable_warnings(supply.artifacts.unavailable))
         with progress.running():
             supply_hosts(fleet, managers, supply, secrets, progress)
     except (HostError, InputError) as error:
         print_message(f"warning: some hosts cannot run the restored services yet: {error}")
         return False
-    return any(entry.is_current for entry in supply.replication.unavailable)
+    return any(entry.need.is_current for entry in supply.artifacts.unavailable)
 
 
 def _show_restore_plan(cluster: Cluster, managers: list[Remote], old: Snapshot | None, name: str) -> None:

@@ -70,44 +70,16 @@ class WorkerBuild:
     secrets: Mapping[str, str] = field(repr=False)  # the values, by ID
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class WorkerImage:
-    """An image that one worker provides for the others of its architecture."""
-
-    name: str
-    build_id: str
-    origin: str  # the worker that has it or builds it
-    build: WorkerBuild | None  # None if `origin` already has it
-    copies: tuple[str, ...]  # the other hosts that lack it
-
-    @property
-    def description(self) -> str:
-        """The work as text: `IMAGE: build for arm64 on a1, copy to a2`."""
-        steps = [f"build for {self.build.arch} on {self.origin}" if self.build else f"take from {self.origin}"]
-        if self.build and self.build.needs_buildkit:
-            steps.append("install buildx there if it is missing")
-        if self.copies:
-            steps.append(f"copy to {', '.join(self.copies)}")
-        return f"{self.name}: {', '.join(steps)}"
-
-
 @dataclass(frozen=True, slots=True)
-class ImagePlan:
-    """The resolved images of a deploy and the uploads that they require.
+class ResolvedImages:
+    """The images of a release.
 
     Attributes:
         summary_lines: One line per image, for display.
-        uploads: Each image to upload, with the names of the hosts that lack it.
-        from_workers: The missing images that workers build, or have built.
+        origins: The image in the operator's Docker, or the inputs for a worker, by the ID of the build.
         volumes: The directories that the images in the local Docker declare as volumes, by service name.
     """
 
     summary_lines: tuple[str, ...] = ()
-    uploads: tuple[tuple[LocalImage, tuple[str, ...]], ...] = ()
-    from_workers: tuple[WorkerImage, ...] = ()
+    origins: Mapping[str, LocalImage | WorkerBuild] = field(default_factory=dict)
     volumes: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-
-    @property
-    def has_work(self) -> bool:
-        """Whether any host gets an image."""
-        return bool(self.uploads or self.from_workers)

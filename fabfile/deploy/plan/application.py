@@ -27,6 +27,7 @@ from ...config.services import warnings
 from ...config.services.conflicts import find_conflicts, find_identity_conflict
 from ...config.services.keys.certificates import find_expiring_certificates
 from ...delivery.model import rollback_warnings
+from ...delivery.release import Release
 from ...facts.model import Facts
 from . import checks
 from .model import ApplicationPlan, Supply
@@ -61,7 +62,7 @@ def check_application(cluster: Cluster, services: Services, facts: Mapping[str, 
 
 def plan_application(
     cluster: Cluster,
-    services: Services,
+    release: Release,
     published: Published,
     *,
     facts: Mapping[str, Facts],
@@ -69,13 +70,14 @@ def plan_application(
     record: ApplicationRecord,
     supply: Supply,
 ) -> ApplicationPlan:
-    """Compare resolved services with what their application has published. `record` describes this deploy."""
+    """Compare a release with what its application has published. `record` describes this deploy."""
+    services = release.services
     before = application_in(published, services.app)
     # After `volume.rename`, only the specs have the new name.
     after = desired_application(cluster, services, replace(record, volumes=before.volumes)).with_windows_of(before)
     policies = with_volume_policies(published.backups, after.name, after.policies, now=0)
     return ApplicationPlan(
-        services=services,
+        release=release,
         facts=facts,
         secrets=secrets,
         before=before,
@@ -86,6 +88,18 @@ def plan_application(
         handover=plan_handover(before, after),
         rollouts=_desired_rollouts(after, published),
     )
+
+
+def with_completed_release(cluster: Cluster, plan: ApplicationPlan, release: Release) -> ApplicationPlan:
+    """Return the plan with the digests that its release has gained during the delivery."""
+    if release.services == plan.services:
+        return plan
+    record = plan.after.record or ApplicationRecord()
+    after = desired_application(cluster, release.services, record).with_windows_of(plan.before)
+    handover = plan_handover(plan.before, after) if plan.handover.interim else plan.handover
+    # If every copy of a published build was lost, the new one has another digest.
+    changed = (f"~ {name} (new image digest)" for name, spec in after.specs.items() if spec != plan.after.specs[name])
+    return replace(plan, release=release, after=after, handover=handover, changes=plan.changes or tuple(changed))
 
 
 def _desired_rollouts(application: ApplicationState, published: Published) -> dict[str, Rollout]:
@@ -100,5 +114,5 @@ def application_warnings(cluster: Cluster, plan: ApplicationPlan, published: Pub
     yield from rollback_warnings(services)
     yield from warnings.find_volume_owner_warnings(services, published)
     yield from warnings.find_service_warnings(services, cluster)
-    yield from warnings.find_anonymous_volume_warnings(services, published, plan.supply.images.volumes)
+    yield from warnings.find_anonymous_volume_warnings(services, published, plan.release.images.volumes)
     yield from find_expiring_certificates(services, now)

@@ -17,14 +17,13 @@ from ...common.errors import HostError
 from ...config.model.application import ApplicationState, with_application
 from ...config.model.cluster import Cluster, Host
 from ...config.model.handover import Handover
-from ...config.model.image import ImagePlan
 from ...config.model.overrides import Override, list_overrides
 from ...config.model.record import Ancestry
 from ...config.model.secrets import Secrets
 from ...config.model.service import Published, Service, Services
 from ...delivery.file_plan import ServiceFilesPlan
-from ...delivery.model import SourceUpload
-from ...delivery.replication_plan import ReplicationPlan
+from ...delivery.plan import DeliveryPlan
+from ...delivery.release import Release
 from ...facts.addresses import HostAddress
 from ...facts.managers import reachable_managers, running_managers, stopped_managers
 from ...facts.model import Facts
@@ -57,29 +56,23 @@ class Supply:
     Attributes:
         docker_installs: The hosts on which Docker or a missing part of it is installed.
         files: Secrets, project files, registry logins and certificates.
-        replication: Published images and sources, which come from other hosts.
-        images: The images that this deploy has resolved, and the hosts that get them.
-        sources: The sources that this deploy has packed.
+        artifacts: Images, sources and static files.
     """
 
     docker_installs: tuple[str, ...] = ()
     files: ServiceFilesPlan = field(default_factory=ServiceFilesPlan)
-    replication: ReplicationPlan = field(default_factory=ReplicationPlan)
-    images: ImagePlan = field(default_factory=ImagePlan)
-    sources: Mapping[str, tuple[SourceUpload, ...]] = field(default_factory=dict)
+    artifacts: DeliveryPlan = field(default_factory=DeliveryPlan)
 
     @property
     def packages(self) -> dict[str, tuple[str, ...]]:
         """The parts of Docker that each host needs, as install-packages.sh names them."""
-        builders = (image.origin for image in self.images.from_workers if image.build and image.build.needs_buildkit)
+        builders = (t.builder for t in self.artifacts.transfers if t.build and t.build.needs_buildkit)
         return dict.fromkeys(self.docker_installs, ("docker",)) | dict.fromkeys(builders, ("docker", "buildx"))
 
     @property
     def has_work(self) -> bool:
         """Whether any host gets anything."""
-        return bool(self.docker_installs or self.sources) or any(
-            p.has_work for p in (self.files, self.replication, self.images)
-        )
+        return bool(self.docker_installs) or self.files.has_work or self.artifacts.has_work
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,7 +155,6 @@ class ApplicationPlan:
     """The changes that make one application match its services.yml.
 
     Attributes:
-        services: With their sources, images and secrets resolved.
         facts: Those of the reachable hosts that are deployed by the time this plan is applied.
         changes: Lines that describe how `after` differs from `before`.
         backup_changes: Likewise for the backup policies.
@@ -172,7 +164,7 @@ class ApplicationPlan:
         handover: The routes that move to another service.
     """
 
-    services: Services
+    release: Release
     facts: Mapping[str, Facts]
     secrets: Secrets
     before: ApplicationState
@@ -186,6 +178,10 @@ class ApplicationPlan:
     handover: Handover = field(default_factory=Handover)
 
     @property
+    def services(self) -> Services:
+        return self.release.services
+
+    @property
     def publishes(self) -> bool:
         """Whether anything in Consul changes."""
         return bool(self.changes or self.backup_changes)
@@ -193,6 +189,16 @@ class ApplicationPlan:
     @property
     def has_changes(self) -> bool:
         return self.publishes or self.supply.has_work
+
+    @property
+    def has_work(self) -> bool:
+        """Whether a deploy changes something, retries a failure, or resumes a rollout."""
+        return self.has_changes or self.affects_services
+
+    @property
+    def affects_services(self) -> bool:
+        """Whether a deploy has to wait for the services."""
+        return bool(self.changes or self.failed_releases or self.updated_services)
 
     @property
     def retries(self) -> dict[str, str]:

@@ -15,8 +15,7 @@ from pathlib import Path
 from fabfile.artifacts import docker
 from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import Cluster
-from fabfile.config.model.image import ImagePlan
-from fabfile.delivery.images import upload_images
+from fabfile.delivery.images import upload_image
 from fabfile.delivery.model import parse_local_image
 from fabfile.deploy.progress_views import ConsoleProgress
 from fabfile.lab.compose import container_name
@@ -57,7 +56,7 @@ def measure(
 
         def upload(image_id: str) -> None:
             image = parse_local_image(_REPOSITORY, docker.inspect_image(image_id))
-            upload_images(fleet, ImagePlan(uploads=((image, (host.name,)),)), ConsoleProgress())
+            upload_image(fleet, image, [host.name], ConsoleProgress())
 
         def push_and_pull(image_id: str) -> None:
             _docker("tag", image_id, name := f"{address}/{_REPOSITORY}")

@@ -160,7 +160,7 @@ def test_change_uploads_only_its_layer(operator: Operator) -> None:
     operator.write("www/index.html", "two")
     output = operator.run("nexus deploy --yes --verbose")
     assert (page(WEB), page(API)) == ("two", "two")
-    units = re.findall(r"uploaded \([\d.]+ (\w+)\)", output)
+    units = re.findall(r"(?:uploaded \(|received )[\d.]+ (\w+)", output)
     assert len(units) >= len(HOSTS)
     assert set(units) <= {"B", "kB"}
 

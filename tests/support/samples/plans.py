@@ -3,21 +3,25 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from fabfile.config.model.application import desired_application, with_application
 from fabfile.config.model.backups import with_repositories, with_volume_policies
-from fabfile.config.model.cluster import Cluster
+from fabfile.config.model.cluster import Cluster, Host
 from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Published, Services
 from fabfile.config.services.parser import parse_services
+from fabfile.delivery.model import SourceUpload
+from fabfile.delivery.planner import plan_delivery
+from fabfile.delivery.release import Release
 from fabfile.deploy.plan.application import plan_application
 from fabfile.deploy.plan.diff import HostPlan
 from fabfile.deploy.plan.model import ApplicationPlan, ClusterPlan, DeployPlan, Observation, Supply
 from fabfile.facts.model import Facts
+from fabfile.ssh.fleet import Fleet
 from tests.support.samples.cluster import ADDRESSES, CLUSTER, SECRETS
 
 
@@ -33,7 +37,7 @@ def cluster_plan(facts: Mapping[str, Facts], host_plans: Mapping[str, HostPlan],
 def application_plan(services: Services, **fields: Any) -> ApplicationPlan:
     """Return the plan of an application's first deploy. `fields` are set on the result."""
     plan = plan_application(
-        CLUSTER, services, Published(), facts={}, secrets=SECRETS, record=ApplicationRecord(), supply=Supply()
+        CLUSTER, Release(services), Published(), facts={}, secrets=SECRETS, record=ApplicationRecord(), supply=Supply()
     )
     return replace(plan, **fields)
 
@@ -54,3 +58,9 @@ def published_applications(*applications: Services, cluster: Cluster = CLUSTER) 
             records={**published.records, state.name: state.record},
         )
     return published
+
+
+def source_uploads(services: Services, hosts: Iterable[Host], facts: Mapping[str, Facts]) -> dict[str, list[SourceUpload]]:
+    """Return the sources that the first deploy of these packed services delivers, by host."""
+    plan = plan_delivery(Fleet(replace(CLUSTER, hosts=tuple(hosts))), facts.keys(), facts, Published(), Release(services))
+    return {host: sources for host in facts if (sources := plan.new_sources(host))}

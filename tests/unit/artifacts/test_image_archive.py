@@ -6,14 +6,11 @@ import gzip
 import hashlib
 import io
 import json
-import subprocess
-import sys
 import tarfile
 from pathlib import Path
 
 import pytest
 
-from fabfile.common.scripts import load_python_script
 from fabfile.config.model.image import LocalImage
 from nexus_agents.protocol.image_archive import ArchiveError, Layer, read_saved_image
 
@@ -44,27 +41,10 @@ def write_saved_image(directory: Path, oci: bool) -> Path:
     return path
 
 
-def save_on_host(directory: Path, skip: int) -> subprocess.CompletedProcess[bytes]:
-    """Run the host's program with a Docker that prints saved.tar."""
-    (directory / "docker").write_text('#!/bin/sh\nexec /bin/cat "${0%/*}/saved.tar"')
-    (directory / "docker").chmod(0o755)
-    argv = [sys.executable, "-c", load_python_script("save_image"), "app", str(skip)]
-    return subprocess.run(argv, env={"PATH": str(directory)}, capture_output=True, check=False)
-
-
-@pytest.mark.parametrize("skip", [0, 1])
-def test_host_reports_why_docker_cannot_save(tmp_path: Path, skip: int) -> None:
-    result = save_on_host(tmp_path, skip)
-    assert (result.returncode, b"No such file" in result.stderr.splitlines()[-1]) == (1, True)
-
-
 @pytest.mark.parametrize("oci", [True, False])
 @pytest.mark.parametrize("layers_on_host", [0, 1, 2, 3])
 def test_stream_contains_only_layers_missing_on_host(oci: bool, layers_on_host: int, tmp_path: Path) -> None:
-    """The saved image comes from a host, which omits the layers that all receivers have."""
     file, skip = write_saved_image(tmp_path, oci), min(layers_on_host, 2)
-    file.write_bytes(gzip.decompress(save_on_host(tmp_path, skip).stdout))
-    assert (LAYERS[1] in file.read_bytes()) == (skip < 2)
     archive = read_saved_image(IMAGE, file, skip)
     existing = [Layer(digest, f"sha256:{n}", n, "type") for n, digest in enumerate(DIGESTS[:layers_on_host])]
     with tarfile.open(fileobj=io.BytesIO(b"".join(archive.stream(existing))), mode="r:") as tar:

@@ -51,7 +51,7 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
         "fetch_workload": lambda *_: None,
         **dict.fromkeys(("cluster_lock", "application_lock", "hosts_to_lock", "resolve_cluster", "push_state"), MagicMock()),
         **dict.fromkeys(("fetch_acl_drift", "refuse_orphans_and_duplicates", "refuse_unlisted_members"), Mock()),
-        **dict.fromkeys(("refuse_unlisted_primary", "_prune"), Mock()),
+        **dict.fromkeys(("refuse_unlisted_primary", "_require_current", "_publish", "_prune"), Mock()),
         "describe_recovery": lambda _: "",
         "_prepare_application": fake.prepare_application,
         "retry_rollouts": fake.retry,
@@ -99,14 +99,9 @@ def plan_unchanged_services(**fields: Any) -> Any:
 
 
 @pytest.mark.parametrize("code", [0, 1])
-def test_service_deploy_reports_success_only_after_the_wait(
-    fake_cluster: Mock, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch, code: int
-) -> None:
+def test_service_deploy_reports_success_only_after_the_wait(fake_cluster: Mock, run_cli: RunCli, code: int) -> None:
     fake_cluster.prepare_application.return_value = replace(plan_unchanged_services(), changes=("~ web",))
     fake_cluster.wait.side_effect = Exit(code=code) if code else None
-    for step in ("_require_current", "store_service_files", "refuse_unplanned_risks"):
-        monkeypatch.setattr(application_flow, step, Mock())
-    monkeypatch.setattr(application_flow, "_publish", lambda _, __, plan, *___: plan)
     result, _, stderr = run_cli("service.deploy", "--yes")
     assert (result, stderr.count("deployed: ")) == (code, 0 if code else 1)
 

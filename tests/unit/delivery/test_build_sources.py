@@ -9,11 +9,11 @@ import pytest
 
 from fabfile.common.errors import InputError, NexusError
 from fabfile.config.model.cluster import Host
-from fabfile.config.model.service import Published, Services
+from fabfile.config.model.service import Services
 from fabfile.delivery.build_sources import build_and_pack_sources
-from fabfile.delivery.sources import plan_source_uploads
 from fabfile.workspace.services_file import load_services_file
 from tests.support.samples.cluster import CLUSTER, bare_facts
+from tests.support.samples.plans import source_uploads
 
 WEB = "source: ./dist, command: ./serve"
 
@@ -98,11 +98,11 @@ def test_source_is_uploaded_to_eligible_workers_that_lack_it(project: Project) -
         Host("w3", "c", ("worker",)),
     ]
     facts = {h.name: bare_facts() for h in hosts} | {"w2": bare_facts(source_archives=frozenset({f"web/{sha256}"}))}
-    uploads = plan_source_uploads(services, hosts, facts, Published())
+    uploads = source_uploads(services, hosts, facts)
     assert {name: [r.path for r in archives] for name, archives in uploads.items()} == {"w1": [f"web/{sha256}"]}
     assert uploads["w1"][0].size > 0
     (project.path / "cache/sources/manifests" / sha256).unlink()
-    assert plan_source_uploads(services, hosts, facts, Published()) == {}
+    assert source_uploads(services, hosts, facts) == {}
 
 
 def test_static_files_go_to_balancers_and_source_to_workers(project: Project) -> None:
@@ -111,7 +111,7 @@ def test_static_files_go_to_balancers_and_source_to_workers(project: Project) ->
     web = services.service("web")
     hosts = [Host("lb1", "a", ("loadbalancer",)), Host("w1", "b", ("worker",))]
     facts = {h.name: bare_facts() for h in hosts}
-    uploads = plan_source_uploads(services, hosts, facts, Published())
+    uploads = source_uploads(services, hosts, facts)
     by_host = {name: [(r.sha256, r.kind) for r in archives] for name, archives in uploads.items()}
     assert by_host == {"lb1": [(web.static_sha256, "static")], "w1": [(web.source_sha256, "source")]}
     project.write("half")

@@ -12,8 +12,9 @@ import pytest
 from fabfile.config.model.cluster import Host
 from fabfile.config.model.service import Published
 from fabfile.config.services.parser import parse_services
-from fabfile.delivery.file_contents import can_run_on
-from fabfile.delivery.model import eligible_hosts, missing_sources, with_source_digests
+from fabfile.delivery.model import describe_host, eligible_hosts, is_eligible_host, with_source_digests
+from fabfile.delivery.plan import catalog_of
+from nexus_agents.protocol.delivery import list_needs
 from tests.support.samples.cluster import bare_facts
 
 DB = "services: {db: {image: x, volumes: ['data:/d'], publish: [5432], labels: {disk: ssd}}}"
@@ -32,7 +33,7 @@ DB = "services: {db: {image: x, volumes: ['data:/d'], publish: [5432], labels: {
 def test_volume_host_may_run_service_without_labels(host: Host, volume_hosts: dict[str, str], allowed: bool) -> None:
     """The service's published ports are open wherever it may run."""
     spec = parse_services(DB, Path("services.yml")).service("db").spec()
-    assert can_run_on(spec, host, volume_hosts) == allowed
+    assert is_eligible_host(spec, host, volume_hosts) == allowed
 
 
 def test_host_label_defaults_to_host_name() -> None:
@@ -46,8 +47,9 @@ def test_volume_host_gets_source_and_image() -> None:
     host, published = Host("w1", "w1", ("worker",)), Published(volume_hosts={"data": "w1"})
     text = "services: {db: {source: dist, command: ./db, volumes: ['data:/d'], labels: {disk: ssd}}}"
     services = with_source_digests(parse_services(text, Path("services.yml")), {"db": "a" * 64})
-    assert [release.service for release in missing_sources(services, host, frozenset(), published)] == ["db"]
-    assert missing_sources(services, host, frozenset(), Published(volume_hosts={"data": "w2"})) == ()
+    hosts = {"w1": describe_host(host)}
+    assert [need.service for need in list_needs(catalog_of(published, services), hosts)] == ["db"]
+    assert not list_needs(catalog_of(Published(volume_hosts={"data": "w2"}), services), hosts)
     service, facts = parse_services(DB, Path("services.yml")).service("db"), {"w1": bare_facts()}
     assert eligible_hosts(service, [host], facts, published) == ("w1",)
     assert eligible_hosts(service, [host], facts, Published()) == ()

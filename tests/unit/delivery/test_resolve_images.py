@@ -16,13 +16,16 @@ import pytest
 
 from fabfile.common.errors import InputError, NexusError
 from fabfile.config.model.cluster import Cluster, Host
-from fabfile.config.model.image import ImagePlan
+from fabfile.config.model.image import ResolvedImages
 from fabfile.config.model.service import Published, Services
 from fabfile.config.model.versions import build_rollback_spec
 from fabfile.config.services import parser
 from fabfile.delivery import images, registry_images
-from fabfile.delivery.images import upload_images
-from fabfile.delivery.resolve_images import resolve_after_docker_install, resolve_service_images
+from fabfile.delivery.plan import DeliveryPlan
+from fabfile.delivery.planner import plan_delivery
+from fabfile.delivery.release import Release, build_release, resolve_remaining_tags
+from fabfile.delivery.resolve_images import resolve_service_images
+from fabfile.delivery.transfer import deliver
 from fabfile.deploy.plan.model import Supply
 from fabfile.ssh.fleet import Fleet
 from fabfile.workspace.vault.service_secrets import require_secrets, set_secret
@@ -30,7 +33,7 @@ from nexus_agents.protocol.spec import ServiceSpec
 from tests.support.hosts.fake_programs import script_with_fakes
 from tests.support.hosts.loopback_sshd import make_remote, sshd
 from tests.support.messages import make_spec
-from tests.support.samples.cluster import bare_facts
+from tests.support.samples.cluster import SECRETS, bare_facts
 
 LAYERS = ["sha256:aa", "sha256:bb"]
 IMAGE = [{"Id": "sha256:1", "Architecture": "amd64", "RootFS": {"Layers": LAYERS}, "Config": {"Cmd": ["run"]}, "Size": 9}]
@@ -74,12 +77,14 @@ class DockerPair:
     remote: Path
     messages: list[str]
 
-    def resolve(self, fields: str, published: Any = None, **facts: Any) -> tuple[Services, ImagePlan]:
+    def resolve(self, fields: str, published: Any = None, **facts: Any) -> tuple[Services, ResolvedImages]:
         services = parser.parse_services(f"services: {{web: {{{fields}}}}}", self.local / "services.yml")
         host_facts = {"m1": bare_facts(**{"docker": "ready", **facts})}
-        return resolve_service_images(
-            self.fleet, services, self.fleet.cluster.hosts, host_facts, published or Published(), self.messages.append
-        )
+        return resolve_service_images(self.fleet, services, host_facts, published or Published(), self.messages.append)
+
+    def plan(self, fields: str) -> DeliveryPlan:
+        facts = {"m1": bare_facts(docker="ready")}
+        return plan_delivery(self.fleet, facts.keys(), facts, Published(), Release(*self.resolve(fields)))
 
 
 @pytest.fixture
@@ -118,7 +123,7 @@ def test_image_with_digest_needs_no_docker_calls(dockers: DockerPair) -> None:
     services, images = dockers.resolve(f"image: 'nginx@{OLD}'")
     assert (services.service("web").image, images, log(dockers.local), log(dockers.remote)) == (
         f"nginx@{OLD}",
-        ImagePlan(),
+        ResolvedImages(),
         [],
         [],
     )
@@ -130,17 +135,17 @@ def test_built_image_is_named_by_content(dockers: DockerPair) -> None:
     name = services.service("web").image or ""
     assert name.startswith("nexus.invalid/web:")
     assert images.summary_lines == (f"web: local image web is {name}",)
-    [(image, hosts)] = images.uploads
-    assert (image.name, hosts) == (name, ("m1",))
+    assert list(images.origins) == [name]
     build = f"build --tag web --file {dockers.local}/Dockerfile {NATIVE} --build-arg A=b c; d --target run {dockers.local}"
     assert log(dockers.local) == ["version --format {{.Server.Arch}}", build, "image inspect -- web"]
 
 
 def test_release_target_is_built_and_uploaded_too(dockers: DockerPair) -> None:
-    services, images = dockers.resolve("build: ., release: [up], release_target: migrate", machine="x86_64")
+    fields = "build: ., release: [up], release_target: migrate"
+    services, _ = dockers.resolve(fields, machine="x86_64")
     spec = services.service("web").spec()
     assert spec.release_image.startswith("nexus.invalid/web-release:")
-    assert [image.name for image, _ in images.uploads] == [spec.image, spec.release_image]
+    assert [item.artifact.name for item in dockers.plan(fields).transfers] == [spec.image, spec.release_image]
     assert f"build --tag web-release --file {dockers.local}/Dockerfile {NATIVE} --target migrate {dockers.local}" in log(
         dockers.local
     )
@@ -164,9 +169,9 @@ def test_failed_build_reports_cause(dockers: DockerPair) -> None:
 
 def test_worker_builds_if_the_local_docker_lacks_buildx(dockers: DockerPair) -> None:
     (dockers.local / "no-buildx").touch()
-    assert not dockers.resolve("build: .")[1].from_workers
+    assert not dockers.plan("build: .").transfers[0].build
     (dockers.local / "Dockerfile").write_text("FROM scratch\nRUN --mount=type=cache,target=/c make\n")
-    assert Supply(images=dockers.resolve("build: .")[1]).packages == {"m1": ("docker", "buildx")}
+    assert Supply(artifacts=dockers.plan("build: .")).packages == {"m1": ("docker", "buildx")}
 
 
 @pytest.mark.parametrize("on_worker", [False, True])
@@ -177,7 +182,7 @@ def test_build_secret_reaches_docker_but_no_argument_or_message(dockers: DockerP
         (dockers.local / "no-buildx").touch()
     (builder / "broken").touch()
     with pytest.raises(NexusError) as failure:
-        upload_images(dockers.fleet, dockers.resolve("build: {secrets: {npm.rc: NPM}}")[1], NullProgress())
+        deliver(dockers.fleet, dockers.plan("build: {secrets: {npm.rc: NPM}}"), {}, NullProgress())
     assert failure.value.message.splitlines()[1:] == ["<npm.rc>", " <npm.rc>", "no such stage"]
     assert (builder / "secret").read_text() == f"1 {value}"
     assert "--secret=id=npm.rc,env=BUILD_SECRET_0" in "".join(log(builder))
@@ -205,15 +210,17 @@ def test_upload_skips_shared_layers_and_falls_back_to_all(dockers: DockerPair) -
             info = tarfile.TarInfo(name)
             info.size = len(content)
             tar.addfile(info, BytesIO(content))
-    _, images = dockers.resolve("image: 'tool:1', local: true")
+    images = dockers.plan("image: 'tool:1', local: true")
     (dockers.remote / "held").touch()
     (dockers.remote / "image.json").write_text('["sha256:aa", "sha256:cc"]\n')
-    upload_images(dockers.fleet, images, NullProgress())
+    deliver(dockers.fleet, images, {}, NullProgress())
     assert "save -- sha256:1" in log(dockers.local)  # this Docker cannot push
-    assert f"tag -- sha256:1 {images.uploads[0][0].name}-amd64" in log(dockers.local)  # so that the next build retains it
+    assert f"tag -- sha256:1 {images.transfers[0].artifact.name}-amd64" in log(
+        dockers.local
+    )  # so that the next build retains it
     assert loaded(dockers) == [b"upper"]
     (dockers.remote / "refuses").touch()
-    upload_images(dockers.fleet, images, NullProgress())
+    deliver(dockers.fleet, images, {}, NullProgress())
     assert loaded(dockers) == [b"lower", b"upper"]
 
 
@@ -299,8 +306,11 @@ def test_unresolved_tag_is_pinned_later_only_if_it_never_ran(dockers: DockerPair
 @pytest.mark.parametrize("pull", ["missing", "always"])
 def test_deploy_that_installs_docker_pins_the_tag(dockers: DockerPair, monkeypatch: pytest.MonkeyPatch, pull: str) -> None:
     answer_lookups(monkeypatch, OLD, OLD)
-    planned, _ = dockers.resolve(f"image: app, pull: {pull}", docker="none")
-    services = resolve_after_docker_install(dockers.fleet, planned, {"m1": bare_facts(docker="none")}, ["m1"], print)
+    configured = parser.parse_services(f"services: {{web: {{image: app, pull: {pull}}}}}", dockers.local / "services.yml")
+    facts = {"m1": bare_facts(docker="none")}
+    planned = build_release(dockers.fleet, configured, facts, Published(), SECRETS, print)
+    assert planned.unresolved_tags == {"app"}
+    services = resolve_remaining_tags(dockers.fleet, planned, facts, ["m1"], print).services
     first = services.service("web").spec()
     assert (first.image, deploy(dockers, f"image: app, pull: {pull}", first)) == (f"app@{OLD}", first)
 

@@ -15,10 +15,10 @@ from fabfile.config.model.service import Published, Services, desired_services
 from fabfile.delivery.build_sources import build_and_pack_sources
 from fabfile.delivery.model import stored_checksums
 from fabfile.delivery.source_variants import build_source_variants
-from fabfile.delivery.sources import plan_source_uploads
 from fabfile.workspace.services_file import load_services_file
 from nexus_agents.protocol.source_manifest import parse_record, split_records
 from tests.support.samples.cluster import CLUSTER, bare_facts
+from tests.support.samples.plans import source_uploads
 
 PER_ARCH = "source: 'dist/{arch}', build: 'install -D {arch} dist/{arch}/serve', command: ./serve"
 BOTH = ("amd64", "arm64")
@@ -52,7 +52,7 @@ class Project:
     def uploaded(self, services: Services) -> dict[str, bytes]:
         """Return the program that each worker would receive."""
         store, programs = SourceStore(self.path / "cache"), {}
-        for host, [upload] in plan_source_uploads(services, self.hosts, self.facts, Published()).items():
+        for host, [upload] in source_uploads(services, self.hosts, self.facts).items():
             assert upload.path == f"web/{services.service('web').source_sha256}"
             assert upload.checksum in stored_checksums(services)
             [entry] = map(parse_record, split_records(store.manifest(upload.checksum)))

@@ -10,13 +10,14 @@ import pytest
 
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Host
-from fabfile.config.model.image import ImagePlan
 from fabfile.config.model.service import Published
 from fabfile.config.model.versions import build_rollback_spec
 from fabfile.config.services.parser import parse_services
 from fabfile.delivery import registry_images
+from fabfile.delivery.plan import DeliveryPlan
+from fabfile.delivery.planner import plan_delivery
 from fabfile.delivery.registry_images import Lookup
-from fabfile.delivery.resolve_images import resolve_service_images
+from fabfile.delivery.release import build_release
 from fabfile.delivery.variants import name_version, published_variants
 from fabfile.ssh.fleet import Fleet
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
@@ -24,7 +25,7 @@ from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.protocol.versions import ServiceVersions
 from tests.support.messages import make_spec
 from tests.support.refusals import refused
-from tests.support.samples.cluster import CLUSTER, bare_facts
+from tests.support.samples.cluster import CLUSTER, SECRETS, bare_facts
 
 FACTS = {
     "x1": bare_facts(docker="ready"),
@@ -50,16 +51,20 @@ class Project:
         self.directory, self.published = directory, Published()
         self.stored: set[tuple[str, str]] = set()
 
-    def deploy(self, *hosts: str, services: str = "web: {build: .}", app: str = "default") -> tuple[ServiceSpec, ImagePlan]:
+    def deploy(
+        self, *hosts: str, services: str = "web: {build: .}", app: str = "default"
+    ) -> tuple[ServiceSpec, DeliveryPlan]:
         """Deploy with these hosts reachable. Returns the spec of web and the plan."""
         cluster = replace(CLUSTER, hosts=tuple(Host(name, name, ("worker",)) for name in FACTS))
         parsed = parse_services(f"services: {{{services}}}", self.directory / "services.yml")
         facts = {name: FACTS[name] for name in hosts}
-        resolved, plan = resolve_service_images(
-            Fleet(cluster), replace(parsed, app=app), cluster.hosts, facts, self.published, print
-        )
-        self.stored |= {(host, image.name) for image, targets in plan.uploads for host in targets}
-        self.stored |= {(host, image.name) for image in plan.from_workers for host in (image.origin, *image.copies)}
+        release = build_release(Fleet(cluster), replace(parsed, app=app), facts, self.published, SECRETS, print)
+        plan = plan_delivery(Fleet(cluster), hosts, facts, self.published, release)
+        self.stored |= {(host, item.artifact.name) for item in plan.transfers for host in item.targets}
+        digests = {
+            item.artifact.build: {item.artifact.arch: f"by {item.builder}"} for item in plan.transfers if item.builder
+        }
+        resolved = release.with_build_digests(digests).services
         specs = {service.name: service.spec() for service in resolved}
         versions = ServiceVersions(active=tuple(specs.values()), previous=tuple(self.published.services.values()))
         self.published = Published(services=specs, versions=versions)
@@ -69,6 +74,10 @@ class Project:
         return {host: {name for name in names if (host, name) not in self.stored} for host, names in required.items()}
 
 
+def builds(plan: DeliveryPlan) -> list[str]:
+    return [transfer.description for transfer in plan.transfers if transfer.build]
+
+
 @pytest.fixture
 def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Project:
     for name, text in {"docker": _DOCKER, "Dockerfile": "COPY code /", "code": "one", "builds": "amd64\n"}.items():
@@ -76,7 +85,7 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Project:
     (tmp_path / "docker").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
     project = Project(tmp_path)
-    monkeypatch.setattr("fabfile.delivery.resolve_images.find_missing_images", project.missing)
+    monkeypatch.setattr("fabfile.delivery.planner.find_missing_images", project.missing)
     monkeypatch.setattr("fabfile.delivery.resolve_images.pin_tags", lambda _fleet, services, *_: (services, ()))
     return project
 
@@ -84,8 +93,8 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Project:
 def test_each_host_gets_its_own_build_under_one_name(project: Project) -> None:
     (project.directory / "emulation").touch()
     spec, plan = project.deploy("x1", "a1")
-    assert (spec.architectures, plan.from_workers) == (BOTH, ())
-    assert {(i.name, i.arch, *hosts) for i, hosts in plan.uploads} == {
+    assert (spec.architectures, builds(plan)) == (BOTH, [])
+    assert {(t.artifact.name, t.artifact.arch, *t.targets) for t in plan.transfers} == {
         (spec.image, "amd64", "x1"),
         (spec.image, "arm64", "a1"),
     }
@@ -93,7 +102,7 @@ def test_each_host_gets_its_own_build_under_one_name(project: Project) -> None:
 
 def test_largest_worker_builds_once_what_this_machine_cannot(project: Project) -> None:
     spec, plan = project.deploy(*FACTS)
-    assert [image.description for image in plan.from_workers] == [f"{spec.image}: build for arm64 on a2, copy to a1"]
+    assert builds(plan) == [f"{spec.image}: build for arm64 on a2, copy to a1"]
     again, plan = project.deploy(*FACTS)
     assert (again, plan.has_work) == (spec, False)
     assert (project.directory / "builds").read_text().count("arm64") == 1
@@ -102,7 +111,7 @@ def test_largest_worker_builds_once_what_this_machine_cannot(project: Project) -
 def test_workers_build_everything_without_a_local_docker(project: Project) -> None:
     (project.directory / "docker").write_text("#!/bin/sh\nexit 1")
     spec, plan = project.deploy("x1", "a1")
-    assert ({image.origin for image in plan.from_workers}, plan.uploads) == ({"x1", "a1"}, ())
+    assert {transfer.builder for transfer in plan.transfers} == {"x1", "a1"}
     (project.directory / "docker").write_text(_DOCKER)  # a second operator has Docker
     assert project.deploy("x1", "a1")[0] == spec
 
@@ -129,8 +138,28 @@ def test_version_has_only_the_architectures_that_were_built(project: Project) ->
 
 def test_new_worker_gets_the_build_from_its_peer(project: Project) -> None:
     spec, _ = project.deploy("a1")
-    transfers = [image.description for image in project.deploy("a1", "a2")[1].from_workers]
-    assert transfers == [f"{spec.image}: take from a1, copy to a2"]
+    [transfer] = project.deploy("a1", "a2")[1].transfers
+    assert (transfer.holders, transfer.targets, transfer.builder) == (("a1",), ("a2",), "")
+    assert (transfer.artifact.name, transfer.artifact.digest) == (spec.image, "by a1")
+
+
+def test_lost_build_gets_a_new_digest_but_no_new_revision(project: Project) -> None:
+    first, second = project.deploy("a1")[0], project.deploy("a2")[0]
+    assert (second.revision, second.build_digests) == (first.revision, {first.image: {"arm64": "by a2"}})
+
+
+def test_digest_is_recorded_after_an_interrupted_deploy(project: Project) -> None:
+    first, _ = project.deploy("a1", "a2")
+    project.published = Published()
+    second, plan = project.deploy("a1", "a2")
+    assert (second, plan.has_work) == (first, False)
+
+
+def test_unreachable_worker_is_awaited_only_for_a_single_copy(project: Project) -> None:
+    hosts = {"a1": ClusterHost(address="198.19.1.1", roles=("worker",), architecture="arm64")}
+    project.published = Published(hosts=DesiredHosts(range="198.19.0.0/16", hosts=hosts))
+    assert [need.host for need in project.deploy("x1", "a2")[1].second_copies] == ["a1"]
+    assert not project.deploy("a1", "a2")[1].second_copies
 
 
 def test_applications_do_not_share_the_name_of_an_image(project: Project) -> None:
@@ -143,7 +172,7 @@ def test_applications_do_not_share_the_name_of_an_image(project: Project) -> Non
 def test_local_image_has_one_architecture_unless_another_service_builds_it(project: Project) -> None:
     web = "web: {image: app, local: true}"
     spec, plan = project.deploy(*FACTS, services=web)
-    assert (spec.architectures, [hosts for _, hosts in plan.uploads]) == (("amd64",), [("x1",)])
+    assert (spec.architectures, [t.targets for t in plan.transfers]) == (("amd64",), [("x1",)])
     assert project.deploy(*FACTS, services=f"{web}, app: {{build: .}}")[0].architectures == BOTH
 
 
@@ -177,9 +206,7 @@ def test_release_image_needs_a_common_architecture(project: Project, monkeypatch
 def test_worker_cannot_supply_a_new_version_by_claiming_to_have_it(project: Project) -> None:
     spec, _ = project.deploy(*FACTS)
     project.published, project.stored = Published(), {("a1", str(spec.image))}
-    assert [image.description for image in project.deploy(*FACTS)[1].from_workers] == [
-        f"{spec.image}: build for arm64 on a2"
-    ]
+    assert builds(project.deploy(*FACTS)[1]) == [f"{spec.image}: build for arm64 on a2"]
 
 
 def test_registry_is_queried_for_an_unreachable_worker(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:

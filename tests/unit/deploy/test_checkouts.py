@@ -12,6 +12,7 @@ from fabfile.common.refusals import Refusal
 from fabfile.config.model.application import with_application
 from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Published
+from fabfile.delivery.release import Release
 from fabfile.deploy.checkouts import application_checkout_risks, describe_checkout, record_without_changes
 from fabfile.deploy.plan.application import check_conflicts, plan_application
 from fabfile.deploy.plan.checks import check_hosts_retained
@@ -35,7 +36,9 @@ class Deploys:
         file, published = directory / "services.yml", self.published
         services = parse_services_text(file.read_text(), file, environment=environment)
         record, ancestry = describe_checkout(services, published.records.get(services.app, ApplicationRecord()))
-        plan = plan_application(CLUSTER, services, published, facts={}, secrets=SECRETS, record=record, supply=Supply())
+        plan = plan_application(
+            CLUSTER, Release(services), published, facts={}, secrets=SECRETS, record=record, supply=Supply()
+        )
         plan = replace(plan, ancestry=ancestry)
         risks = application_checkout_risks(CLUSTER, plan, published)
         if not risks and (stored := plan.after.record if plan.publishes else record_without_changes(plan)):

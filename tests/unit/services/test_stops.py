@@ -19,6 +19,7 @@ from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Published
 from fabfile.consul_client.kv import Delete
 from fabfile.consul_client.published_services import parse_published
+from fabfile.delivery.release import Release
 from fabfile.deploy.plan.application import plan_application
 from fabfile.deploy.plan.model import ApplicationPlan, Supply
 from fabfile.deploy.publish import ApplicationChange, plan_writes
@@ -50,7 +51,9 @@ CLOSED = replace(
 
 def plan(**services: Any) -> ApplicationPlan:
     parsed = parse_application("shop", **services)
-    return plan_application(CLUSTER, parsed, CLOSED, facts={}, secrets=SECRETS, record=ApplicationRecord(), supply=Supply())
+    return plan_application(
+        CLUSTER, Release(parsed), CLOSED, facts={}, secrets=SECRETS, record=ApplicationRecord(), supply=Supply()
+    )
 
 
 def test_plan_without_changes_shows_the_overrides() -> None:

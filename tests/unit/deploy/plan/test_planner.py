@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from fabfile.config.model.service import Services
 from fabfile.delivery.model import SourceUpload
+from fabfile.delivery.plan import DeliveryPlan, Transfer
 from fabfile.deploy.plan.diff import diff_host
 from fabfile.deploy.plan.model import Supply
 from fabfile.deploy.views import plan_json, plan_lines
+from nexus_agents.protocol.delivery import Artifact, ArtifactKind, Need
 from tests.support.samples.cluster import bare_facts, desired_manifest, facts_for
 from tests.support.samples.plans import application_plan, cluster_plan, deploy_plan
 
@@ -34,7 +36,9 @@ def test_plan_lists_source_uploads() -> None:
     plans = {
         name: diff_host(name, desired_manifest(name), facts_for(desired_manifest(name))) for name in ("w1", "mw1", "m1")
     }
-    uploads = {"w1": (upload,), "mw1": (upload,)}
-    plan = deploy_plan(cluster_plan({}, plans), application_plan(Services(), supply=Supply(sources=uploads)))
+    artifact = Artifact(ArtifactKind.SOURCE, upload.path, upload.sha256)
+    needs = tuple(Need(artifact=artifact, host=host, service="web", is_current=True) for host in ("w1", "mw1"))
+    uploads = DeliveryPlan((Transfer(artifact=artifact, needs=needs, local=upload, is_required=True),))
+    plan = deploy_plan(cluster_plan({}, plans), application_plan(Services(), supply=Supply(artifacts=uploads)))
     assert "  + web abababababab, 12 MB of new files, to w1, mw1" in list(plan_lines(plan, diffs=False))
     assert (plan.changed_hosts, plan.has_changes) == ([], True)

@@ -1,0 +1,88 @@
+"""Build the release of an application: the final form of its services, and the origins of their artifacts."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
+
+from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY
+
+from ..common.formatting import Reporter
+from ..config.model.image import ResolvedImages
+from ..config.model.secrets import Secrets
+from ..config.model.service import Published, Service, Services
+from ..facts.model import Facts
+from ..ssh.fleet import Fleet
+from .build_sources import build_and_pack_sources
+from .file_contents import with_secret_digests
+from .model import eligible_hosts, with_rolled_back_versions
+from .registry_images import with_registry_architectures
+from .resolve_images import resolve_service_images
+from .source_variants import build_source_variants
+from .tags import pin_tags
+from .variants import Variants, images_of
+
+
+@dataclass(frozen=True, slots=True)
+class Release:
+    """What a deploy delivers and publishes. Only `build_release` creates one.
+
+    Attributes:
+        services: Their specs and routes are final, and have the digest of each artifact.
+        images: Where each image comes from. Sources and static files are in this machine's cache, under their digests.
+        unresolved_tags: The images of registries that no worker can look up until it has Docker.
+    """
+
+    services: Services
+    images: ResolvedImages = field(default_factory=ResolvedImages)
+    unresolved_tags: frozenset[str] = frozenset()
+
+    def with_build_digests(self, digests: Variants) -> Release:
+        """Record the content digests of builds on workers, given by build and architecture. No revision changes."""
+
+        def record(service: Service) -> Service:
+            builds = (build for by_arch in service.variants.values() for build in by_arch.values())
+            own = {build: digests[build] for build in builds if build in digests}
+            return replace(service, build_digests={**service.build_digests, **own}) if own else service
+
+        return replace(self, services=replace(self.services, entries=tuple(map(record, self.services))))
+
+
+def build_release(
+    fleet: Fleet, services: Services, facts: Mapping[str, Facts], published: Published, secrets: Secrets, report: Reporter
+) -> Release:
+    """Build the sources and images of services.yml, pin its tags, and apply the rollbacks. Changes no host.
+
+    Raises:
+        NexusError: A build fails, or an image or a secret is not found.
+    """
+    packed = build_and_pack_sources(fleet.cluster, services, report)
+    with_sources = build_source_variants(fleet.cluster, packed, facts, published, report)
+    with_images, images = resolve_service_images(fleet, with_sources, facts, published, report)
+    final = with_rolled_back_versions(with_secret_digests(with_images, secrets), published)
+    release = Release(final, images, _find_unresolved_tags(fleet, final, facts, published))
+    specs = (spec for spec in (*(published.needed or ()), *published.services.values()) if not spec.unverified)
+    return release.with_build_digests({build: digests for spec in specs for build, digests in spec.build_digests.items()})
+
+
+def _find_unresolved_tags(
+    fleet: Fleet, services: Services, facts: Mapping[str, Facts], published: Published
+) -> frozenset[str]:
+    with_docker = {name: fact for name, fact in facts.items() if fact.docker == "ready"}
+    waiting = (s for s in services if not eligible_hosts(s, fleet.cluster.hosts, with_docker, published))
+    return frozenset(image for s in waiting for image in images_of(s) if not image.startswith(f"{LOCAL_IMAGE_REGISTRY}/"))
+
+
+def resolve_remaining_tags(
+    fleet: Fleet, release: Release, facts: Mapping[str, Facts], docker_installs: Collection[str], report: Reporter
+) -> Release:
+    """Look up the `unresolved_tags` before publishing. Otherwise the next deploy would, and restart the services.
+
+    Args:
+        docker_installs: The hosts that have received Docker since `facts` were gathered.
+    """
+    if not (release.unresolved_tags and docker_installs):
+        return release
+    pinned, _ = pin_tags(fleet, release.services, facts, Published(), report, docker_installs)
+    final = with_registry_architectures(fleet, pinned, facts, Published(), report, docker_installs)
+    return replace(release, services=final, unresolved_tags=frozenset())

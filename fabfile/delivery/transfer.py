@@ -1,0 +1,233 @@
+"""Carry out a delivery plan: upload each artifact to one host, and let the others fetch it through the mesh.
+
+A receiver verifies what it fetches, and nothing is downloaded to this machine. A host that cannot fetch an artifact gets an
+upload of its own.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.codec import encode, try_decode
+from nexus_agents.protocol.delivery import ArtifactKind, DeliveryReport, Need
+from nexus_agents.protocol.peers import (
+    EXIT_UNSUPPORTED,
+    Fetch,
+    FetchError,
+    Fetches,
+    FetchEvent,
+    FetchState,
+    Grant,
+    Grants,
+    Origin,
+)
+
+from ..common.errors import HostError, MultipleErrors, NexusError
+from ..common.formatting import Reporter, format_bytes, sanitize_line
+from ..common.polling import Attempts
+from ..config.model.image import LocalImage
+from ..consul_client.api import live_members, query_first_server
+from ..consul_client.kv import KvStore
+from ..facts.paths import AGENT_ZIPAPP
+from ..ssh.errors import command_error
+from ..ssh.execute import CommandLimits, CommandResult
+from ..ssh.fleet import Fleet, for_each_host
+from ..ssh.remote import Remote
+from .images import build_on_worker, read_content_digest, upload_image
+from .model import SourceUpload, image_repository
+from .plan import DeliveryPlan, Reason, Transfer, Unavailable, unavailable_warnings
+from .progress import ProgressListener
+from .sources import upload_to_hosts
+from .variants import Variants
+
+_FETCH_LIMIT = CommandLimits(idle_timeout=1800, total_timeout=7200)  # `docker save` and `docker load` print nothing
+_SECOND_COPY_TIMEOUT = 300.0  # seconds; enough for 1 GB at 30 Mbit/s
+
+
+class _DiskFullError(HostError):
+    """A receiver has no space for an artifact, so an upload would fail too."""
+
+
+def deliver(fleet: Fleet, plan: DeliveryPlan, addresses: Mapping[str, str], progress: ProgressListener) -> Variants:
+    """Make the plan's transfers. One that is not required only causes a warning if it fails.
+
+    Args:
+        addresses: The mesh address of each host. Those that get images must have Docker by now.
+
+    Returns:
+        The content digests of the new builds on workers, by build and architecture.
+
+    Raises:
+        NexusError: A build failed, or a host did not get a required artifact. The others keep what they have received.
+    """
+    digests, failed = {}, list[Unavailable]()
+    for transfer in plan.transfers:
+        artifact = transfer.artifact
+        if transfer.build:
+            build_on_worker(fleet[transfer.builder], artifact.name, transfer.build, progress)
+        if transfer.builder:
+            artifact = replace(artifact, digest=read_content_digest(fleet[transfer.builder], artifact.name))
+            digests[artifact.build] = {artifact.arch: artifact.digest}
+        errors = _Distribution(fleet, replace(transfer, artifact=artifact), addresses, progress).run()
+        if errors and transfer.is_required:
+            raise MultipleErrors(list(errors.values()))
+        failed += (Unavailable(need, Reason.COPY_FAILED) for need in transfer.needs if need.host in errors)
+    for warning in unavailable_warnings(failed):
+        progress.notice("cluster", f"warning: {warning}")
+    return digests
+
+
+@dataclass(slots=True)
+class _Distribution:
+    """The attempts to bring one artifact to its targets."""
+
+    fleet: Fleet
+    transfer: Transfer
+    addresses: Mapping[str, str]
+    progress: ProgressListener
+    pending: list[str] = field(default_factory=list)  # the targets for which another attempt may succeed
+    errors: dict[str, HostError] = field(default_factory=dict)  # the last error of each target that lacks the artifact
+
+    def run(self) -> dict[str, HostError]:
+        """Try the holders, then one upload that the others fetch, and then an upload to each. Return the errors by host."""
+        transfer, local = self.transfer, self.transfer.local
+        self.pending = [host for host in transfer.targets if host != transfer.builder]
+        if not transfer.is_direct:
+            self._fetch(transfer.holders)
+        if isinstance(local, LocalImage | SourceUpload):
+            while self.pending and not transfer.is_direct:
+                self._upload(local, [first := self.pending[0]])
+                if first not in self.errors:
+                    self._fetch([first])
+                    break
+                if transfer.is_required:  # the deploy fails anyway
+                    return self.errors
+            self._upload(local, self.pending)
+        return self.errors
+
+    @property
+    def _title(self) -> str:
+        artifact = self.transfer.artifact
+        return f"image {image_repository(artifact.name)}" if artifact.kind == ArtifactKind.IMAGE else artifact.title
+
+    def _upload(self, local: LocalImage | SourceUpload, hosts: Sequence[str]) -> None:
+        if not hosts:
+            return
+        self.pending = [host for host in self.pending if host not in hosts]
+        self.errors = {host: error for host, error in self.errors.items() if host not in hosts}
+        self.progress.wave(f"upload {self._title}", hosts)
+        try:
+            if isinstance(local, LocalImage):
+                upload_image(self.fleet, replace(local, name=self.transfer.artifact.name), hosts, self.progress)
+            else:
+                upload_to_hosts(self.fleet, local, hosts, self.progress)
+        except MultipleErrors as failure:
+            self.errors |= {error.host: error for error in failure.errors if isinstance(error, HostError)}
+        except (NexusError, OSError) as failure:  # on this machine
+            if self.transfer.is_required:
+                raise
+            for host in hosts:
+                self.errors[host] = HostError(host, str(failure))
+                self.progress.failed(host, str(failure))
+
+    def _fetch(self, holders: Sequence[str]) -> None:
+        if not (holders and self.pending):
+            return
+        self.progress.wave(f"copy {self._title}", self.pending)
+        origins, refusals = for_each_host([self.fleet[host] for host in holders], self._grant)
+
+        def work(remote: Remote) -> str:
+            if not origins:
+                raise HostError(remote.host.name, f"cannot fetch the {self._title} from {refusals[0]}", refusals[0].hint)
+            return self._receive(remote, tuple(origins.values()))
+
+        def on_result(remote: Remote, result: str | HostError) -> None:
+            host = remote.host.name
+            if isinstance(result, HostError):
+                self.errors[host] = result
+                self.progress.failed(host, result.reason)
+            else:
+                self.errors.pop(host, None)
+                self.progress.done(host, result)
+            if isinstance(result, str | _DiskFullError):
+                self.pending.remove(host)
+
+        for_each_host([self.fleet[host] for host in self.pending], work, on_result)
+
+    def _grant(self, remote: Remote) -> Origin:
+        """Allow the pending targets to fetch the artifact from this host. Raises HostError."""
+        receivers = tuple(self.addresses[host] for host in self.pending)
+        grant = Grant(artifact=self.transfer.artifact, ticket=secrets.token_hex(16), addresses=receivers)
+        _check(remote, remote.run(["python3", "-I", AGENT_ZIPAPP, "grant"], [encode(Grants((grant,)))], repeat=True))
+        return Origin(host=remote.host.name, address=self.addresses[remote.host.name], ticket=grant.ticket)
+
+    def _receive(self, remote: Remote, origins: tuple[Origin, ...]) -> str:
+        """Make a target fetch the artifact, and return a summary. Raises HostError."""
+        host, local, events = remote.host.name, self.transfer.local, list[FetchEvent]()
+
+        def describe(event: FetchEvent) -> str:
+            return f"received {format_bytes(event.received)} from {sanitize_line(event.origin)}"
+
+        def on_line(line: str) -> None:
+            if event := try_decode(FetchEvent, line.encode()):
+                events.append(event)
+                if event.state is FetchState.RECEIVING:
+                    self.progress.step(host, describe(event))
+
+        active = local.active_sha256 if isinstance(local, SourceUpload) else ""
+        request = encode(Fetches((Fetch(artifact=self.transfer.artifact, origins=origins, active=active),)))
+        argv = ["python3", "-I", AGENT_ZIPAPP, "fetch"]
+        _check(remote, remote.run(argv, [request], on_line=on_line, limit=_FETCH_LIMIT, repeat=True))
+        failures = events[-1].failures if events else ()
+        causes = "; ".join(sanitize_line(f"from {failure.origin}: {failure.detail}") for failure in failures)
+        problem = f"cannot fetch the {self._title} {causes}".strip()
+        if events and events[-1].state is FetchState.INSTALLED:
+            if failures:
+                self.progress.notice(host, f"warning: {problem}")
+            return describe(events[-1]) if events[-1].origin else "already present"
+        if any(failure.error is FetchError.DISK_FULL for failure in failures):
+            hint = "no service was changed; free disk space on the host, then run the command again"
+            raise _DiskFullError(host, f"not enough disk space for the {self._title}", hint)
+        raise HostError(host, problem, "no service was changed; check the hosts and the mesh: inv doctor")
+
+
+def _check(remote: Remote, result: CommandResult) -> None:
+    if result.code == EXIT_UNSUPPORTED and not result.stdout:
+        reason = "its agents are too old to copy between hosts"
+        raise HostError(remote.host.name, reason, "upgrade them: inv deploy --hosts all")
+    if result.code:
+        raise command_error(remote.host, result)
+
+
+def wait_for_second_copies(servers: Sequence[Remote], needs: Sequence[Need], report: Reporter) -> None:
+    """Wait until one of the hosts that this machine cannot reach has fetched each artifact, which must be published.
+
+    Hosts that are down are not awaited, and neither are those of 0.3.0, which do not report.
+
+    Raises:
+        NexusError: No such host has an artifact in time.
+    """
+    if not needs or not (pending := _find_pending(servers, needs)):
+        return
+    hosts = " or ".join(dict.fromkeys(need.host for need in pending))
+    report(f"waiting for {hosts} to fetch a second copy")
+    for _ in Attempts(_SECOND_COPY_TIMEOUT, 1.0):
+        with suppress(HostError):
+            if not (pending := _find_pending(servers, needs)):
+                return
+    message = f"the new version runs, but only one host has the {pending[0].artifact.title}"
+    raise NexusError(message, f"see why {hosts} cannot fetch it: inv status")
+
+
+def _find_pending(servers: Sequence[Remote], needs: Sequence[Need]) -> list[Need]:
+    live = query_first_server(servers, live_members).keys() & {need.host for need in needs}
+    reports = {
+        host: found for host in live if (found := KvStore(servers).read(keys.delivery_report_key(host), DeliveryReport))
+    }
+    awaited = [need for need in needs if need.host in reports]
+    copied = {need.artifact for need in awaited if need.artifact.id in reports[need.host].present}
+    return [need for need in awaited if need.artifact not in copied]

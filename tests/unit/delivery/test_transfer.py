@@ -1,0 +1,156 @@
+"""Tests for planning a delivery, and for the order in which origins are tried. The hosts' answers are scripted."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import count
+from typing import Any, cast
+
+import pytest
+
+from fabfile.common.errors import HostError, MultipleErrors
+from fabfile.config.model.cluster import Host
+from fabfile.config.model.image import LocalImage
+from fabfile.config.model.service import Published
+from fabfile.delivery import planner, transfer
+from fabfile.delivery.plan import DeliveryPlan, Reason, Transfer, unavailable_warnings
+from fabfile.delivery.progress import with_upload_progress
+from fabfile.deploy.progress_views import ConsoleProgress
+from fabfile.ssh.execute import CommandResult
+from fabfile.ssh.fleet import Fleet
+from nexus_agents.protocol.codec import decode, encode
+from nexus_agents.protocol.peers import EXIT_UNSUPPORTED, FailedAttempt, FetchError, Fetches, FetchEvent, FetchState
+from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.versions import ServiceVersions
+from tests.support.messages import make_spec
+from tests.support.samples.cluster import CLUSTER, bare_facts
+
+WORKERS = tuple(Host(name, name, ("worker",)) for name in ("w1", "w2", "w3"))
+
+
+class ScriptedHost:
+    """A host whose `fault` is a FetchError, "old" for agents of 0.3.0, or "dies" after it has received an upload."""
+
+    def __init__(self, host: Host) -> None:
+        self.host, self.fault, self.has_images = host, "", False
+
+    def run(self, argv: list[str], stdin: list[bytes], on_line: Any = None, **_: Any) -> CommandResult:
+        if self.fault == "dies":
+            raise HostError(self.host.name, "connection lost")
+        if self.fault == "old":
+            return CommandResult(EXIT_UNSUPPORTED, b"", "")
+        for fetch in decode(Fetches, stdin[0]).fetches if argv[-1] == "fetch" else ():
+            event = FetchEvent(artifact=fetch.artifact, state=FetchState.INSTALLED, origin=fetch.origins[0].host)
+            if self.fault:
+                failure = FailedAttempt(origin=event.origin, error=FetchError(self.fault), detail=self.fault)
+                event = replace(event, state=FetchState.FAILED, failures=(failure,))
+            self.has_images = not self.fault
+            on_line(encode(event).decode())
+        return CommandResult(0, b"", "")
+
+
+class ScriptedFleet(dict[str, ScriptedHost]):
+    def __init__(self) -> None:
+        super().__init__({host.name: ScriptedHost(host) for host in WORKERS})
+        self.cluster, self.uploads = replace(CLUSTER, hosts=WORKERS), list[str]()
+
+    def missing(self, _fleet: Any, required: dict[str, list[str]], _facts: Any) -> dict[str, list[str]]:
+        return {host: [] if self[host].has_images else names for host, names in required.items()}
+
+    def upload(self, _fleet: Any, _image: Any, hosts: list[str], _progress: Any) -> None:
+        self.uploads += hosts
+        for host in hosts:
+            if self[host].fault == FetchError.DISK_FULL:
+                raise MultipleErrors([HostError(host, "not enough disk space")])
+            self[host].has_images = True
+
+    def plan(self, *specs: ServiceSpec, **facts: Any) -> DeliveryPlan:
+        """Plan for a cluster in which the last spec of each name is the desired one."""
+        published = Published(services={spec.name: spec for spec in specs}, versions=ServiceVersions(active=specs))
+        return planner.plan_delivery(cast(Fleet, self), self.keys(), dict.fromkeys(self, bare_facts(**facts)), published)
+
+    def deliver(self, faults: dict[str, str], *, is_required: bool = True) -> None:
+        """Deliver an image that only the operator has."""
+        for host, fault in faults.items():
+            self[host].fault = fault
+        needs = tuple(entry.need for entry in self.plan(built("1")).unavailable)
+        image = LocalImage("web", "1", "web", "amd64", ())
+        planned = Transfer(artifact=needs[0].artifact, needs=needs, local=image, is_required=is_required)
+        transfer.deliver(cast(Fleet, self), DeliveryPlan((planned,)), {name: name for name in self}, ConsoleProgress())
+
+
+@pytest.fixture
+def fleet(monkeypatch: pytest.MonkeyPatch) -> ScriptedFleet:
+    fleet = ScriptedFleet()
+    monkeypatch.setenv("PATH", "/nonexistent")  # the operator has no Docker
+    monkeypatch.setattr(planner, "find_missing_images", fleet.missing)
+    monkeypatch.setattr(transfer, "upload_image", fleet.upload)
+    return fleet
+
+
+def built(version: str, **fields: Any) -> ServiceSpec:
+    image = f"nexus.invalid/web:{version}"
+    return replace(make_spec(image=image, variants={image: {"amd64": image}}, architectures=("amd64",)), **fields)
+
+
+@pytest.mark.parametrize(
+    ("faults", "uploads"),
+    [
+        ({}, ["w1"]),
+        ({"w3": FetchError.CORRUPT}, ["w1", "w3"]),
+        ({"w2": FetchError.UNREACHABLE}, ["w1", "w2"]),
+        ({"w2": "old"}, ["w1", "w2"]),
+        ({"w1": "old"}, ["w1", "w2", "w3"]),
+        ({"w1": "dies"}, ["w1", "w2", "w3"]),
+    ],
+)
+def test_only_a_host_that_cannot_fetch_gets_another_upload(
+    fleet: ScriptedFleet, faults: dict[str, str], uploads: list[str]
+) -> None:
+    fleet.deliver(faults)
+    assert (fleet.uploads, all(host.has_images for host in fleet.values())) == (uploads, True)
+
+
+@pytest.mark.parametrize("host", ["w1", "w3"])
+def test_full_disk_stops_a_new_version(fleet: ScriptedFleet, host: str) -> None:
+    with pytest.raises(MultipleErrors, match=f"{host}: not enough disk space"):
+        fleet.deliver({host: FetchError.DISK_FULL})
+    assert fleet.uploads == ["w1"]
+
+
+def test_full_disk_only_warns_for_a_published_version(fleet: ScriptedFleet, capsys: pytest.CaptureFixture[str]) -> None:
+    fleet.deliver({"w1": FetchError.DISK_FULL}, is_required=False)
+    assert (fleet.uploads, fleet["w3"].has_images) == (["w1", "w2"], True)
+    assert "warning: w1 cannot get" in capsys.readouterr().err
+
+
+def test_new_worker_without_docker_gets_every_version_with_the_current_one_last(fleet: ScriptedFleet) -> None:
+    old, new = built("1"), built("2", release_image="nexus.invalid/migrate:2")
+    fleet["w2"].has_images = True
+    plan = fleet.plan(new, old, built("3", unverified=True), new, docker="none")
+    assert [item.artifact.build for item in plan.transfers] == [old.image, new.image, new.release_image]
+    assert not fleet.plan(old, make_spec(), docker="none").has_work
+
+
+def test_applications_without_a_build_or_an_origin_are_named(fleet: ScriptedFleet) -> None:
+    specs = built("1", app="shop"), built("2", app="shop"), make_spec("cache", image="redis")
+    for plan, reasons in (
+        (fleet.plan(*specs, machine="aarch64"), {(Reason.ARCHITECTURE, True)}),
+        (fleet.plan(*specs), {(Reason.NO_ORIGIN, False), (Reason.NO_ORIGIN, True)}),
+    ):
+        assert (plan.has_work, {(entry.reason, entry.need.is_current) for entry in plan.unavailable}) == (False, reasons)
+        assert list(unavailable_warnings(plan.unavailable))[-1].endswith(": shop")
+
+
+def test_other_worker_provides_only_an_image_that_can_be_verified(fleet: ScriptedFleet) -> None:
+    spec = built("inputs-1", labels={"host": "w1"})
+    fleet["w2"].has_images = True
+    assert not fleet.plan(spec).has_work
+    [planned] = fleet.plan(replace(spec, build_digests={str(spec.image): {"amd64": "d"}})).transfers
+    assert (planned.holders, planned.artifact.digest) == (("w2",), "d")
+
+
+def test_upload_reports_bytes_done_and_rate() -> None:
+    lines, chunks = list[str](), [bytes(10_000)] * 5
+    assert list(with_upload_progress(chunks, 50_000, lines.append, count().__next__)) == chunks
+    assert lines == ["20 kB of 50 kB, 10 kB/s", "40 kB of 50 kB, 10 kB/s"]
