@@ -1,4 +1,4 @@
-"""Upload images to hosts or build them there, extract their assets, and prune old images."""
+"""Upload images to hosts or build them there, and extract their assets."""
 
 from __future__ import annotations
 
@@ -174,15 +174,6 @@ class _RestartableStream:
 
     def __iter__(self) -> Iterator[bytes]:
         return with_upload_progress(self.archive.stream(self.existing), self.archive.upload_size(self.existing), self.report)
-
-
-def prune_images(remote: Remote, app: str, needed: Iterable[str]) -> list[str]:
-    """Remove all other managed images, except those uploaded by other applications. Raises HostError.
-
-    Returns:
-        `removed IMAGE` for each.
-    """
-    return _run_images_script(remote, "prune", app, *sorted(needed))
 
 
 def _run_images_script(remote: Remote, verb: str, *args: str) -> list[str]:

@@ -8,7 +8,8 @@ registry have no owner: they are removed once no application needs them, and can
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Mapping
+import shlex
+from collections.abc import Collection, Mapping, Sequence
 
 from nexus_agents.protocol.spec import ServiceSpec
 
@@ -16,15 +17,13 @@ from ..artifacts.binaries import cache_dir
 from ..artifacts.source_store import SourceStore
 from ..common.scripts import load_shell_script
 from ..config.model.service import Published
-from ..facts.managers import reachable_managers
 from ..facts.model import Facts
+from ..ssh.errors import command_error
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
-from .images import prune_images
 from .model import has_unneeded_sources, sources_of, stored_checksums
 from .plan import DeliveryPlan
 from .progress import ProgressListener
-from .retention import needed_specs
 from .sources import pin_name, prepare_next_upload
 from .variants import images_of
 
@@ -41,39 +40,46 @@ def prune_unused(
     fleet: Fleet,
     facts: Mapping[str, Facts],
     app: str,
-    progress: ProgressListener,
+    needed: Collection[ServiceSpec],
     delivered: DeliveryPlan,
+    progress: ProgressListener,
 ) -> None:
     """Prune an application's versions from the reachable hosts and the operator's cache. The caller holds its lock.
 
     This includes the services that it no longer has, once their instances have stopped.
 
     Args:
+        needed: The versions of all applications, read after publishing.
         delivered: What the hosts have received since their `facts` were gathered.
     """
-    if (needed := needed_specs(fleet.select(reachable_managers(fleet.cluster, facts)))) is None:
-        return
     store = SourceStore(cache_dir(os.environ))
     retained = [f"{source.kind}/{source.path}" for source in sources_of(needed)]
     images = {image for spec in needed for image in images_of(spec)}
 
     def prune(remote: Remote) -> None:
-        name, removed = remote.host.name, []
-        if delivered.new_sources(name) or has_unneeded_sources(
-            facts[name].source_archives, needed, app, include_static=True
-        ):
-            result = remote.run_script(load_shell_script("prune-sources"), "", app, *retained, timeout=_PRUNE_TIMEOUT)
-            removed = result.stdout.decode("utf-8", "replace").splitlines()
-        for source in delivered.new_sources(name):
-            prepare_next_upload(remote, store, source)
+        name, scripts = remote.host.name, {}
+        received = delivered.new_sources(name)
+        if received or has_unneeded_sources(facts[name].source_archives, needed, app, include_static=True):
+            scripts["prune-sources"] = [app, *retained]
         if facts[name].docker == "ready" and remote.host.has_role("worker"):
-            removed += prune_images(remote, app, images)
-        for line in removed:
+            scripts["images"] = ["prune", app, *sorted(images)]
+        for line in _run_scripts(remote, scripts) if scripts else ():
             progress.step(name, f"{line}: no longer needed")
+        for source in received:
+            prepare_next_upload(remote, store, source)
 
     for error in for_each_host([remote for remote in fleet if remote.host.name in facts], prune)[1]:
         progress.notice(error.host, f"old versions were not removed: {error.first_line}")
     _prune_cache(store, pin_name(fleet.cluster, app), [spec for spec in needed if spec.app == app], progress)
+
+
+def _run_scripts(remote: Remote, scripts: Mapping[str, Sequence[str]]) -> list[str]:
+    """Run shell scripts with their arguments as one command, and return the output lines. Raises HostError."""
+    commands = (shlex.join(["sh", "-c", load_shell_script(name), name, "", *args]) for name, args in scripts.items())
+    result = remote.run(["sh", "-c", " && ".join(commands)], timeout=_PRUNE_TIMEOUT)
+    if result.code:
+        raise command_error(remote.host, result)
+    return result.stdout.decode("utf-8", "replace").splitlines()
 
 
 def _prune_cache(store: SourceStore, pin: str, needed: Collection[ServiceSpec], progress: ProgressListener) -> None:

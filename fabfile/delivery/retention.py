@@ -8,19 +8,12 @@ from dataclasses import replace
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import try_decode
-from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
-from nexus_agents.protocol.versions import VERSION_PREFIXES, parse_service_versions
+from nexus_agents.protocol.spec import DesiredServices
 
 from ..common.errors import HostError
 from ..config.model.service import Published
 from ..consul_client.kv import KvStore, values_by_key
 from ..ssh.remote import Remote
-
-
-def needed_specs(servers: Iterable[Remote]) -> tuple[ServiceSpec, ...] | None:
-    """Read one spec per needed version. Returns None if they are unknown; nothing may be removed then."""
-    versions = parse_service_versions(read_key_trees(servers, (keys.DESIRED_SERVICES, *VERSION_PREFIXES)) or {})
-    return versions.specs if versions else None
 
 
 def read_key_trees(servers: Iterable[Remote], prefixes: Iterable[str]) -> dict[str, bytes] | None:

@@ -148,7 +148,9 @@ class _Sender:
         yield _receiver_code()
         pages = {hashlib.sha256(page).hexdigest(): page for page in split_pages(self._manifest)}
         yield from self._compress([" ".join(f"{sha256}:{len(page)}" for sha256, page in pages.items()).encode(), b"\n"])
-        if (request := self._requests.get()) is None or not request.keys() <= pages.keys():
+        # A single page is sent without a request, which saves a round trip.
+        request = dict.fromkeys(pages, 0) if len(pages) == 1 else self._requests.get()
+        if request is None or not request.keys() <= pages.keys():
             return
         yield from self._compress(pages[sha256] for sha256 in request)
         sizes = {entry.sha256: entry.size for entry in map(parse_record, split_records(self._manifest))}

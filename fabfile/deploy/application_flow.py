@@ -16,15 +16,15 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.network import DesiredHosts
 
 from ..common.errors import OutdatedPlanError
+from ..config.model.application import application_in
 from ..config.model.record import ApplicationRecord
 from ..config.model.secrets import Secrets
 from ..config.model.service import Published, Services
 from ..console.output import print_message, print_warnings
 from ..consul_client.application_lock import ApplicationLock, application_lock
 from ..consul_client.kv import KvStore
-from ..consul_client.published_services import read_published_hosts
 from ..delivery.file_contents import with_secret_digests
-from ..delivery.file_plan import plan_service_files
+from ..delivery.file_plan import list_needed_files, plan_service_files
 from ..delivery.images import extract_assets
 from ..delivery.plan import unavailable_warnings
 from ..delivery.planner import plan_delivery
@@ -34,6 +34,7 @@ from ..delivery.service_files import prune_service_files, store_service_files
 from ..delivery.transfer import wait_for_second_copies
 from ..facts.managers import reachable_managers, running_managers
 from ..facts.model import Facts
+from ..facts.service_files import app_of_path
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from ..state.operations import require_current_state
@@ -45,10 +46,10 @@ from .data_risks import refuse_unplanned_risks
 from .handover import finish_handover
 from .plan.application import application_warnings, check_application, plan_application, with_completed_release
 from .plan.model import ApplicationPlan, DeployPlan, Supply
-from .plan.observe import fetch_published
-from .previous_versions import retry_rollouts, save_previous_versions
+from .plan.observe import read_under_lock
+from .previous_versions import HISTORY_PREFIXES, retry_rollouts, save_previous_versions
 from .progress_views import ConsoleProgress
-from .publish import ApplicationChange, fetch_application, is_same_deploy, publish_application
+from .publish import ApplicationChange, is_same_deploy, publish_application
 from .release_commands import find_failed_releases, retry_failed_releases
 from .rollout.existing_backups import guard_existing_backups
 from .rollout.new_managers import require_no_orphaned_workers
@@ -114,7 +115,7 @@ def apply_application(
         _wait(fleet, plan, awaited)
         return
     with application_lock(servers, plan.after.name, command, print_message) as lock:
-        _require_current(fleet, servers, deploy, plan)
+        _require_current(fleet, deploy, plan, lock)
         with progress.running():
             delivered = _deliver(fleet, servers, deploy, plan, progress)
             _publish(fleet, deploy, delivered, hosts, lock, progress)
@@ -123,9 +124,9 @@ def apply_application(
             finish_handover(fleet, servers, delivered, lock)
             _wait(fleet, delivered, awaited)
         except Exit:  # a failed version leaves files behind too
-            _prune(fleet, servers, delivered, lock, progress)
+            _prune(fleet, deploy, delivered, lock, progress)
             raise
-        _prune(fleet, servers, delivered, lock, progress)
+        _prune(fleet, deploy, delivered, lock, progress)
         wait_for_second_copies(servers, plan.supply.artifacts.second_copies, print_message)
 
 
@@ -139,7 +140,7 @@ def _servers(fleet: Fleet, plan: ApplicationPlan) -> list[Remote]:
     return fleet.select(sorted(reachable_managers(fleet.cluster, plan.facts), key=lambda host: host not in running))
 
 
-def _require_current(fleet: Fleet, servers: Sequence[Remote], deploy: DeployPlan, plan: ApplicationPlan) -> None:
+def _require_current(fleet: Fleet, deploy: DeployPlan, plan: ApplicationPlan, lock: ApplicationLock) -> None:
     """Raise OutdatedPlanError if the application, its secrets or the hosts have changed since they were observed."""
     name, observed = plan.after.name, deploy.observed.published
     if plan.supply.files.has_files or any(route.accounts for route in plan.after.routes):
@@ -147,9 +148,10 @@ def _require_current(fleet: Fleet, servers: Sequence[Remote], deploy: DeployPlan
         current = Vault(fleet.cluster.state).load() or plan.secrets
         if with_secret_digests(plan.services, current) != plan.services:
             raise OutdatedPlanError(f"the secrets of {name}")
-    if plan.publishes and not is_same_deploy(fetch_application(servers, name), plan.before):
+    published = read_under_lock(_servers(fleet, plan), lock).published
+    if plan.publishes and not is_same_deploy(application_in(published, name), plan.before):
         raise OutdatedPlanError(f"the application {name}")
-    if observed and not (deploy.hosts and deploy.hosts.has_changes) and read_published_hosts(servers) != observed.hosts:
+    if observed and not (deploy.hosts and deploy.hosts.has_changes) and published.hosts != observed.hosts:
         raise OutdatedPlanError("the hosts")
 
 
@@ -176,13 +178,13 @@ def _publish(
 ) -> None:
     """Make sure that no service starts without its files or data, and publish the application or its interim state."""
     servers = _servers(fleet, plan)
-    lock.check()
+    state = read_under_lock(servers, lock, HISTORY_PREFIXES)  # again, because the delivery can take long
     store_service_files(servers, plan.supply.files, plan.secrets)
     if not plan.publishes:
         return
     workers = fleet.select(host for host in fleet.cluster.hosts_with_role("worker") if host.name in plan.facts)
-    refuse_unplanned_risks(servers, deploy)
-    require_no_orphaned_workers(servers, workers)
+    refuse_unplanned_risks(servers, deploy, state.values)
+    require_no_orphaned_workers(state.values, workers)
     record_discovered_volumes(PlacementStore(servers), workers, plan.services, progress.notice)
     if plan.after.policies:
         guard_existing_backups(servers, plan.after.policies, plan.secrets, partial(progress.notice, "backups"))
@@ -190,9 +192,9 @@ def _publish(
         for line in lines:
             progress.step(subject, line)
     first = plan.handover.interim or plan.after
-    save_previous_versions(servers, first.specs)
+    save_previous_versions(servers, first.specs, state.entries)
     change = ApplicationChange(before=plan.before, after=first, services=plan.services, hosts=hosts)
-    publish_application(fleet, servers, change, lock)
+    publish_application(fleet, servers, change, lock, state.entries)
 
 
 def _record_commit(servers: Sequence[Remote], plan: ApplicationPlan) -> None:
@@ -223,9 +225,14 @@ def _wait(fleet: Fleet, plan: ApplicationPlan, awaited: Collection[str]) -> None
 
 
 def _prune(
-    fleet: Fleet, servers: Sequence[Remote], plan: ApplicationPlan, lock: ApplicationLock, progress: ConsoleProgress
+    fleet: Fleet, deploy: DeployPlan, plan: ApplicationPlan, lock: ApplicationLock, progress: ConsoleProgress
 ) -> None:
-    lock.check()  # the lock's next holder may have uploaded files that it has not published yet
-    prune_unused(fleet, plan.facts, plan.after.name, progress, plan.supply.artifacts)
-    if plan.supply.files.has_files or plan.changes:  # Consul may store files that no host has
-        prune_service_files(fleet, servers, plan.supply.files, fetch_published(servers), plan.secrets, progress)
+    servers, app = _servers(fleet, plan), plan.after.name
+    # The lock's next holder may have uploaded files that it has not published yet.
+    published = read_under_lock(servers, lock).published
+    if published.needed is not None:
+        prune_unused(fleet, plan.facts, app, published.needed, plan.supply.artifacts, progress)
+    # Consul may store files that no host has.
+    _, stored = list_needed_files(fleet.cluster, deploy.observed.published or Published(), plan.secrets)
+    if plan.supply.files.has_files or any(app_of_path(file.path) == app for file in stored):
+        prune_service_files(fleet, servers, plan.supply.files, published, plan.secrets, progress)

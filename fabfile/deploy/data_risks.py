@@ -43,17 +43,19 @@ from .views import show_risks
 _BACKUP_FILES = (paths.BACKUP_SETTINGS_FILE, paths.BACKUP_SERVER_SETTINGS_FILE, paths.BACKUP_MANAGER_SECRETS_FILE)
 
 
-def _fetch_risks(
-    servers: Iterable[Remote], change: Callable[[DataState], DataState], *, assume_empty: bool = False
-) -> tuple[DataRisk, ...]:
+def _fetch_risks(servers: Iterable[Remote], change: Callable[[DataState], DataState]) -> tuple[DataRisk, ...]:
     """Read the cluster's state, and return the risks of replacing it with the result of `change`.
 
     Raises:
-        RefusedError: No server responds, and `assume_empty` is not set.
+        RefusedError: No server responds.
     """
-    if (values := read_key_trees(servers, STATE_PREFIXES)) is None and not assume_empty:
+    if (values := read_key_trees(servers, STATE_PREFIXES)) is None:
         raise RefusedError(Refusal.NO_LEADER, "cannot check for data risks, because no manager responds", "inv status")
-    current = parse_data_state(values or {})
+    return _risks_in(values, change)
+
+
+def _risks_in(values: Mapping[str, bytes], change: Callable[[DataState], DataState]) -> tuple[DataRisk, ...]:
+    current = parse_data_state(values)
     return find_data_risks(current, change(current))
 
 
@@ -62,10 +64,10 @@ def _after_deploy(plan: DeployPlan, current: DataState) -> DataState:
     return with_services(state, plan.cluster, plan.application.services) if plan.application else state
 
 
-def fetch_deploy_risks(servers: Iterable[Remote], plan: DeployPlan) -> tuple[DataRisk, ...]:
+def find_deploy_risks(plan: DeployPlan) -> tuple[DataRisk, ...]:
     """Return the risks for a plan. A deploy must be able to start Consul, so an unreadable cluster counts as empty."""
     outdated = hosts_checkout_risks(plan.cluster) if plan.hosts and plan.hosts.has_changes else ()
-    return (*_fetch_risks(servers, partial(_after_deploy, plan), assume_empty=True), *outdated)
+    return (*_risks_in(plan.observed.values, partial(_after_deploy, plan)), *outdated)
 
 
 def refuse_outdated_hosts(cluster: Cluster) -> None:
@@ -111,12 +113,13 @@ def fetch_restore_risks(servers: Iterable[Remote], cluster: Cluster, snapshot: M
     return _fetch_risks(servers, restore)
 
 
-def refuse_unplanned_risks(servers: Iterable[Remote], plan: DeployPlan) -> None:
+def refuse_unplanned_risks(servers: Iterable[Remote], plan: DeployPlan, values: Mapping[str, bytes] | None = None) -> None:
     """Raise RefusedError for risks that the plan did not show, because Consul was down or has changed since.
 
-    Call it under a lock, before publishing.
+    Call it under a lock, before publishing. `values` are the KV values, if they have just been read.
     """
-    risks = _fetch_risks(servers, partial(_after_deploy, plan))
+    change = partial(_after_deploy, plan)
+    risks = _fetch_risks(servers, change) if values is None else _risks_in(values, change)
     if unplanned := [risk for risk in risks if risk not in plan.data_risks]:
         raise _refusal(unplanned, "the services and backup policies were not published; review them with inv plan")
 

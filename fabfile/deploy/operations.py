@@ -38,7 +38,7 @@ from .application_flow import apply_application, prepare_application
 from .checkouts import application_checkout_risks
 from .cluster_flow import apply_cluster, prepare_cluster
 from .container_data import fetch_container_risks, replaced_specs
-from .data_risks import accept_risks, describe_accepted, fetch_deploy_risks
+from .data_risks import accept_risks, describe_accepted, find_deploy_risks
 from .plan.checks import check_hosts_retained
 from .plan.dns import diff_records, route_domains
 from .plan.hosts import with_published_roles
@@ -161,7 +161,7 @@ def _with_effects(fleet: Fleet, plan: DeployPlan, read_only: bool) -> DeployPlan
     servers = fleet.select(running_managers(cluster, plan.observed.facts))
     if plan.has_changes:
         outdated = application_checkout_risks(cluster, application, before) if application else ()
-        plan = replace(plan, data_risks=(*fetch_deploy_risks(servers, plan), *outdated))
+        plan = replace(plan, data_risks=(*find_deploy_risks(plan), *outdated))
     if application:  # the retry of a failed version replaces containers too
         by_host = fetch_services_health(servers).workload.assignments if application.before.unreadable else {}
         replaced = replaced_specs(application, (spec for specs in by_host.values() for spec in specs.values()))

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 
@@ -20,7 +21,7 @@ from ..config.model.versions import (
     without_rollback_marker,
 )
 from ..consul_client.api import Consul, query_first_server
-from ..consul_client.kv import KvStore, Put, values_by_key
+from ..consul_client.kv import KvEntry, KvStore, Put, values_by_key
 from ..consul_client.published_services import PUBLISHED_PREFIXES, parse_published
 from ..consul_client.service_files import read_files
 from ..delivery.file_plan import list_needed_files
@@ -28,6 +29,7 @@ from ..delivery.plan import Reason
 from ..facts.model import Facts
 from ..health.queries import query_services_health
 from ..health.services import ServiceHealth
+from ..health.services_parser import KV_PREFIXES
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from ..workspace.vault.store import Vault
@@ -36,6 +38,7 @@ from .plan.observe import fetch_published
 from .progress_views import create_progress
 from .supply import plan_published_supply, supply_hosts
 
+HISTORY_PREFIXES = (*KV_PREFIXES, keys.PREVIOUS_VERSIONS)
 _MANUAL_ROLLBACK_HINT = "restore the old version in services.yml and its files, then run inv service.deploy"
 
 
@@ -60,21 +63,29 @@ class ServiceRollback:
     is_running: bool
 
 
-def save_previous_versions(servers: Iterable[Remote], specs: Mapping[str, ServiceSpec]) -> None:
+def save_previous_versions(
+    servers: Iterable[Remote], specs: Mapping[str, ServiceSpec], known: Sequence[KvEntry] = ()
+) -> None:
     """Save each published version that these specs are about to replace. Does nothing once they are published.
 
     A version that is not healthy is not saved, so after two bad versions in a row a rollback returns to the last good one.
+
+    Args:
+        known: The entries under `HISTORY_PREFIXES`, if they have just been read.
     """
 
     def save(consul: Consul) -> bool:
         store = KvStore(consul)
-        desired = store.read(keys.DESIRED_SERVICES, DesiredServices)  # this deploy overwrites a corrupt value
+        entries = known or store.get_prefixes(HISTORY_PREFIXES)
+        values = values_by_key(entries)
+        desired = try_decode(DesiredServices, values.get(keys.DESIRED_SERVICES))  # this deploy overwrites a corrupt value
         published = desired.services if desired else {}
         replaced = {n: spec for n, spec in published.items() if n in specs and specs[n].revision != spec.revision}
         # A service that was removed and is added again has lost the sources and images of its earlier versions.
         for name in specs.keys() - published.keys() if desired and not desired.rejected else ():
-            store.delete(keys.previous_version_key(name))
-        health = _read_health(consul) if replaced else {}
+            if keys.previous_version_key(name) in values:
+                store.delete(keys.previous_version_key(name))
+        health = _read_health(consul, entries) if replaced else {}
         for name in replaced.keys() & health.keys():
             if health[name].is_stopped and _was_deployed_during_stop(store, replaced[name]):
                 continue
@@ -93,8 +104,8 @@ def _was_deployed_during_stop(store: KvStore, spec: ServiceSpec) -> bool:
     return saved.index > stop.index and not spec.rolled_back_from
 
 
-def _read_health(consul: Consul) -> dict[str, ServiceHealth]:
-    return {service.name: service for service in query_services_health(consul).services}
+def _read_health(consul: Consul, entries: Sequence[KvEntry] = ()) -> dict[str, ServiceHealth]:
+    return {service.name: service for service in query_services_health(consul, entries).services}
 
 
 def _version_works(service: ServiceHealth) -> bool:

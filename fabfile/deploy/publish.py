@@ -23,7 +23,7 @@ from ..config.model.backups import with_volume_policies
 from ..config.model.service import Published, Services
 from ..config.services.parser import MAX_DESIRED_SERVICES_BYTES
 from ..consul_client.application_lock import ApplicationLock
-from ..consul_client.kv import Delete, KvConflictError, KvStore, Put, values_by_key
+from ..consul_client.kv import Delete, KvConflictError, KvEntry, KvStore, Put, values_by_key
 from ..consul_client.published_services import PUBLISHED_PREFIXES, desired_services_value, parse_published
 from ..delivery.retention import with_running_services
 from ..ssh.fleet import Fleet
@@ -64,8 +64,13 @@ def is_same_deploy(first: ApplicationState, second: ApplicationState) -> bool:
     return replace(first, policies={}) == replace(second, policies={})
 
 
-def publish_application(fleet: Fleet, servers: Sequence[Remote], change: ApplicationChange, lock: ApplicationLock) -> None:
+def publish_application(
+    fleet: Fleet, servers: Sequence[Remote], change: ApplicationChange, lock: ApplicationLock, known: Sequence[KvEntry] = ()
+) -> None:
     """Publish the change, and leave the other applications as they are.
+
+    Args:
+        known: The entries of `read_under_lock`, which save the first attempt a read.
 
     Raises:
         OutdatedPlanError: The application has changed since `before`. Nothing was published.
@@ -76,13 +81,15 @@ def publish_application(fleet: Fleet, servers: Sequence[Remote], change: Applica
     """
     store, name, has_tried = KvStore(servers), change.after.name, False
     for _ in Attempts(_PUBLISH_TIMEOUT, _RETRY_INTERVAL):
-        entries = store.get_prefixes(_PREFIXES)
+        is_known = bool(known) and not has_tried
+        entries = known if is_known else store.get_prefixes(_PREFIXES)
         values = values_by_key(entries)
         published = _parse(values)
         current = application_in(published, name)
         if has_tried and is_same_deploy(current, change.after):  # only the response was lost
             return None
-        lock.check()
+        if not is_known:
+            lock.check()
         if not is_same_deploy(current, change.before):
             break
         if change.services:

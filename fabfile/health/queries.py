@@ -151,9 +151,13 @@ def fetch_services_health(servers: Iterable[Remote]) -> ServicesHealth:
     return query_first_server(servers, query_services_health)
 
 
-def query_services_health(consul: Consul) -> ServicesHealth:
-    """Fetch the health of all services from one server. Raises HostError if a request fails."""
-    return parse_services_health(KvStore(consul).get_prefixes(KV_PREFIXES), consul.request("GET", "/v1/health/state/any"))
+def query_services_health(consul: Consul, known: Sequence[KvEntry] = ()) -> ServicesHealth:
+    """Fetch the health of all services from one server. Raises HostError if a request fails.
+
+    `known` has the entries under `KV_PREFIXES`, if they have just been read.
+    """
+    entries = known or KvStore(consul).get_prefixes(KV_PREFIXES)
+    return parse_services_health(entries, consul.request("GET", "/v1/health/state/any"))
 
 
 def fetch_routes(fleet: Fleet, status: ConsulStatus) -> tuple[Route, ...]:

@@ -42,11 +42,13 @@ class Observation:
         facts: Those of the reachable hosts.
         unreachable: The errors of the other hosts.
         published: None if no manager can be queried.
+        values: The KV values, by key, from which `published` was parsed.
     """
 
     facts: Mapping[str, Facts]
     unreachable: tuple[HostError, ...] = ()
     published: Published | None = None
+    values: Mapping[str, bytes] = field(default_factory=dict, repr=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

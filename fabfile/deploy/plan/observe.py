@@ -4,19 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.versions import VERSION_PREFIXES, parse_service_versions
 
 from ...artifacts.binaries import load_pins
-from ...common.errors import HostError, MultipleErrors
+from ...common.errors import HostError, LockLostError, MultipleErrors
 from ...common.formatting import Reporter
 from ...config.model.cluster import Cluster, Host
 from ...config.model.service import Published
 from ...consul_client.acl_drift import detect_acl_drift
 from ...consul_client.api import live_members, member_addresses, query_first_server
-from ...consul_client.application_lock import application_lock
+from ...consul_client.application_lock import ApplicationLock, application_lock
+from ...consul_client.kv import KvEntry, KvStore, values_by_key
 from ...consul_client.lock_holders import find_blocking_lock, wait_for_cluster_lock
 from ...consul_client.published_services import PUBLISHED_PREFIXES, parse_published
 from ...delivery.retention import read_key_trees, with_running_services
@@ -29,6 +30,7 @@ from ...health.dns import describe_adoptions
 from ...health.queries import fetch_consul_versions, fetch_services_health
 from ...ssh.fleet import Fleet
 from ...ssh.remote import Remote
+from ...volumes.risks import STATE_PREFIXES
 from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
 from . import checks
@@ -36,7 +38,7 @@ from .compatibility import check_consul_version_change
 from .dns import may_adopt, route_domains
 from .model import ClusterPlan, Observation
 
-_PREFIXES = (*PUBLISHED_PREFIXES, *VERSION_PREFIXES)
+_PREFIXES = tuple(dict.fromkeys((*PUBLISHED_PREFIXES, *VERSION_PREFIXES, *STATE_PREFIXES)))
 
 
 def probe_hosts(
@@ -94,7 +96,7 @@ def observe_cluster(
         servers = fleet.select(running_managers(fleet.cluster, facts))
         values = read_key_trees(servers, (*_PREFIXES, keys.APPLICATION_LOCKS))
         if read_only or app is None or keys.APPLICATION_LOCKS + app not in (values or {}):
-            return Observation(facts, errors, None if values is None else _parse(values))
+            return Observation(facts, errors, None if values is None else _parse(values), values or {})
         with application_lock(servers, app, "deploy", report):
             continue
 
@@ -103,6 +105,31 @@ def fetch_published(servers: Iterable[Remote]) -> Published | None:
     """Return the published state with the versions that hosts need, or None if no server responds."""
     values = read_key_trees(servers, _PREFIXES)
     return None if values is None else _parse(values)
+
+
+@dataclass(frozen=True, slots=True)
+class LockedState:
+    """One consistent read of Consul, at a moment when this process held an application's lock."""
+
+    entries: Sequence[KvEntry]
+    published: Published
+
+    @property
+    def values(self) -> dict[str, bytes]:
+        return values_by_key(self.entries)
+
+
+def read_under_lock(servers: Sequence[Remote], lock: ApplicationLock, prefixes: Iterable[str] = ()) -> LockedState:
+    """Read the published state and further prefixes, and confirm the lock, in one request.
+
+    Raises:
+        LockLostError: Another command may have changed the application.
+        HostError: No server responds.
+    """
+    entries = KvStore(servers).get_prefixes(dict.fromkeys((*_PREFIXES, *prefixes, lock.fence.key)))
+    if not any((entry.key, entry.session) == (lock.fence.key, lock.fence.session) for entry in entries):
+        raise LockLostError(f"the lock of application {lock.fence.key.removeprefix(keys.APPLICATION_LOCKS)}")
+    return LockedState(entries, _parse(values_by_key(entries)))
 
 
 def _parse(values: Mapping[str, bytes]) -> Published:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from nexus_agents.protocol import keys
@@ -70,9 +70,11 @@ def seed_epoch(managers: Sequence[Remote], all_hosts: Iterable[Remote]) -> int |
     return epoch
 
 
-def require_no_orphaned_workers(servers: Sequence[Remote], workers: Iterable[Remote]) -> None:
-    """Raise RefusedError if workers run services that the managers have no record of and would place again."""
-    values = read_service_keys(servers)
+def require_no_orphaned_workers(values: Mapping[str, bytes], workers: Iterable[Remote]) -> None:
+    """Raise RefusedError if workers run services that the managers have no record of and would place again.
+
+    `values` has the KV values by key, including the published services and the assignments.
+    """
     if keys.DESIRED_SERVICES not in values and (names := find_orphaned_workers(values, read_disk_states(workers))):
         raise RefusedError(
             Refusal.ORPHANED_SERVICES,

@@ -10,7 +10,7 @@ usage: install_source install DIRECTORY VERSION CHECKSUM ACTIVE GROUP APP
 
 Stdin is one zlib stream. It starts with a line that lists the manifest's pages as `SHA256:SIZE`. The program then requests
 the missing pages, and after that the missing files: it prints `need SHA256 OFFSET` for each, then `send`, and reads their
-contents. It prints `installed` or `failed` at the end.
+contents. It prints `installed` or `failed` at the end. If there is only one page, it follows without a request.
 
 A file that is the same as in the active version becomes a hard link to it. Such a file is never opened for writing, and
 its mode and time are never set. Every other file is a new inode with a verified checksum. It therefore has a new
@@ -99,8 +99,9 @@ class _Input:
     def manifest(self, known: Iterable[bytes]) -> bytes:
         sizes = dict(word.split(":") for word in self.line().split())
         pages = {hashlib.sha256(page).hexdigest(): page for manifest in known for page in split_pages(manifest)}
-        missing = {sha256: 0 for sha256 in sizes if sha256 not in pages}
-        self.request(missing)
+        missing = {sha256: 0 for sha256 in sizes if sha256 not in pages or len(sizes) == 1}
+        if len(sizes) != 1:
+            self.request(missing)
         for sha256 in missing:
             pages[sha256] = b"".join(self.chunks(int(sizes[sha256])))
         return b"".join(pages[sha256] for sha256 in sizes)

@@ -20,7 +20,7 @@ from fabfile.consul_client import snapshots
 from fabfile.consul_client.published_backups import publish_repositories
 from fabfile.consul_client.snapshot_format import parse_snapshot
 from fabfile.consul_client.stored_state import NEW_MANAGERS_EPOCH_GAP
-from fabfile.deploy.rollout.new_managers import require_no_orphaned_workers, seed_epoch
+from fabfile.deploy.rollout.new_managers import read_service_keys, require_no_orphaned_workers, seed_epoch
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import to_data
 from tests.sim.consul_model.backends import RealConsul
@@ -126,7 +126,7 @@ def test_new_managers_recover_assignments_from_workers(hosts: VolumeHosts, consu
     assert (hosts.root / "m1/nexus-orchestrator/epoch").read_text() == f"{41 + NEW_MANAGERS_EPOCH_GAP}\n"
     assert seed_epoch(servers, remotes) is None
     with refused(Refusal.ORPHANED_SERVICES, naming="w1") as caught:
-        require_no_orphaned_workers(servers, remotes)
+        require_no_orphaned_workers(read_service_keys(servers), remotes)
     assert "snapshot.restore" in caught.value.hint
     set_keys(consul, {keys.health_key("w1"): {"instances": {}}})
     restore_snapshot(hosts.fleet, servers, None, SECRETS_WITH_KEY, hosts.messages.append)
@@ -137,7 +137,7 @@ def test_new_managers_recover_assignments_from_workers(hosts: VolumeHosts, consu
         keys.health_key("w1"): {"instances": {}},
         ASSIGNMENT_KEY: {"epoch": epoch, "services": {"web": {**WEB, "unverified": True}}},
     }
-    require_no_orphaned_workers(servers, remotes)
+    require_no_orphaned_workers(read_service_keys(servers), remotes)
 
 
 def test_forged_spec_is_marked_and_cannot_claim_a_volume(hosts: VolumeHosts, consul: RealConsul) -> None:

@@ -17,6 +17,7 @@ from fabfile.consul_client.application_lock import application_lock, destroy_ses
 from fabfile.consul_client.kv import KvStore
 from fabfile.consul_client.published_backups import publish_repositories
 from fabfile.consul_client.published_services import fetch_published_services
+from fabfile.deploy.plan.observe import read_under_lock
 from fabfile.deploy.publish import ApplicationChange, fetch_application, publish_application, with_served_routes
 from nexus_agents.protocol import keys
 from tests.support.consul.real_api import Api, real_consul
@@ -142,3 +143,17 @@ def test_lost_routes_are_taken_from_the_load_balancers_only_for_known_services()
     published = Published(unreadable={"shop_web": "shop"}, routes=())
     assert with_served_routes(published, [shop, gone, shop]).routes == (shop,)
     assert with_served_routes(replace(published, routes=(shop,)), [replace(shop, timeout=1)]).routes == (shop,)
+
+
+def test_earlier_read_neither_overwrites_another_application_nor_outlives_the_lock(operator: Operator) -> None:
+    with application_lock(operator.servers, "shop", "deploy", print) as lock:
+        state = read_under_lock(operator.servers, lock)
+        operator.deploy(site("blog"))
+        publish_application(Mock(), operator.servers, operator.plan(site("shop")), lock, state.entries)
+        assert all(operator.read(app).specs for app in ("shop", "blog"))
+        state = read_under_lock(operator.servers, lock)
+        destroy_session(operator.servers, lock.fence.session)
+        with pytest.raises(LockLostError):
+            publish_application(Mock(), operator.servers, operator.plan(site("shop", version=2)), lock, state.entries)
+        with pytest.raises(LockLostError):
+            read_under_lock(operator.servers, lock)

@@ -9,7 +9,7 @@ import pytest
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
 from fabfile.config.model.record import Ancestry
-from fabfile.deploy.data_risks import fetch_deploy_risks, refuse_outdated_hosts, refuse_undeployed_edits
+from fabfile.deploy.data_risks import find_deploy_risks, refuse_outdated_hosts, refuse_undeployed_edits
 from fabfile.state.inventory import as_successor
 from fabfile.state.model import DeployedInventory, Endpoint
 from fabfile.state.operations import compare_hosts_file, pull_state, push_inventory
@@ -46,8 +46,8 @@ def test_superseded_file_is_a_risk_and_does_not_replace_the_stored_one(site: Sit
     with refused(Refusal.DATA_AT_RISK, naming="behind:hosts.yml"):
         refuse_outdated_hosts(bo)
     plan = cluster_plan({}, {}, cluster=bo)
-    assert not fetch_deploy_risks([], deploy_plan(plan))
-    assert [r.id for r in fetch_deploy_risks([], deploy_plan(replace(plan, host_changes=("- w2",))))] == ["behind:hosts.yml"]
+    assert not find_deploy_risks(deploy_plan(plan))
+    assert [r.id for r in find_deploy_risks(deploy_plan(replace(plan, host_changes=("- w2",))))] == ["behind:hosts.yml"]
     push_inventory(bo, bo.hosts, unless_behind=True)
     assert site.versions() == before
 
