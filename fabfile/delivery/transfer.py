@@ -7,13 +7,14 @@ upload of its own.
 from __future__ import annotations
 
 import secrets
+import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import encode, try_decode
-from nexus_agents.protocol.delivery import ArtifactKind, DeliveryReport, Need
+from nexus_agents.protocol.delivery import ArtifactKind, Cause, DeliveryReport, Need
 from nexus_agents.protocol.peers import (
     EXIT_UNSUPPORTED,
     Fetch,
@@ -46,6 +47,7 @@ from .variants import Variants
 
 _FETCH_LIMIT = CommandLimits(idle_timeout=1800, total_timeout=7200)  # `docker save` and `docker load` print nothing
 _SECOND_COPY_TIMEOUT = 300.0  # seconds; enough for 1 GB at 30 Mbit/s
+_RETRY_PERIOD = 20.0  # seconds for which a host may fail to fetch, since its origin may not have the grant yet
 
 
 class _DiskFullError(HostError):
@@ -213,21 +215,27 @@ def wait_for_second_copies(servers: Sequence[Remote], needs: Sequence[Need], rep
     """
     if not needs or not (pending := _find_pending(servers, needs)):
         return
-    hosts = " or ".join(dict.fromkeys(need.host for need in pending))
+    hosts, started_at = " or ".join(dict.fromkeys(need.host for need in pending)), time.monotonic()
     report(f"waiting for {hosts} to fetch a second copy")
     for _ in Attempts(_SECOND_COPY_TIMEOUT, 1.0):
         with suppress(HostError):
-            if not (pending := _find_pending(servers, needs)):
-                return
-    message = f"the new version runs, but only one host has the {pending[0].artifact.title}"
+            pending = _find_pending(servers, needs)
+        if not pending:
+            return
+        if Cause.FETCHING not in pending.values() and time.monotonic() - started_at > _RETRY_PERIOD:
+            break
+    message = f"the new version runs, but only one host has the {next(iter(pending)).artifact.title}"
     raise NexusError(message, f"see why {hosts} cannot fetch it: inv status")
 
 
-def _find_pending(servers: Sequence[Remote], needs: Sequence[Need]) -> list[Need]:
-    live = query_first_server(servers, live_members).keys() & {need.host for need in needs}
-    reports = {
-        host: found for host in live if (found := KvStore(servers).read(keys.delivery_report_key(host), DeliveryReport))
-    }
-    awaited = [need for need in needs if need.host in reports]
-    copied = {need.artifact for need in awaited if need.artifact.id in reports[need.host].present}
-    return [need for need in awaited if need.artifact not in copied]
+def _find_pending(servers: Sequence[Remote], needs: Sequence[Need]) -> dict[Need, Cause]:
+    """Return the needs of live hosts for the artifacts that none of them has yet."""
+    live, store = query_first_server(servers, live_members), KvStore(servers)
+    reports = {h: store.read(keys.delivery_report_key(h), DeliveryReport) for h in live.keys() & {n.host for n in needs}}
+    pending, copied = {}, set()
+    for need in needs:
+        if found := reports.get(need.host):
+            copied.update(found.present)
+            missing = found.missing.get(need.artifact.id)
+            pending[need] = missing.cause if missing else Cause.FETCHING
+    return {need: cause for need, cause in pending.items() if need.artifact.id not in copied}

@@ -113,6 +113,7 @@ def apply_application(
     _record_commit(servers, plan)
     if not (plan.has_work or _has_leftovers(deploy, plan)):
         _wait(fleet, plan, awaited)
+        wait_for_second_copies(servers, plan.supply.artifacts.second_copies, print_message)
         return
     with application_lock(servers, plan.after.name, command, print_message) as lock:
         _require_current(fleet, deploy, plan, lock)
@@ -127,7 +128,7 @@ def apply_application(
             _prune(fleet, deploy, delivered, lock, progress)
             raise
         _prune(fleet, deploy, delivered, lock, progress)
-        wait_for_second_copies(servers, plan.supply.artifacts.second_copies, print_message)
+    wait_for_second_copies(servers, plan.supply.artifacts.second_copies, print_message)
 
 
 def _has_leftovers(deploy: DeployPlan, plan: ApplicationPlan) -> bool:

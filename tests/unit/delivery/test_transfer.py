@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from dataclasses import replace
 from itertools import count
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
-from fabfile.common.errors import HostError, MultipleErrors
+from fabfile.common.errors import HostError, MultipleErrors, NexusError
 from fabfile.config.model.cluster import Host
 from fabfile.config.model.image import LocalImage
 from fabfile.config.model.service import Published
@@ -19,6 +21,7 @@ from fabfile.deploy.progress_views import ConsoleProgress
 from fabfile.ssh.execute import CommandResult
 from fabfile.ssh.fleet import Fleet
 from nexus_agents.protocol.codec import decode, encode
+from nexus_agents.protocol.delivery import Cause, DeliveryReport, Missing
 from nexus_agents.protocol.peers import EXIT_UNSUPPORTED, FailedAttempt, FetchError, Fetches, FetchEvent, FetchState
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.protocol.versions import ServiceVersions
@@ -154,3 +157,18 @@ def test_upload_reports_bytes_done_and_rate() -> None:
     lines, chunks = list[str](), [bytes(10_000)] * 5
     assert list(with_upload_progress(chunks, 50_000, lines.append, count().__next__)) == chunks
     assert lines == ["20 kB of 50 kB, 10 kB/s", "40 kB of 50 kB, 10 kB/s"]
+
+
+@pytest.mark.parametrize(("is_up", "arrives"), [(True, True), (True, False), (False, False)])
+def test_second_copy_is_required_of_a_host_that_is_up(
+    fleet: ScriptedFleet, monkeypatch: pytest.MonkeyPatch, is_up: bool, arrives: bool
+) -> None:
+    need = fleet.plan(built("1")).unavailable[0].need
+    failed = DeliveryReport(missing={need.artifact.id: Missing(cause=Cause.DISK_FULL)})
+    reports = [DeliveryReport(), DeliveryReport(present=(need.artifact.id,)) if arrives else failed]
+    monkeypatch.setattr(transfer, "KvStore", lambda _: Mock(read=lambda *_: reports.pop(0)))
+    monkeypatch.setattr(transfer, "query_first_server", lambda *_: {need.host: False} if is_up else {})
+    monkeypatch.setattr(transfer, "_RETRY_PERIOD", -1)
+    with pytest.raises(NexusError, match="only one host") if is_up and not arrives else nullcontext():
+        transfer.wait_for_second_copies([], [need], print)
+    assert len(reports) == (0 if is_up else 2)
