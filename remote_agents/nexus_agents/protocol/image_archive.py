@@ -13,7 +13,7 @@ import json
 import posixpath
 import tarfile
 import zlib
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -126,10 +126,6 @@ class ImageArchive:
 
     def _missing(self, existing: Sequence[Layer]) -> Sequence[tuple[Layer, Path]]:
         return self.blobs[len(existing) + len(self.blobs) - len(self.image.layers) :]
-
-
-# Writes all but a number of an image's first layers to an empty directory.
-Export = Callable[[int, Path], ImageArchive]
 
 
 @contextmanager

@@ -164,12 +164,14 @@ def test_worker_gets_only_a_verified_image_from_its_peers(pages_lab: Lab) -> Non
     subprocess.run(["docker", "image", "rm", "--force", genuine], check=True)
     write_version(lab, "forged")
     lab.deploy()
+    lab.run(target, "systemctl stop nexus-delivery", check=False)  # it would fetch the image first
     lab.eventually(target, f"docker image rm {name}")
     lab.run(forger, f"docker tag {genuine} saved && docker tag {image_id(lab, 'pages')} {name}")
     set_services(lab, {"pages": SERVICE | {"replicas": 3}})
-    assert "does not match the deployed digest" in lab.deploy()
+    assert "does not match the deployed digest" in lab.inv_ok("service.deploy", "--yes")
+    lab.run(target, "systemctl start nexus-delivery", check=False)
     assert {lab.run(host, f"docker inspect -f '{{{{.Id}}}}' {name}").strip() for host in (honest, target)} == {genuine}
 
-    lab.run(forger, f"docker image rm {name} saved")  # its replica must move to another worker
+    lab.run(forger, f"docker image rm {name} saved")  # the rollback copies it again
     lab.inv_ok("service.rollback", "pages", "--yes")
     eventually(lambda: index_pages(lab, "pages") == {"genuine"})
