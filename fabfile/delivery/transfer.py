@@ -46,6 +46,7 @@ from .sources import upload_to_hosts
 from .variants import Variants
 
 _FETCH_LIMIT = CommandLimits(idle_timeout=1800, total_timeout=7200)  # `docker save` and `docker load` print nothing
+_LOST_PERIOD = 60.0  # seconds for which a host is skipped after a failed attempt to reconnect
 _SECOND_COPY_TIMEOUT = 300.0  # seconds; enough for 1 GB at 30 Mbit/s
 _RETRY_PERIOD = 20.0  # seconds for which a host may fail to fetch, since its origin may not have the grant yet
 
@@ -97,7 +98,8 @@ class _Distribution:
     def run(self) -> dict[str, HostError]:
         """Try the holders, then one upload that the others fetch, and then an upload to each. Return the errors by host."""
         transfer, local = self.transfer, self.transfer.local
-        self.pending = [host for host in transfer.targets if host != transfer.builder]
+        self.errors = {host: HostError(host, "the connection was lost") for host in transfer.targets if self._is_lost(host)}
+        self.pending = [host for host in transfer.targets if host != transfer.builder and host not in self.errors]
         if not transfer.is_direct:
             self._fetch(transfer.holders)
         if isinstance(local, LocalImage | SourceUpload):
@@ -110,6 +112,10 @@ class _Distribution:
                     return self.errors
             self._upload(local, self.pending)
         return self.errors
+
+    def _is_lost(self, host: str) -> bool:
+        """A host that has died must not cost a connection timeout for each further artifact."""
+        return self.fleet[host].is_disconnected and self.fleet[host].seconds_since_failure < _LOST_PERIOD
 
     @property
     def _title(self) -> str:
@@ -151,7 +157,10 @@ class _Distribution:
             host = remote.host.name
             if isinstance(result, HostError):
                 self.errors[host] = result
-                self.progress.failed(host, result.reason)
+                if isinstance(self.transfer.local, LocalImage | SourceUpload) and not isinstance(result, _DiskFullError):
+                    self.progress.failed(host, f"{result.reason}; uploading it instead")
+                else:
+                    self.progress.failed(host, result.reason)
             else:
                 self.errors.pop(host, None)
                 self.progress.done(host, result)
@@ -162,6 +171,8 @@ class _Distribution:
 
     def _grant(self, remote: Remote) -> Origin:
         """Allow the pending targets to fetch the artifact from this host. Raises HostError."""
+        if self._is_lost(remote.host.name):
+            raise HostError(remote.host.name, "the connection was lost")
         receivers = tuple(self.addresses[host] for host in self.pending)
         grant = Grant(artifact=self.transfer.artifact, ticket=secrets.token_hex(16), addresses=receivers)
         _check(remote, remote.run(["python3", "-I", AGENT_ZIPAPP, "grant"], [encode(Grants((grant,)))], repeat=True))
@@ -232,7 +243,7 @@ def _find_pending(servers: Sequence[Remote], needs: Sequence[Need]) -> dict[Need
     """Return the needs of live hosts for the artifacts that none of them has yet."""
     live, store = query_first_server(servers, live_members), KvStore(servers)
     reports = {h: store.read(keys.delivery_report_key(h), DeliveryReport) for h in live.keys() & {n.host for n in needs}}
-    pending, copied = {}, set()
+    pending, copied = {}, set[str]()
     for need in needs:
         if found := reports.get(need.host):
             copied.update(found.present)

@@ -34,6 +34,8 @@ WORKERS = tuple(Host(name, name, ("worker",)) for name in ("w1", "w2", "w3"))
 class ScriptedHost:
     """A host whose `fault` is a FetchError, "old" for agents of 0.3.0, or "dies" after it has received an upload."""
 
+    is_disconnected, seconds_since_failure = False, 0.0
+
     def __init__(self, host: Host) -> None:
         self.host, self.fault, self.has_images = host, "", False
 
@@ -125,6 +127,12 @@ def test_full_disk_only_warns_for_a_published_version(fleet: ScriptedFleet, caps
     fleet.deliver({"w1": FetchError.DISK_FULL}, is_required=False)
     assert (fleet.uploads, fleet["w3"].has_images) == (["w1", "w2"], True)
     assert "warning: w1 cannot get" in capsys.readouterr().err
+
+
+def test_lost_host_is_not_tried_again(fleet: ScriptedFleet) -> None:
+    fleet["w1"].is_disconnected = True
+    fleet.deliver({}, is_required=False)
+    assert fleet.uploads == ["w2"]
 
 
 def test_new_worker_without_docker_gets_every_version_with_the_current_one_last(fleet: ScriptedFleet) -> None:
