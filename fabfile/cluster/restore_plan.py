@@ -58,7 +58,7 @@ from ..consul_client.stored_state import (
 from .restore_network import recover_ledger, with_own_addresses
 
 # Taken from the snapshot if there is no current value.
-RESTORED_IF_MISSING = (keys.VOLUMES, keys.JOBS, keys.APPROVED_VERSIONS, keys.SERVICE_FILES)
+RESTORED_IF_MISSING = (keys.VOLUMES, keys.JOBS, keys.APPROVED_VERSIONS, keys.SERVICE_FILES, keys.LOGINS)
 # The same, but only on new managers. Otherwise a missing key means a finished drain, pause or reboot, or a pruned record.
 RESTORED_ON_NEW_MANAGERS = (
     keys.EVENTS,

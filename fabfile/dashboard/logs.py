@@ -26,6 +26,7 @@ SELECTABLE_UNITS = (
     "nexus-balancer",
     "nexus-upstreams",
     "nexus-router",
+    "nexus-delivery",
     "nexus-dns",
     "nexus-alerts",
     "nexus-records",

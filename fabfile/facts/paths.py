@@ -101,6 +101,13 @@ AGENT_PATHS = (
     *(AGENT_UNIT_FILE_FORMAT.format(agent) for agent in AGENT_BY_ROLE.values()),
 )
 
+# Delivery
+DELIVERY_UNIT = "nexus-delivery.service"
+DELIVERY_UNIT_FILE = SYSTEMD_DIRECTORY + DELIVERY_UNIT
+DELIVERY_SETTINGS_FILE = "/etc/nexus/delivery.json"
+DELIVERY_TOKEN_FILE = "/etc/nexus/secret-delivery-token"
+DELIVERY_PATHS = (DELIVERY_SETTINGS_FILE, DELIVERY_TOKEN_FILE, DELIVERY_UNIT_FILE)
+
 # Metrics
 METRICS_UNIT = "nexus-metrics.service"
 METRICS_UNIT_FILE = SYSTEMD_DIRECTORY + METRICS_UNIT
@@ -190,6 +197,7 @@ MANAGED_SERVICE_UNITS = (
     DNS_UNIT,
     PEER_SOCKET,
     *AGENT_UNITS,
+    DELIVERY_UNIT,
     METRICS_UNIT,
     FILES_SOCKET,
     "nexus-recover.service",
@@ -199,7 +207,7 @@ MANAGED_SERVICE_UNITS = (
 )
 MANAGED_UNITS = (*MANAGED_SERVICE_UNITS, *MANAGED_TIMERS)
 # Hosts that 0.3.0 has deployed lack these, so they must be active only if the host's manifest has them.
-RECENT_UNITS = (FILES_SOCKET, PEER_SOCKET)
+RECENT_UNITS = (DELIVERY_UNIT, FILES_SOCKET, PEER_SOCKET)
 # The additional units are not managed, but they have managed drop-ins or, like firewalld, can block cluster traffic.
 PROBED_UNITS = (*MANAGED_UNITS, "nftables.service", *XTABLES_UNITS, FIREWALLD_UNIT)
 # These lists already include their unit files.
@@ -210,6 +218,7 @@ _COMPONENT_PATHS = (
     *ALERTS_PATHS,
     *RECORDS_PATHS,
     *BACKUP_PATHS,
+    *DELIVERY_PATHS,
     *METRICS_PATHS,
     *NETWORK_PATHS,
     *ROUTER_PATHS,
@@ -248,6 +257,11 @@ def balancer_units(host: Host) -> tuple[str, ...]:
 def router_units(host: Host) -> tuple[str, ...]:
     """Return the units that route service traffic. A host that is only a manager has none."""
     return (ROUTER_UNIT, DNS_UNIT) if host.has_role("worker") or host.has_role("loadbalancer") else ()
+
+
+def delivery_units(host: Host, mesh: bool) -> tuple[str, ...]:
+    """Return the unit that fetches what a worker or load balancer has missed. A single host cannot miss a deploy."""
+    return (DELIVERY_UNIT,) if mesh and router_units(host) else ()
 
 
 def records_units(host: Host, dns: bool) -> tuple[str, ...]:

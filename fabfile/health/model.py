@@ -7,6 +7,7 @@ from dataclasses import asdict, dataclass, field
 
 from nexus_agents.protocol.backup_health import BackupHealth
 from nexus_agents.protocol.codec import to_data
+from nexus_agents.protocol.delivery_health import Gap
 from nexus_agents.protocol.monitoring import ConsulAccess
 from nexus_agents.protocol.service_health import Availability, ServiceVerdict
 from nexus_agents.protocol.timing import TimingProfile
@@ -15,9 +16,10 @@ from ..config.model.cluster import Cluster, Host
 from ..facts.firewalls import blocking_firewalls
 from ..facts.identity import read_identities
 from ..facts.model import Facts, LeftoverFault, UnmanagedFirewall
-from ..facts.paths import RECENT_UNITS, backup_units, expected_units
+from ..facts.paths import DELIVERY_UNIT, RECENT_UNITS, backup_units, expected_units
 from ..network.timing import deployed_profile
 from .backups import backup_problems, backups_json
+from .delivery import gap_problems
 from .dns import dns_problems
 from .drift import detect_drift
 from .ownership import ownership_problems
@@ -38,6 +40,7 @@ class ConsulStatus:
         acl_drift: One line for each missing or modified ACL policy or token.
         node_id_conflicts: (the agent's node ID, the ID in the catalog) by node name, if the two differ.
         backups: None if backups are not enabled.
+        gaps: The artifacts that hosts lack.
     """
 
     server: str | None = None
@@ -49,6 +52,7 @@ class ConsulStatus:
     acl_drift: tuple[str, ...] = ()
     node_id_conflicts: Mapping[str, tuple[str, str]] = field(default_factory=dict)
     backups: BackupHealth | None = None
+    gaps: tuple[Gap, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,8 +116,15 @@ class ClusterHealth:
                 for name, (passing, instances) in sorted(consul.unmanaged_services.items())
                 if passing < instances
             ),
+            *gap_problems(gap for gap in self.gaps if not gap.is_tolerated),
             *(backup_problems(consul.backups) if consul.backups and ownership.is_owner else ()),
         )
+
+    @property
+    def gaps(self) -> list[Gap]:
+        """The artifacts that hosts lack. A host that is down is reported as such instead."""
+        hosts = {h.host.name for h in self.hosts if h.consul == "alive" and (DELIVERY_UNIT in h.units or not h.reachable)}
+        return [gap for gap in self.consul.gaps if gap.host in hosts]
 
     @property
     def notes(self) -> tuple[str, ...]:
@@ -132,6 +143,7 @@ class ClusterHealth:
             *(Problem.plain(ProblemKind.OTHER, line) for line in maintenance_lines(services)),
             *(_rollout_problem(service) for service in services.services if service.rollout_note),
             *(_instance_problem(service.name, note) for service in services.services for note in service.restart_notes()),
+            *gap_problems(gap for gap in self.gaps if gap.is_tolerated),
             *(note for host in self.hosts for note in _drill_notes(host)),
             *(note for host in self.hosts for note in _firewall_notes(host)),
         )
@@ -175,6 +187,7 @@ class ClusterHealth:
             ],
             **({"dns": to_data(consul.services_health.dns)} if self.cluster.dns else {}),
             **({"backups": backups_json(consul.backups)} if consul.backups else {}),
+            **({"missing_artifacts": to_data(self.gaps)} if self.gaps else {}),
             "problems": list(self.problems),
         }
 

@@ -134,6 +134,13 @@ class ProblemKind(Enum):
         "service {name} {why}",
         "start, undrain or add a worker\ndocs/concepts/placement.md",
     )
+    VERSION_MISSING = ProblemSpec(
+        "delivery",
+        "each host has the versions that it may have to run or serve",
+        Severity.BROKEN,
+        "{what}",
+        "if this lasts, run inv deploy\ninv host.logs {hosts} --unit nexus-delivery\ndocs/concepts/delivery.md",
+    )
     ROLLOUT_FAILED = ProblemSpec(
         "rollout",
         "no service's latest version has failed or was reverted",

@@ -9,7 +9,15 @@ from typing import Any
 
 from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.backup_health import BackupHealth
-from nexus_agents.protocol.keys import BACKUP_HEALTH_INPUTS, BACKUP_POLICIES, CATALOG_NODE, INSTANCE_PREFIX, ROUTES, VOLUMES
+from nexus_agents.protocol.keys import (
+    BACKUP_HEALTH_INPUTS,
+    BACKUP_POLICIES,
+    CATALOG_NODE,
+    DELIVERY,
+    INSTANCE_PREFIX,
+    ROUTES,
+    VOLUMES,
+)
 from nexus_agents.protocol.routes import Route, RouteTable
 
 from ..artifacts.model import parse_version
@@ -17,12 +25,13 @@ from ..common.errors import HostError, HostKeyError, InputError, parsing_host_da
 from ..console.names import NameScope
 from ..consul_client.acl_drift import detect_acl_drift
 from ..consul_client.api import Consul, parse_member_liveness, query_first_server
-from ..consul_client.kv import KvEntry, KvStore
+from ..consul_client.kv import KvEntry, KvStore, json_by_key
 from ..facts.model import Facts
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from ..workspace.vault.store import Vault
 from .backups import parse_backup_health
+from .delivery import parse_gaps
 from .model import ClusterHealth, ConsulStatus, evaluate_health
 from .services import ServiceHealth, ServicesHealth
 from .services_parser import KV_PREFIXES, live_hosts, parse_services_health
@@ -91,16 +100,18 @@ def _fetch_full_status(remote: Remote, consul: Consul, members: list[dict[str, A
     raft = consul.request("GET", "/v1/operator/raft/configuration")["Servers"]
     leader = next((s["Node"] for s in raft if s["Leader"]), None)
     health = consul.request("GET", "/v1/health/state/any?stale")
-    entries = KvStore(consul).get_prefixes((*KV_PREFIXES, *BACKUP_HEALTH_INPUTS))
+    entries = KvStore(consul).get_prefixes((*KV_PREFIXES, *BACKUP_HEALTH_INPUTS, DELIVERY))
+    services = parse_services_health(entries, health)
     return ConsulStatus(
         remote.host.name,
         leader,
         tuple(sorted(s["Node"] for s in raft if s["Voter"])),
         parse_member_liveness(members),
         count_unmanaged_services(health),
-        parse_services_health(entries, health),
+        services,
         node_id_conflicts=find_node_id_conflicts(members, consul.request("GET", "/v1/catalog/nodes?stale")),
         backups=_backup_health(entries),
+        gaps=parse_gaps(json_by_key(entries), services.epoch, time.time()),
     )
 
 

@@ -50,6 +50,7 @@ _AGENT_NAMES = (
     "nexus-worker",
     "nexus-balancer",
     "nexus-router",
+    "nexus-delivery",
     "nexus-alerts",
     "nexus-records",
     "nexus-backup-server",
@@ -336,6 +337,7 @@ def delete_host_keys(name: str, others: Sequence[Remote]) -> None:
     for prefix in _HOST_KEY_PREFIXES:
         store.delete_prefix(f"{prefix}{name}/")
     store.delete(keys.metrics_key(name))
+    store.delete(keys.delivery_report_key(name))  # the primary deletes its needs
     for volume in left_behind:
         store.put(keys.volume_marker_key(name, volume), True)
     store.delete_prefix(f"{keys.HOST_REQUESTS}{name}/")  # last, because the drain marks the removal as unfinished

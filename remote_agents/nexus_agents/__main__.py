@@ -29,6 +29,7 @@ AGENTS = (
     "release",
     "balancer",
     "router",
+    "delivery",
     "metrics",
     "alerts",
     "records",
@@ -140,6 +141,10 @@ def main(argv: list[str]) -> int:
         from .router import agent as router_agent
 
         return router_agent.main(settings, token)
+    if argv[0] == "delivery":
+        from .delivery import agent as delivery_agent
+
+        return delivery_agent.main(settings, token)
     if argv[0] == "alerts":
         from .alerts import agent as alerts_agent
 

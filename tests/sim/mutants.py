@@ -107,7 +107,7 @@ MUTANTS = (
     Mutant(
         "fence checks only the session",
         LOCK,
-        "FencedLock._fenced",
+        "FencedLock.fence",
         '{"Verb": "check-index", "Key": keys.EPOCH, "Index": self._epoch_index},',
         "",
         ("P1", "P5"),

@@ -34,6 +34,10 @@ from ...facts.paths import (
     ALERTS_TOKEN_FILE,
     ALERTS_UNIT,
     ALERTS_UNIT_FILE,
+    DELIVERY_SETTINGS_FILE,
+    DELIVERY_TOKEN_FILE,
+    DELIVERY_UNIT,
+    DELIVERY_UNIT_FILE,
     METRICS_CERT_FILE,
     METRICS_KEY_FILE,
     METRICS_SETTINGS_FILE,
@@ -47,6 +51,7 @@ from ...facts.paths import (
     STOP_INSTANCE_SCRIPT,
     backup_units,
     balancer_units,
+    delivery_units,
     file_service_units,
     network_units,
     records_units,
@@ -160,6 +165,18 @@ class AgentUnitView:
     peers: tuple[str, ...]
 
 
+def delivery_manifest(cluster: Cluster, host: Host, secrets: Secrets, program: AgentProgram) -> Manifest:
+    """Return the manifest of the agent that fetches the artifacts that its host lacks."""
+    view = AgentUnitView(cluster.name, (cluster.network,))
+    files = (
+        text_file(DELIVERY_SETTINGS_FILE, json.dumps({"token": DELIVERY_TOKEN_FILE, "host": host.name}, indent=1) + "\n"),
+        text_file(DELIVERY_TOKEN_FILE, secrets.tokens[f"delivery/{host.name}"].secret + "\n", "0600"),
+        text_file(DELIVERY_UNIT_FILE, render_template("systemd/nexus-delivery.service.j2", view)),
+    )
+    unit = Unit(DELIVERY_UNIT, compute_stamp((program.sha256, *(file.sha256 for file in files))))
+    return Manifest((), (), files, (unit,))
+
+
 def metrics_manifest(
     cluster: Cluster, host: Host, address: HostAddress, secrets: Secrets, program: AgentProgram
 ) -> Manifest:
@@ -268,6 +285,7 @@ def alerts_manifest(
         "balancers": {b.name: addresses[b.name].mesh for b in cluster.hosts_with_role("loadbalancer")},
         "units": [
             *_monitored_units(host, cluster.has_mesh),
+            *delivery_units(host, cluster.has_mesh),
             *records_units(host, cluster.dns is not None),
             *backup_units(cluster, host),
             *file_service_units(host, cluster.has_mesh),

@@ -26,6 +26,7 @@ from ...facts.paths import (
     SERVICES_SLICE_FILE,
     SYSTEMD_DIRECTORY,
     UPSTREAMS_UNIT,
+    delivery_units,
     file_service_units,
     router_units,
 )
@@ -111,6 +112,8 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
     parts.append(
         agents.agents_manifest(context.cluster, host, address, context.secrets, context.agents, caddy, peers, context.timing)
     )
+    if delivery_units(host, context.cluster.has_mesh):
+        parts.append(agents.delivery_manifest(context.cluster, host, context.secrets, context.agents))
     parts.append(agents.metrics_manifest(context.cluster, host, address, context.secrets, context.agents))
     if file_service_units(host, context.cluster.has_mesh):
         parts.append(file_service_manifest(context.cluster, host, address.mesh, context.secrets, context.agents))

@@ -35,6 +35,7 @@ _KV_PREFIXES = (
     keys.ALERTS,
     keys.JOBS,
     keys.DNS_STATUS,
+    keys.DELIVERY,
     keys.VOLUMES,
     *keys.BACKUP_HEALTH_INPUTS,
 )

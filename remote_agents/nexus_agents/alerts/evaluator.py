@@ -22,6 +22,7 @@ from . import outbox
 from .backup_rules import backup_conditions
 from .certificates import ServedCertificates
 from .cluster_state import ClusterState, read_cluster_state
+from .delivery_rule import delivery_conditions
 from .dispatcher import HEARTBEAT
 from .incidents import Incidents, due_notification, mark_notified, mark_pending, update_incidents
 from .messages import format_message
@@ -41,7 +42,16 @@ TAKEOVER_STAGGER = 4.0  # additional seconds for each later manager in the list
 STATE_WRITE_INTERVAL = 4.0  # seconds between writes while nothing changes
 HEARTBEAT_INTERVAL = 60.0  # seconds between pings of the heartbeat URL
 MAX_CONDITIONS = 150  # per evaluation
-_HOST_SCOPED_RULES = ("loop", "disk", "agent", "snapshot", "certificate", "firewall")  # cannot be evaluated for a dead host
+_HOST_SCOPED_RULES = (
+    "delivery",
+    "loop",
+    "disk",
+    "agent",
+    "delivery",
+    "snapshot",
+    "certificate",
+    "firewall",
+)  # cannot be evaluated for a dead host
 
 
 class EvaluatorElection:
@@ -157,6 +167,7 @@ class Evaluator:
             *self._failover(cluster, primary),
             *service_conditions(cluster, rules, state.once_ready),
             *dns_conditions(cluster, rules),
+            *delivery_conditions(cluster, rules, at),
             *host_conditions(cluster, rules, previous, at),
             *backup_conditions(cluster, rules, at),
         )

@@ -36,6 +36,7 @@ _RENEWAL_OVERDUE_DIVISOR = 6
 _FIRST_CERTIFICATE_GRACE = 900.0  # seconds that Caddy may take to obtain a domain's first certificate
 _MAX_FACTS_AGE = 900.0  # seconds; a host publishes its facts at least every 5 minutes
 _UNIT_IMPACT = {
+    "nexus-delivery": "the host does not fetch the versions that it has missed",
     "nexus-dns": "instances on the host cannot resolve names",
     "nexus-files.socket": "hosts that missed a deploy cannot get secrets and files from this manager",
     "nexus-records": "the DNS records are not updated while this host is the primary",

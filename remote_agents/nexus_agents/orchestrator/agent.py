@@ -22,6 +22,7 @@ from ..protocol.monitoring import OrchestratorStats
 from ..protocol.timing import TimingProfile, configured_profile
 from .catalog import CatalogMirror
 from .cluster_view import ClusterView
+from .delivery import NeedsPublisher
 from .election.lock import FencedLock, NotPrimaryError
 from .election.promotion import YIELD_TIMEOUT, PromotionRequest, PromotionTracker
 from .election.session import Session
@@ -67,6 +68,9 @@ class Orchestrator:
         self._standby = Standby(consul, self._session, self._view, host)
         self._primary_loop = PrimaryLoop(consul, self._lock, self._view, MeshProbes(host_responds))
         self._mirror = CatalogMirror(consul, lambda: self._primary_loop.catalog if self._lock.held else None)
+        self._needs = NeedsPublisher(
+            consul, self._lock, lambda: self._primary_loop.needs_trigger, self._primary_loop.artifact_waits.set_lacking
+        )
         self._heartbeat_at = float("-inf")  # when the last successful heartbeat write started
         self._promotions = PromotionTracker()
         self._is_primary = False
@@ -78,6 +82,7 @@ class Orchestrator:
         on_stop_signal(self.stop)
         self._session.start()
         self._mirror.start()
+        self._needs.start()
         notify("READY=1")
         while not self._stopping:
             ping_watchdog(self._consul.connection_status.status())

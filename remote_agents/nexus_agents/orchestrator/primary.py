@@ -33,6 +33,7 @@ from .assignments import (
 from .autoscaler import Autoscaler, live_reports
 from .catalog import CatalogEntry, catalog_entries
 from .cluster_view import REFRESHED_PREFIXES, ClusterView, WorkerLiveness, observed_instances
+from .delivery import ArtifactWaits
 from .dependencies import ApprovedVersions, Dependencies, approval_operation, read_approved_versions
 from .election.lock import MAX_OPERATIONS, FencedLock
 from .jobs import JobInputs, JobStep
@@ -94,6 +95,8 @@ class PrimaryLoop:
         self._rollouts, self._tracker = RolloutStore(consul, lock), RolloutTracker()
         self._restarts = RestartTracker()
         self._known: dict[str, set[str]] = {}  # host -> the instances that it has been assigned
+        self.artifact_waits = ArtifactWaits()
+        self.needs_trigger: object = None  # see `NeedsPublisher`
         self.catalog: Mapping[str, CatalogEntry] | None = None  # read by the mirror's thread, so replaced and never modified
 
     def start(self) -> None:
@@ -153,7 +156,7 @@ class PrimaryLoop:
         published, self._stopped = self._view.desired_state()
         self._lock.service_apps |= {name: spec.app for name, spec in (published.services if published else {}).items()}
         fenced = fenced_services(self._view.volume_placements(), published, self._assignments)
-        reports = self._relevant_reports(hosts, self._assignments, fenced)
+        reports = self.artifact_waits.as_pulling(self._relevant_reports(hosts, self._assignments, fenced), now())
         drains, pauses = self._view.drains(), self._view.pauses(wall_time())
         in_use = [host for host, assigned in self._assignments.items() if assigned]
         workers = apply_maintenance(self._liveness.workers(hosts.hosts, self._view.health(), now(), in_use), drains, pauses)
@@ -161,6 +164,7 @@ class PrimaryLoop:
         offline = self._probes.offline_hosts(failed, self._network.table.offline_hosts if self._network.table else ())
         workers |= {name: replace(workers[name], only_consul_down=True) for name in failed if name not in offline}
         self._rollouts.refresh(self._view.rollout_indexes())
+        self.needs_trigger = hosts, published, self._view.rollout_indexes()
         running = published and network_specs(published, self._rollouts.records, self._assignments, reports)
         inputs = NetworkInputs(
             hosts,
@@ -380,6 +384,7 @@ class PrimaryLoop:
             volume_copies=copies,
             unreadable=unreadable,
             environments=self._view.environments(),
+            lacking=frozenset(self.artifact_waits.lacking),
         )
 
     def _with_claims(self, observed: ObservedState, published: Specs) -> ObservedState:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from . import capacity, keys
 from . import service_files as names
 from .applications import DEFAULT_APP
-from .codec import OPTIONAL, StrEnum, decode, try_decode
+from .codec import LENIENT, OPTIONAL, StrEnum, decode, short_text, try_decode, wire
 from .images import LOCAL_IMAGE_REGISTRY, docker_auth_key, image_registry
 from .network import ClusterHost
 from .routes import Route, RouteTable
@@ -86,7 +86,8 @@ class NeededArtifact:
     """An entry of `HostNeeds`. A file has neither peers nor a ticket."""
 
     artifact: Artifact
-    is_current: bool
+    is_current: bool  # a version that should run now uses it; after a revert, that is the previous one
+    since: float = 0.0  # Unix seconds at which the primary listed it
     peers: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # the other hosts that may provide and request it
     ticket: str = field(default="", repr=False, metadata=OPTIONAL)  # random; only this host and the peers know it
 
@@ -95,6 +96,7 @@ class NeededArtifact:
 class HostNeeds:
     """What a host must have, current versions first. The primary writes it to `keys.delivery_needs_key`."""
 
+    epoch: int = 0  # of the primary that maintains it
     artifacts: tuple[NeededArtifact, ...] = ()
     managers: tuple[str, ...] = ()
     addresses: Mapping[str, str] = field(default_factory=dict)  # peer or manager -> its mesh address
@@ -103,7 +105,9 @@ class HostNeeds:
 class Cause(StrEnum):
     """Why a host lacks an artifact."""
 
-    FETCHING = "fetching"  # no attempt has failed yet
+    FETCHING = "fetching"
+    UNCONFIRMED = "unconfirmed"  # its report does not mention the artifact
+    NO_MANAGER = "no-manager"
     NO_ORIGIN = "no-origin"
     CORRUPT = "corrupt"
     DISK_FULL = "disk-full"
@@ -115,8 +119,8 @@ class Cause(StrEnum):
 class Missing:
     """The state of an artifact that a host has looked for and not found."""
 
-    cause: Cause
-    detail: str = field(default="", metadata=OPTIONAL)
+    cause: Cause = field(default=Cause.FAILED, metadata=LENIENT)
+    detail: str = field(default="", metadata=wire(omit=True, lenient=True, clean=short_text))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

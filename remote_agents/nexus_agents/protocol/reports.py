@@ -40,8 +40,8 @@ class WaitReason(StrEnum):
 
     VOLUME_IN_USE = "volume-in-use"  # resolves itself when the volume's previous user stops
     BACKUP = "backup"  # it is stopped briefly while one of its volumes is backed up
-    MISSING_INPUT = "missing-input"  # a secret, file or volume is not on the host
-    MISSING_VERSION = "missing-version"  # its source or local image is not on the host, and only a deploy can upload it
+    MISSING_INPUT = "missing-input"  # a volume is not on the host
+    MISSING_VERSION = "missing-version"  # its source, its local image, a secret or a file is not on the host
     ASSIGNMENT_UNCONFIRMED = "assignment-unconfirmed"  # a job run known only from the worker's disk
     STATE_NOT_WRITABLE = "state-not-writable"  # the start of a job run cannot be recorded
     NETWORK_NOT_READY = "network-not-ready"  # its address is not routed yet, or a stopping instance still has it

@@ -26,14 +26,14 @@ from ..protocol.spec import ServiceSpec
 from ..protocol.timing import configured_profile
 from . import network, systemd
 from .drain import Drains
-from .files import assets, source, staging
+from .files import assets, staging
 from .health.checks import HealthChecks
 from .health.failure_reason import MAX_REASON_LENGTH, FailureReasons
 from .health.publisher import HealthPublisher
 from .health.restarts import RestartTracker
 from .images.anonymous_volumes import AnonymousVolumeCache
 from .images.present import find_present
-from .images.pulls import Pull
+from .images.pulls import LOCAL_IMAGE_MISSING, Pull
 from .jobs import JobRunner
 from .lifecycle import (
     WITHDRAWAL_TIMEOUT,
@@ -221,8 +221,10 @@ class WorkerAgent:
         self._checks.sync(specs, units)
         is_health_known = self._is_health_known()
         restart_requests = {path.stem for path in self._runtime_dir.glob(f"*{RESTART_SUFFIX}")}
-        present = find_present(s for n, s in specs.items() if n not in pulls and _needs_start(s, units.get(n, _NO_UNIT)))
-        evaluations = self._evaluate(assignments, units, {**present, **pulls}, restart_requests)
+        # A local image can arrive at any time, so its instance does not wait for the pull unit's next attempt.
+        pulling = {name for name, pull in pulls.items() if pull.reason != LOCAL_IMAGE_MISSING}
+        present = find_present(s for n, s in specs.items() if n not in pulling and _needs_start(s, units.get(n, _NO_UNIT)))
+        evaluations = self._evaluate(assignments, units, {**pulls, **present}, restart_requests)
         self._backup_stops.confirm_resumed(specs, lambda name: self._is_serving(name, units, evaluations[name]))
         self._is_launching = any(
             units.get(name, _NO_UNIT).queued or evaluation.wait_reason is WaitReason.NETWORK_NOT_READY
@@ -387,9 +389,9 @@ class WorkerAgent:
 
     def _start_blocker(self, spec: ServiceSpec) -> Wait | None:
         index = self._assignments.index if self._assignments else 0
-        if note := source.start_blocker(spec):
+        if note := staging.start_blocker(spec, RUNTIME_DIR):
             return Wait(WaitReason.MISSING_VERSION, note)
-        if note := staging.start_blocker(spec, RUNTIME_DIR) or self._volumes.start_blocker(spec, index):
+        if note := self._volumes.start_blocker(spec, index):
             return Wait(WaitReason.MISSING_INPUT, note)
         if note := self._backup_stops.note(spec):
             return Wait(WaitReason.BACKUP, note)

@@ -24,7 +24,7 @@ stop_units() {
   if is_managed_unit nexus-peer.socket; then live systemctl stop 'nexus-peer@*.service' 2>/dev/null || :; fi
   disable_units nexus-firewall-check.timer nexus-firewall-check.service
   disable_units nexus-snapshot.timer nexus-snapshot.service nexus-worker.service nexus-orchestrator.service nexus-balancer.service \
-    nexus-metrics.service nexus-records.service
+    nexus-delivery.service nexus-metrics.service nexus-records.service
   set --
   for file in "$root"/run/systemd/system/nexus-*.service; do
     if [ -f "$file" ]; then set -- "$@" "${file##*/}"; fi

@@ -28,6 +28,7 @@ _ALERT_RESPONSES = {
     "certificate": ("once it has expired", "see [Certificate errors](../runbook/certificate-errors.md)"),
     "snapshot": ("no", "read `nexus host.logs HOST --unit nexus-snapshot`"),
     "agent": ("no", "run `nexus doctor`"),
+    "delivery": ("no", "see [Delivery](../concepts/delivery.md#if-a-host-cannot-catch-up)"),
     "dns": ("no", "see [DNS records](../runbook/dns-records.md)"),
     "firewall": ("no", "see [Drift](../runbook/drift.md)"),
     "backup": (

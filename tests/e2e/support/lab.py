@@ -297,6 +297,7 @@ for agent in scheduler manager server; do systemctl disable --now nexus-backup-$
 systemctl stop 'nexus-backup-*' 'nexus-staging-*' 'nexus-svc-*' 'nexus-pull-*' 'nexus-release-*'
 systemctl stop 'nexus-netns@*' nexus.slice
 [ ! -e /run/docker.pid ] || docker network rm nexus
+systemctl disable --now nexus-delivery
 systemctl disable --now nexus-dns nexus-router consul caddy nexus-upstreams nexus-firewall
 systemctl disable --now nexus-files.socket; rm -f /etc/systemd/system/nexus-files.socket
 systemctl disable --now nexus-mesh

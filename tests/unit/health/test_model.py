@@ -15,13 +15,15 @@ from fabfile.health.model import ClusterHealth, ConsulStatus, evaluate_health
 from fabfile.health.problems import ProblemKind
 from fabfile.health.services import InstanceHealth, ServiceHealth, ServicesHealth
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.delivery import Artifact, ArtifactKind, Cause
+from nexus_agents.protocol.delivery_health import Gap
 from nexus_agents.protocol.reports import InstanceState
 from tests.support.samples.cluster import active, bare_facts, desired_manifest, facts_for, make_cluster
 
 CLUSTER = make_cluster(m1="manager", m2="manager worker", m3="manager", lb1="loadbalancer")
 NAMES = [h.name for h in CLUSTER.hosts]
 UNITS = dict.fromkeys(("nexus-firewall.service", NETWORK_UNIT, MESH_UNIT, "consul.service", "caddy.service"), active())
-UNITS["nexus-peer.socket"] = active()
+UNITS["nexus-peer.socket"] = UNITS["nexus-delivery.service"] = active()
 UNITS |= {f"nexus-{agent}.service": active() for agent in (*AGENT_BY_ROLE.values(), "metrics", "router", "dns", "upstreams")}
 SERVING = ServicesHealth(primary="m3", epoch=7)
 HEALTHY = ConsulStatus("m1", "m2", ("m1", "m2", "m3"), dict.fromkeys(NAMES, True), {"web": (2, 2), "api": (1, 1)}, SERVING)
@@ -297,3 +299,13 @@ def test_unmanaged_blocking_firewall_is_only_a_note() -> None:
     hosts = {h["name"]: h for h in json.loads(json.dumps(health.json()))["hosts"]}
     assert hosts["m2"]["firewalls"] == ["iptables"]
     assert "firewalls" not in hosts["m1"]
+
+
+def test_missing_artifact_is_a_problem_only_on_a_host_with_the_delivery_agent() -> None:
+    artifact = Artifact(ArtifactKind.SOURCE, "web/aa", "aa", service="web")
+    gap = Gap(host="m2", artifact=artifact, is_current=True, is_tolerated=False, cause=Cause.DISK_FULL, detail="")
+    consul = replace(HEALTHY, gaps=(gap,))
+    assert evaluate(consul).problems == ()
+    health = evaluate(consul, all_facts(m2=facts_for(desired_manifest("w1"))))
+    assert (ProblemKind.VERSION_MISSING, "m2") in [(problem.kind, problem.host) for problem in health.typed_problems]
+    assert json.loads(json.dumps(health.json()))["missing_artifacts"][0]["cause"] == "disk-full"

@@ -147,16 +147,19 @@ class FencedLock:
 
     def _fenced(self, operations: Iterable[Mapping[str, Any]], events: Iterable[Event]) -> list[Mapping[str, Any]]:
         """Return a transaction that starts with the fence. Raises NotPrimaryError if the lease has expired."""
+        fence = self.fence()
+        event_operations = [self._event(self.epoch, self._lock_session or "", e) for e in events]
+        self._unpruned += len(event_operations)
+        return [*fence, *operations, *event_operations]
+
+    def fence(self) -> tuple[Mapping[str, Any], ...]:
+        """Return the checks that start each transaction. Other threads may call this. Raises NotPrimaryError."""
         if not self.held:
             raise NotPrimaryError("the lease expired by the local clock")
-        assert self._lock_session is not None  # noqa: S101  implied by `held`
-        event_operations = [self._event(self.epoch, self._lock_session, e) for e in events]
-        self._unpruned += len(event_operations)
-        fence = (
+        return (
             {"Verb": "check-session", "Key": keys.PRIMARY_LOCK, "Session": self._lock_session},
             {"Verb": "check-index", "Key": keys.EPOCH, "Index": self._epoch_index},
         )
-        return [*fence, *operations, *event_operations]
 
     def _commit(self, operations: Sequence[Mapping[str, Any]]) -> int:
         """Commit a transaction that acquires or checks the lock, renew the lease, and return the transaction's index.

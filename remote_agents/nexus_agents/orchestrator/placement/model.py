@@ -86,7 +86,7 @@ class Instance:
         failures: The number of exits since it last passed.
         note: The worker's explanation, for display only.
         busy: Its check has timed out, so it may still be working on requests.
-        lacks_version: Its source or local image is not on the host.
+        lacks_version: Its source, its local image, a secret or a file is not on the host.
     """
 
     revision: str
@@ -130,6 +130,7 @@ class ObservedState:
         stale: The hosts whose worker agent has stopped reporting. See `stale_reports`.
         claims: By (instance, host). See `claims`.
         environments: The applications that are environments of another, such as staging.
+        lacking: The (service, host) where the host has yet to fetch the service's version.
     """
 
     workers: Mapping[str, Worker]
@@ -143,6 +144,7 @@ class ObservedState:
     stale: frozenset[str] = frozenset()
     claims: Mapping[tuple[str, str], MemoryClaim] = field(default_factory=dict)
     environments: frozenset[str] = frozenset()
+    lacking: frozenset[tuple[str, str]] = frozenset()
 
     def assigned(self, service: str, host: str) -> dict[str, str]:
         """Return the revision of each instance of a service that is assigned to a host."""

@@ -236,13 +236,14 @@ class _Candidates:
         options, memory = [], self.memory
         for host in hosts:
             worker, present = self.observed.workers[host], self.present[host]
+            lacks_version = (self.desired.name, host) in self.observed.lacking
             limit = (per_host or count) if self.desired.stackable else 1 - present
             limit = min(limit, memory.capacity(self.desired, host))
             for added in range(min(limit, self.observed.capacity.get((self.desired.name, host), limit))):
                 added_mb = (added + 1) * self.desired.request_mb
                 must_wait, crowding = added_mb > memory.free_now(host), (present + added) / memory.weights[host]
                 load = memory.pressure(host, added_mb), self.load.get(host, 0) + added
-                options.append((not worker.reachable, must_wait, crowding, worker.flapping, load, host))
+                options.append((not worker.reachable, lacks_version, must_wait, crowding, worker.flapping, load, host))
         return tuple(option[-1] for option in sorted(options)[:count])
 
 

@@ -231,6 +231,9 @@ def test_first_deploy_action_list() -> None:
         ["put", "/etc/nexus/balancer.json"],
         ["put", "/etc/nexus/secret-balancer-token"],
         ["put", "/etc/systemd/system/nexus-balancer.service"],
+        ["put", "/etc/nexus/delivery.json"],
+        ["put", "/etc/nexus/secret-delivery-token"],
+        ["put", "/etc/systemd/system/nexus-delivery.service"],
         ["put", "/etc/nexus/metrics.json"],
         ["put", "/etc/nexus/secret-metrics-token"],
         ["put", "/etc/systemd/system/nexus-metrics.service"],
@@ -248,6 +251,7 @@ def test_first_deploy_action_list() -> None:
         ["check", "unit", "/etc/systemd/system/nexus-dns.service"],
         ["check", "unit", "/etc/systemd/system/nexus-peer@.service"],
         ["check", "unit", "/etc/systemd/system/nexus-balancer.service"],
+        ["check", "unit", "/etc/systemd/system/nexus-delivery.service"],
         ["check", "unit", "/etc/systemd/system/nexus-metrics.service"],
         ["unit", "nexus-firewall.service", "start"],
         ["unit", "nexus-network.service", "start"],
@@ -259,6 +263,7 @@ def test_first_deploy_action_list() -> None:
         ["unit", "nexus-dns.service", "start"],
         ["unit", "nexus-peer.socket", "start"],
         ["unit", "nexus-balancer.service", "start"],
+        ["unit", "nexus-delivery.service", "start"],
         ["unit", "nexus-metrics.service", "start"],
         ["end"],
     ]
@@ -299,7 +304,10 @@ def test_secret_change_restarts_consul_only_if_oldest_ca_is_removed(overrides: d
 
 @pytest.mark.parametrize(
     ("name", "units"),
-    [("w1", ["router", "worker", "metrics"]), ("all1", ["router", "orchestrator", "worker", "balancer", "metrics"])],
+    [
+        ("w1", ["router", "worker", "delivery", "metrics"]),
+        ("all1", ["router", "orchestrator", "worker", "balancer", "delivery", "metrics"]),
+    ],
 )
 def test_new_agent_build_restarts_only_agents(name: str, units: list[str]) -> None:
     context = replace(CONTEXT, agents=replace(AGENTS, sha256="b0" * 32))

@@ -31,7 +31,7 @@ GLOBAL = "192.31.196.1"  # reserved for AS112; the documentation ranges do not c
 
 @pytest.mark.parametrize("host", HOSTS, ids=lambda host: host.name)
 def test_only_managers_get_the_dns_credential(host: Host) -> None:
-    tokens = {name: Token(name, name) for name in token_names(host, DNS_CLUSTER)}
+    tokens = {name: Token(name, name) for each in HOSTS for name in token_names(each, DNS_CLUSTER)}
     secrets = replace(SECRETS, tokens=tokens, services=ServiceSecrets("key", 1, {"KEY": ServiceSecret("c2VjcmV0", 1, 1)}))
     files = desired_manifest(host.name, context=replace(CONTEXT, cluster=DNS_CLUSTER, secrets=secrets)).files
     holders, is_manager = [file for file in files if b"c2VjcmV0" in (file.content or b"")], host.has_role("manager")

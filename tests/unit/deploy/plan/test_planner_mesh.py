@@ -26,6 +26,7 @@ from fabfile.facts.manifest import Manifest
 from fabfile.facts.model import Facts, Route
 from fabfile.facts.paths import (
     CONSUL_CONFIG_FILE,
+    DELIVERY_UNIT,
     FILES_SOCKET,
     FIREWALL_UNIT,
     MESH_KEY_FILE,
@@ -133,6 +134,7 @@ def test_second_host_leaves_address_and_consul_of_the_first_alone(site: Site, ho
         FIREWALL_UNIT: UnitAction.RELOAD,
         MESH_UNIT: UnitAction.START,
         FILES_SOCKET: UnitAction.START,
+        DELIVERY_UNIT: UnitAction.START,
     }
     assert plan.new_links == {"m1": {new}, new: {"m1"}}
 

@@ -1,0 +1,157 @@
+"""The hosts' needs: their records in a real Consul, and their effect on placement, `status` and the alerts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from fabfile.health.delivery import gap_problems
+from nexus_agents.alerts.cluster_state import ClusterState
+from nexus_agents.alerts.delivery_rule import delivery_conditions
+from nexus_agents.common.consul import ConsulError
+from nexus_agents.orchestrator.delivery import (
+    FAILING_FETCH_TIMEOUT,
+    ArtifactWaits,
+    NeedsPublisher,
+    list_running_needs,
+    plan_records,
+)
+from nexus_agents.orchestrator.rollouts.failures import BLOCKED_TIMEOUT, AssignedInstance, FailureDetector
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.delivery import Catalog, Cause, DeliveryReport, HostNeeds, Missing
+from nexus_agents.protocol.delivery_health import CONFIRMATION_TIMEOUT, find_gaps
+from nexus_agents.protocol.leadership import PrimaryLock
+from nexus_agents.protocol.network import ClusterHost
+from nexus_agents.protocol.reports import InstanceReport, InstanceState, WaitReason
+from nexus_agents.protocol.rollouts import Rollout, RolloutState
+from nexus_agents.protocol.versions import ServiceVersions
+from tests.sim.consul_model.backends import RealConsul
+from tests.support.consul.real_api import real_consul
+from tests.support.kv_snapshots import kv_snapshot
+from tests.unit.agents.orchestrator.test_network import HOSTS, Primary, service
+
+OLD, NEW = service("web", source_sha256="aa"), service("web", revision="r2", source_sha256="bb")
+WORKERS = {f"w{n}": ClusterHost(address=f"198.19.{n}.1", roles=("worker",)) for n in (1, 2)}
+
+
+def records_of(versions: ServiceVersions) -> dict[str, HostNeeds]:
+    return plan_records(list_running_needs(Catalog(desired={"web": NEW}, versions=versions), WORKERS), WORKERS, {}, 1, 0)
+
+
+RECORDS = records_of(ServiceVersions(previous=(OLD,)))
+CURRENT, EARLIER = (entry.artifact.id for entry in RECORDS["w1"].artifacts)
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealConsul]:
+    with real_consul(tmp_path_factory.mktemp("consul")) as started:
+        yield started
+
+
+@pytest.fixture
+def primary(server: RealConsul, tmp_path: Path) -> Primary:
+    server.call("DELETE", "/v1/kv/?recurse")
+    started = Primary(server, tmp_path)
+    started.add_worker()
+    return started
+
+
+def publisher_of(primary: Primary) -> NeedsPublisher:
+    return NeedsPublisher(primary.consul, primary.lock, lambda: None, lambda _: None)
+
+
+def test_records_follow_the_hosts_and_are_rewritten_after_a_restore(primary: Primary) -> None:
+    primary.deploy(NEW)
+    publisher = publisher_of(primary)
+    publisher.sync()
+    before = primary.get(keys.delivery_needs_key("m1"))
+    [own], [other] = before["artifacts"], primary.get(keys.delivery_needs_key("w2"))["artifacts"]
+    assert (own["peers"], other["peers"], own["ticket"]) == (["w2"], ["m1"], other["ticket"])
+    assert primary.get(keys.delivery_needs_key("lb")) is None
+    publisher_of(primary).sync()
+    assert primary.get(keys.delivery_needs_key("m1")) == before
+    primary.server.call("DELETE", f"/v1/kv/{keys.DELIVERY}?recurse")
+    publisher.sync()
+    assert primary.get(keys.delivery_needs_key("w2"))
+    primary.put(keys.DESIRED_HOSTS, HOSTS)
+    publisher.sync()
+    assert primary.get(keys.delivery_needs_key("w2")) is None
+    assert "peers" not in primary.get(keys.delivery_needs_key("m1"))["artifacts"][0]
+
+
+def test_former_primary_cannot_write_records(primary: Primary) -> None:
+    primary.deploy(NEW)
+    primary.put(keys.EPOCH, 99)
+    with pytest.raises(ConsulError):
+        publisher_of(primary).sync()
+    assert primary.get(keys.delivery_needs_key("m1")) is None
+
+
+@pytest.mark.parametrize(("lacking", "chosen"), [(["m1"], "w2"), (["w2"], "m1"), (["m1", "w2"], "m1")])
+def test_placement_prefers_a_worker_that_has_the_version(primary: Primary, lacking: list[str], chosen: str) -> None:
+    primary.loop.artifact_waits.set_lacking({("web", host): True for host in lacking})
+    primary.deploy(NEW)
+    assert list(primary.assigned(chosen)) == ["web"]
+
+
+def test_after_a_revert_the_running_version_is_the_current_one() -> None:
+    reverted = Rollout(revision="r2", state=RolloutState.REVERTED, previous=OLD)
+    entries = records_of(ServiceVersions(active=(OLD, NEW), rollouts={"web": reverted}))["w1"].artifacts
+    assert [(entry.artifact.build, entry.is_current) for entry in entries] == [("aa", True), ("bb", False)]
+
+
+def test_secrets_of_an_earlier_or_unverified_version_do_not_spread() -> None:
+    earlier = replace(OLD, labels={"host": "w1"}, secret_files=("KEY",), secrets_digest="cc")
+    forged = replace(OLD, secrets_digest="dd", unverified=True)
+    records = records_of(ServiceVersions(active=(forged,), previous=(earlier,)))
+    builds = {host: {entry.artifact.build for entry in record.artifacts} for host, record in records.items()}
+    assert builds == {"w1": {"aa", "bb", "cc"}, "w2": {"aa", "bb"}}
+
+
+@pytest.mark.parametrize(
+    ("is_fetching", "fails_at"), [(True, None), (False, FAILING_FETCH_TIMEOUT + BLOCKED_TIMEOUT), (None, BLOCKED_TIMEOUT)]
+)
+def test_version_does_not_fail_while_its_host_fetches_it(is_fetching: bool | None, fails_at: float | None) -> None:
+    waits, detector = ArtifactWaits(), FailureDetector()
+    waits.set_lacking({} if is_fetching is None else {("web", "w1"): is_fetching})
+    reports = {"w1": {"web": InstanceReport(state=InstanceState.WAITING, wait_reason=WaitReason.MISSING_VERSION)}}
+
+    def has_failed(at: int) -> bool:
+        return bool(detector.update([AssignedInstance("w1", NEW, waits.as_pulling(reports, at)["w1"]["web"])], at))
+
+    assert next(filter(has_failed, range(900)), None) == fails_at
+
+
+def test_new_artifacts_and_older_agents_are_no_gap() -> None:
+    outdated = {"w1": DeliveryReport(present=(EARLIER,))}  # w2 has no delivery agent
+    assert find_gaps(RECORDS, outdated, 1, CONFIRMATION_TIMEOUT - 1) == []
+    assert [(g.host, g.cause) for g in find_gaps(RECORDS, outdated, 1, CONFIRMATION_TIMEOUT)] == [("w1", Cause.UNCONFIRMED)]
+    assert find_gaps(RECORDS, outdated, 2, CONFIRMATION_TIMEOUT) == []  # this primary does not maintain the records
+
+
+@pytest.mark.parametrize(
+    ("artifact", "cause", "has_holder", "is_problem"),
+    [
+        (CURRENT, Cause.FETCHING, True, True),
+        (CURRENT, Cause.NO_ORIGIN, False, True),
+        (CURRENT, Cause.NO_DOCKER, True, True),
+        (EARLIER, Cause.DISK_FULL, True, True),
+        (EARLIER, Cause.NO_ORIGIN, True, True),
+        (EARLIER, Cause.NO_ORIGIN, False, False),
+        (EARLIER, Cause.NO_DOCKER, True, False),
+    ],
+)
+def test_status_and_the_alert_agree(artifact: str, cause: Cause, has_holder: bool, is_problem: bool) -> None:
+    reports = {
+        "w1": DeliveryReport(missing={artifact: Missing(cause=cause, detail="\x1b[2J")}),
+        "w2": DeliveryReport(present=(artifact,) if has_holder else ()),
+    }
+    [gap] = find_gaps(RECORDS, reports, 1, 0)
+    [problem] = gap_problems([gap])
+    assert (gap.is_tolerated, problem.host, "\x1b" in problem.line) == (not is_problem, "w1", False)
+    values = {keys.delivery_needs_key("w1"): RECORDS["w1"], **{keys.delivery_report_key(h): r for h, r in reports.items()}}
+    cluster = ClusterState(kv_snapshot(values), {"w1": True}, PrimaryLock(host="m1", epoch=1))
+    assert [c.id for c in delivery_conditions(cluster, {"delivery": 300}, 0)] == ["delivery:w1"] * is_problem
