@@ -6,7 +6,6 @@ store finds such a layer by the digest of its content, and the containerd store 
 
 from __future__ import annotations
 
-import gzip
 import hashlib
 import io
 import json
@@ -14,7 +13,7 @@ import posixpath
 import tarfile
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from itertools import takewhile
@@ -82,12 +81,6 @@ class ImageArchive:
     config: bytes
     blobs: tuple[tuple[Layer, Path], ...]
 
-    def has_valid_layers(self) -> bool:
-        """Return whether the content of each layer matches its digest. This rejects layers compressed with zstd."""
-        with suppress(gzip.BadGzipFile, EOFError, zlib.error):
-            return all(_digest(gzip.GzipFile(file)) == layer.content for layer, file in self.blobs)
-        return False
-
     def upload_size(self, existing: Sequence[Layer]) -> int:
         """Return the bytes of the blobs that `stream` sends."""
         return sum(layer.size for layer in dict(self._missing(existing)))
@@ -136,11 +129,10 @@ def open_saved_image(image: Image, file: Path, skip: int) -> Iterator[tuple[byte
         The configuration, and the compressed chunks of each distinct layer after the first `skip`, by its content digest.
     """
     try:
-        with _LimitedFile(file) as limited, tarfile.open(fileobj=limited, mode="r:") as tar:
+        with tarfile.open(file, "r:") as tar:
             config, names = _read_manifest(tar, image)
             pairs = zip(image.layers[skip:], names[skip:], strict=True)
             members = {content: _resolve_member(tar, name) for content, name in pairs}
-        with tarfile.open(file, "r:") as tar:
             yield config, {content: _compress(_open_member(tar, member)) for content, member in members.items()}
     except (tarfile.TarError, LookupError, ValueError, TypeError, AttributeError) as error:
         raise ArchiveError(f"cannot read the output of docker save: {error}") from error
@@ -211,18 +203,6 @@ def _compression(reader: IO[bytes]) -> str:
     start = reader.read(3)
     reader.seek(0)
     return _COMPRESSIONS.get(start, "")
-
-
-class _LimitedFile(io.FileIO):
-    """A file from which only the headers and the JSON of an archive can be read. `tarfile` keeps all headers in memory."""
-
-    _remaining = 4 * _MAX_JSON_BYTES
-
-    def read(self, size: int | None = -1, /) -> bytes:
-        if size is None or not 0 <= size <= self._remaining:
-            raise ValueError("its metadata is too large")
-        self._remaining -= size
-        return super().read(size)
 
 
 def _digest(reader: io.IOBase | IO[bytes]) -> str:

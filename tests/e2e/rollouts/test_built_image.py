@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gzip
+import hashlib
 import http.client
 import os
 import subprocess
@@ -117,7 +119,9 @@ def test_no_asset_is_missing_during_rollout(pages_lab: Lab) -> None:
 def test_only_the_changed_layer_leaves_the_local_docker(pages_lab: Lab, tmp_path: Path) -> None:
     image = parse_local_image("pages", docker.inspect_image("pages"))
     archive = export_image(image, len(image.layers) - 1, tmp_path)
-    assert (len(archive.blobs), archive.has_valid_layers(), (tmp_path / "saved.tar").exists()) == (1, True, False)
+    [(layer, blob)] = archive.blobs
+    assert layer.content == f"sha256:{hashlib.sha256(gzip.decompress(blob.read_bytes())).hexdigest()}"
+    assert not (tmp_path / "saved.tar").exists()
 
 
 @pytest.mark.parametrize(
