@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 
 import pytest
+import yaml
 
 from fabfile.facts.paths import FILES_PATHS, FILES_SOCKET, FILES_TOKEN_FILE
 from fabfile.lab import compose
@@ -108,10 +109,11 @@ def test_worker_gets_no_file_of_a_service_that_it_may_not_run(cluster: Lab) -> N
         forge = f"consul kv put -token-file /etc/nexus/secret-worker-token {keys.report_key('w2')} -"
         cluster.run("w2", forge, stdin=report.replace('"w1"', '"w2"'))
         assert [request(cluster, "w2", token) for token in (w2, w1)] == [403, 403]
-        cluster.run("w2", f"ip address add {address}/32 dev lo")
-        assert request(cluster, "w2", w1, f"{secrets_path(cluster)} --interface {address}") == NO_CONNECTION
+        spoof = f"type nat hook postrouting priority 0; tcp dport {FILE_PORT} snat to {address};"
+        cluster.run("w2", "nft -f -", stdin=f"table ip spoof {{\nchain source {{ {spoof} }}\n}}\n")
+        assert request(cluster, "w2", w1) == NO_CONNECTION
     finally:
-        cluster.run("w2", f"ip address del {address}/32 dev lo; systemctl start nexus-worker")
+        cluster.run("w2", "nft delete table ip spoof; systemctl start nexus-worker")
 
 
 @pytest.mark.parametrize("service", ["web", "on-host"])
@@ -160,7 +162,20 @@ def test_idle_file_service_exits_and_starts_again(cluster: Lab) -> None:
     assert request(cluster, "w1", token_of(cluster, "w1"), address=cluster.mesh_address("m3")) == 200
 
 
+def test_deploy_installs_the_missing_package(cluster: Lab) -> None:
+    download = "apt-get update -qq >/dev/null && apt-get install -qqdy --reinstall python3-cryptography && echo ok"
+    if not cluster.run("m2", download, check=False):
+        pytest.skip("the lab's hosts cannot reach a package mirror")
+    cluster.run("m2", "systemctl stop nexus-files.service && dpkg --purge python3-cryptography")
+    token, address = token_of(cluster, "w1"), cluster.mesh_address("m2")
+    assert request(cluster, "w1", token, address=address) == NO_CONNECTION
+    assert f"m2: {FILES_SOCKET} is failed" in cluster.status()["problems"]
+    cluster.deploy()
+    assert request(cluster, "w1", token, address=address) == 200
+
+
 def test_rotation_revokes_a_token_at_a_running_file_service(cluster: Lab) -> None:
+    cluster.deploy()  # a rotation refuses undeployed changes of hosts.yml
     old = token_of(cluster, "w1")
     keep_running = f"while sleep 2; do curl -s {cluster.mesh_address('m1')}:{FILE_PORT}; done"
     cluster.run("m1", f"systemd-run --unit requests sh -c '{keep_running}'")
@@ -171,10 +186,17 @@ def test_rotation_revokes_a_token_at_a_running_file_service(cluster: Lab) -> Non
         cluster.run("m1", "systemctl stop requests")
 
 
-def test_removed_manager_has_no_file_service(cluster: Lab, baseline: Baseline) -> None:
+def test_demotion_and_destroy_remove_a_running_file_service(cluster: Lab, baseline: Baseline) -> None:
     baseline.destroyed = True
+    leftovers = f"ls {shlex.join(FILES_PATHS)}; find /etc/systemd -name 'nexus-files*'; ss -Hltn sport {FILE_PORT}"
     assert request(cluster, "w1", token_of(cluster, "w1"), address=cluster.mesh_address("m3")) == 200
-    cluster.inv_ok("host.remove", "m3", "--yes", timeout=400)
-    units = "find /etc/systemd -name 'nexus-files*'; systemctl list-units -q 'nexus-files*'"
-    assert cluster.run("m3", f"ls {shlex.join(FILES_PATHS)}; id nexus-files; {units}", check=False) == ""
+    settings = yaml.safe_load(cluster.inventory.read_text())
+    settings["hosts"]["m3"]["roles"] = ["worker"]
+    cluster.inventory.write_text(yaml.safe_dump(settings, sort_keys=False))
+    cluster.deploy()
+    assert cluster.run("m3", leftovers) == ""
     assert "files/m3" not in cluster.consul("m1", "acl token list")
+    assert request(cluster, "w1", token_of(cluster, "w1")) == 200
+    cluster.inv_ok("destroy", "--yes", "--cluster", "lab", timeout=400)
+    for host in ("m1", "m3"):
+        assert cluster.run(host, f"id nexus-files; {leftovers}") == ""
