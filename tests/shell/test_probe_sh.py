@@ -463,6 +463,7 @@ def test_missing_network_programs_are_reported(shell: str, root: Path, tmp_path:
 
     required = {"ip", "wg", "nft", "dnsmasq", "conntrack"}
     assert {"dnspython", "cryptography", "ca-certificates"} <= lacks()
+    put(root, "usr/lib/python3/dist-packages/cryptography/exceptions.py", b"content", 0o644)
     for path in ("usr/lib/python3/dist-packages/dns/update.py", "etc/ssl/certs/ca-certificates.crt"):
         put(root, path, b"content", 0o644)
     assert lacks() == required | (set() if Path("/sys/module/wireguard").is_dir() else {"wireguard"})
