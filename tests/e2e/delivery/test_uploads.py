@@ -15,7 +15,7 @@ import pytest
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.delivery import PEER_PORT
 from tests.e2e.support.built_images import create_context, index_pages
-from tests.e2e.support.cluster_state import WORKERS
+from tests.e2e.support.cluster_state import WORKERS, fingerprint
 from tests.e2e.support.lab import Lab, eventually
 from tests.e2e.support.workloads import set_services
 
@@ -38,7 +38,7 @@ def input_rule(lab: Lab, rule: str) -> Iterator[None]:
 def count_uploads(lab: Lab) -> int:
     """Deploy, and return how many times SIZE the workers received over SSH."""
     with input_rule(lab, "tcp dport 22 counter"):
-        print(lab.deploy())
+        lab.deploy()
         counters = "".join(lab.run(host, "nft list table inet uploads") for host in WORKERS)
     return round(sum(map(int, re.findall(r"bytes (\d+)", counters))) / SIZE)
 
@@ -63,9 +63,8 @@ def test_without_peers_a_worker_build_fails_and_a_local_one_is_uploaded_to_each(
     (site / "index.html").write_text("two\n")
     with input_rule(lab, f"tcp dport {PEER_PORT} reject with tcp reset"):
         failed = lab.inv("deploy", "--yes", env=NO_DOCKER)
-        print(failed.stderr)
         assert (failed.returncode, "cannot fetch" in failed.stderr, index_pages(lab, "site")) == (1, True, {"one"})
-        print(lab.inv_ok("deploy", "--yes"))
+        lab.inv_ok("deploy", "--yes")
     eventually(lambda: index_pages(lab, "site") == {"two"})
 
 
@@ -75,12 +74,20 @@ def test_worker_build_gets_a_digest_and_a_rollback_fetches_what_a_worker_lacks(l
 
     previous = published()["image"]
     (site / "index.html").write_text("three\n")
-    print(lab.inv_ok("deploy", "--yes", env=NO_DOCKER))
+    lab.inv_ok("deploy", "--yes", env=NO_DOCKER)
     assert (list(published()["build_digests"]), lab.inv("plan").returncode) == ([published()["image"]], 0)
     lab.run("w2", "systemctl stop nexus-delivery", check=False)  # it would fetch the image first
     try:
         lab.eventually("w2", f"docker image rm {previous}")
-        print(lab.inv_ok("service.rollback", "site", "--yes", env=NO_DOCKER))
+        lab.inv_ok("service.rollback", "site", "--yes", env=NO_DOCKER)
     finally:
         lab.run("w2", "systemctl start nexus-delivery", check=False)
     eventually(lambda: index_pages(lab, "site") == {"two"})
+
+
+def test_new_worker_fetches_both_versions_and_the_source(lab: Lab) -> None:
+    output = lab.inv_ok("add-worker", "127.0.7.7", "--yes", "--fingerprint", fingerprint(lab, "spare"), env=NO_DOCKER)
+    try:
+        assert len(re.findall(r"w3 +done: received", output)) == 3, output
+    finally:
+        lab.inv_ok("host.remove", "w3", "--yes")
