@@ -55,6 +55,7 @@ def test_every_service_key_maps_to_model_field() -> None:
         "secret_paths",
         "architectures",
         "variants",
+        "build_digests",
         "image_ids",
         "name",
         "app",
