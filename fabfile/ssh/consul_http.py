@@ -13,12 +13,13 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
 from paramiko import Channel
 
-from ..common.errors import HostError
+from ..common.errors import HostError, NexusError
 from ..config.model.cluster import Host
 from .errors import command_error
 from .execute import CommandResult, skip_preamble, with_start_marker
@@ -125,7 +126,7 @@ class HttpClient:
     Args:
         tunnel: Opens a channel to the API.
         is_lost: Returns whether the SSH connection was lost, so that the next channel would use a new one.
-        check: Raises if a request's target or headers contain a token that the host must not see.
+        check: Receives each request's target and headers, and raises if it must not be sent.
     """
 
     def __init__(
@@ -167,6 +168,14 @@ class HttpClient:
                 raise
             self._idle.append(connection)
         return response
+
+    def preconnect(self) -> None:
+        """Open a connection for the next request, unless one is idle. A failure is left for that request to report."""
+        with self._slots, suppress(NexusError):
+            if not self._idle:
+                connection = _ChannelConnection(self._tunnel)
+                connection.connect()
+                self._idle.append(connection)
 
     def close(self) -> None:
         """Close the idle connections."""

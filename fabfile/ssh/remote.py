@@ -119,7 +119,7 @@ class Remote:
         self.host = host
         self.token: str | None = None  # the token for Consul's API, once the ACLs are bootstrapped
         self.tokens = HostTokens(host)
-        self.http = HttpClient(self.open_consul_tunnel, lambda: self.is_disconnected, self._check_request)
+        self.http = HttpClient(self._open_relay, lambda: self.is_disconnected, self._check_request)
         self._connection: Any = None
         self._open_lock = threading.RLock()
         self._connector = Connector(cluster, host)
@@ -135,6 +135,7 @@ class Remote:
     def _check_request(self, target: str, headers: Mapping[str, str]) -> None:
         _check_guards()
         self.tokens.check_request(target, headers)
+        self._check_format()
 
     def open(self) -> None:
         """Connect and authenticate, unless already connected. Raises HostError on failure."""
@@ -298,6 +299,9 @@ class Remote:
     def open_consul_tunnel(self) -> Channel:
         """Open a stream to the host's Consul API. Raises HostError if the host or its Consul agent is unreachable."""
         self._check_format()
+        return self._open_relay()
+
+    def _open_relay(self) -> Channel:
         command, stdin = self._root_command(relay_argv(), ())
         try:
             return open_relay(self._open_session(), self.host, command, stdin, CONNECT_TIMEOUT)

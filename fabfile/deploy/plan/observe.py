@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from threading import Thread
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.versions import VERSION_PREFIXES, parse_service_versions
@@ -89,6 +90,9 @@ def observe_cluster(
     Raises:
         MultipleErrors: A required host, or every manager, is unreachable.
     """
+    managers = fleet.select(fleet.cluster.hosts_with_role("manager"))
+    if first := next((remote for remote in managers if remote.token and not remote.is_disconnected), None):
+        Thread(target=first.http.preconnect, daemon=True).start()  # its two round trips overlap the probe's
     while True:
         facts, errors = probe_hosts(fleet, required) if read_only else probe_when_unlocked(fleet, required, report)
         if errors and not (facts if read_only else reachable_managers(fleet.cluster, facts)):

@@ -36,6 +36,7 @@ class DirectoryRemote(Remote):
 
     def __init__(self, cluster: Cluster, host: Host, roots: dict[str, Path], commands: list[str], cut: set[str]) -> None:
         super().__init__(cluster, host)
+        self.is_format_checked = True
         self.root, self.commands, self.disconnecting_hosts = roots.get(host.name), commands, cut
 
     def run(
@@ -64,5 +65,5 @@ class DirectoryRemote(Remote):
             return CommandResult(-1, b"", "", connection_lost=True)
         return CommandResult(result.returncode, result.stdout, result.stderr.decode())
 
-    def open_consul_tunnel(self) -> NoReturn:
+    def _open_relay(self) -> NoReturn:
         raise HostError(self.host.name, "Consul's API socket is unreachable")

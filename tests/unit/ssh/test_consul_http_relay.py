@@ -46,6 +46,22 @@ def test_concurrent_requests_share_a_few_sessions(server: Sshd, remote: Remote) 
     assert server.forwards == 0
 
 
+def test_request_uses_the_connection_that_was_opened_for_it(server: Sshd, remote: Remote) -> None:
+    with api_socket():
+        remote.http.preconnect()
+        remote.http.preconnect()
+        assert len(server.commands) == 1
+        assert path_echoed(remote, "/v1/x") == "/v1/x"
+    assert len(server.commands) == 1
+
+
+def test_failure_to_preconnect_is_reported_by_the_request(remote: Remote) -> None:
+    with host_root():
+        remote.http.preconnect()
+        with pytest.raises(HostError, match="Consul's API socket is unreachable"):
+            path_echoed(remote, "/v1/x")
+
+
 def test_the_relay_imports_no_slow_module() -> None:
     """It starts once for each HTTP connection, while the command waits."""
     with api_socket():

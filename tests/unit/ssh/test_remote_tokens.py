@@ -63,6 +63,7 @@ def demoted(tmp_path: Path) -> Iterator[tuple[Any, Any]]:
         worker: Any = Fleet(after)["m1"]
         for remote in (manager, worker):
             remote.http._request = Api(consul).request  # replaces the SSH transport, but not the token check
+            remote.is_format_checked = True
             remote.run = lambda _argv: CommandResult(0, b"", "")
         acl_sync.sync_acls([manager], before, secrets)
         yield manager, worker
