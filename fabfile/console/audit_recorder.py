@@ -25,7 +25,7 @@ from ..common.redaction import Redactor
 from ..config.model.cluster import Cluster
 from ..ssh import fleet
 from ..ssh.remote import Remote
-from ..workspace.git import read_commit
+from ..workspace.git import read_label
 from ..workspace.vault.redaction import collect_secret_values
 from ..workspace.vault.store import Vault
 from .output import print_message
@@ -98,21 +98,17 @@ class AuditRecorder:
         record = self._add_command_details(record, cluster)
         if not pending.add(record):
             return ""
-        records, remotes = pending.all(), self._open_connections()
-        self._write_journal(record, remotes)
-        with _manager_connections(cluster, remotes) as managers:
-            if reason := audit_store.write_records(managers, records):
-                return reason
-            pending.remove(records)
-            with suppress(Exception):  # a later command prunes
-                audit_store.prune_records(managers[0], records[-1])
-        return ""
+        remotes = self._open_connections()
+        # The journal must not wait for Consul, which hangs if there is no leader.
+        journal = Thread(target=self._write_journal, args=(record, remotes), daemon=True)
+        journal.start()
+        try:
+            return _upload_pending(cluster, pending, remotes)
+        finally:
+            journal.join()
 
     def _write_journal(self, record: AuditRecord, remotes: list[Remote]) -> None:
-        """Log the record once, on the first host that responds.
-
-        This runs before the write to Consul, which hangs if there is no leader.
-        """
+        """Log the record once, on the first host that responds."""
         for remote in remotes:
             if record != self._journaled:
                 with suppress(Exception):  # the write to Consul may still succeed
@@ -122,8 +118,7 @@ class AuditRecorder:
     def _add_command_details(self, record: AuditRecord, cluster: Cluster) -> AuditRecord:
         """Return the record with the Git commit and the command line added, and secrets redacted."""
         if self._commit is None:
-            commit = read_commit(cluster.source.parent, (cluster.source.name, "services.yml"))
-            self._commit = commit.label if commit else ""
+            self._commit = read_label(cluster.source.parent, (cluster.source.name, "services.yml"))
         redactor = Redactor(collect_secret_values(Vault(cluster.state).load(), {}))
         args = map(redactor.redact_text, sys.argv[1:])  # before quoting, which could change how a secret is spelled
         return replace(
@@ -137,6 +132,18 @@ class AuditRecorder:
         """Return the connections that are already open, managers first."""
         remotes = [*self._adopted.values(), *(remote for active in reversed(fleet.active_fleets) for remote in active)]
         return sorted((r for r in remotes if not r.is_disconnected), key=lambda r: not r.host.has_role("manager"))
+
+
+def _upload_pending(cluster: Cluster, pending: PendingRecords, connected: list[Remote]) -> str:
+    """Move the queued records to Consul. Return the reason for a failure, or "" on success."""
+    records = pending.all()
+    with _manager_connections(cluster, connected) as managers:
+        if reason := audit_store.write_records(managers, records):
+            return reason
+        pending.remove(records)
+        with suppress(Exception):  # a later command prunes
+            audit_store.prune_records(managers[0], records[-1])
+    return ""
 
 
 @contextmanager

@@ -20,8 +20,14 @@ def read_head(directory: Path) -> str:
     return _output(directory, "rev-parse", "--quiet", "--verify", "HEAD").strip()
 
 
-def read_commit(directory: Path, files: tuple[str, ...] = (".",)) -> Commit | None:
-    """Return HEAD, which is dirty if any of `files` has uncommitted changes. None without Git or without a commit."""
+def read_label(directory: Path, files: tuple[str, ...] = (".",)) -> str:
+    """Return the label of HEAD, which is dirty if any of `files` has uncommitted changes. Empty without a commit."""
+    head = read_head(directory)[:_ID_LENGTH]
+    return head and Commit(id=head, is_dirty=not _matches(directory, "HEAD", files)).label
+
+
+def read_commit(directory: Path) -> Commit | None:
+    """Return HEAD, which is dirty if the directory has uncommitted changes. None without Git or without a commit."""
     history = _ids(directory, "rev-list", f"--max-count={MAX_ANCESTORS + 1}", "HEAD", "--")
     details = _output(directory, "rev-parse", "--is-shallow-repository", "HEAD^{tree}", "--show-toplevel", "--show-prefix")
     if not (history and details):
@@ -30,7 +36,7 @@ def read_commit(directory: Path, files: tuple[str, ...] = (".",)) -> Commit | No
     missing = _missing_parents(directory) if shallow == "true" else []
     roots = [] if missing else _ids(directory, "rev-list", "--first-parent", "--max-parents=0", "HEAD", "--")
     remotes = _output(directory, "config", "--get-regexp", r"^remote\..*\.url$").splitlines()
-    is_dirty = not _matches(directory, "HEAD", files)
+    is_dirty = not _matches(directory, "HEAD", (".",))
     return Commit(
         id=history[0],
         is_dirty=is_dirty,

@@ -28,7 +28,7 @@ from fabfile.console.output import print_message, print_table
 from fabfile.console.signals import TerminationInterrupt
 from fabfile.lab import apt
 from fabfile.lab.requirements import require_linux
-from fabfile.workspace.git import read_commit
+from fabfile.workspace.git import read_label
 from nexus_agents.protocol.codec import encode, try_decode
 
 SIMULATION = "simulation"
@@ -158,8 +158,8 @@ def run_parts(steps: Sequence[Step], *, resume: bool) -> list[Result]:
     for step, file in files.items():
         result = try_decode(Result, file.read_bytes()) if file.exists() else None
         if result is None or result.code or result.skipped:
-            commit = read_commit(RESOURCES_DIR)
-            result = replace(_run(step), commit=commit.label if commit else "")
+            commit = read_label(RESOURCES_DIR)
+            result = replace(_run(step), commit=commit)
             write_atomically(file, encode(result))
         results.append(result)
     return results

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from fabfile.config.model.record import Ancestry, Commit
-from fabfile.workspace.git import compare_commits, read_commit
+from fabfile.workspace.git import compare_commits, read_commit, read_label
 
 
 @pytest.fixture(autouse=True)
@@ -22,8 +22,8 @@ def git(directory: Path, *args: str) -> str:
     return subprocess.run(argv, check=True, capture_output=True, text=True).stdout.strip()
 
 
-def head_of(directory: Path, file: str = ".") -> Commit:
-    found = read_commit(directory, (file,))
+def head_of(directory: Path) -> Commit:
+    found = read_commit(directory)
     assert found
     return found
 
@@ -54,18 +54,18 @@ def origin(tmp_path: Path) -> Path:
 
 def test_commit_is_marked_if_a_listed_file_is_modified(tmp_path: Path) -> None:
     """Other files are ignored. Without a commit, the result is None."""
-    assert read_commit(tmp_path, ("hosts.yml",)) is None
+    assert (read_commit(tmp_path), read_label(tmp_path)) == (None, "")
     git(tmp_path, "init", "-q")
-    assert read_commit(tmp_path, ("hosts.yml",)) is None
+    assert (read_commit(tmp_path), read_label(tmp_path)) == (None, "")
     for name in ("hosts.yml", "other"):
         (tmp_path / name).write_text("a")
     git(tmp_path, "add", ".")
     git(tmp_path, "commit", "-qm", "a")
     (tmp_path / "other").write_text("b")
     head = git(tmp_path, "rev-parse", "--short=12", "HEAD")
-    assert head_of(tmp_path, "hosts.yml").label == head
+    assert read_label(tmp_path, ("hosts.yml",)) == head
     (tmp_path / "hosts.yml").write_text("b")
-    assert head_of(tmp_path, "hosts.yml").label == f"{head}+"
+    assert read_label(tmp_path, ("hosts.yml",)) == f"{head}+"
 
 
 def test_checkout_is_behind_whether_or_not_it_has_fetched(origin: Path) -> None:
