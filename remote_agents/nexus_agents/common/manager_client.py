@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import http.client
+import socket
 import urllib.parse
 from collections.abc import Callable, Iterable
 from contextlib import closing
@@ -10,6 +11,7 @@ from http import HTTPStatus
 from typing import TypeVar
 
 from ..protocol.codec import ProtocolError, short_text
+from .packet_mark import connect_as_agent
 
 T = TypeVar("T")
 
@@ -41,7 +43,9 @@ def request_from_managers(
     problems = []
     for address in managers:
         try:
-            with closing(http.client.HTTPConnection(address, port, CONNECT_TIMEOUT)) as connection:
+            with closing(http.client.HTTPConnection(address, port)) as connection:
+                connection.sock = socket.socket()
+                connect_as_agent(connection.sock, (address, port), CONNECT_TIMEOUT)
                 connection.request("GET", urllib.parse.quote(path), headers={"Authorization": f"Bearer {token}"})
                 connection.sock.settimeout(RESPONSE_TIMEOUT)
                 response = connection.getresponse()

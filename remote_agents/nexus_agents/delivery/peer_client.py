@@ -17,6 +17,7 @@ from typing import Any
 from urllib.parse import quote
 
 from ..common import runtime
+from ..common.packet_mark import connect_as_agent
 from ..protocol.delivery import Artifact
 from ..protocol.peers import FetchError, Origin
 
@@ -140,8 +141,7 @@ class Peer:
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option, value in {socket.TCP_NODELAY: 1, **_KEEPALIVE}.items():
             self._socket.setsockopt(socket.IPPROTO_TCP, option, value)
-        self._socket.settimeout(_CONNECT_SECONDS)
-        self._socket.connect((self._origin.address, self._origin.port))
+        connect_as_agent(self._socket, (self._origin.address, self._origin.port), _CONNECT_SECONDS)
 
 
 def decompress(chunks: Iterable[bytes], limit: int) -> Iterator[bytes]:

@@ -13,6 +13,7 @@ from dataclasses import astuple
 from pathlib import Path
 
 from ..common.notify import log, notify
+from ..common.packet_mark import PERMIT_MARK
 from ..common.router_files import APPS_DIR, LEASES_DIR, RESOLV_CONF, ROUTED_DIR, ROUTER_DIR, SCRIPT
 from ..common.runtime import now
 from ..protocol.applications import DEFAULT_APP
@@ -20,7 +21,7 @@ from ..protocol.network import APP_DNS_PORTS, DNS_PORT, INTERNAL_DNS_PORT, ONE_O
 from .dns import render_hosts, render_resolv_conf
 from .model import Flows, RouterSettings, Routing
 from .resolvers import SERVERS_DIR, AppResolvers, start_servers
-from .rules import PERMIT_MARK, render_reset, render_rules
+from .rules import render_reset, render_rules
 
 _CONFIGURE_INTERVAL = 30.0  # seconds between repairs of routes and sysctls, whose changes are not detected
 _TIMEOUT = 20.0  # seconds for one program

@@ -10,13 +10,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Network, collapse_addresses
 
+from ..common.packet_mark import PERMIT_MARK
 from ..protocol.delivery import FILE_PORT, PEER_PORT
 from ..protocol.network import APP_DNS_PORTS, DNS_PORT, INSTANCE_OCTETS, INTERNAL_DNS_PORT, ONE_OFF_OCTETS
 from ..protocol.spec import PortMapping
 from .model import RouterSettings, Routing, protected_ports
 
 TABLE = "nexus-router"
-PERMIT_MARK = "0x00100000"  # the host's firewall accepts packets that have this bit
 _BRIDGE, _MESH = '"nexus0"', '"nexus-wg"'
 _DOCKER = '"docker0"'  # build steps, and containers that root starts manually
 _FILTER_DOCKER = f"iifname {_DOCKER} jump from_docker"
@@ -88,6 +88,7 @@ def render_rules(settings: RouterSettings, routing: Routing, owns_forwarding: bo
         dns_numbers: The number of the DNS servers of each of `routing.named_apps`.
     """
     hosts = _set([settings.address, *(host.address for host in routing.hosts.values())])
+    to_delivery = f"ip daddr {hosts} tcp dport {{ {PEER_PORT}, {FILE_PORT} }} ct state new"
     chains = {
         "permit": [f"meta mark set meta mark | {PERMIT_MARK} accept"],
         "refuse": ["meta l4proto tcp reject with tcp reset", "reject"],
@@ -116,8 +117,8 @@ def render_rules(settings: RouterSettings, routing: Routing, owns_forwarding: bo
             _hook("filter", "output", -10),
             f"ip daddr {_virtual_ranges(settings)} goto refuse",
             f"oifname {_BRIDGE} icmp type redirect drop",
-            # A service with `network: host` has this host's address. If it runs as root, it still lacks the credentials.
-            f"ip daddr {hosts} tcp dport {{ {PEER_PORT}, {FILE_PORT} }} meta skuid != 0 goto refuse",
+            # A service with `network: host` has this host's address and may be root, but its sockets have no mark.
+            f"{to_delivery} meta mark & {PERMIT_MARK} == 0 goto refuse",
         ],
     }
     return f"add table inet {TABLE}\nflush table inet {TABLE}\ntable inet {TABLE} {{\n{_chains(chains)}}}\n"

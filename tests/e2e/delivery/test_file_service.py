@@ -16,6 +16,7 @@ from nexus_agents.protocol.service_files import CERTIFICATES_DIR, FILE_SERVICE_P
 from tests.e2e.support.attackers import Actor, read_files
 from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.lab import Lab, eventually, service_lines
+from tests.e2e.support.peers import request_command
 from tests.e2e.support.workloads import set_secret
 
 DOMAIN, PASSWORD = "files.lab.test", "only-for-the-first-worker"
@@ -67,20 +68,19 @@ def secrets_path(lab: Lab) -> str:
 
 def request(lab: Lab, host: str, token: str, path: str = "", *, address: str = "", shell: str = "sh") -> int:
     """Return the HTTP status of a request from `host`. By default, it requests the secrets of web from m1."""
-    url = f"http://{address or lab.mesh_address('m1')}:{FILE_PORT}{FILE_SERVICE_PATH}{path or secrets_path(lab)}"
-    curl = f"curl -so /dev/null --path-as-is --connect-timeout 2 -m 30 -H 'Authorization: Bearer {token}'"
-    return int(lab.run(host, shell, check=False, stdin=f"{curl} -w '%{{http_code}}' {url}"))
+    line = f"GET {FILE_SERVICE_PATH}{path or secrets_path(lab)}"
+    return int(lab.run(host, shell, stdin=request_command(address or lab.mesh_address("m1"), FILE_PORT, line, token)))
 
 
 def shell_of(lab: Lab, host: str, unit: str) -> str:
-    """Return a command that starts a shell with the cgroup, namespaces, user and groups of a unit's process."""
+    """Return a command that starts a shell with the cgroup, namespaces, user and groups of a unit without capabilities."""
     pid = lab.run(host, f"systemctl show -P MainPID '{unit}'").strip()
     status = {line.split()[0]: line.split()[1:] for line in lab.run(host, f"cat /proc/{pid}/status").splitlines()}
     user = (
         f"--reuid {status['Uid:'][0]} --regid {status['Gid:'][0]} --groups {','.join(status['Groups:'] or status['Gid:'])}"
     )
     join = f"for procs in $(find /sys/fs/cgroup -path '*/{unit}/cgroup.procs'); do echo $$ >$procs; done"
-    return shlex.join(["sh", "-ec", f"{join}; exec nsenter -t {pid} -m -n setpriv {user} sh"])
+    return shlex.join(["sh", "-ec", f"{join}; exec nsenter -t {pid} -m -n setpriv --bounding-set=-all {user} sh"])
 
 
 def test_hosts_get_their_files_from_a_manager_that_missed_the_deploy(cluster: Lab) -> None:
@@ -116,18 +116,11 @@ def test_worker_gets_no_file_of_a_service_that_it_may_not_run(cluster: Lab) -> N
         cluster.run("w2", "nft delete table ip spoof; systemctl start nexus-worker")
 
 
-@pytest.mark.parametrize("service", ["web", "on-host"])
+@pytest.mark.parametrize("service", ["web", "on-host", "as-root"])
 def test_service_cannot_reach_the_file_service_even_with_its_hosts_token(cluster: Lab, service: str) -> None:
     shell, token = shell_of(cluster, "w1", keys.unit_name(service)), token_of(cluster, "w1")
     assert cluster.run("w1", shell, stdin="cat /etc/nexus/secret-delivery-token || echo denied") == "denied\n"
     assert (request(cluster, "w1", token), request(cluster, "w1", token, shell=shell)) == (200, NO_CONNECTION)
-
-
-def test_root_service_on_the_host_network_has_no_token(cluster: Lab) -> None:
-    """Packet rules cannot distinguish it from the delivery agent."""
-    shell = shell_of(cluster, "w1", keys.unit_name("as-root"))
-    assert cluster.run("w1", shell, stdin="cat /etc/nexus/secret-delivery-token || id -u") == "0\n"
-    assert request(cluster, "w1", "guess", shell=shell) in (401, NO_CONNECTION)
 
 
 def test_outsider_cannot_reach_the_file_service(cluster: Lab) -> None:
@@ -177,8 +170,8 @@ def test_deploy_installs_the_missing_package(cluster: Lab) -> None:
 def test_rotation_revokes_a_token_at_a_running_file_service(cluster: Lab) -> None:
     cluster.deploy()  # a rotation refuses undeployed changes of hosts.yml
     old = token_of(cluster, "w1")
-    keep_running = f"while sleep 2; do curl -s {cluster.mesh_address('m1')}:{FILE_PORT}; done"
-    cluster.run("m1", f"systemd-run --unit requests sh -c '{keep_running}'")
+    keep_running = f"while sleep 2; do {request_command(cluster.mesh_address('m1'), FILE_PORT, 'GET /', 'none')}; done"
+    cluster.run("m1", "cat >/run/requests.sh && systemd-run --unit requests sh /run/requests.sh", stdin=keep_running)
     try:
         cluster.inv_ok("secrets.rotate", "tokens", "--yes", timeout=400)
         assert [request(cluster, "w1", token) for token in (old, token_of(cluster, "w1"))] == [401, 200]

@@ -11,7 +11,17 @@ from nexus_agents.delivery.store import ROOT, version_path
 from nexus_agents.protocol.delivery import FILE_PORT, PEER_PORT, Artifact
 from nexus_agents.protocol.peers import FetchError, FetchEvent
 from tests.e2e.support.lab import Lab
-from tests.e2e.support.peers import TICKET, check_layer_reuse, copy, create_image, create_site, fetch, grant
+from tests.e2e.support.peers import (
+    CONNECT,
+    TICKET,
+    check_layer_reuse,
+    copy,
+    create_image,
+    create_site,
+    fetch,
+    grant,
+    request_command,
+)
 from tests.e2e.support.workloads import set_services
 
 
@@ -68,7 +78,7 @@ def test_ineligible_worker_gets_nothing_with_a_stolen_ticket(lab: Lab) -> None:
     copy(lab, public, "w1", "w2")
     assert outcome(fetch(lab, "w2", private, "w1")) == ("", [FetchError.DENIED])
     assert outcome(fetch(lab, "lb1", private, "w1")) == ("", [FetchError.DENIED])
-    flood = f"import socket; [socket.create_connection(('{lab.mesh_address('w1')}', {PEER_PORT})) for _ in range(300)]"
+    flood = f"{CONNECT}[connect('{lab.mesh_address('w1')}', {PEER_PORT}) for _ in range(300)]"
     lab.run("w2", "python3", stdin=flood)
     assert outcome(fetch(lab, "m1", private, "w1")) == ("w1", [])
 
@@ -77,18 +87,23 @@ def test_services_cannot_connect_even_with_a_ticket(lab: Lab) -> None:
     idle = {"command": ["sleep", "infinity"], "labels": {"host": "w2"}}
     file = lab.inventory.with_name("services.yml")
     file.write_text("services:\n")
-    set_services(lab, {"isolated": idle, "on-host": {**idle, "network": "host"}})
+    entries = {
+        "isolated": idle,
+        "on-host": {**idle, "network": "host"},
+        "as-root": {**idle, "network": "host", "user": "root"},
+    }
+    set_services(lab, entries)
     try:
         lab.deploy()
         grant(lab, "w1", site := create_site(lab, "w1"), "w2")
         targets = (("w1", PEER_PORT), ("w2", PEER_PORT), ("m2", FILE_PORT))
-        curl = f"curl -s -m 9 -o /dev/null -w '%{{http_code}} ' -X POST -H 'Authorization: Bearer {TICKET}'"
-        attack = "".join(f"{curl} http://{lab.mesh_address(h)}:{port}{artifact_url(site)}/index; " for h, port in targets)
+        request = f"POST {artifact_url(site)}/index"
+        attack = "".join(f"{request_command(lab.mesh_address(h), port, request, TICKET)}; " for h, port in targets)
         attack += "ls /run/nexus-peer 2>/dev/null; :"
         assert lab.run("w2", attack).split()[:2] == ["200", "403"]
-        for service in ("isolated", "on-host"):
+        for service in entries:
             result = lab.inv("service.exec", service, "--", "sh", "-c", attack)
-            assert result.stdout.split() == ["000"] * 3, result
+            assert result.stdout.split() == ["0"] * 3, result
     finally:
         file.write_text("services: {}\n")
         lab.deploy()

@@ -5,8 +5,10 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import shlex
 
 from fabfile.facts.paths import AGENT_ZIPAPP
+from nexus_agents.common.packet_mark import PERMIT_MARK
 from nexus_agents.delivery.store import ROOT, version_path
 from nexus_agents.protocol.codec import decode, encode
 from nexus_agents.protocol.delivery import Artifact, ArtifactKind
@@ -17,6 +19,31 @@ from tests.e2e.support.lab import Lab
 
 TICKET = "0123456789abcdef"
 BASE_BYTES = 4_000_000
+# Python code. Like an agent or a determined attacker, it sets the mark if it may.
+CONNECT = f"""
+import contextlib, socket, sys
+def connect(address, port):
+    channel = socket.socket()
+    with contextlib.suppress(PermissionError):
+        channel.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, {PERMIT_MARK})
+    channel.settimeout(5)
+    channel.connect((address, int(port)))
+    channel.settimeout(30)
+    return channel
+"""
+_REQUEST = r"""
+try:
+    channel = connect(*sys.argv[1:3])
+    channel.sendall("{} HTTP/1.0\r\nAuthorization: Bearer {}\r\n\r\n".format(*sys.argv[3:]).encode())
+    print(int(channel.makefile("rb").read()[9:12] or 0))
+except OSError:
+    print(0)
+"""
+
+
+def request_command(address: str, port: int, method_and_path: str, token: str) -> str:
+    """Return a shell command that prints the status of an HTTP request, or 0 without a response."""
+    return shlex.join(["python3", "-Ic", f"exec({CONNECT + _REQUEST!r})", address, str(port), method_and_path, token])
 
 
 def _address(lab: Lab, node: str) -> str:

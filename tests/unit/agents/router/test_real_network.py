@@ -6,6 +6,7 @@ import os
 import shutil
 import socket
 import struct
+import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -14,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from fabfile.common.resources import SCRIPTS_DIR
+from fabfile.common.resources import AGENT_SOURCES_DIR, SCRIPTS_DIR
 from nexus_agents.protocol.network import Endpoint, ServiceEntry
 from nexus_agents.protocol.spec import PortMapping, PortProtocol
 from tests.support.hosts.namespace import PATH
@@ -105,6 +106,27 @@ def test_instance_reaches_itself_its_neighbor_its_host_and_the_internet(firewall
     assert app.call(DB_1, 80) == f"db:80 {APP_1}"
     assert app.call(host.address, 9001) == f"h1:9001 {APP_1}"
     assert app.call(INTERNET, 80) == f"outside:80 {host.external}"
+
+
+DELIVERY_CLIENTS = """
+import sys
+from nexus_agents.delivery.files import download_file
+from nexus_agents.delivery.peer_client import Artifact, Origin, Peer
+peer = Peer(Origin(host="", address=sys.argv[1], ticket=""), Artifact("source", "", ""), print, 30)
+peer.received = 1  # no retries
+for request in (lambda: peer.read("index", 1), lambda: download_file("/", "", sys.argv[1:], "")):
+    try:
+        request()
+    except Exception as error:  # the servers do not speak HTTP
+        print("refused" if "refused" in str(error) else "timeout" if "timed out" in str(error) else "connected")
+"""
+
+
+@pytest.mark.parametrize(("capabilities", "outcome"), [("-all", "refused"), ("-all,+net_admin", "connected")])
+def test_root_needs_a_capability_to_reach_the_delivery_ports(cluster: Cluster, capabilities: str, outcome: str) -> None:
+    python = f"PYTHONPATH={AGENT_SOURCES_DIR.parent} setpriv --bounding-set={capabilities},+dac_override {sys.executable}"
+    for host in (cluster.h1, cluster.h2):
+        assert cluster.h1.namespace.run(f"{python} - {host.address}", DELIVERY_CLIENTS).split() == [outcome] * 2
 
 
 def test_only_declared_ports_of_the_host_network_pass_the_firewall(firewalled: Cluster) -> None:

@@ -183,7 +183,7 @@ class Cluster:
             host.run(f"ip link set nexus-wg up; {route}")
         self.apply(services)
         for name, host in hosts.items():
-            self._serve(host, name, 22, 53, 8301, 9000, 9001)
+            self._serve(host, name, 22, 53, 874, 875, 8301, 9000, 9001)
             host.start_daemon("sh", str(SCRIPT), "dns")
         endpoints = (e for service in services.values() for e in service.endpoints if not e.host_network)
         self.instances = {e.instance: hosts[e.host].attach(e.address) for e in endpoints}

@@ -35,7 +35,7 @@ from fabfile.facts.paths import (
     NFTABLES_DROP_IN,
     XTABLES_DROP_INS,
 )
-from nexus_agents.router.rules import PERMIT_MARK
+from nexus_agents.common.packet_mark import PERMIT_MARK
 from tests.support.samples.cluster import ADDRESSES, CLUSTER, CONTEXT, desired_manifest, facts_for
 
 BALANCERS, WORKERS = {"lb1", "all1"}, {"w1", "mw1", "all1"}
