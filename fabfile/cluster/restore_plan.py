@@ -281,9 +281,18 @@ def _volume_placements(values: KeyValues, running: Mapping[str, Specs], ahead: I
         users = [host for host in used if volume in used[host]]
         record = try_decode(VolumePlacement, values.get(keys.volume_key(volume)))
         if record is None or record.host not in users:
-            host = users[0] if record is None and len(users) == 1 else ""
+            is_sole_claim = record is None and len(users) == 1
+            host = users[0] if is_sole_claim and _has_labels_for(volume, users[0], values) else ""
             records[keys.volume_key(volume)] = encode(replace(record or VolumePlacement(), host=host))
     return records
+
+
+def _has_labels_for(volume: str, host: str, values: KeyValues) -> bool:
+    """Return whether the host has the labels of every published service that mounts the volume."""
+    inventory = parse_published(values).hosts
+    labels = {"host": host, **(inventory.hosts[host].labels if inventory and host in inventory.hosts else {})}
+    users = (spec for spec in desired_services(values).values() if any(v.source == volume for v in spec.volumes))
+    return all(spec.labels.items() <= labels.items() for spec in users)
 
 
 def disputed_volumes(values: KeyValues) -> list[str]:

@@ -194,6 +194,15 @@ def test_worker_cannot_take_over_a_volume(
     assert disputed_volumes(result) == ([] if expected_host else ["data"])
 
 
+@pytest.mark.parametrize(("zone", "expected_host"), [("private", "w1"), ("public", "")])
+def test_sole_claim_to_a_volume_needs_the_labels_of_its_services(zone: str, expected_host: str) -> None:
+    worker = ClusterHost(address="10.9.1.1", roles=("worker",), labels={"zone": zone})
+    current = encoded({keys.DESIRED_HOSTS: DesiredHosts(range="10.9.0.0/16", hosts={"w1": worker})})
+    old = encoded({keys.DESIRED_SERVICES: {"services": {"db": replace(DB, labels={"zone": "private"})}}})
+    forged = HostDiskState(9, {"other": replace(DB, name="other")})
+    assert merged(current, old, w1=forged)[VOLUME_KEY]["host"] == expected_host
+
+
 @pytest.mark.parametrize(
     "override",
     [
