@@ -65,7 +65,7 @@ class StaticFiles:
         """Point each service's symlinks to its version in `published`, if that version is on this host."""
         missing = [service for service, version in sorted(published.items()) if not self._switch_one(service, version)]
         names = ", ".join(missing)
-        self.error = f"cannot serve the files of {names}: not on this host; inv deploy uploads them" if missing else ""
+        self.error = f"cannot serve the files of {names}: not on this host; if this lasts, run inv deploy" if missing else ""
 
     def _switch_one(self, service: str, version: str) -> bool:
         """Update one service's symlinks, and return whether `version` is available."""

@@ -30,4 +30,4 @@ def mounts(spec: ServiceSpec) -> list[tuple[str, str]]:
 def start_blocker(spec: ServiceSpec) -> str:
     """Return a message if the source is missing on this host, or an empty string."""
     source = source_dir(spec)
-    return "" if source is None or os.path.isdir(source) else "source not found on this host; run inv deploy to upload it"
+    return "" if source is None or os.path.isdir(source) else "source not found on this host; if this lasts, run inv deploy"

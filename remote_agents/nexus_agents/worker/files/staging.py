@@ -113,7 +113,7 @@ def collect(spec: ServiceSpec, runtime_dir: str) -> InstanceFiles:
                     composed=_interpolate_secrets(spec.secret_env, values),
                     aliases={alias: name for alias, name in spec.secret_paths.items() if "/" not in alias},
                 )
-    raise MissingFilesError("secrets for this version not found on this host; run inv deploy")
+    raise MissingFilesError("secrets for this version not found on this host; if this lasts, run inv deploy")
 
 
 def secret_values(instance: str, runtime_dir: str) -> set[str]:
@@ -217,7 +217,7 @@ def _read_content(spec: ServiceSpec, file: FileMount, copies_dir: str) -> bytes:
     for path in (f"{UPLOAD_DIR}/{spec.app}/{project_file_name(spec.name, file.sha256)}", f"{copies_dir}/{file.sha256}"):
         if hashlib.sha256(content := _read(path)).hexdigest() == file.sha256:
             return content
-    raise MissingFilesError(f"file {file.source} for this version not found on this host; run inv deploy")
+    raise MissingFilesError(f"file {file.source} for this version not found on this host; if this lasts, run inv deploy")
 
 
 def _write(path: str, content: bytes, mode: int) -> None:

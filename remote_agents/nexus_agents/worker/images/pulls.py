@@ -67,7 +67,7 @@ _PULL_SCRIPT = (
     'if [ "$code" != 0 ]; then cat "$2" >&2; exit 1; fi; '
     'mkdir -p "$(dirname "$5")"; touch "$5"; /usr/bin/docker image inspect "$1" >"$7" 2>/dev/null; exit 0'
 )
-LOCAL_IMAGE_MISSING = "it is not on this host; run inv deploy to upload it"
+LOCAL_IMAGE_MISSING = "it is not on this host; if this lasts, run inv deploy"
 _LOCAL_IMAGE_SCRIPT = (
     'if /usr/bin/docker image inspect "$1" >"$7" 2>/dev/null; then touch -c "$5"; exit 0; fi; '
     f'echo "{LOCAL_IMAGE_MISSING}" >"$2"; cat "$2" >&2; exit 1'

@@ -240,7 +240,7 @@ def test_missing_files_return_503_and_set_the_publisher_error(host: Host) -> Non
     """The previous version is served instead, if there is one."""
     host.publish(SITE, "a" * 64)
     assert host.request("/").status == 503
-    assert host.balancer.publisher.error == "cannot serve the files of web: not on this host; inv deploy uploads them"
+    assert host.balancer.publisher.error == "cannot serve the files of web: not on this host; if this lasts, run inv deploy"
     host.publish(SITE, host.upload({"index.html": "home"}))
     assert (host.request("/").text, host.balancer.publisher.error) == ("home", "")
     host.publish(SITE, "a" * 64)

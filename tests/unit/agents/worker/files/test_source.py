@@ -46,7 +46,7 @@ def test_start_is_blocked_until_source_exists(tmp_path: Path, monkeypatch: pytes
     monkeypatch.setattr(source, "SOURCES_DIR", str(tmp_path))
     assert (
         start_blocker(spec(source_sha256=CHECKSUM), str(tmp_path))
-        == "source not found on this host; run inv deploy to upload it"
+        == "source not found on this host; if this lasts, run inv deploy"
     )
     (tmp_path / "web" / CHECKSUM).mkdir(parents=True)
     assert start_blocker(spec(source_sha256=CHECKSUM), str(tmp_path)) == ""

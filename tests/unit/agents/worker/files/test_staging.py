@@ -137,8 +137,10 @@ def test_new_version_waits_for_its_secrets_and_files(worker: Worker) -> None:
     systemd.start([old], "w1")
     assert worker.start_blocker(old) == ""
     secret, file = worker.deploy("new", upload=False), worker.deploy(conf=b"new", upload=False)
-    assert worker.start_blocker(secret) == "secrets for this version not found on this host; run inv deploy"
-    assert worker.start_blocker(file) == "file c/a.conf for this version not found on this host; run inv deploy"
+    assert worker.start_blocker(secret) == "secrets for this version not found on this host; if this lasts, run inv deploy"
+    assert (
+        worker.start_blocker(file) == "file c/a.conf for this version not found on this host; if this lasts, run inv deploy"
+    )
     before = (worker.units / "nexus-svc-web.service").read_text()
     for spec in (secret, file):
         assert systemd.start([spec], "w1") == {"web": worker.start_blocker(spec)}

@@ -237,7 +237,7 @@ def test_uploaded_image_is_never_pulled(tmp_path: Path) -> None:
     assert (code, set(calls), output) == (
         1,
         {f"image inspect {image}"},
-        "it is not on this host; run inv deploy to upload it\n",
+        "it is not on this host; if this lasts, run inv deploy\n",
     )
 
 
