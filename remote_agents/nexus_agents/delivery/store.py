@@ -5,9 +5,11 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
-from collections.abc import Iterable
+from collections.abc import Collection
+from contextlib import suppress
 from pathlib import Path
 
+from ..common import docker_api
 from ..protocol.codec import encode, try_decode
 from ..protocol.delivery import Artifact, ArtifactKind
 from ..protocol.peers import FailedAttempt, Fetch, FetchError, Fetches, FetchEvent, FetchState
@@ -29,21 +31,13 @@ def _is_version(artifact: Artifact) -> bool:
     return artifact.kind in _DIRECTORIES and bool(_VERSION_NAME.fullmatch(artifact.name))
 
 
-def find_present(artifacts: Iterable[Artifact], root: Path = ROOT) -> set[Artifact]:
+def find_present(artifacts: Collection[Artifact], root: Path = ROOT) -> set[Artifact]:
     """Return the images, sources and static files that this host has. Without a working Docker it has no images."""
-    candidates = set(artifacts)
-    images = {artifact for artifact in candidates if artifact.kind == ArtifactKind.IMAGE}
-    names = _list_images() if images else []
-    versions = {artifact for artifact in filter(_is_version, candidates) if version_path(artifact, root).is_dir()}
-    return versions | {image for image in images if image.name in names}
-
-
-def _list_images() -> list[str]:
-    argv = ["docker", "image", "ls", "--format", "{{.Repository}}:{{.Tag}}"]
-    try:
-        return subprocess.run(argv, capture_output=True, text=True, timeout=DOCKER_TIMEOUT, check=True).stdout.split()
-    except (OSError, subprocess.SubprocessError):
-        return []
+    found = {artifact for artifact in filter(_is_version, artifacts) if version_path(artifact, root).is_dir()}
+    with suppress(OSError):
+        images = (artifact for artifact in artifacts if artifact.kind == ArtifactKind.IMAGE)
+        found.update(image for image in images if docker_api.inspect("images", image.name, DOCKER_TIMEOUT))
+    return found
 
 
 def fetch_in_subprocess(fetch: Fetch) -> FetchEvent:

@@ -11,12 +11,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from ..common import probes
+from ..common import docker_api, probes
 from ..common.notify import log
 from ..common.runtime import now
 from ..protocol.keys import instance_id
 from ..protocol.spec import DEFAULT_DRAIN_TIMEOUT, NetworkMode, PortProtocol, ServiceSpec
-from . import docker_api
 from .connections import Activity, Connection, read_activity, read_connections
 from .instance_records import InstanceRecords
 from .lifecycle import DRAIN_TIME, InstanceHistory, Unit

@@ -20,6 +20,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
+from ..common.docker_api import DOCKER_SOCKET
 from ..common.runtime import Thread, now, sleep
 from ..common.unix_http import UnixConnection
 from ..protocol.applications import DEFAULT_APP
@@ -31,7 +32,6 @@ from ..protocol.spec import ServiceSpec
 
 MIN_SAMPLE_WINDOW = 5.0  # minimum seconds that a CPU percentage is averaged over
 MEASURE_INTERVAL = 1.0  # seconds
-DOCKER_SOCKET = "/run/docker.sock"
 DOCKER_TIMEOUT = 3.0  # seconds
 CGROUP_ROOT = Path("/sys/fs/cgroup")
 _NS_PER_TICK = 1_000_000_000 // os.sysconf("SC_CLK_TCK")

@@ -9,9 +9,9 @@ import subprocess
 from collections.abc import Sequence
 from typing import Any
 
+from ...common.docker_api import DOCKER_SOCKET
 from ...common.runtime import now, sleep
 from ...common.unix_http import UnixConnection
-from ..resource_usage import DOCKER_SOCKET
 
 MAX_OUTPUT = 1000  # bytes retained from the end of the output
 DOCKER_TIMEOUT = 3.0  # seconds, for requests that do not wait for the command

@@ -11,10 +11,11 @@ from enum import Enum
 from typing import Any
 from urllib.parse import urlencode
 
+from ...common.docker_api import DOCKER_SOCKET
 from ...common.runtime import wall_time
 from ...common.unix_http import UnixConnection
 from ...protocol.keys import instance_id, unit_name
-from ..resource_usage import DOCKER_SOCKET, DOCKER_TIMEOUT
+from ..resource_usage import DOCKER_TIMEOUT
 
 JOURNAL_TIMEOUT = 3.0  # seconds
 LOOKBACK = 30  # seconds of the journal and of Docker's events that are searched

@@ -7,9 +7,9 @@ import json
 import os
 from collections.abc import Iterable
 
+from ...common import docker_api
 from ...common.atomic_files import write_atomically
 from ...protocol.spec import ServiceSpec
-from .. import docker_api
 from ..files import asset_versions
 from ..units.service import RUNTIME_DIR
 from .anonymous_volumes import inspect_path

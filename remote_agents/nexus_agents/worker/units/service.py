@@ -6,10 +6,11 @@ import math
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 
+from ...common import docker_api
 from ...protocol.applications import DEFAULT_APP, short_name
 from ...protocol.keys import SERVICES_SLICE, instance_id, service_of
 from ...protocol.spec import DEFAULT_JOB_TIMEOUT, NetworkMode, ServiceSpec
-from .. import docker_api, network
+from .. import network
 from ..files.staging import SECRETS_MOUNT, mounts
 from ..health.process_check import check_argv
 from ..volumes.mounts import bind_settings, docker_mount_flags, service_user, unit_dependencies

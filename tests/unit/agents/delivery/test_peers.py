@@ -23,7 +23,7 @@ from typing import Any
 
 import pytest
 
-from nexus_agents.common import runtime
+from nexus_agents.common import docker_api, runtime
 from nexus_agents.delivery import grants, install_source, peer_client, peer_server
 from nexus_agents.delivery.fetch import Fetcher
 from nexus_agents.delivery.peer_client import Peer, PeerError
@@ -248,7 +248,22 @@ def loaded(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> Path:
     script.with_name("docker").write_text(f"#!/bin/sh\necho {hosts.receiver}")
     script.with_name("docker").chmod(0o755)
     monkeypatch.setenv("PATH", str(script.parent), prepend=":")
+    monkeypatch.setattr(docker_api, "DOCKER_SOCKET", f"\0{sha256(bytes(hosts.receiver))}")
     return hosts.receiver / "loaded"
+
+
+def test_images_are_found_through_dockers_api(loaded: Path) -> None:
+    class Docker(socketserver.BaseRequestHandler):
+        def handle(self) -> None:
+            exists = f"/images/{IMAGE.name}/json".encode() in self.request.recv(4096)
+            self.request.sendall(UNTIL_CLOSED + b'{"Id": "1"}' if exists else b"HTTP/1.1 404 Not Found\r\n\r\n")
+
+    assert not find_present([IMAGE])
+    with socketserver.UnixStreamServer(docker_api.DOCKER_SOCKET, Docker) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        found = find_present([replace(IMAGE, name="nexus.invalid/web:2"), IMAGE])
+        server.shutdown()
+    assert found == {IMAGE}
 
 
 def image_origin(hosts: Hosts, inspected: object, *layers: bytes) -> Origin:

@@ -122,7 +122,7 @@ def test_drill_is_reported_and_is_not_a_failure(host: Host) -> None:
 
 
 def test_present_image_starts_without_a_pull(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("nexus_agents.worker.docker_api.inspect", lambda *_: {"Id": "sha256:1"})
+    monkeypatch.setattr("nexus_agents.common.docker_api.inspect", lambda *_: {"Id": "sha256:1"})
     monkeypatch.setattr("nexus_agents.worker.images.present.RUNTIME_DIR", str(host.directory))
     agent = host.agent()
     assign(agent, replace(FIRST, image="nginx:1"))

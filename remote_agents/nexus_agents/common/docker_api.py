@@ -1,4 +1,4 @@
-"""Inspect containers and images from the agent's main loop."""
+"""Inspect containers and images from an agent's main loop."""
 
 from __future__ import annotations
 
@@ -7,15 +7,15 @@ import json
 from typing import Any
 from urllib.parse import quote
 
-from ..common.unix_http import UnixConnection
-from .resource_usage import DOCKER_SOCKET
+from .unix_http import UnixConnection
 
+DOCKER_SOCKET = "/run/docker.sock"
 TIMEOUT = 1.0  # seconds; all other instances wait meanwhile
 
 
-def inspect(collection: str, name: str) -> dict[str, Any] | None:
+def inspect(collection: str, name: str, timeout: float = TIMEOUT) -> dict[str, Any] | None:
     """Return Docker's description of one of its `containers` or `images`, or None if it does not exist. Raises OSError."""
-    connection = UnixConnection(DOCKER_SOCKET, TIMEOUT)
+    connection = UnixConnection(DOCKER_SOCKET, timeout)
     try:
         connection.request("GET", f"/{collection}/{quote(name, safe='/:@')}/json")
         response = connection.getresponse()
