@@ -97,7 +97,7 @@ def read_activity(pid: int, output: Path) -> dict[ConnectionId, Activity]:
         f"TimeoutStartSec={SS_TIMEOUT}",
         f"NetworkNamespacePath=/proc/{pid}/ns/net",
         f"StandardOutput=file:{output}",
-        "CapabilityBoundingSet=",
+        "CapabilityBoundingSet=CAP_AUDIT_WRITE",  # unused; keeps services with `user: root` out of /proc/PID/root
         "LogLevelMax=warning",
     )
     argv = ["systemd-run", "--quiet", "--collect", *(f"--property={setting}" for setting in settings), *SS_COMMAND]
