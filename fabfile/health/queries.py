@@ -13,7 +13,7 @@ from nexus_agents.protocol.keys import (
     BACKUP_HEALTH_INPUTS,
     BACKUP_POLICIES,
     CATALOG_NODE,
-    DELIVERY,
+    DELIVERY_NEEDS,
     INSTANCE_PREFIX,
     ROUTES,
     VOLUMES,
@@ -100,7 +100,7 @@ def _fetch_full_status(remote: Remote, consul: Consul, members: list[dict[str, A
     raft = consul.request("GET", "/v1/operator/raft/configuration")["Servers"]
     leader = next((s["Node"] for s in raft if s["Leader"]), None)
     health = consul.request("GET", "/v1/health/state/any?stale")
-    entries = KvStore(consul).get_prefixes((*KV_PREFIXES, *BACKUP_HEALTH_INPUTS, DELIVERY))
+    entries = KvStore(consul).get_prefixes((*KV_PREFIXES, *BACKUP_HEALTH_INPUTS, DELIVERY_NEEDS))
     services = parse_services_health(entries, health)
     return ConsulStatus(
         remote.host.name,

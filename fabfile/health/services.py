@@ -334,6 +334,7 @@ class ServicesHealth:
         drill_hold: The description of the hold on drills, or empty if drills are allowed.
         dns: The last report on the public DNS records. It remains after `dns` is removed from hosts.yml.
         stopping: The services with an instance that is draining or exiting, even if it is no longer assigned.
+        fetching: The live hosts that are fetching an artifact from another host.
     """
 
     services: tuple[ServiceHealth, ...] = ()
@@ -346,6 +347,7 @@ class ServicesHealth:
     dns: DnsStatus | None = None
     ownership: Ownership = ORIGINAL
     stopping: frozenset[str] = frozenset()
+    fetching: frozenset[str] = frozenset()
     workload: Workload = field(default_factory=Workload, compare=False, repr=False)
 
 

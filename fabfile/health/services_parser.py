@@ -12,6 +12,7 @@ from nexus_agents.protocol.applications import DEFAULT_APP, environment_names
 from nexus_agents.protocol.assignments import Assignment, PlacementFailure, ReleaseRecord, ReleaseState
 from nexus_agents.protocol.capacity import Shortage
 from nexus_agents.protocol.codec import try_from_data, valid_entries
+from nexus_agents.protocol.delivery import Cause, DeliveryReport
 from nexus_agents.protocol.dns import DnsStatus
 from nexus_agents.protocol.hosts import HostRequestStatus
 from nexus_agents.protocol.leadership import PrimaryLock
@@ -64,6 +65,7 @@ KV_PREFIXES = (
     keys.DNS_STATUS,
     keys.OWNERSHIP,
     keys.ADDRESS_LEDGER,
+    keys.DELIVERY_REPORTS,
 )
 _STALE_NOTE = "its health is unknown, because nexus-worker has stopped reporting"
 
@@ -164,6 +166,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
         dns=try_from_data(DnsStatus, values.get(keys.DNS_STATUS)),
         ownership=try_from_data(Ownership, values.get(keys.OWNERSHIP)) or ORIGINAL,
         stopping=stopping,
+        fetching=frozenset(host for host in live if _is_fetching(values.get(keys.delivery_report_key(host)))),
         workload=Workload(
             hosts=hosts,
             specs=desired.services,
@@ -181,6 +184,11 @@ def _by_host(message_type: type[T], key_of: Callable[[str], str], values: Mappin
     """Decode each host's message, and skip the damaged ones. `key_of` returns a host's key."""
     hosts = (keys.host_of(key) for key in values if key.count("/") == 3 and key == key_of(keys.host_of(key)))
     return {host: message for host in hosts if (message := try_from_data(message_type, values[key_of(host)]))}
+
+
+def _is_fetching(value: object) -> bool:
+    report = try_from_data(DeliveryReport, value)
+    return report is not None and any(missing.cause is Cause.FETCHING for missing in report.missing.values())
 
 
 def _names(message: Assignment | DesiredServices) -> set[str]:

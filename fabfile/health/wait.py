@@ -26,6 +26,8 @@ _QUICK_POLL_PERIOD = 10.0  # seconds of polling four times as often, within whic
 CRASH_LOOP_TIMEOUT = 5.0  # seconds to keep waiting once all pending services are stuck
 ELECTION_TIMEOUT = 30.0  # seconds to keep waiting while no manager responds; a Raft election takes up to 10
 ROUTING_TIMEOUT = 45.0  # seconds for routers and balancers to apply a table; they fetch it at least every 30
+FETCH_TIMEOUT = 1800.0  # seconds to wait for hosts that fetch a version; the report of a stopped agent never changes
+_FETCH_GRACE = 60.0  # seconds after a fetch in which a host tries another origin, or retries the start
 _ROUTING_NOTICE_DELAY = 3.0  # seconds before that wait is reported
 _CHECK_NOTICE_DELAY = 5.0  # seconds before a failing check is reported; it fails briefly during every start
 _CHECK_NOTICE_INTERVAL = 15.0  # seconds between such reports, because the output may differ each time
@@ -71,6 +73,26 @@ class _CheckNotices:
                 yield line
 
 
+class _Fetches:
+    """Follows the hosts that fetch a version for which an instance or a release command waits."""
+
+    def __init__(self, report: Callable[[str], None]) -> None:
+        self._report = report
+        self._since: dict[str, float] = {}  # host -> monotonic time
+        self._until = float("-inf")
+
+    def is_awaited(self, health: ServicesHealth, services: list[ServiceHealth], now: float) -> bool:
+        """Return whether a fetch is in progress or has just ended. Each host is reported once."""
+        waiting = {i.host for s in services for i in s.instances if i.wait_reason is WaitReason.MISSING_VERSION}
+        waiting |= {s.release_command_host for s in services if s.waiting_reason}
+        for host in sorted(waiting & health.fetching):
+            if host not in self._since:
+                self._report(f"waiting for {host} to fetch the version")
+            if now - self._since.setdefault(host, now) < FETCH_TIMEOUT:
+                self._until = now + _FETCH_GRACE
+        return now < self._until
+
+
 def wait_until_converged(
     fleet: Fleet,
     names: set[str] | None,
@@ -99,7 +121,7 @@ def wait_until_converged(
     stuck_since, most_ready = float("inf"), None
     attempts: set[tuple[str, bool, int]] = set()
     converged: tuple[float, TableVersion] | None = None  # since when, and with which table; jobs keep changing it
-    readings, notices = poll_services(fleet), _CheckNotices()
+    readings, notices, fetches = poll_services(fleet), _CheckNotices(), _Fetches(report)
     while True:
         health = next(readings)
         observe(health)
@@ -127,14 +149,15 @@ def wait_until_converged(
             report(f"{health.paused['all']}: changes are applied when the pause ends, or after: inv resume")
             return False
         stopping = health.stopping if names is None else health.stopping & names
-        if stopping or any(map(_is_preparing, services)):
+        is_fetching = fetches.is_awaited(health, services, time.monotonic())
+        if stopping or is_fetching or any(map(_is_preparing, services)):
             deadline = time.monotonic() + seconds  # the worker enforces its own timeouts for these steps
         ready = sum(i.passing and i.current for s in services for i in s.instances)
         if new := {(s.name, s.is_reverted, len(s.backoff_hosts)) for s in services if s.rollout} - attempts:
             attempts, most_ready = attempts | new, None  # a revert, or an attempt on another host, gets the full time
         if most_ready is None or ready > most_ready:  # only a new maximum counts: an instance that flaps is not progress
             deadline, most_ready = time.monotonic() + seconds, ready
-        stuck_since = min(stuck_since, time.monotonic()) if _are_all_stuck(services) else float("inf")
+        stuck_since = min(stuck_since, time.monotonic()) if _are_all_stuck(services) and not is_fetching else float("inf")
         if time.monotonic() > min(deadline, stuck_since + CRASH_LOOP_TIMEOUT):
             for reason in (reason for s in services if not (s.is_converged or s.rollout_note) for reason in s.reasons()):
                 report(reason)

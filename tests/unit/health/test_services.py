@@ -111,6 +111,7 @@ def test_kv_prefixes_cover_keys_written_by_agents() -> None:
         keys.DNS_STATUS,
         keys.OWNERSHIP,
         keys.ADDRESS_LEDGER,
+        keys.delivery_report_key("w1"),
     )
     assert [[p for p in KV_PREFIXES if key.startswith(p)] for key in agent_keys] == [[p] for p in KV_PREFIXES]
 
@@ -436,3 +437,11 @@ def test_last_report_of_host_that_is_down_is_not_shown(state: str, health: str) 
         }
     ]
     assert (service.instances[0].label, service.instances[0].stuck) == ("host-down", False)
+
+
+def test_host_is_fetching_only_while_it_is_up_and_has_not_failed() -> None:
+    causes = {"w1": "fetching", "w2": "disk-full", "w3": "fetching"}
+    entries = [
+        entry(keys.delivery_report_key(h), {"present": [], "missing": {"a": {"cause": c}}}) for h, c in causes.items()
+    ]
+    assert parse_services_health(entries, checks("@w1 @w2 @w3!critical @w4")).fetching == {"w1"}

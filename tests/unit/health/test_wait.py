@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -28,7 +29,7 @@ def health(state: str) -> ServicesHealth:
 
 
 def run_wait(
-    monkeypatch: pytest.MonkeyPatch, states: dict[float, str], seconds: float = 60
+    monkeypatch: pytest.MonkeyPatch, states: Mapping[float, str | ServicesHealth], seconds: float = 60
 ) -> tuple[bool, float, list[str]]:
     """Wait on a fake clock and return the result, the elapsed seconds and the progress messages.
 
@@ -46,7 +47,7 @@ def run_wait(
         state = states[max(s for s in states if s <= now[0])]
         if state == "no leader":
             raise HostError("m1", "no cluster leader")
-        return health(state)
+        return health(state) if isinstance(state, str) else state
 
     monkeypatch.setattr(wait, "fetch_services_health", fetch)
     fleet = Mock(path=Path())
@@ -164,3 +165,22 @@ def test_failing_check_is_shown_while_waiting(monkeypatch: pytest.MonkeyPatch) -
         "web on w1 is not healthy yet: 503",
         "web 1/1",
     ]
+
+
+LACKS_VERSION = InstanceHealth("w1", InstanceState.WAITING, False, True, wait_reason=WaitReason.MISSING_VERSION)
+
+
+@pytest.mark.parametrize(
+    "service",
+    [
+        ServiceHealth("web", 1, (LACKS_VERSION,)),
+        ServiceHealth("web", 1, (), waiting_reason="no source", release_command_host="w1"),
+    ],
+    ids=["instance", "release command"],
+)
+@pytest.mark.parametrize(("host", "seconds", "converges"), [("w1", 300, True), ("w2", 300, False), ("w1", 2000, False)])
+def test_fetch_of_the_version_is_awaited_but_not_forever(
+    monkeypatch: pytest.MonkeyPatch, service: ServiceHealth, host: str, seconds: float, converges: bool
+) -> None:
+    fetching, fetched = ServicesHealth((service,), fetching=frozenset({host})), ServicesHealth((service,))
+    assert run_wait(monkeypatch, {0: fetching, seconds: fetched, seconds + 30: "running"})[0] is converges
