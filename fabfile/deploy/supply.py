@@ -7,7 +7,6 @@ from dataclasses import replace
 
 from nexus_agents.protocol.spec import ServiceSpec
 
-from ..common.scripts import load_shell_script
 from ..config.model.cluster import Host
 from ..config.model.network import host_address
 from ..config.model.secrets import Secrets
@@ -20,7 +19,7 @@ from ..delivery.transfer import deliver
 from ..delivery.variants import Variants
 from ..facts.model import Facts
 from ..facts.service_files import app_of_path
-from ..network.packages import APT_TIMEOUT, require_available
+from ..network.packages import install_on_host, require_available
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from .plan import checks
@@ -97,7 +96,7 @@ def install_packages(fleet: Fleet, packages: Mapping[str, Sequence[str]], progre
 
     def work(remote: Remote) -> str:
         names = packages[remote.host.name]
-        remote.run_script(load_shell_script("install-packages"), "", "install", *names, timeout=APT_TIMEOUT)
+        install_on_host(remote, names)
         return f"has {' '.join(names)}"
 
     if packages:

@@ -30,3 +30,8 @@ def require_available(fleet: Fleet, packages: Mapping[str, Sequence[str]]) -> No
     results, errors = for_each_host([fleet[name] for name in packages], find_problem)
     if problems := [*filter(None, results.values()), *(error.message for error in errors)]:
         raise InputError(problems, "give the host a package mirror, or install the packages manually; nothing was changed")
+
+
+def install_on_host(remote: Remote, names: Sequence[str]) -> None:
+    """Install the packages that are missing, and record them for `destroy`. Raises HostError."""
+    remote.run_script(load_shell_script("install-packages"), "", "install", *names, timeout=APT_TIMEOUT)

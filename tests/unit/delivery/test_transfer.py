@@ -12,7 +12,7 @@ import pytest
 
 from fabfile.common.errors import HostError, MultipleErrors, NexusError
 from fabfile.config.model.cluster import Host
-from fabfile.config.model.image import LocalImage
+from fabfile.config.model.image import LocalImage, WorkerBuild
 from fabfile.config.model.service import Published
 from fabfile.delivery import planner, transfer
 from fabfile.delivery.plan import DeliveryPlan, Reason, Transfer, unavailable_warnings
@@ -80,7 +80,9 @@ class ScriptedFleet(dict[str, ScriptedHost]):
             self[host].fault = fault
         needs = tuple(entry.need for entry in self.plan(built("1")).unavailable)
         image = LocalImage("web", "1", "web", "amd64", ())
-        planned = Transfer(artifact=needs[0].artifact, needs=needs, local=image, is_required=is_required)
+        self.run(Transfer(artifact=needs[0].artifact, needs=needs, local=image, is_required=is_required))
+
+    def run(self, planned: Transfer) -> None:
         transfer.deliver(cast(Fleet, self), DeliveryPlan((planned,)), {name: name for name in self}, ConsoleProgress())
 
 
@@ -180,3 +182,19 @@ def test_second_copy_is_required_of_a_host_that_is_up(
     with pytest.raises(NexusError, match="only one host") if is_up and not arrives else nullcontext():
         transfer.wait_for_second_copies([], [need], print)
     assert len(reports) == (0 if is_up else 2)
+
+
+@pytest.mark.parametrize(
+    ("host", "fault", "builders"), [("w1", "old", ["w1", "w2", "w3"]), ("w3", "old", ["w1", "w3"]), ("w3", "dies", ["w1"])]
+)
+def test_build_on_a_worker_is_repeated_only_for_old_agents(
+    fleet: ScriptedFleet, monkeypatch: pytest.MonkeyPatch, host: str, fault: str, builders: list[str]
+) -> None:
+    needs, built_on = tuple(entry.need for entry in fleet.plan(built("inputs-1")).unavailable), []
+    monkeypatch.setattr(transfer, "build_on_worker", lambda remote, *_: built_on.append(remote.host.name))
+    monkeypatch.setattr(transfer, "read_content_digest", lambda *_: "digest")
+    fleet[host].fault, build = fault, Mock(WorkerBuild, needs_buildkit=False)
+    planned = Transfer(artifact=needs[0].artifact, needs=needs, holders=("w1",), local=build, builder="w1", is_required=True)
+    with nullcontext() if fault == "old" else pytest.raises(MultipleErrors):
+        fleet.run(planned)
+    assert built_on == builders
