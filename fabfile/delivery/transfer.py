@@ -105,7 +105,7 @@ class _Distribution:
         transfer, local = self.transfer, self.transfer.local
         self.errors = {host: HostError(host, "the connection was lost") for host in transfer.targets if self._is_lost(host)}
         self.pending = [host for host in transfer.targets if host != transfer.builder and host not in self.errors]
-        if not transfer.is_direct:
+        if not (transfer.is_direct and transfer.is_required):  # the cache may have lost files that were not just packed
             self._fetch(transfer.holders)
         if isinstance(local, LocalImage | SourceUpload):
             while self.pending and not transfer.is_direct:

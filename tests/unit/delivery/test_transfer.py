@@ -15,6 +15,7 @@ from fabfile.config.model.cluster import Host
 from fabfile.config.model.image import LocalImage, WorkerBuild
 from fabfile.config.model.service import Published
 from fabfile.delivery import planner, transfer
+from fabfile.delivery.model import SourceUpload
 from fabfile.delivery.plan import DeliveryPlan, Reason, Transfer, unavailable_warnings
 from fabfile.delivery.progress import with_upload_progress
 from fabfile.deploy.progress_views import ConsoleProgress
@@ -198,3 +199,10 @@ def test_build_on_a_worker_is_repeated_only_for_old_agents(
     with nullcontext() if fault == "old" else pytest.raises(MultipleErrors):
         fleet.run(planned)
     assert built_on == builders
+
+
+def test_small_published_source_comes_from_a_host_that_has_it(fleet: ScriptedFleet) -> None:
+    """This machine's cache lacks its files."""
+    need = fleet.plan(make_spec(source_sha256="ab" * 32)).unavailable[0].need
+    fleet.run(Transfer(artifact=need.artifact, needs=(need,), holders=("w3",), local=SourceUpload("web", "ab" * 32)))
+    assert fleet[need.host].has_images
