@@ -89,7 +89,7 @@ class DeliveryPlan:
     """The transfers to make, in order, and what cannot be provided.
 
     Attributes:
-        second_copies: The needs of unreachable hosts for the release's artifacts that only one reachable host gets.
+        second_copies: The needs of unreachable hosts for the release's artifacts that at most one reachable host gets.
     """
 
     transfers: tuple[Transfer, ...] = ()

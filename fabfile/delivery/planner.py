@@ -52,8 +52,8 @@ def plan_delivery(
             local[artifact] = source
     builds = {build for by_arch in published_variants(published).values() for build in by_arch.values()}
     plan = decide_transfers(needs, holders, local, selected=selected, required=required, published_builds=builds)
-    single = {artifact for artifact in required if len({need.host for need in needs.get(artifact, ())}) == 1}
-    return replace(plan, second_copies=tuple(n for n in all_needs if n.artifact in single and n.host not in facts))
+    scarce = {artifact for artifact in required if len({need.host for need in needs.get(artifact, ())}) < 2}
+    return replace(plan, second_copies=tuple(n for n in all_needs if n.artifact in scarce and n.host not in facts))
 
 
 def _list_code_needs(fleet: Fleet, facts: Mapping[str, Facts], published: Published, release: Release | None) -> list[Need]:

@@ -251,7 +251,7 @@ def wait_for_second_copies(servers: Sequence[Remote], needs: Sequence[Need], rep
             return
         if Cause.FETCHING not in pending.values() and time.monotonic() - started_at > _RETRY_PERIOD:
             break
-    message = f"the new version runs, but only one host has the {next(iter(pending)).artifact.title}"
+    message = f"the new version is published, but fewer than two hosts have the {next(iter(pending)).artifact.title}"
     raise NexusError(message, f"see why {hosts} cannot fetch it: inv status")
 
 

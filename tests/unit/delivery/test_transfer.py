@@ -13,11 +13,12 @@ import pytest
 from fabfile.common.errors import HostError, MultipleErrors, NexusError
 from fabfile.config.model.cluster import Host
 from fabfile.config.model.image import LocalImage, WorkerBuild
-from fabfile.config.model.service import Published
+from fabfile.config.model.service import Published, Service, Services
 from fabfile.delivery import planner, transfer
 from fabfile.delivery.model import SourceUpload
 from fabfile.delivery.plan import DeliveryPlan, Reason, Transfer, unavailable_warnings
 from fabfile.delivery.progress import with_upload_progress
+from fabfile.delivery.release import Release
 from fabfile.deploy.progress_views import ConsoleProgress
 from fabfile.ssh.execute import CommandResult
 from fabfile.ssh.fleet import Fleet
@@ -180,7 +181,7 @@ def test_second_copy_is_required_of_a_host_that_is_up(
     monkeypatch.setattr(transfer, "KvStore", lambda _: Mock(read=lambda *_: reports.pop(0)))
     monkeypatch.setattr(transfer, "query_first_server", lambda *_: {need.host: False} if is_up else {})
     monkeypatch.setattr(transfer, "_RETRY_PERIOD", -1)
-    with pytest.raises(NexusError, match="only one host") if is_up and not arrives else nullcontext():
+    with pytest.raises(NexusError, match="fewer than two hosts") if is_up and not arrives else nullcontext():
         transfer.wait_for_second_copies([], [need], print)
     assert len(reports) == (0 if is_up else 2)
 
@@ -206,3 +207,13 @@ def test_small_published_source_comes_from_a_host_that_has_it(fleet: ScriptedFle
     need = fleet.plan(make_spec(source_sha256="ab" * 32)).unavailable[0].need
     fleet.run(Transfer(artifact=need.artifact, needs=(need,), holders=("w3",), local=SourceUpload("web", "ab" * 32)))
     assert fleet[need.host].has_images
+
+
+@pytest.mark.parametrize(("reachable", "awaited"), [("w1 w2", ""), ("w1", "w2 w3"), ("", "w1 w2 w3")])
+def test_unreachable_hosts_are_awaited_unless_two_others_get_the_version(
+    fleet: ScriptedFleet, reachable: str, awaited: str
+) -> None:
+    service = Service(name="web", check=make_spec().check, command=("run",), source_sha256="ab" * 32)
+    facts = dict.fromkeys(reachable.split(), bare_facts())
+    plan = planner.plan_delivery(cast(Fleet, fleet), facts, facts, Published(), Release(Services(entries=(service,))))
+    assert [need.host for need in plan.second_copies] == awaited.split()
