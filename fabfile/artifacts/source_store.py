@@ -14,9 +14,8 @@ from __future__ import annotations
 import fcntl
 import hashlib
 import os
-import tempfile
 import time
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -60,20 +59,6 @@ class SourceStore:
         else:
             write_atomically(path, manifest)
         return sha256
-
-    def add_object(self, sha256: str, chunks: Iterable[bytes]) -> None:
-        """Store a file's content. Raises DamagedObjectError, and stores nothing, if it has another checksum."""
-        actual, (fd, temporary) = hashlib.sha256(), tempfile.mkstemp(dir=self.objects, prefix=".")
-        try:
-            with os.fdopen(fd, "wb") as writer:
-                for chunk in chunks:
-                    actual.update(chunk)
-                    writer.write(chunk)
-            if actual.hexdigest() != sha256:
-                raise DamagedObjectError(sha256)
-            os.replace(temporary, self.objects / sha256)
-        finally:
-            Path(temporary).unlink(missing_ok=True)
 
     def manifest(self, sha256: str) -> bytes:
         """Return a version's manifest, or b"" if it is missing or corrupt."""

@@ -14,7 +14,15 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 
 from nexus_agents.protocol.images import docker_auth_key, image_registry
-from nexus_agents.protocol.service_files import SERVICES_DIR, file_digest, login_name
+from nexus_agents.protocol.service_files import (
+    CERTIFICATES_DIR,
+    SERVICES_DIR,
+    certificate_name,
+    file_digest,
+    login_name,
+    project_file_name,
+    secrets_name,
+)
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ..config.model.cluster import RegistryLogin
@@ -22,7 +30,7 @@ from ..config.model.routes import CustomCertificate, ServiceRoute
 from ..config.model.secrets import Secrets, ServiceSecrets
 from ..config.model.service import Service, Services
 from ..config.services.keys.secrets import check_service_secrets, instance_secret_names
-from ..facts.service_files import ServiceFile, certificate_file, project_files, secrets_file
+from ..facts.service_files import ServiceFile
 from ..workspace.vault.credentials import with_password_hashes
 
 
@@ -50,14 +58,17 @@ def with_secret_digests(services: Services, secrets: Secrets) -> Services:
 
 def service_files_of(services: Services, secrets: Secrets) -> dict[str, bytes]:
     """Return the secrets, project files and certificates of the result of `with_secret_digests`, by path on a host."""
-    contents = {file.path: services.contents[sha256] for s in services for sha256, file in project_files(s).items()}
-    if stored := secrets.services:
-        for service in services:
-            if service.secrets_digest:
-                contents[secrets_file(service).path] = _secret_values(service, stored)
-            for route in service.all_routes:
-                if route.tls:
-                    contents[certificate_file(service.app, route).path] = _certificate(service, route.tls, stored)
+    contents, stored = {}, secrets.services
+    for service in services:
+        directory = f"{SERVICES_DIR}/{service.app}"
+        for file in service.files:
+            contents[f"{directory}/{project_file_name(service.name, file.sha256)}"] = services.contents[file.sha256]
+        if stored and service.secrets_digest:
+            contents[f"{directory}/{secrets_name(service.name, service.secrets_digest)}"] = _secret_values(service, stored)
+        for route in service.all_routes:
+            if stored and route.tls:
+                name = certificate_name(route.domain, route.custom_certificate)
+                contents[f"{CERTIFICATES_DIR}/{service.app}/{name}"] = _certificate(service, route.tls, stored)
     return contents
 
 

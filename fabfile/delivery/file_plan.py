@@ -16,12 +16,7 @@ from ..config.model.cluster import Cluster
 from ..config.model.secrets import Secrets
 from ..config.model.service import Published, Services
 from ..facts.model import Facts
-from ..facts.service_files import (
-    ServiceFile,
-    app_of_path,
-    is_installed,
-    service_file_paths,
-)
+from ..facts.service_files import ServiceFile, app_of_path, is_installed, service_file_paths
 from .file_contents import login_files, service_files_of
 from .model import describe_host
 from .plan import catalog_of

@@ -46,7 +46,7 @@ def install_service_files(
     if not plan.has_work:
         return
     files = {file.path: file for lacking in plan.missing.values() for file in lacking}
-    contents = {**plan.desired, **{path: file.content for path, file in files.items() if file.content}}
+    contents = {**plan.desired, **plan.logins}
     stored = read_files(servers, sorted(files.keys() - contents.keys()), secrets)
     contents |= {path: content for path, content in stored.items() if file_digest(content) == files[path].digest}
 

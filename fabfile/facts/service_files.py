@@ -1,4 +1,4 @@
-"""Identify the service files that a spec or a route needs, and find them in a host's facts."""
+"""Describe service files, and find them in a host's facts."""
 
 from __future__ import annotations
 
@@ -6,9 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from nexus_agents.protocol import service_files as names
-from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.service_files import CERTIFICATES_DIR, SERVICES_DIR
-from nexus_agents.protocol.spec import ServiceSpec
 
 from .model import Facts
 
@@ -41,30 +39,6 @@ class ServiceFile:
 def app_of_path(path: str) -> str:
     """Return the application that a service file belongs to."""
     return path.split("/")[-2]
-
-
-def secrets_file(spec: ServiceSpec) -> ServiceFile:
-    """Return the file with the values of the version's secrets."""
-    path = f"{SERVICES_DIR}/{spec.app}/{names.secrets_name(spec.name, spec.secrets_digest)}"
-    return ServiceFile(path, spec.secrets_digest, f"secrets of {spec.name}")
-
-
-def project_files(spec: ServiceSpec) -> dict[str, ServiceFile]:
-    """Return the version's `files` by their SHA-256."""
-    return {
-        file.sha256: ServiceFile(
-            f"{SERVICES_DIR}/{spec.app}/{names.project_file_name(spec.name, file.sha256)}",
-            file.sha256[: names.DIGEST_LENGTH],
-            f"{file.source} of {spec.name}",
-        )
-        for file in spec.files
-    }
-
-
-def certificate_file(app: str, route: Route) -> ServiceFile:
-    """Return the file with the route's custom certificate and its key, which Caddy can read but not change."""
-    path = f"{CERTIFICATES_DIR}/{app}/{names.certificate_name(route.domain, route.custom_certificate)}"
-    return ServiceFile(path, route.custom_certificate, f"certificate of {route.domain}")
 
 
 def service_file_paths(facts: Facts) -> Iterator[str]:

@@ -26,7 +26,6 @@ from fabfile.delivery.file_contents import with_secret_digests
 from fabfile.delivery.file_plan import ServiceFilesPlan, plan_service_files
 from fabfile.delivery.service_files import install_service_files, prune_service_files, store_service_files
 from fabfile.facts.model import Facts, FileFact
-from fabfile.facts.service_files import secrets_file
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.service_files import SERVICES_DIR, file_digest
 from nexus_agents.protocol.spec import ServiceSpec
@@ -207,7 +206,8 @@ def test_nothing_is_pruned_while_the_versions_are_unknown(fleet: Fleet) -> None:
 
 
 def test_altered_files_are_repaired(fleet: Fleet) -> None:
-    path = secrets_file(fleet.deploy(1)).path
+    fleet.deploy(1)
+    [path] = (path for path in fleet["w1"].files() if ".secrets-" in path)
     fleet["w1"].files()[path].write_text("{")
     fleet["w2"].files()[path].chmod(0o644)
     assert list(fleet.plan().missing) == ["w1", "w2"]
