@@ -98,7 +98,7 @@ def test_hosts_that_missed_a_deploy_catch_up_and_take_over(lab: Lab) -> None:
         lab.run(host, "systemctl stop nexus-delivery nexus-worker consul; rm -r /var/lib/nexus-releases")
     eventually(lambda: runs_on_origin(lab), 90)
     deploy = lab.inv("service.deploy", "--yes", timeout=300)
-    print(deploy.stdout, deploy.stderr)  # it publishes, and reports that the other load balancer got no copy
+    assert (deploy.returncode, "waiting for lb1 to fetch a second copy" in deploy.stderr) == (1, True), deploy.stderr
     for host in ABSENT:
         lab.run(host, "systemctl start ssh consul nexus-delivery" + " nexus-worker" * (host != "lb1"))
     expected = {(host, kind, "no-origin") for host in ("m1", "w2") for kind in ("source", "image")}

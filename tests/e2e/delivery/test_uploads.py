@@ -85,9 +85,20 @@ def test_worker_build_gets_a_digest_and_a_rollback_fetches_what_a_worker_lacks(l
     eventually(lambda: index_pages(lab, "site") == {"two"})
 
 
-def test_new_worker_fetches_both_versions_and_the_source(lab: Lab) -> None:
-    output = lab.inv_ok("add-worker", "127.0.7.7", "--yes", "--fingerprint", fingerprint(lab, "spare"), env=NO_DOCKER)
+def test_new_worker_fetches_both_versions_and_the_source_while_a_manager_is_down(lab: Lab) -> None:
+    def manager_pids() -> list[str]:
+        return [lab.run(host, "systemctl show -p MainPID consul nexus-orchestrator") for host in ("m1", "m2")]
+
+    lab.run("m3", "systemctl stop ssh.socket; systemctl stop ssh nexus-orchestrator consul", check=False)
     try:
-        assert len(re.findall(r"w3 +done: received", output)) == 3, output
+        eventually(lambda: re.search(r"(?m)^m3 .* (failed|left) ", lab.consul("m1", "members")) is not None, 60)
+        eventually(lambda: "leader" in lab.consul("m1", "operator raft list-peers", check=False), 60)
+        before = manager_pids()
+        output = lab.inv_ok("add-worker", "127.0.7.7", "--yes", "--fingerprint", fingerprint(lab, "spare"), env=NO_DOCKER)
+    finally:
+        lab.run("m3", "systemctl start ssh consul nexus-orchestrator")
+    try:
+        assert (len(re.findall(r"w3 +done: received", output)), manager_pids()) == (3, before), output
+        lab.deploy()  # m3 does not know w3 yet
     finally:
         lab.inv_ok("host.remove", "w3", "--yes")

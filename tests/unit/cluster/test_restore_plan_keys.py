@@ -293,6 +293,13 @@ def test_service_files_of_the_snapshot_and_of_the_running_versions_are_kept() ->
     assert merge_keys(current, old, {}).items() >= (current | old).items()
 
 
+def test_registry_login_and_its_digest_are_restored_together_unless_there_is_a_current_one() -> None:
+    names = (f"{keys.SERVICE_FILES}shop/r.test.login/0", f"{keys.LOGINS}shop/r.test.login")
+    old, rotated = dict.fromkeys(names, b'"old"'), dict.fromkeys(names, b'"new"')
+    assert merge_keys({}, old, {}).items() >= old.items()
+    assert merge_keys(rotated, old, {}).items() >= rotated.items()
+
+
 def test_restored_application_gets_its_backup_policies_back() -> None:
     def stored(*apps: str) -> dict[str, bytes]:
         published = published_applications(*(parse_application(app, db=entry()) for app in apps), cluster=BOTH)

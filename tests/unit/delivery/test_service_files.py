@@ -11,11 +11,12 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 from unittest.mock import Mock
 
 import pytest
 
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Host, RegistryLogin
 from fabfile.config.model.secrets import Secrets
 from fabfile.config.model.service import Published, Services, desired_routes
@@ -24,14 +25,18 @@ from fabfile.consul_client.kv import KvStore
 from fabfile.consul_client.service_files import read_files, store_files
 from fabfile.delivery.file_contents import with_secret_digests
 from fabfile.delivery.file_plan import ServiceFilesPlan, plan_service_files
+from fabfile.delivery.model import describe_host
 from fabfile.delivery.service_files import install_service_files, prune_service_files, store_service_files
+from fabfile.deploy import previous_versions
 from fabfile.facts.model import Facts, FileFact
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.service_files import SERVICES_DIR, file_digest
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.protocol.versions import ServiceVersions
 from nexus_agents.worker.files import staging
 from tests.support.consul.real_api import Api, real_consul
+from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, bare_facts
 from tests.unit.delivery.test_file_contents import vault
 from tests.unit.delivery.test_file_contents_balancer_secrets import PAIR
@@ -262,3 +267,32 @@ def test_large_and_many_files_fit_consuls_limits_and_are_encrypted(fleet: Fleet)
     store_files(fleet.servers, contents, secrets_with("x"))
     assert read_files(fleet.servers, contents, replace(secrets_with("y"), serial=9, gossip="rotated")) == contents
     assert read_files(fleet.servers, contents, replace(secrets_with("x"), snapshots="another cluster")) == {}
+
+
+def supply_rollback(fleet: Fleet, monkeypatch: pytest.MonkeyPatch, spec: ServiceSpec) -> None:
+    hosts = Mock(DesiredHosts, hosts={host.name: describe_host(host) for host in HOSTS})
+    monkeypatch.setattr(previous_versions, "fetch_published", lambda _: replace(fleet.published, hosts=hosts))
+    monkeypatch.setattr(previous_versions, "Vault", lambda _: Mock(load=lambda: secrets_with("undeployed")))
+    previous_versions.supply_rollback(cast(Any, fleet), fleet.servers, spec, {n: host.facts() for n, host in fleet.items()})
+
+
+def test_rollback_installs_missing_files_unless_the_version_is_lost(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    first = fleet.deploy(1, secrets={})
+    fleet.deploy(2, previous=(first,))
+    fleet.wipe()
+    with refused(Refusal.ROLLBACK_UNSUPPORTED, naming="source of default-web"):
+        supply_rollback(fleet, monkeypatch, replace(first, source_sha256="ab" * 32))
+    assert fleet.holders(b"conf-1") == []
+    supply_rollback(fleet, monkeypatch, first)
+    assert fleet.holders(b"conf-1") == ["w1", "w2"]
+    fleet.wipe()
+    KvStore(fleet.servers).delete_prefix(keys.SERVICE_FILES)
+    with refused(Refusal.ROLLBACK_UNSUPPORTED, naming="a.conf"):
+        supply_rollback(fleet, monkeypatch, first)
+
+
+def test_rollback_does_not_spread_an_earlier_secret_to_wider_labels(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    first = fleet.deploy(1, labels=TRUSTED)
+    fleet.deploy(2, previous=(first,), secrets={})
+    with refused(Refusal.ROLLBACK_UNSUPPORTED, naming="secrets of default-web on w2"):
+        supply_rollback(fleet, monkeypatch, replace(first, labels={}))

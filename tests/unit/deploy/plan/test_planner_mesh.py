@@ -43,7 +43,7 @@ from tests.support.refusals import refused
 from tests.support.samples.cluster import AGENTS, artifact, bare_facts, facts_for, make_cluster
 from tests.support.samples.plans import deploy_plan
 
-ROLES = {"m1": "manager worker", "w1": "worker", "w2": "worker", "a1": "worker", "m2": "manager"}
+ROLES = {"m1": "manager worker", "w1": "worker", "w2": "worker", "a1": "worker", "m2": "manager", "m3": "manager"}
 OWN_ADDRESSES = {name: f"10.0.0.{n}" for n, name in enumerate(ROLES, 1)}
 
 
@@ -154,6 +154,14 @@ def test_host_is_added_while_another_is_unreachable(site: Site) -> None:
     assert site.peers("m1")["w1"] == site.peers("w2")["w1"] == w1
     later = site.plan("m1 w1 w2")
     assert (later.changed_hosts, later.new_links) == (["w1"], {"w1": {"w2"}, "w2": {"w1"}})
+
+
+def test_manager_that_was_down_learns_of_a_new_worker_without_restarting_an_agent(site: Site) -> None:
+    expected = {MESH_UNIT: UnitAction.RELOAD, FILES_SOCKET: UnitAction.RESTART}
+    site.deploy("m1 m2 m3")
+    assert unit_actions(site.deploy("m1 m2 m3 w1", down=["m3"]), "m2") == expected
+    later = site.plan("m1 m2 m3 w1")
+    assert (later.changed_hosts, unit_actions(later, "m3")) == (["m3"], expected)
 
 
 def test_new_host_cannot_be_deployed_alone(site: Site) -> None:
