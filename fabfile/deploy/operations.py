@@ -31,6 +31,7 @@ from ..health.queries import fetch_services_health
 from ..health.url_checks import UrlFinding, UrlProblem, check_urls, url_targets
 from ..health.wait import poll_services
 from ..ssh.fleet import Fleet
+from ..state.inventory import check_hosts_listed
 from ..state.operations import push_inventory
 from ..workspace.vault.service_secrets import require_secrets
 from ..workspace.vault.store import Vault
@@ -39,7 +40,6 @@ from .checkouts import application_checkout_risks
 from .cluster_flow import apply_cluster, prepare_cluster
 from .container_data import fetch_container_risks, replaced_specs
 from .data_risks import accept_risks, describe_accepted, find_deploy_risks
-from .plan.checks import check_hosts_retained
 from .plan.dns import diff_records, route_domains
 from .plan.hosts import with_published_roles
 from .plan.model import ApplicationPlan, ClusterPlan, DeployPlan, Observation
@@ -136,11 +136,10 @@ def _prepare_application(
         problem = "no manager responds" if facts else "it has not been deployed yet"
         hint = "inv status" if facts else "deploy its hosts first: inv deploy --hosts all"
         raise RefusedError(Refusal.NO_LEADER, f"cannot deploy {services.app} to cluster {cluster.name}: {problem}", hint)
-    if unlisted := sorted(published.hosts.hosts.keys() - {host.name for host in cluster.hosts}):
-        if not cluster.has_hosts_file and load_inventory(str(cluster.source)).hosts != cluster.hosts:
-            raise OutdatedPlanError("the hosts")  # they were added while this command waited for the cluster lock
-        message = f"the cluster has hosts that {cluster.source.name} does not list: {', '.join(unlisted)}"
-        raise RefusedError(Refusal.UNLISTED_MEMBER, message, "update the checkout, or restore the entries")
+    has_unlisted = not published.hosts.hosts.keys() <= {host.name for host in cluster.hosts}
+    if has_unlisted and not cluster.has_hosts_file and load_inventory(str(cluster.source)).hosts != cluster.hosts:
+        raise OutdatedPlanError("the hosts")  # they were added while this command waited for the cluster lock
+    check_hosts_listed(cluster, published.hosts.hosts)
     fleet.cluster = with_published_roles(cluster, published.hosts)
     return prepare_application(fleet, services, facts, published, secrets)
 
@@ -179,8 +178,8 @@ def _with_effects(fleet: Fleet, plan: DeployPlan, read_only: bool) -> DeployPlan
 
 def refuse_dropped_hosts(plan: DeployPlan, request: DeployRequest) -> None:
     """Raise RefusedError if the plan removes a host unasked. Show the plan first, because its risks may give the cause."""
-    if plan.hosts and plan.observed.published:
-        check_hosts_retained(plan.cluster, plan.observed.published.hosts, request.removed_host)
+    if plan.hosts and plan.observed.published and (deployed := plan.observed.published.hosts):
+        check_hosts_listed(plan.cluster, deployed.hosts, request.removed_host)
 
 
 def confirm_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> None:

@@ -150,10 +150,15 @@ def load_deployed_cluster(cluster: Cluster) -> Cluster:
 def require_deployed_hosts(cluster: Cluster) -> None:
     """Raise RefusedError if hosts.yml lacks a host of the pulled state, whose data a deletion would overlook."""
     state = read_cached_state(cluster.state)
-    deployed = set(state.inventory.endpoints if state and state.inventory else ())
-    if unlisted := sorted(deployed - {host.name for host in cluster.hosts}):
+    check_hosts_listed(cluster, state.inventory.endpoints if state and state.inventory else ())
+
+
+def check_hosts_listed(cluster: Cluster, deployed: Collection[str], removed_host: str = "") -> None:
+    """Raise RefusedError if hosts.yml lacks a `deployed` host, even one that is down: it may have volumes."""
+    if unlisted := sorted({*deployed} - {removed_host, *(host.name for host in cluster.hosts)}):
         message = f"the cluster has hosts that {cluster.source.name} does not list: {', '.join(unlisted)}"
-        raise RefusedError(Refusal.UNLISTED_MEMBER, message, "update the checkout: git pull")
+        hint = f"update the checkout, or restore the entry. To remove the host, then run inv host.remove {unlisted[0]}"
+        raise RefusedError(Refusal.UNLISTED_MEMBER, message, hint)
 
 
 def _known_hosts_lines(cluster: Cluster, connection: Any) -> Iterator[str]:

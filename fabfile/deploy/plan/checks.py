@@ -11,7 +11,6 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 
-from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.errors import HostError, InputError, MultipleErrors, RefusedError
@@ -203,16 +202,6 @@ def check_duplicate_names(new_hosts: Collection[Host], facts: Mapping[str, Facts
                 f"{host.name} is alive at {address}, but {host.ssh} is a different machine: both would have the same name",
                 f"restore the old address in hosts.yml, then run inv host.replace {host.name} {host.ssh}",
             )
-
-
-def check_hosts_retained(cluster: Cluster, published: DesiredHosts | None, removed_host: str) -> None:
-    """Raise RefusedError if hosts.yml lacks a host of the cluster, even one that is down: it may have volumes."""
-    if published and (dropped := sorted(published.hosts.keys() - {removed_host, *(host.name for host in cluster.hosts)})):
-        raise RefusedError(
-            Refusal.UNLISTED_MEMBER,
-            f"{cluster.source.name} does not list {', '.join(dropped)}, and a deploy never removes a host",
-            f"update the checkout, or restore the entry. To remove the host, then run inv host.remove {dropped[0]}",
-        )
 
 
 def check_members_listed(cluster: Cluster, live_members: Mapping[str, bool], removed_host: str = "") -> list[str]:

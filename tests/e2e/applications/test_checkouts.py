@@ -36,7 +36,7 @@ def test_deploy_never_drops_a_host(lab: Lab) -> None:
         result = lab.inv("deploy", "--yes")
     finally:
         lab.inventory.write_text(original)
-    assert (result.returncode, "a deploy never removes a host" in result.stderr) == (1, True), result.stderr
+    assert (result.returncode, "the cluster has hosts that" in result.stderr) == (1, True), result.stderr
     assert "nothing changed" in lab.deploy()
 
 

@@ -15,13 +15,12 @@ from fabfile.config.model.service import Published
 from fabfile.delivery.release import Release
 from fabfile.deploy.checkouts import application_checkout_risks, describe_checkout, record_without_changes
 from fabfile.deploy.plan.application import check_conflicts, plan_application
-from fabfile.deploy.plan.checks import check_hosts_retained
 from fabfile.deploy.plan.model import Supply
+from fabfile.state.inventory import check_hosts_listed
 from fabfile.workspace.services_file import parse_services_text
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, SECRETS
 from tests.support.samples.plans import parse_application, published_applications
-from tests.unit.agents.orchestrator.test_network import HOSTS
 from tests.unit.workspace.test_git import clone, commit, git
 
 
@@ -171,10 +170,9 @@ def test_application_in_another_directory_or_repository_is_no_rename(ann: Path, 
 
 
 def test_removal_drops_only_the_named_host() -> None:
-    host = HOSTS.hosts["m1"]
-    check_hosts_retained(CLUSTER, replace(HOSTS, hosts={"m1": host, "w8": host}), "w8")
+    check_hosts_listed(CLUSTER, ["m1", "w8"], "w8")
     with refused(Refusal.UNLISTED_MEMBER, naming="w9"):
-        check_hosts_retained(CLUSTER, replace(HOSTS, hosts={"w8": host, "w9": host}), "w8")
+        check_hosts_listed(CLUSTER, ["w8", "w9"], "w8")
 
 
 def test_renamed_application_with_a_domain_is_referred_to_the_guide() -> None:
