@@ -29,15 +29,19 @@ _MATCHED_FILE = "matched-inventory"
 _KEYS = {"name": "cluster", "email": "https.email", "internal_ca": "https.internal", "acme_authority": "https.authority"}
 
 
-def describe_inventory(cluster: Cluster) -> DeployedInventory:
-    """Return hosts.yml with the addresses and host keys that this machine uses. No host is contacted."""
+def describe_inventory(cluster: Cluster, old: DeployedInventory | None) -> DeployedInventory:
+    """Return hosts.yml with the addresses and host keys that this machine uses. No host is contacted.
+
+    Git is not run if `old`, the stored inventory, has the same text and a commit.
+    """
     endpoints, lines = {}, set[str]()
     for host in cluster.hosts:
         with suppress(HostError):  # the probe has reported the invalid ssh_config
             connection = new_connection(cluster, host)
             endpoints[host.name] = Endpoint(hostname=connection.host, port=connection.port, user=connection.user)
             lines.update(line for hop in iter_hops(connection) for line in _known_hosts_lines(cluster, hop))
-    if commit := read_commit(cluster.source.parent):
+    commit = old.commit if old and old.text == cluster.text else None
+    if not commit and (commit := read_commit(cluster.source.parent)):
         commit = replace(commit, is_dirty=read_file_history(cluster.source)[:1] != [blob_id(cluster.text)])
     return DeployedInventory(text=cluster.text, endpoints=endpoints, host_keys=tuple(sorted(lines)), commit=commit)
 

@@ -266,12 +266,12 @@ def push_inventory(cluster: Cluster, deployed: Collection[Host], *, unless_behin
     if not cluster.has_hosts_file:
         return []
     joined = {host.name for host in deployed if host.has_role("manager")}
-    inventory = describe_inventory(cluster)
 
     def change(current: ClusterState) -> ClusterState:
         if unless_behind and compare_inventory(cluster, current.inventory).is_outdated:
             return current
         managers = tuple(sorted({*_remaining_managers(current, cluster), *joined}))
+        inventory = describe_inventory(cluster, current.inventory)
         successor = as_successor(inventory, current.inventory, [host.name for host in deployed])
         changed = replace(current, managers=managers, inventory=successor)
         return _with_records(changed, cluster, DEPLOY_FILES)
