@@ -28,7 +28,7 @@ from ..facts.managers import running_managers
 from ..health.dns_wait import report_records
 from ..health.endpoints import endpoint_lines
 from ..health.queries import fetch_services_health
-from ..health.url_checks import UrlFinding, UrlProblem, check_urls, url_targets
+from ..health.url_checks import UrlFinding, UrlProblem, check_urls, served_routes, url_targets
 from ..health.wait import poll_services
 from ..ssh.fleet import Fleet
 from ..state.inventory import check_hosts_listed
@@ -258,12 +258,8 @@ def _check_endpoints(fleet: Fleet, plan: ApplicationPlan, *, has_stops: bool) ->
         report_records(poll_services(fleet), cluster.dns, domains, print_message)
     if lines := endpoint_lines(cluster, plan.services, plan.after.routes):
         print_message("".join(f"\n  {line}" for line in lines) + "\n")
-    stopped = {name for name, spec in plan.after.specs.items() if spec.replicas.is_zero and not spec.is_static_site}
-    if has_stops:  # their dependents are expected to fail too
-        stopped |= {s.name for s in next(poll_services(fleet)).services if s.is_stopped or s.deferred_by}
-        stopped |= {name for name, spec in plan.after.specs.items() if stopped.intersection(spec.depends_on)}
-    routes = [route for route in plan.after.routes if route.service not in stopped]
-    routes = [route for route in routes if not (route.forward_auth and route.forward_auth.service in stopped)]
+    services = next(poll_services(fleet)).services if has_stops else ()
+    routes = served_routes(plan.after.routes, plan.after.specs, {s.name for s in services if s.is_stopped or s.deferred_by})
     with Activity("requesting the URLs"):
         findings = check_urls(url_targets(cluster, plan.facts, routes, plan.before.routes))
     for finding in findings:

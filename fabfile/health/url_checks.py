@@ -10,7 +10,7 @@ import http.client
 import socket
 import ssl
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import Future, wait
 from contextlib import closing
 from dataclasses import dataclass
@@ -22,6 +22,7 @@ from urllib.parse import urljoin, urlsplit
 
 from nexus_agents.protocol.codec import StrEnum
 from nexus_agents.protocol.routes import Route
+from nexus_agents.protocol.spec import ServiceSpec
 
 from ..common.formatting import join_truncated, sanitize_line
 from ..common.tls import verifying_context
@@ -103,6 +104,13 @@ class UrlFinding:
         logs = f"inv service.logs {route.service}"
         text = self.problem.value.format(domain=target.host, balancer=target.balancer, detail=self.detail, logs=logs)
         return sanitize_line(f"{route_url(route.domain, route.path, target.host)}: {text}")
+
+
+def served_routes(routes: Iterable[Route], specs: Mapping[str, ServiceSpec], stopped: Collection[str]) -> list[Route]:
+    """Omit the routes that need a service which has no replicas, is stopped, or depends on a stopped one."""
+    idle = {name for name, spec in specs.items() if spec.replicas.is_zero and not spec.is_static_site}
+    idle.update(stopped, (name for name, spec in specs.items() if any(other in stopped for other in spec.depends_on)))
+    return [r for r in routes if r.service not in idle and not (r.forward_auth and r.forward_auth.service in idle)]
 
 
 def url_targets(

@@ -12,8 +12,10 @@ import pytest
 
 from fabfile.health import url_checks
 from fabfile.health.url_checks import UrlProblem, UrlTarget, check_urls, url_targets
-from nexus_agents.protocol.routes import Route
+from nexus_agents.protocol.routes import ForwardAuth, Route
+from nexus_agents.protocol.spec import Replicas
 from tests.support.local_servers import free_ports
+from tests.support.messages import make_route, make_spec
 from tests.support.samples.cluster import CLUSTER
 
 LOCAL, OTHER = "127.0.0.1", "198.18.0.9"
@@ -88,3 +90,10 @@ def test_names_of_a_lab_are_not_resolved(address: str, uses_dns: bool) -> None:
     cluster = replace(CLUSTER, hosts=tuple(replace(host, ssh=address) for host in CLUSTER.hosts))
     [target] = url_targets(cluster, {}, [SITE], [])
     assert (target.balancer, target.uses_dns, target.is_new) == (address, uses_dns, True)
+
+
+@pytest.mark.parametrize(("stopped", "served"), [((), ["web", "login"]), (("web",), ["login"]), (("db",), [])])
+def test_routes_that_need_a_stopped_service_are_not_requested(stopped: tuple[str, ...], served: list[str]) -> None:
+    specs = {"login": make_spec("login", depends_on=("db",)), "idle": make_spec("idle", replicas=Replicas(min=0, max=0))}
+    routes = [make_route(forward_auth=ForwardAuth(service="login", uri="/")), *map(make_route, specs)]
+    assert [route.service for route in url_checks.served_routes(routes, specs, stopped)] == served
