@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from typing import TypeVar
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.applications import DEFAULT_APP
+from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.backups import BackupPolicies
 from nexus_agents.protocol.codec import to_data, try_decode, valid_entries
 from nexus_agents.protocol.hosts import OperatorRequest
@@ -111,3 +113,22 @@ def read_published_hosts(servers: Iterable[Remote]) -> DesiredHosts | None:
 def publish_hosts(servers: Iterable[Remote], hosts: DesiredHosts) -> None:
     """Replace the list of hosts. Raises HostError if no server accepts it."""
     KvStore(servers).put(keys.DESIRED_HOSTS, hosts)
+
+
+def read_key_trees(servers: Iterable[Remote], prefixes: Iterable[str]) -> dict[str, bytes] | None:
+    """Read the values below the prefixes in one transaction, by key. Returns None if no server responds."""
+    try:
+        return values_by_key(KvStore(servers).get_prefixes(prefixes))
+    except HostError:
+        return None
+
+
+def with_running_services(published: Published, values: Mapping[str, bytes]) -> Published:
+    """If the published specs are lost or corrupt, list the assigned services as unreadable, so that they have an owner.
+
+    `values` has the KV values by key, including the assignments.
+    """
+    if published.services or try_decode(DesiredServices, values.get(keys.DESIRED_SERVICES)) is not None:
+        return published
+    assignments = (try_decode(Assignment, value) for key, value in values.items() if key.startswith(keys.ASSIGNMENTS))
+    return replace(published, unreadable={spec.name: spec.app for a in assignments if a for spec in a.services.values()})

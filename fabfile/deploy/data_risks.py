@@ -18,7 +18,7 @@ from ..config.model.cluster import Cluster
 from ..config.model.service import Services
 from ..console.options import parse_comma_list
 from ..console.output import prompt_for_name
-from ..delivery.retention import read_key_trees
+from ..consul_client.published_services import read_key_trees
 from ..facts import paths
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote

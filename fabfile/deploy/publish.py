@@ -24,8 +24,12 @@ from ..config.model.service import Published, Services
 from ..config.services.parser import MAX_DESIRED_SERVICES_BYTES
 from ..consul_client.application_lock import ApplicationLock
 from ..consul_client.kv import Delete, KvConflictError, KvEntry, KvStore, Put, values_by_key
-from ..consul_client.published_services import PUBLISHED_PREFIXES, desired_services_value, parse_published
-from ..delivery.retention import with_running_services
+from ..consul_client.published_services import (
+    PUBLISHED_PREFIXES,
+    desired_services_value,
+    parse_published,
+    with_running_services,
+)
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from .plan.application import check_conflicts

@@ -20,8 +20,7 @@ from ...consul_client.api import live_members, member_addresses, query_first_ser
 from ...consul_client.application_lock import ApplicationLock, application_lock
 from ...consul_client.kv import KvEntry, KvStore, values_by_key
 from ...consul_client.lock_holders import find_blocking_lock, wait_for_cluster_lock
-from ...consul_client.published_services import PUBLISHED_PREFIXES, parse_published
-from ...delivery.retention import read_key_trees, with_running_services
+from ...consul_client.published_services import PUBLISHED_PREFIXES, parse_published, read_key_trees, with_running_services
 from ...facts.identity import hosts_losing_role, read_identities
 from ...facts.managers import reachable_managers, running_managers
 from ...facts.model import Facts
