@@ -6,11 +6,13 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 
 from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY
+from nexus_agents.protocol.spec import content_hash
 
 from ..common.formatting import Reporter
 from ..config.model.image import ResolvedImages
 from ..config.model.secrets import Secrets
 from ..config.model.service import Published, Service, Services
+from ..config.services.shared_releases import shares_code
 from ..facts.model import Facts
 from ..ssh.fleet import Fleet
 from .build_sources import build_and_pack_sources
@@ -59,10 +61,21 @@ def build_release(
     packed = build_and_pack_sources(fleet.cluster, services, report)
     with_sources = build_source_variants(fleet.cluster, packed, facts, published, report)
     with_images, images = resolve_service_images(fleet, with_sources, facts, published, report)
-    final = with_rolled_back_versions(with_secret_digests(with_images, secrets), published)
+    final = with_rolled_back_versions(with_secret_digests(_with_shared_builds(with_images), secrets), published)
     release = Release(final, images, _find_unresolved_tags(fleet, final, facts, published))
     specs = (spec for spec in (*(published.needed or ()), *published.services.values()) if not spec.unverified)
     return release.with_build_digests({build: digests for spec in specs for build, digests in spec.build_digests.items()})
+
+
+def _with_shared_builds(services: Services) -> Services:
+    """Link the services that run different targets of one build, so that the primary reverts them together."""
+    built = [service for service in services if service.image_build and not service.source]
+
+    def link(service: Service) -> Service:
+        tags = {str(other.image).rpartition(":")[2] for other in built if shares_code(service, other)}
+        return replace(service, shared_build=content_hash(sorted(tags))[:32]) if len(tags) > 1 else service
+
+    return replace(services, entries=tuple(map(link, services)))
 
 
 def _find_unresolved_tags(

@@ -108,7 +108,7 @@ def _describe_change(before: ServiceSpec, after: ServiceSpec, service: Service) 
         return "the rollback ends: services.yml describes the running version"
     if before.in_place != after.in_place:
         return f"future updates are {_describe_order(after, service)}"
-    if any(getattr(before, name) != getattr(after, name) for name in _ROLLOUT_FIELDS):
+    if any(getattr(before, name) != getattr(after, name) for name in (*_ROLLOUT_FIELDS, "shared_build")):
         return "rollout settings"
     if replace(before, routed=after.routed) == after:
         return "it has a route" if after.routed else "it has no route"

@@ -45,7 +45,7 @@ def link_releases(services: Sequence[Service]) -> tuple[Service, ...]:
             owners.append(service)
     for owner in owners:
         for name, service in sorted(by_name.items()):
-            if name != owner.name and _shares_code(service, owner) and not _is_backend_of(service, owner):
+            if name != owner.name and shares_code(service, owner) and not _is_backend_of(service, owner):
                 order.try_add(name, owner.name)
     return tuple(
         replace(service, awaited_releases=awaited) if (awaited := order.awaited_releases(name)) else service
@@ -85,7 +85,8 @@ class _StepOrder:
         return tuple(sorted(owner for _, owner in self._waits["start", service] if owner != service))
 
 
-def _shares_code(one: Service, other: Service) -> bool:
+def shares_code(one: Service, other: Service) -> bool:
+    """Return whether both have the same source, image or build. The targets of a build may differ."""
     if one.source or other.source:  # an image is then only the runtime
         return bool(one.source and other.source and posixpath.normpath(one.source) == posixpath.normpath(other.source))
     if one.image_build and other.image_build:
@@ -99,7 +100,7 @@ def _is_same_release(one: Service, other: Service) -> bool:
     """Return whether one run is enough for both. Any variable may select a database, so all inputs must be equal."""
     if _SERVICE_VARIABLE.search(" ".join(one.release)):
         return False
-    return _shares_code(one, other) and _release_inputs(one) == _release_inputs(other)
+    return shares_code(one, other) and _release_inputs(one) == _release_inputs(other)
 
 
 def _release_inputs(service: Service) -> object:

@@ -167,7 +167,7 @@ class RolledBackVersion(Extensible):
 
 # JSON keys that describe a version's code. A version can gain an architecture without a restart, so they are not part of
 # the revision. Unlike the other unversioned keys, they stay with their version in a revert or a rollback.
-VARIANT_KEYS = frozenset(("architectures", "variants", "build_digests"))
+VARIANT_KEYS = frozenset(("architectures", "variants", "build_digests", "shared_build"))
 # JSON keys that can change without restarting instances. Every other key is part of the revision.
 UNVERSIONED_KEYS = frozenset(
     (
@@ -264,6 +264,7 @@ class ServiceSpec(Extensible):
     variants: Mapping[str, Mapping[str, str]] = field(default_factory=dict, metadata=OPTIONAL)
     # The build of an image that a worker has built -> architecture -> the digest of its content. 0.3.0 recorded none.
     build_digests: Mapping[str, Mapping[str, str]] = field(default_factory=dict, metadata=OPTIONAL)
+    shared_build: str = field(default="", metadata=OPTIONAL)  # if services run several targets of its build, a digest of all
     schedule: Schedule | None = field(default=None, metadata=OPTIONAL)
     rolled_back_from: RolledBackVersion | None = field(default=None, metadata=OPTIONAL)
     # Only in assignments: a restore read this spec from the worker's disk. Never copy it to another host.

@@ -56,6 +56,7 @@ def test_every_service_key_maps_to_model_field() -> None:
         "architectures",
         "variants",
         "build_digests",
+        "shared_build",
         "image_ids",
         "name",
         "app",

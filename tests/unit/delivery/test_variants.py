@@ -214,3 +214,15 @@ def test_registry_is_queried_for_an_unreachable_worker(project: Project, monkeyp
     hosts = {"a1": ClusterHost(address="198.19.1.1", roles=("worker",), architecture="arm64")}
     project.published = Published(hosts=DesiredHosts(range="198.19.0.0/16", hosts=hosts))
     assert project.deploy("x1", services="web: {image: nginx}")[0].architectures == ("amd64",)
+
+
+def test_targets_of_one_build_are_linked_without_a_restart(project: Project) -> None:
+    (project.directory / "Dockerfile").write_text("FROM scratch AS queue\nCOPY code /\nFROM queue\n")
+    alone, _ = project.deploy("a2")
+    services = "web: {build: .}, queue: {build: {context: ., target: queue}}, other: {build: {context: ., args: {A: b}}}"
+    web, _ = project.deploy("a2", services=services)
+    queue, other = (project.published.services[name] for name in ("queue", "other"))
+    assert web.shared_build == queue.shared_build != other.shared_build == alone.shared_build == ""
+    assert web.revision == alone.revision
+    (project.directory / "code").write_text("two")
+    assert project.deploy("a2", services=services)[0].shared_build != web.shared_build

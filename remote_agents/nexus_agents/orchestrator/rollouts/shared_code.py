@@ -14,10 +14,11 @@ from ..assignments import Specs
 
 
 def code_of(spec: ServiceSpec) -> tuple[str, str] | None:
-    """Return the application and the digest of the source or, without one, of the image that a deploy has built."""
+    """Return the application and the digest of the source or, without one, of the images that a deploy has built."""
     image = spec.image or ""
     # Each service may have its own repository for the same build. The tag is the digest.
-    digest = spec.source_sha256 or (image.rpartition(":")[2] if image.startswith(f"{LOCAL_IMAGE_REGISTRY}/") else "")
+    tag = image.rpartition(":")[2] if image.startswith(f"{LOCAL_IMAGE_REGISTRY}/") else ""
+    digest = spec.source_sha256 or spec.shared_build or tag
     return (spec.app, digest) if digest else None
 
 

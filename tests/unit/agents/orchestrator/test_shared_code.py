@@ -129,3 +129,16 @@ def test_waiting_service_never_starts_the_failed_code(cluster: Cluster) -> None:
     before = cluster.assigned()
     cluster.settle(db=UP)
     assert (cluster.record().state, cluster.assigned()) == (REVERTED, before)
+
+
+@pytest.mark.parametrize(("is_same_deploy", "expected"), [(True, "web1"), (False, "web2")])
+def test_targets_of_one_build_revert_together(cluster: Cluster, is_same_deploy: bool, expected: str) -> None:
+    def release(**numbers: int) -> list[ServiceSpec]:
+        shared = {"source_sha256": "", "shared_build": str(numbers)}
+        return [version(name, n, image=f"nexus.invalid/{name}:{name}{n}", **shared) for name, n in numbers.items()]
+
+    update(cluster, release(web=1, queue=1), release(web=2, queue=2 if is_same_deploy else 1))
+    cluster.settle(MONITOR_PERIOD)
+    cluster.deploy(*release(web=2, queue=2))
+    cluster.settle(queue2=EXITING)
+    assert cluster.state()[1] == ["queue1", expected]
