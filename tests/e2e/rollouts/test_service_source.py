@@ -8,9 +8,9 @@ import os
 import re
 import shlex
 import tarfile
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
-from threading import Thread
 
 import pytest
 
@@ -159,14 +159,15 @@ def test_interrupted_upload_resumes_in_the_same_deploy(programs: Programs) -> No
     lab, large = programs.lab, programs.directory / "dist/web root/large"
     large.write_bytes(os.urandom(60_000_000))
     programs.set_page("one")  # the active page, so that only one file is new
-    killer = Thread(target=lab.run, args=("w1", f"timeout 180 sh -c {shlex.quote(_KILL_UPLOAD)}"))
-    killer.start()
-    result = lab.inv("service.deploy", "--yes")
-    killer.join()
+    kill = f"timeout 180 sh -c {shlex.quote(_KILL_UPLOAD)}"
+    with ThreadPoolExecutor() as pool:
+        kills = [pool.submit(lab.run, host, kill) for host in ("m1", "w1")]  # m1 gets the upload, and w1 fetches it
+        result = lab.inv("service.deploy", "--yes")
+    assert not any(attempt.exception() for attempt in kills)
     assert result.returncode == 0, result.stderr
     output = result.stdout + result.stderr
     assert "static: the connection was lost; resuming" in output
-    remaining = re.search(r"w1 +static: sending 1 file \((.+)\)", output.split("the connection was lost; resuming")[1])
+    remaining = re.search(r"m1 +static: sending 1 file \((.+)\)", output.split("the connection was lost; resuming")[1])
     assert remaining
     assert remaining[1] != "60 MB"
     newest = lab.run("w1", f"ls -t {RELEASES}/static").split()[0]
