@@ -19,8 +19,8 @@ from tests.e2e.support.security_checks import deployed_files
 def test_omitted_host_keeps_its_tokens(lab: Lab, tmp_path: Path) -> None:
     before = lab.secrets()
     without = lab.variant(tmp_path, "  w2: {", "  # w2: {")
-    assert without.inv("plan").returncode == 2  # the other hosts' peer lists change
-    assert without.inv("deploy", "--yes").returncode == 1
+    for result in (without.inv("plan"), without.inv("deploy", "--yes")):
+        assert (result.returncode, "does not list: w2" in " ".join(result.stderr.split())) == (1, True), result.stderr
     assert lab.secrets()["tokens"] == before["tokens"]
     assert lab.inv("plan").returncode == 0
     assert lab.secrets() == before
