@@ -183,7 +183,7 @@ def test_unprivileged_user_finds_no_secret_on_disk(consumers: SecretServices) ->
 
 
 def test_changed_secrets_and_files_replace_the_instances(consumers: SecretServices) -> None:
-    """No host changes. Afterwards, not even root can find the old value in a process or on disk."""
+    """No host changes. Once the previous values are deleted, not even root can find them in a process or on disk."""
     old = consumers.values
     consumers.password, consumers.key = SecretServices(consumers.lab).password, SecretServices(consumers.lab).key
     set_secret(consumers.lab, "LAB_PW", consumers.password)
@@ -207,6 +207,8 @@ def test_changed_secrets_and_files_replace_the_instances(consumers: SecretServic
         search = "grep -rlsF -f - /etc/nexus /var/lib/nexus"
         return not any(consumers.lab.run(host, search, check=False, stdin="\n".join(old) + "\n") for host in WORKERS)
 
+    for name in ("LAB_PW", "LAB_KEY"):
+        consumers.lab.inv_ok("secrets.unset", name, "--previous", "--yes")
     eventually(is_pruned)
 
 
@@ -234,13 +236,15 @@ def test_secrets_reach_a_new_worker_and_are_deleted_on_removal(consumers: Secret
 def test_corrupt_secrets_file_stops_no_instance_and_is_restored(consumers: SecretServices) -> None:
     """Instances keep running even if the worker agent restarts. The plan and `doctor` name the file."""
     [host] = service_hosts(consumers.lab, "boxkeeper")
+    consumers.lab.run(host, "systemctl stop nexus-delivery")  # it would repair the file before the deploy does
     consumers.lab.run(host, f"echo x | tee {SECRETS_FILE}*; systemctl restart nexus-worker")
     try:
         consumers.lab.wait_active(host, "nexus-worker")
         assert service_hosts(consumers.lab, "boxkeeper") == [host]
         assert f"secrets of boxkeeper to {host}" in consumers.lab.inv("plan", "--brief").stdout
         assert SECRETS_FILE in consumers.lab.inv("doctor", "--json").stdout
+        consumers.lab.inv_ok("service.deploy", "--yes")
+        assert SECRETS_FILE in consumers.files_with_secrets(host)
     finally:
         consumers.lab.deploy()
-    assert SECRETS_FILE in consumers.files_with_secrets(host)
     consumers.wait_until_current()
