@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from tests.e2e.support.lab import HOSTS, Lab
 
-AGENTS = ("orchestrator", "worker", "router", "balancer", "alerts", "metrics")
+AGENTS = ("orchestrator", "worker", "router", "balancer", "alerts", "metrics", "delivery")
 # Prints one line per running agent: name, CPU time in clock ticks (including exited children), and RSS in kB.
 _COUNTS = f"""
 for agent in {" ".join(AGENTS)}; do

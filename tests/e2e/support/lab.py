@@ -299,7 +299,7 @@ systemctl stop 'nexus-netns@*' nexus.slice
 [ ! -e /run/docker.pid ] || docker network rm nexus
 systemctl disable --now nexus-delivery
 systemctl disable --now nexus-dns nexus-router consul caddy nexus-upstreams nexus-firewall
-systemctl disable --now nexus-files.socket; rm -f /etc/systemd/system/nexus-files.socket
+for unit in nexus-files.socket nexus-peer.socket; do systemctl disable --now $unit; rm -f /etc/systemd/system/$unit; done
 systemctl disable --now nexus-mesh
 systemctl disable --now nexus-network
 ip link delete dev nexus0
