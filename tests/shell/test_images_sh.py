@@ -139,3 +139,12 @@ def test_build_stages_are_retained_for_a_day(shell: str, host: Path) -> None:
         (host / "has" / name).touch()
     os.utime(managed / "sha256:1", (1, 1))
     assert run(shell, host, "prune", "default").lines == ("removed sha256:1",)
+
+
+@pytest.mark.parametrize(("image", "manifest"), [("r.test/loaded:1", "{}"), ("r.test/unrecorded:1", "")])
+def test_additional_name_is_managed_and_has_the_manifest(shell: str, host: Path, image: str, manifest: str) -> None:
+    managed = host / "var/lib/nexus-worker/images"
+    (managed / "r.test+loaded:1").write_text("{}")
+    run(shell, host, "tag", image, "r.test/jobs:1")
+    assert (host / "log").read_text() == f"tag {image} r.test/jobs:1\n"
+    assert (managed / "r.test+jobs:1").read_text() == manifest

@@ -30,7 +30,7 @@ from ..protocol.image_archive import (
     shared_layers,
 )
 from ..protocol.image_content import content_digest, verified_image_config
-from ..protocol.images import WORKER_BUILD_TAG
+from ..protocol.images import LOCAL_IMAGE_REGISTRY, WORKER_BUILD_TAG
 from ..protocol.peers import IMAGES_SCRIPT
 from .peer_client import CHUNK_SIZE, Peer, require_space
 from .store import DOCKER_TIMEOUT
@@ -78,6 +78,8 @@ def receive_image(artifact: Artifact, peer: Peer, root: Path) -> None:
     _verify_index(artifact, inspected)
     image = _parse_image(artifact.name, inspected)
     existing = shared_layers(image.layers, parse_layer_lists(_run([*script, "layers"]).decode().splitlines()))
+    if len(existing) == len(image.layers) and _tag_identical_image(image.name, content_digest(inspected), script):
+        return
     storage = Path(_run(["docker", "info", "--format", "{{.DockerRootDir}}"]).decode().strip())
     storage = next(path for path in (storage, *storage.parents) if path.exists())  # the unit's sandbox may hide it
     save_seconds = max(0, min(_MAX_SAVE_SECONDS, inspected["Size"] // _SAVE_BYTES_PER_SECOND))
@@ -102,6 +104,21 @@ def receive_image(artifact: Artifact, peer: Peer, root: Path) -> None:
             if not existing:
                 raise
             load(())
+
+
+def _tag_identical_image(name: str, digest: str, script: Sequence[str]) -> bool:
+    """Give `name` to a deployed image with this content digest, and return whether there is one.
+
+    Services that share a build differ only in the repository. Otherwise the peer would save the whole image for each.
+    """
+    suffix = ":" + name.rpartition(":")[2]
+    for other in _run(["docker", "image", "ls", "--format", "{{.Repository}}:{{.Tag}}"]).decode().split():
+        if other.startswith(f"{LOCAL_IMAGE_REGISTRY}/") and other.endswith(suffix):
+            with suppress(ChildProcessError):  # it was just removed
+                if content_digest(json.loads(inspect_image(other))[0]) == digest:
+                    _run([*script, "tag", other, name])
+                    return True
+    return False
 
 
 def _verify_index(artifact: Artifact, inspected: Any) -> None:

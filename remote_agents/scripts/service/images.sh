@@ -5,6 +5,7 @@
 #        images.sh ROOT layers           print one line of JSON for each image whose layers an upload can reuse: the list of
 #                                        its layers, or with the containerd image store its manifest
 #        images.sh ROOT load IMAGE JSON  load the archive on stdin, whose manifest is JSON
+#        images.sh ROOT tag IMAGE NAME   give an image another name
 #        images.sh ROOT pull IMAGE KEY   pull the image if it is missing, with the credentials for registry KEY if a deploy
 #                                        installed them
 #        images.sh ROOT prune APP IMAGE… remove unneeded managed images and print `removed IMAGE` for each; the given images
@@ -51,6 +52,16 @@ load() {
     case $output in *"Error unpacking"*) docker image rm "$1" >/dev/null 2>&1 || : ;; esac
     printf '%s\n' "$output" >&2
     return 1
+  fi
+}
+
+# The new name gets a copy of the recorded manifest, because it may outlive the other name.
+tag() {
+  docker tag "$1" "$2"
+  if [ -d "${records_dir%/*}" ]; then
+    mkdir -p "$records_dir"
+    manifest=$(cat "$records_dir/$(printf %s "$1" | tr / +)" 2>/dev/null) || :
+    printf %s "$manifest" >"$records_dir/$(printf %s "$2" | tr / +)"
   fi
 }
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -41,6 +42,17 @@ def image(lab: Lab) -> Artifact:
 
 def test_only_missing_layers_travel(lab: Lab) -> None:
     check_layer_reuse(lab, "w1", "w2")
+
+
+def test_second_name_of_an_image_needs_only_its_index(lab: Lab) -> None:
+    copy(lab, image := create_image(lab, "w1"), "w1", "w2")
+    shared = replace(image, name=image.name.replace("/copied:", "/shared:"))
+    lab.run("w1", f"docker tag {image.name} {shared.name}")
+    copy(lab, shared, "w1", "w2")
+    lab.run("w2", f"docker image inspect {shared.name}")
+    requests = "journalctl -u 'nexus-peer*'"
+    lab.eventually("w1", f"{requests} | grep -F {artifact_url(shared)}/index")
+    assert f"{artifact_url(shared)}/config" not in lab.run("w1", requests)
 
 
 def test_caddy_can_read_fetched_static_files(lab: Lab) -> None:

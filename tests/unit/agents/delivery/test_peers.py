@@ -307,3 +307,14 @@ def test_all_layers_are_loaded_if_docker_cannot_reuse_its_own(hosts: Hosts, load
 def test_forged_image_is_not_loaded(hosts: Hosts, loaded: Path, artifact: Artifact, inspected: object, layer: bytes) -> None:
     assert errors(hosts.fetch(artifact, image_origin(hosts, inspected, layer))) == [FetchError.CORRUPT]
     assert not loaded.exists()
+
+
+@pytest.mark.parametrize(("user", "action"), [("app", "tag nexus.invalid/jobs:1"), ("root", f"load {IMAGE.name}")])
+def test_image_of_another_service_is_reused_only_if_identical(hosts: Hosts, loaded: Path, user: str, action: str) -> None:
+    script, other = Path(f"{hosts.receiver}{IMAGES_SCRIPT}"), json.dumps([INSPECTED | {"Config": {"User": user}}])
+    script.write_text(f"case $2 in layers) echo '{json.dumps(DIGESTS)}';; *) echo $2 $3 >>{loaded};; esac")
+    script.with_name("docker").write_text(
+        f"#!/bin/sh\ncase $2 in ls) echo jobs:1 nexus.invalid/jobs:1;; inspect) echo '{other}';; *) echo {loaded};; esac"
+    )
+    assert errors(hosts.fetch(IMAGE, image_origin(hosts, INSPECTED))) == []
+    assert loaded.read_text().splitlines() == [action]
