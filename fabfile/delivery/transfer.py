@@ -82,11 +82,19 @@ def deliver(fleet: Fleet, plan: DeliveryPlan, addresses: Mapping[str, str], prog
             digests[artifact.build] = {artifact.arch: artifact.digest}
         errors = _Distribution(fleet, replace(transfer, artifact=artifact), addresses, progress).run()
         if errors and transfer.is_required:
-            raise MultipleErrors(list(errors.values()))
+            raise MultipleErrors([_with_next_step(error, fleet[host]) for host, error in errors.items()])
         failed += (Unavailable(need, Reason.COPY_FAILED) for need in transfer.needs if need.host in errors)
     for warning in unavailable_warnings(failed):
         progress.notice("cluster", f"warning: {warning}")
     return digests
+
+
+def _with_next_step(error: HostError, remote: Remote) -> HostError:
+    """Explain how to continue without a host that went down. The hints of SSH errors only cover its repair."""
+    if not remote.is_disconnected:
+        return error
+    hint = "no service was changed; start the host and try again, or deploy without it: inv service.deploy"
+    return HostError(error.host, error.reason, hint)
 
 
 @dataclass(slots=True)

@@ -133,6 +133,13 @@ def test_full_disk_only_warns_for_a_published_version(fleet: ScriptedFleet, caps
     assert "warning: w1 cannot get" in capsys.readouterr().err
 
 
+def test_error_explains_how_to_continue_without_a_lost_host(fleet: ScriptedFleet) -> None:
+    fleet["w1"].is_disconnected = True
+    with pytest.raises(MultipleErrors) as caught:
+        fleet.deliver({"w3": FetchError.DISK_FULL})
+    assert ["service.deploy" in error.hint for error in caught.value.errors] == [True, False]
+
+
 def test_lost_host_is_not_tried_again(fleet: ScriptedFleet) -> None:
     fleet["w1"].is_disconnected = True
     fleet.deliver({}, is_required=False)
