@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass, field
 
 from nexus_agents.protocol.backup_health import BackupHealth
 from nexus_agents.protocol.codec import to_data
+from nexus_agents.protocol.delivery import ArtifactKind
 from nexus_agents.protocol.delivery_health import Gap
 from nexus_agents.protocol.monitoring import ConsulAccess
 from nexus_agents.protocol.service_health import Availability, ServiceVerdict
@@ -25,6 +27,8 @@ from .drift import detect_drift
 from .ownership import ownership_problems
 from .problems import Problem, ProblemKind
 from .services import InstanceNote, ServiceHealth, ServicesHealth, maintenance_lines
+
+_BALANCER_UNIT = "nexus-balancer.service"
 
 
 @dataclass(frozen=True, slots=True)
@@ -226,6 +230,10 @@ def _host_health(
     unit_names += tuple(unit.name for unit in facts.manifest.units if unit.name in RECENT_UNITS)
     units = {name: facts.units[name].state if name in facts.units else "absent" for name in unit_names}
     failures = agent_failures(facts)
+    missing_kinds = {gap.artifact.kind for gap in consul.gaps if gap.host == host.name and gap.is_current}
+    has_static_gap = DELIVERY_UNIT in units and ArtifactKind.STATIC in missing_kinds
+    if has_static_gap and facts.status_errnos.get(_BALANCER_UNIT) == errno.ENOENT:
+        del failures[_BALANCER_UNIT]  # the gap reports the same files, with the cause
     agent_errors = {name: facts.status_texts.get(name, "") for name in unit_names if name in failures}
     return HostHealth(
         host,

@@ -78,7 +78,8 @@ def _check_managed_files(diagnostics: Diagnostics) -> Iterator[Issue]:
             if (actual := facts.files.get(file.path)) is None
             or (actual.sha256, actual.mode, actual.owner, actual.group) != (file.sha256, file.mode, file.owner, file.group)
         ]
-        changed += diagnostics.altered_service_files.get(name, ())
+        undelivered = {gap.artifact.name for gap in diagnostics.health.gaps if gap.host == name}  # reported as missing
+        changed += (path for path in diagnostics.altered_service_files.get(name, ()) if path not in undelivered)
         if changed and not (facts.pending or is_locked(diagnostics, facts)):
             yield Issue((name,), {"files": join_truncated(changed, _MAX_LISTED)})
 

@@ -6,7 +6,6 @@ answer a stale query with 200 and an empty list, which would remove all upstream
 
 from __future__ import annotations
 
-import errno
 import json
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -181,5 +180,7 @@ def main(settings: Mapping[str, Any], token: str | None) -> int:
     notify("READY=1")
     ticks = watch_ticks(consul, (*WATCHED_PATHS, f"/v1/kv/{keys.ROUTES}"), POLL_INTERVAL)
     while True:
-        ping_watchdog(Status(publisher.error, errno.ENOENT) if publisher.error else consul.connection_status.status())
+        ping_watchdog(
+            Status(publisher.error, publisher.error_number) if publisher.error else consul.connection_status.status()
+        )
         balancer.tick(next(ticks))

@@ -7,6 +7,7 @@ bisects the services with `caddy validate` to find those responsible, and publis
 from __future__ import annotations
 
 import contextlib
+import errno
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -172,6 +173,11 @@ class Publisher:
     def error(self) -> str:
         """A message that describes what this host cannot serve, or "" if it can serve everything."""
         return self._last_logged.get("upstreams") or self._static.error
+
+    @property
+    def error_number(self) -> int:
+        """The errno of `error`. With ENOENT, `status` knows that only static files are missing."""
+        return errno.EIO if self._last_logged.get("upstreams") else errno.ENOENT
 
     def publish(self, desired: BalancerInput, now: float) -> BalancerInput | None:
         """Make Caddy serve `desired`.

@@ -257,7 +257,7 @@ def test_updating_files_needs_no_reload_and_fails_no_request(site_lab: Lab) -> N
 
 def test_missing_files_are_reported_and_restored_by_deploy(site_lab: Lab) -> None:
     site_lab.run("lb1", "rm -rf /var/lib/nexus-static/pages")
-    expected = "cannot serve the files of pages"
+    expected = "files of pages"
     try:
         eventually(lambda: expected in site_lab.inv("status").stdout, describe=lambda: site_lab.inv("status").stdout)
     finally:

@@ -26,6 +26,8 @@ from fabfile.health.services import HeldVolume, InstanceHealth, ServiceHealth, S
 from fabfile.monitoring.model import Notification
 from fabfile.network.links import Link, LinkState
 from fabfile.ssh.fleet import Fleet
+from nexus_agents.protocol.delivery import Artifact, ArtifactKind, Cause
+from nexus_agents.protocol.delivery_health import Gap
 from nexus_agents.protocol.jobs import JobResult, PastRun
 from nexus_agents.protocol.keys import BACKUP_POLICIES, drill_record_key
 from nexus_agents.protocol.network import AddressLedger, NetworkTable, TableVersion
@@ -666,3 +668,14 @@ def test_firewalld_is_not_answered_with_a_setting_that_deploy_refuses() -> None:
     facts = replace(FACTS, unmanaged_firewalls=(UnmanagedFirewall("firewalld", True),))
     [finding] = diagnose(make_diagnostics(facts={"w1": facts})).findings
     assert "firewall_coexist" not in " ".join(finding.fix_steps)
+
+
+def test_file_that_a_host_is_fetching_is_not_reported_as_edited() -> None:
+    file = Artifact(ArtifactKind.FILE, "/new", "aa", label="secrets of web")
+    gap = Gap(host="w1", artifact=file, is_current=True, is_tolerated=False, cause=Cause.FETCHING, detail="")
+    diagnostics = make_diagnostics(
+        consul=status(gaps=(gap,)),
+        facts={"w1": facts_for(desired_manifest("w1"))},
+        altered_service_files={"w1": ["/new", "/edited"]},
+    )
+    assert findings_by_check(diagnostics)["edited files"][1].endswith(": /edited")

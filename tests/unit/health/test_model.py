@@ -309,3 +309,14 @@ def test_missing_artifact_is_a_problem_only_on_a_host_with_the_delivery_agent() 
     health = evaluate(consul, all_facts(m2=facts_for(desired_manifest("w1"))))
     assert (ProblemKind.VERSION_MISSING, "m2") in [(problem.kind, problem.host) for problem in health.typed_problems]
     assert json.loads(json.dumps(health.json()))["missing_artifacts"][0]["cause"] == "disk-full"
+
+
+@pytest.mark.parametrize(
+    ("host", "code", "is_reported"), [("lb1", errno.ENOENT, False), ("lb1", errno.EIO, True), ("m2", errno.ENOENT, True)]
+)
+def test_balancer_does_not_repeat_missing_static_files(host: str, code: int, is_reported: bool) -> None:
+    site = Artifact(ArtifactKind.STATIC, "site/aa", "aa", service="site")
+    gap = Gap(host=host, artifact=site, is_current=True, is_tolerated=False, cause=Cause.FETCHING, detail="")
+    facts = replace(facts_for(desired_manifest("lb1")), status_errnos={"nexus-balancer.service": code})
+    kinds = {problem.kind for problem in evaluate(replace(HEALTHY, gaps=(gap,)), all_facts(lb1=facts)).typed_problems}
+    assert (ProblemKind.AGENT_FAILING in kinds) == is_reported
