@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import try_decode
-from nexus_agents.protocol.rollouts import Rollout, RolloutState
+from nexus_agents.protocol.rollouts import Rollout, RolloutState, code_of
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 
 from ..common.errors import InputError, NexusError, RefusedError, parsing_host_data
@@ -61,6 +61,14 @@ class ServiceRollback:
     undoes_rollback: bool  # the service is already rolled back, so this would restore the rejected version
     spec: ServiceSpec
     is_running: bool
+
+    @property
+    def services_with_same_code(self) -> list[str]:
+        """The other services that keep the code which this rollback replaces."""
+        specs = self.application.specs
+        if (code := code_of(specs[self.service])) in (None, code_of(self.spec)):
+            return []
+        return sorted(name for name, spec in specs.items() if name != self.service and code_of(spec) == code)
 
 
 def save_previous_versions(

@@ -318,6 +318,8 @@ def rollback(
             workload = fetch_services_health(manager_remotes(fleet)).workload
             check_change_fits(workload, workload.with_spec(planned.spec))
             print_message(f"{name} will roll back to the previous version; changes: {', '.join(planned.changed_keys)}")
+            for other in planned.services_with_same_code:
+                print_message(f"warning: {other} shares its code with {name}, but is not rolled back")
             confirm(f"Replace the instances of {name}{accepted}?", yes)
         before, command_line = planned.application, f"service.rollback {name}"
         with application_lock(servers, before.name, command_line, print_message):

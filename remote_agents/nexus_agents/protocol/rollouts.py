@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 
 from .codec import LENIENT, LENIENT_TIMESTAMP, OPTIONAL, StrEnum, short_text, wire
+from .images import LOCAL_IMAGE_REGISTRY
 from .keys import service_of
 from .spec import ServiceSpec
 
@@ -111,3 +112,12 @@ class RestartRequest:
 
     id: str
     failure: RolloutFailure | None = field(default=None, metadata=wire(omit=True, lenient=True))
+
+
+def code_of(spec: ServiceSpec) -> tuple[str, str] | None:
+    """Return the application and the digest of the source or, without one, of the images that a deploy has built."""
+    image = spec.image or ""
+    # Each service may have its own repository for the same build. The tag is the digest.
+    tag = image.rpartition(":")[2] if image.startswith(f"{LOCAL_IMAGE_REGISTRY}/") else ""
+    digest = spec.source_sha256 or spec.shared_build or tag
+    return (spec.app, digest) if digest else None

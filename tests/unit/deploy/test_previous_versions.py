@@ -253,3 +253,12 @@ def test_deploys_during_a_stop_retain_the_version_that_last_ran(store: Any) -> N
         store.delete(keys.report_key("w1"))
         store.deploy(replace(OLD, env={"A": value}))
     assert decode(ServiceSpec, store.values[keys.previous_version_key("web")][1]) == NEW.spec()
+
+
+@pytest.mark.parametrize(("previous_source", "expected"), [("a", ["jobs"]), ("b", [])])
+def test_rollback_names_the_services_that_keep_its_code(store: Any, previous_source: str, expected: list[str]) -> None:
+    web = replace(NEW, source_sha256="b" * 64)
+    others = replace(web, name="jobs", route=None), replace(OLD, name="api", route=None)
+    store.deploy(replace(OLD, source_sha256=previous_source * 64), *others)
+    store.deploy(web, *others)
+    assert plan_service_rollback(store, "web").services_with_same_code == expected

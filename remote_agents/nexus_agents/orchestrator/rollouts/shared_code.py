@@ -7,19 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from ...protocol.images import LOCAL_IMAGE_REGISTRY
-from ...protocol.rollouts import Rollout, RolloutState
+from ...protocol.rollouts import Rollout, RolloutState, code_of
 from ...protocol.spec import ServiceSpec
 from ..assignments import Specs
-
-
-def code_of(spec: ServiceSpec) -> tuple[str, str] | None:
-    """Return the application and the digest of the source or, without one, of the images that a deploy has built."""
-    image = spec.image or ""
-    # Each service may have its own repository for the same build. The tag is the digest.
-    tag = image.rpartition(":")[2] if image.startswith(f"{LOCAL_IMAGE_REGISTRY}/") else ""
-    digest = spec.source_sha256 or spec.shared_build or tag
-    return (spec.app, digest) if digest else None
 
 
 def changes_code(previous: ServiceSpec, spec: ServiceSpec) -> bool:

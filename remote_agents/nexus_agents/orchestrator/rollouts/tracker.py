@@ -14,13 +14,13 @@ from dataclasses import dataclass, field, replace
 from ...protocol import keys
 from ...protocol.capacity import can_run_on
 from ...protocol.leadership import Event, EventKind
-from ...protocol.rollouts import MONITOR_PERIOD, FailureCause, Rollout, RolloutFailure, RolloutState
+from ...protocol.rollouts import MONITOR_PERIOD, FailureCause, Rollout, RolloutFailure, RolloutState, code_of
 from ...protocol.spec import ServiceSpec
 from ..assignments import Assignments, Specs
 from ..placement.backoff import MAX_PER_SERVICE
 from ..placement.model import InstanceReports, ObservedState
 from .failures import AssignedInstance, FailureDetector, InstanceFailure
-from .shared_code import changes_code, code_of, retries_to_follow, reverts_to_follow
+from .shared_code import changes_code, retries_to_follow, reverts_to_follow
 
 MOVE_TIMEOUT = 10.0  # seconds for placement to try another host after a failed start
 Instances = Sequence[AssignedInstance]
