@@ -117,6 +117,8 @@ def upload_image(fleet: Fleet, image: LocalImage, hosts: Iterable[str], progress
     found, _ = for_each_host(remotes, lambda remote: _find_existing_layers(remote, image))  # the upload reports any error
     with tempfile.TemporaryDirectory(prefix="nexus-image-") as directory:
         archive = cache(lambda skip: export_image(image, skip, Path(tempfile.mkdtemp(dir=directory))))
+        for remote in remotes:
+            progress.step(remote.host.name, "compressing the image on this machine")
         shared = archive(min(len(found.get(remote.host.name, ())) for remote in remotes))
 
         def work(remote: Remote) -> str:
@@ -143,7 +145,7 @@ def _find_existing_layers(remote: Remote, image: LocalImage) -> Sequence[Layer]:
 def _load_image(
     remote: Remote, archive: ImageArchive, existing: Sequence[Layer], progress: ProgressListener
 ) -> CommandResult:
-    reused = f", reusing {len(existing)} layers" if existing else ""
+    reused = f", reusing {len(existing)} of {len(archive.image.layers)} layers" if existing else ""
     progress.step(remote.host.name, f"uploading {format_bytes(archive.upload_size(existing))}{reused}")
     arguments = ["", "load", archive.image.name, archive.manifest(existing).decode()]
     argv = ["sh", "-c", load_shell_script("images"), "images", *arguments]

@@ -191,6 +191,8 @@ def _summarize_progress(services: list[ServiceHealth]) -> str:
 
 
 def _describe_progress(service: ServiceHealth) -> str:
+    if service.is_static:
+        return f"{service.name} (static)"
     pulling = [
         " ".join(filter(None, (i.host, _pull_progress(i.layers))))
         for i in service.instances

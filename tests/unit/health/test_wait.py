@@ -184,3 +184,7 @@ def test_fetch_of_the_version_is_awaited_but_not_forever(
 ) -> None:
     fetching, fetched = ServicesHealth((service,), fetching=frozenset({host})), ServicesHealth((service,))
     assert run_wait(monkeypatch, {0: fetching, seconds: fetched, seconds + 30: "running"})[0] is converges
+
+
+def test_progress_counts_no_instances_of_a_static_site() -> None:
+    assert wait._describe_progress(ServiceHealth("site", 0, (), is_static=True)) == "site (static)"
