@@ -41,6 +41,8 @@ reload_systemd() {
 
 # `run_verb UNIT VERB`: run a unit action. The stamp is written only on success, so that the next plan retries a failure.
 run_verb() {
+  # If a socket's service has just reached its start limit, the next connection would fail the socket again.
+  case $1 in *.socket) ctl reset-failed "${1%.socket}.service" </dev/null 2>/dev/null || : ;; esac
   # shellcheck disable=SC2086  # empty or one option
   ctl $no_block "$2" "$1" </dev/null || return 1
   while IFS=$tab read -r name _ _ restart reload; do
