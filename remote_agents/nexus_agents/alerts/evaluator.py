@@ -47,7 +47,6 @@ _HOST_SCOPED_RULES = (
     "loop",
     "disk",
     "agent",
-    "delivery",
     "snapshot",
     "certificate",
     "firewall",
