@@ -166,6 +166,8 @@ def find_root_access(service: Service) -> Iterator[RootAccess]:
             yield RootAccess("cap_add", name, "lets the container act on its whole host")
         elif name == "NET_ADMIN" and service.network == NetworkMode.HOST:
             yield RootAccess("cap_add", name, "with network: host lets the container change the host's firewall and routes")
+        elif name == "NET_RAW" and service.network == NetworkMode.HOST:
+            yield RootAccess("cap_add", name, "with network: host lets the container capture other services' secrets")
     for device in (entry.partition(":")[0] for entry in service.options.devices):
         if not _SAFE_DEVICE.fullmatch(device):
             yield RootAccess("devices", device, "can give raw access to the host's disks, memory or console")

@@ -65,6 +65,8 @@ def docker_flags(spec: ServiceSpec, host: str, targets: Collection[str] = ()) ->
         return [*flags, "--network", "none"]
     if spec.network is NetworkMode.HOST:
         flags += ["--network", "host", "--add-host", f"{flags[1]}:127.0.0.1"]
+        if "NET_RAW" not in options.cap_add:  # it could capture secrets on the mesh, and forge the agents' packet mark
+            flags += ["--cap-drop", "NET_RAW"]
     # Any option replaces those of the host. With an inherited `ndots`, Docker's resolver does not forward bare names.
     flags += ["--dns-search", DNS_DOMAIN, "--dns-option", "timeout:2"]
     flags += [word for server in options.dns for word in ("--dns", server)]

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from fabfile.lab.demo_services import DEMO_IMAGE, ensure_demo_image
 from nexus_agents.delivery.peer_client import artifact_url
 from nexus_agents.delivery.store import ROOT, version_path
 from nexus_agents.protocol.delivery import FILE_PORT, PEER_PORT, Artifact
@@ -99,11 +100,14 @@ def test_services_cannot_connect_even_with_a_ticket(lab: Lab) -> None:
     idle = {"command": ["sleep", "infinity"], "labels": {"host": "w2"}}
     file = lab.inventory.with_name("services.yml")
     file.write_text("services:\n")
+    host_python = ["/usr/bin:/usr/bin:ro", "/usr/lib:/usr/lib:ro", "/usr/lib:/lib:ro", "/usr/lib64:/lib64:ro"]
     entries = {
         "isolated": idle,
         "on-host": {**idle, "network": "host"},
         "as-root": {**idle, "network": "host", "user": "root"},
+        "container": {"image": DEMO_IMAGE, "network": "host", "labels": {"host": "w2"}, "volumes": host_python},
     }
+    ensure_demo_image(["w2"])
     set_services(lab, entries)
     try:
         lab.deploy()

@@ -110,8 +110,9 @@ def test_privileged_user_or_group_of_command_is_flagged(user: str, keys: list[st
     assert flagged_by_plan({"command": ["/bin/app"], "user": user}) == keys
 
 
-def test_net_admin_with_host_network_is_flagged() -> None:
-    assert flagged_by_plan({"image": "app:1", "cap_add": ["NET_ADMIN"], "network": "host"}) == ["cap_add"]
+def test_network_capabilities_with_host_network_are_flagged() -> None:
+    for name in ("NET_ADMIN", "NET_RAW"):
+        assert flagged_by_plan({"image": "app:1", "cap_add": [name], "network": "host"}) == ["cap_add"]
 
 
 @pytest.mark.parametrize(

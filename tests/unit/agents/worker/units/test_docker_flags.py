@@ -13,7 +13,7 @@ import pytest
 from fabfile.config.services import parser
 from fabfile.config.services.keys.container_options import CONTAINER_OPTION_KEYS
 from nexus_agents.protocol.codec import from_data, to_data
-from nexus_agents.protocol.spec import ContainerOptions, ServiceSpec
+from nexus_agents.protocol.spec import ContainerOptions, NetworkMode, ServiceSpec
 from nexus_agents.worker import network
 from nexus_agents.worker.units.docker_flags import option_flags
 
@@ -58,6 +58,15 @@ def test_option_is_translated_to_docker_flags(name: str) -> None:
         assert " ".join(flags) in " ".join(network.docker_flags(spec, "w1"))
         flags = []
     assert option_flags(options({name: value})) == ([] if name == "init" else ["--init"]) + flags
+
+
+@pytest.mark.parametrize(
+    ("mode", "added", "is_dropped"),
+    [(NetworkMode.HOST, "KILL", True), (NetworkMode.HOST, "cap_net_raw", False), (NetworkMode.CLUSTER, "KILL", False)],
+)
+def test_raw_sockets_on_the_host_network_need_cap_add(mode: NetworkMode, added: str, is_dropped: bool) -> None:
+    spec = ServiceSpec(name="web", revision="r1", image="x", network=mode, options=options({"cap_add": [added]}))
+    assert ("--cap-drop NET_RAW" in " ".join(network.docker_flags(spec, "w1"))) == is_dropped
 
 
 def test_every_container_option_has_a_test_case() -> None:

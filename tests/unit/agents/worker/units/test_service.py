@@ -463,6 +463,7 @@ def test_docker_run_has_specified_flags_image_and_arguments(
         "--security-opt": "no-new-privileges",
         "--pull": "never",
         "--network": "host",
+        "--cap-drop": "NET_RAW",
         "--add-host": f"{container_hostname(name, 'w1')}:127.0.0.1",
         "--user": user,
         "--memory": "256m",
