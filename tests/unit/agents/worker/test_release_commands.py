@@ -16,7 +16,7 @@ from nexus_agents.protocol.reports import ReleaseReport
 from nexus_agents.protocol.spec import ContainerOptions, ServiceSpec, VolumeMount
 from nexus_agents.worker import release_units, systemd
 from nexus_agents.worker.agent import WorkerAgent
-from nexus_agents.worker.images.pulls import Pull
+from nexus_agents.worker.images.pulls import LOCAL_IMAGE_MISSING, Pull
 from nexus_agents.worker.release_units import ReleaseRun, parse_run, render_release_unit
 from nexus_agents.worker.units.one_off import one_off_spec, parse_exec_start
 from tests.unit.agents.worker.test_agent import Host, make_assignment
@@ -176,6 +176,19 @@ def test_release_waits_for_its_own_image_pull(releasing: ReleasingHost) -> None:
     releasing.pulls["boxed.release"] = Pull("r.test/web:2", "ready")
     releasing.host.run_for(agent, 1)
     assert (releasing.calls, releasing.pulls) == (["release boxed 3-1"], {})
+
+
+def test_release_starts_as_soon_as_its_image_is_fetched(releasing: ReleasingHost, monkeypatch: pytest.MonkeyPatch) -> None:
+    releasing.host.store_assignment(make_assignment(3))
+    agent = releasing.host.agent()
+    releasing.assign(agent, boxed="3-1")
+    releasing.pulls["boxed.release"] = Pull("r.test/web:2", "failed", LOCAL_IMAGE_MISSING)
+    releasing.host.run_for(agent, 2)
+    assert releasing.calls == []
+    monkeypatch.setattr("nexus_agents.common.docker_api.inspect", lambda *_: {"Id": "sha256:1"})
+    monkeypatch.setattr("nexus_agents.worker.images.present.RUNTIME_DIR", str(releasing.host.directory))
+    releasing.host.run_for(agent, 1)
+    assert releasing.calls == ["release boxed 3-1"]
 
 
 def test_release_waits_for_its_secrets(releasing: ReleasingHost, tmp_path: Path) -> None:
