@@ -80,7 +80,8 @@ class Transfer:
         if self.is_required and isinstance(local, SourceUpload):
             return f"{local.service} {local.sha256[:12]}, {format_bytes(local.size)} of new files, to {targets}"
         if self.is_required and isinstance(local, LocalImage):
-            return f"{local.local_name} ({format_bytes(local.size)} at most) to {targets}"
+            upload = "from other hosts" if self.holders else f"one upload, {format_bytes(local.size)} at most"
+            return f"{local.local_name} ({upload}) to {targets}"
         return f"{self.artifact.title} to {targets}"
 
 
