@@ -118,7 +118,8 @@ def test_consul_stores_no_secret_value(consumers: SecretServices) -> None:
     text = "\n".join(base64.b64decode(entry["value"]).decode("utf-8", "replace") for entry in entries)
     assert "LAB_PW" in text
     assert_no_secrets(text, consumers.values, "Consul's KV store")
-    consumers.lab.consul("m1", "snapshot save /run/look.snap")
+    # The server's own state: the leader sometimes resets a forwarded request (Consul issue 6893).
+    consumers.lab.consul("m1", "snapshot save -stale /run/look.snap")
     encoded = consumers.lab.run("m1", "tar xzOf /run/look.snap state.bin | base64 -w0; rm /run/look.snap")
     state = base64.b64decode(encoded).decode("utf-8", "replace")
     assert "LAB_PW" in state
