@@ -33,7 +33,7 @@ from .health.publisher import HealthPublisher
 from .health.restarts import RestartTracker
 from .images.anonymous_volumes import AnonymousVolumeCache
 from .images.present import find_present
-from .images.pulls import LOCAL_IMAGE_MISSING, Pull
+from .images.pulls import Pull
 from .jobs import JobRunner
 from .lifecycle import (
     WITHDRAWAL_TIMEOUT,
@@ -222,7 +222,7 @@ class WorkerAgent:
         is_health_known = self._is_health_known()
         restart_requests = {path.stem for path in self._runtime_dir.glob(f"*{RESTART_SUFFIX}")}
         # A local image can arrive at any time, so its instance does not wait for the pull unit's next attempt.
-        pulling = {name for name, pull in pulls.items() if pull.reason != LOCAL_IMAGE_MISSING}
+        pulling = {name for name, pull in pulls.items() if not pull.awaits_delivery}
         present = find_present(s for n, s in specs.items() if n not in pulling and _needs_start(s, units.get(n, _NO_UNIT)))
         evaluations = self._evaluate(assignments, units, {**pulls, **present}, restart_requests)
         self._backup_stops.confirm_resumed(specs, lambda name: self._is_serving(name, units, evaluations[name]))

@@ -21,7 +21,7 @@ from ..protocol.reports import ReleaseReport
 from ..protocol.spec import ServiceSpec
 from . import release_units, systemd
 from .images.present import find_present
-from .images.pulls import LOCAL_IMAGE_MISSING, Pull, pull_target
+from .images.pulls import Pull, pull_target
 from .lifecycle import Wait
 from .release_units import one_off_name
 
@@ -114,7 +114,7 @@ class ReleaseRunner:
         """Start the run if its image and inputs are ready. Return its state and, if it cannot start, the reason."""
         spec = _with_release_image(release.spec.unassigned())
         image, name = spec.image, spec.name
-        if pull is None or pull.reason == LOCAL_IMAGE_MISSING:  # a local image can arrive before the pull's next attempt
+        if pull is None or pull.awaits_delivery:  # a local image can arrive before the pull's next attempt
             pull = find_present([replace(spec, name=one_off_name(name))]).get(one_off_name(name), pull)
         if image is not None and (pull is None or pull.image != pull_target(spec)):
             systemd.start_pulls([replace(spec, name=one_off_name(name))])

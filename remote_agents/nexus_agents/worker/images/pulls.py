@@ -92,6 +92,11 @@ class Pull:
     pulled_layers: int = 0
     total_layers: int = 0
 
+    @property
+    def awaits_delivery(self) -> bool:
+        """Whether the image is in no registry, and has not reached this host yet."""
+        return self.reason == LOCAL_IMAGE_MISSING
+
 
 def pull_target(spec: ServiceSpec) -> str:
     """Return what identifies the spec's pull: its image, followed by its assets directory if it has one."""
