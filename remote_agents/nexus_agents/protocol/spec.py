@@ -58,6 +58,9 @@ class HealthCheck(Extensible):
     timeout: float = 1.0
     command: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # of an exec check
     start_period: float | None = field(default=None, metadata=OPTIONAL)  # time allowed until the first success
+    port: int | None = field(default=None, metadata=OPTIONAL)  # in the instance, if it is not the service's main port
+    # The instance can wait for others indefinitely, so a failing check causes no restart, backoff or revert.
+    readiness_only: bool = field(default=False, metadata=OPTIONAL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -165,6 +168,15 @@ class RolledBackVersion(Extensible):
     image_ids: Mapping[str, str] = field(default_factory=dict, metadata=OPTIONAL)
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Group(Extensible):
+    """Services that replicate their own data. A ready member stops only while the others are ready."""
+
+    name: str  # of the service that clients use
+    member: int = 0  # from 1; 0 for the service that clients use
+    generation: int = 0  # increases when the data starts again from one copy
+
+
 # JSON keys that describe a version's code. A version can gain an architecture without a restart, so they are not part of
 # the revision. Unlike the other unversioned keys, they stay with their version in a revert or a rollback.
 VARIANT_KEYS = frozenset(("architectures", "variants", "build_digests", "shared_build"))
@@ -188,6 +200,7 @@ UNVERSIONED_KEYS = frozenset(
         "slot",
         "address",
         "aliases",
+        "prefer_local",
         "auto_revert",
         "drain_timeout",
         "restart_after",
@@ -265,6 +278,9 @@ class ServiceSpec(Extensible):
     # The build of an image that a worker has built -> architecture -> the digest of its content. 0.3.0 recorded none.
     build_digests: Mapping[str, Mapping[str, str]] = field(default_factory=dict, metadata=OPTIONAL)
     shared_build: str = field(default="", metadata=OPTIONAL)  # if services run several targets of its build, a digest of all
+    group: Group | None = field(default=None, metadata=OPTIONAL)
+    prefer_local: bool = field(default=False, metadata=OPTIONAL)  # clients use their own host's instance while it is ready
+    engine: str = field(default="", metadata=OPTIONAL)  # the key that it was expanded from: `postgres`. Agents ignore it
     schedule: Schedule | None = field(default=None, metadata=OPTIONAL)
     rolled_back_from: RolledBackVersion | None = field(default=None, metadata=OPTIONAL)
     # Only in assignments: a restore read this spec from the worker's disk. Never copy it to another host.
@@ -278,6 +294,16 @@ class ServiceSpec(Extensible):
     def instance(self) -> str:
         """The name of the assigned instance on its host."""
         return instance_name(self.name, self.slot)
+
+    @property
+    def is_member(self) -> bool:
+        """Whether it has one of the copies of a group's data."""
+        return bool(self.group and self.group.member)
+
+    @property
+    def generation(self) -> int:
+        """Its group's generation, or 0. Versions of different generations never run together or replace each other."""
+        return self.group.generation if self.group else 0
 
     @property
     def uses_host_ports(self) -> bool:

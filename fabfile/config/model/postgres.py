@@ -1,0 +1,97 @@
+"""A PostgreSQL database as ordinary services, and the interface of the programs in templates/postgres.
+
+One member is one service. Three members are a `Group`: a proxy with the database's name, and the services NAME-1 to NAME-3,
+which mount the same volume on different hosts. The published specs are the only record of where the members run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+from typing import TypeVar
+
+from nexus_agents.protocol.spec import Replicas, ServiceSpec
+
+ENGINE = "postgres"
+MEMBERS = 3  # of a replicated database
+PORT = 5432
+STATUS_PORT = 8009  # of members and proxies
+READY_PATH = "/ready"
+
+PROGRAMS = "/usr/local/lib/nexus-postgres"  # in the containers
+SERVER = ("bash", f"{PROGRAMS}/server.sh")  # followed by serve, check, dump, load, psql or admin
+MEMBER = ("python3", f"{PROGRAMS}/member.py")  # followed by status
+MEMBER_ENTRYPOINT = (*SERVER, "member")
+PROXY_ENTRYPOINT = ("haproxy", "-db", "-f", f"{PROGRAMS}/haproxy.cfg")
+
+NAME_VARIABLE = "NEXUS_PG_NAME"  # the database's name in services.yml; for members and proxies
+GENERATION_VARIABLE = "NEXUS_PG_GENERATION"  # for members and proxies
+VERSION_VARIABLE = "NEXUS_PG_VERSION"  # the major version in services.yml
+VOLUME_VARIABLE = "NEXUS_PG_VOLUME"  # where the volume is mounted
+PARAMETER_PREFIX = "NEXUS_PG_SET_"  # followed by a parameter's name, with `__` for a dot
+ADMIN_PASSWORD_VARIABLE = "NEXUS_PG_ADMIN_PASSWORD"
+
+Spec = TypeVar("Spec", bound=ServiceSpec)
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """Where a replicated database runs. `hosts` has each member's host, or an empty string for a vacancy."""
+
+    generation: int
+    hosts: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Database:
+    """The specs of a database. `service` is the single server, or else the proxy of the `members`."""
+
+    service: ServiceSpec
+    members: tuple[ServiceSpec, ...] = ()
+
+    @property
+    def name(self) -> str:
+        return self.service.name
+
+    @property
+    def specs(self) -> tuple[ServiceSpec, ...]:
+        return (self.service, *self.members)
+
+    @property
+    def volume(self) -> str:
+        return self.specs[-1].pinned_volumes[0]
+
+    @property
+    def layout(self) -> Layout | None:
+        """None for a single server."""
+        hosts = tuple(member.labels.get("host", "") for member in self.members)
+        return Layout(self.service.generation, hosts) if self.members else None
+
+    def with_layout(self, layout: Layout) -> Database:
+        """Return the published database with another layout. Only a new generation restarts the members that stay."""
+        service, *members = (apply_layout(spec, layout) for spec in self.specs)
+        if layout.generation != self.service.generation:
+            service, *members = (spec.with_computed_revision() for spec in (service, *members))
+        return Database(service, tuple(members))
+
+
+def apply_layout(spec: Spec, layout: Layout) -> Spec:
+    """Return a proxy or a member with the layout's generation and host."""
+    if spec.group is None:
+        return spec
+    group, env = replace(spec.group, generation=layout.generation), {**spec.env, GENERATION_VARIABLE: str(layout.generation)}
+    if not group.member:
+        return replace(spec, group=group, env=env)
+    if host := layout.hosts[group.member - 1]:
+        return replace(spec, group=group, env=env, labels={"host": host}, replicas=Replicas(all=True))
+    return replace(spec, group=group, env=env, labels={}, replicas=Replicas(min=0, max=0))
+
+
+def find_databases(specs: Iterable[ServiceSpec]) -> Mapping[str, Database]:
+    """Return the databases among expanded specs, by qualified name."""
+    own = sorted((spec for spec in specs if spec.engine == ENGINE), key=lambda spec: spec.name)
+    return {
+        spec.name: Database(spec, tuple(m for m in own if m.group and m.is_member and m.group.name == spec.name))
+        for spec in own
+        if not spec.is_member
+    }

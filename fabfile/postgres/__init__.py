@@ -1,0 +1,1 @@
+"""Query and change the members of PostgreSQL databases."""
