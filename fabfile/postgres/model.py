@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from nexus_agents.protocol.applications import short_name
 from nexus_agents.protocol.codec import LENIENT, StrEnum, short_text, wire
+from nexus_agents.protocol.spec import ServiceSpec
 
 _TEXT = wire(lenient=True, clean=short_text)
 
@@ -48,3 +51,39 @@ class MemberStatus:
     position: int = 0
     standbys: tuple[Standby, ...] = ()
     note: str = field(default="", metadata=_TEXT)
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """A published member. `status` is None if it is vacant, did not respond, or runs another generation."""
+
+    spec: ServiceSpec
+    status: MemberStatus | None = None
+
+    @property
+    def name(self) -> str:
+        return self.spec.name
+
+    @property
+    def short_name(self) -> str:
+        """Its name within the application, which Patroni uses too."""
+        return short_name(self.spec.app, self.name)
+
+    @property
+    def host(self) -> str:
+        """Empty for a vacancy."""
+        return self.spec.labels.get("host", "")
+
+    @property
+    def is_ready(self) -> bool:
+        return self.status is not None and self.status.is_ready
+
+    @property
+    def is_writable(self) -> bool:
+        return self.status is not None and self.status.is_writable
+
+
+def find_leader(members: Iterable[Member]) -> Member | None:
+    """Return the leader, which may be unable to commit. A replaced one can claim the role briefly, on an older timeline."""
+    claims = [((m.is_writable, m.status.timeline), m) for m in members if m.status and m.status.role is Role.LEADER]
+    return max(claims, key=lambda claim: claim[0])[1] if claims else None
