@@ -15,6 +15,7 @@
 #        volume.sh ROOT rename NAME NEW  rename the volume, unless that has been done; never replaces NEW
 #        volume.sh ROOT drop NAME        delete the volume
 #        volume.sh ROOT clean NAME       delete incoming copies that were never committed
+#        volume.sh ROOT seed NAME TEXT   write NAME/.nexus-seed for a database; TEXT that ends in `new` creates the volume
 # Names that start with a dot are temporary. Only `commit`, `retire`, `rename` and `drop` change a volume, by renaming it
 # under a lock. If a commit is interrupted between its two renames, the next command finishes it.
 #
@@ -411,12 +412,23 @@ clean() {
   if [ -n "$disk" ] && enter_store "$1"; then delete .incoming-* .ready-* .removing-*; fi
 }
 
+# A service can write to the volume, so the file is created exclusively and only renamed afterwards.
+seed() {
+  ! is_disk_missing "$1" || fail "$volumes/$1 is not mounted; mount its disk, or delete $volumes/.disk-$1"
+  case "$2" in *new) mkdir -p "$1" ;; esac
+  [ -d "$1" ] || fail "$volumes/$1 not found"
+  rm -f "$1/.nexus-seed.new"
+  printf '%s\n' "$2" | dd of="$1/.nexus-seed.new" conv=excl,fsync status=none
+  mv -fT "$1/.nexus-seed.new" "$1/.nexus-seed"
+  sync "$1/" .
+}
+
 # Handle a missing volumes directory (never created, or its disk is not mounted). Exit unless the verb creates it.
 without_volumes() {
   verb=$1
   shift
   case "$verb" in
-    unpack) mkdir -m 0700 "$volumes" ;; # the same mode as the worker agent uses
+    unpack | seed) mkdir -m 0700 "$volumes" ;; # the same mode as the worker agent uses
     retire | drop | clean | layout) exit 0 ;;
     list)
       free_space "$root/var/lib"
@@ -448,7 +460,7 @@ main() {
     [ "$verb" != list ] || for each in "$@"; do finish "$each"; done
   fi
   case "$verb" in
-    commit | retire | rename | drop | clean)
+    commit | retire | rename | drop | clean | seed)
       "$verb" "$@"
       close_store "$name"
       ;;

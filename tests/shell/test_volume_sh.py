@@ -231,3 +231,21 @@ def test_empty_volume_name_is_refused(shell: str, verb: str, tmp_path: Path) -> 
     """An empty name would refer to the parent directory."""
     volumes(tmp_path)
     assert run(shell, tmp_path, verb, "").code == 64
+
+
+def test_only_the_seed_of_a_new_database_creates_the_volume(shell: str, tmp_path: Path) -> None:
+    (tmp_path / "var/lib").mkdir(parents=True)
+    assert run(shell, tmp_path, "seed", "data", "7").code == 3
+    assert names(tmp_path) == []
+    assert run(shell, tmp_path, "seed", "data", "7 new").code == 0
+    assert (volumes(tmp_path) / "data/.nexus-seed").read_text() == "7 new\n"
+
+
+@pytest.mark.parametrize("link", [".nexus-seed", ".nexus-seed.new"])
+def test_seed_follows_no_symlink(shell: str, tmp_path: Path, link: str) -> None:
+    victim, data = tmp_path / "victim", volumes(tmp_path) / "data"
+    victim.write_text("intact")
+    data.mkdir()
+    (data / link).symlink_to(victim)
+    assert run(shell, tmp_path, "seed", "data", "single").code == 0
+    assert (victim.read_text(), (data / ".nexus-seed").read_text()) == ("intact", "single\n")
