@@ -28,7 +28,7 @@ _RECIPE_DIRECTORY = Path(__file__).parent / "database"
 _RECIPE_FILES = ("setup.sh", "run.sh")
 _CMD = '["/usr/local/sbin/nexus-lab-postgres"]'
 # Documentation, translations and PostgreSQL's JIT compiler, which is twice the size of PostgreSQL itself.
-_EXCLUDED_PATHS = (
+EXCLUDED_PATHS = (
     "/usr/share/doc/*",
     "/usr/share/man/*",
     "/usr/share/locale/*",
@@ -39,7 +39,7 @@ _EXCLUDED_PATHS = (
 )
 _BUILD_DIRECTORY = "/root/nexus-lab"  # in the root file system, during the build
 # Stop the package from creating a default database during installation.
-_NO_DEFAULT_CLUSTER_HOOKS = (
+NO_DEFAULT_CLUSTER_HOOKS = (
     'mkdir -p "$1/etc/postgresql-common/createcluster.d"',
     'echo "create_main_cluster = false" >"$1/etc/postgresql-common/createcluster.d/lab.conf"',
 )
@@ -58,8 +58,8 @@ def bootstrap_command(suite: str) -> list[str]:
         "--variant=minbase",
         "--format=tar",
         "--include=postgresql",
-        *(f"--dpkgopt=path-exclude={path}" for path in _EXCLUDED_PATHS),
-        *(f"--essential-hook={hook}" for hook in _NO_DEFAULT_CLUSTER_HOOKS),
+        *(f"--dpkgopt=path-exclude={path}" for path in EXCLUDED_PATHS),
+        *(f"--essential-hook={hook}" for hook in NO_DEFAULT_CLUSTER_HOOKS),
         *(f"--customize-hook={hook}" for hook in hooks),
         suite,
         "-",

@@ -12,7 +12,7 @@ main() {
     exec setpriv --reuid=postgres --regid=postgres --init-groups sh "$0"
   fi
   if [ ! -e "$PGDATA/PG_VERSION" ]; then
-    echo "$password" | initdb --username="$user" --pwfile=/dev/stdin --encoding=UTF8 --locale=C.UTF-8 --auth=trust
+    echo "$password" | initdb --username="$user" --pwfile=/dev/stdin --encoding=UTF8 --locale="${LANG:-C.UTF-8}" --auth=trust
     echo 'host all all all scram-sha-256' >>"$PGDATA/pg_hba.conf"
     [ "$user" = postgres ] || echo "CREATE DATABASE $user" | postgres --single postgres
   fi

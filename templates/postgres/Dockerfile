@@ -1,0 +1,12 @@
+# The members and proxies of a replicated database. BASE is the official PostgreSQL image for Debian, or one built on it.
+ARG BASE
+FROM ${BASE}
+USER root
+RUN command -v apt-get >/dev/null || { echo "a replicated database needs an image that is based on Debian" >&2; exit 1; }; \
+    apt-get update \
+    && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
+        patroni python3-etcd python3-psycopg2 etcd-server haproxy \
+    && rm -rf /var/lib/apt/lists/* /var/cache/apt/archives/*.deb
+COPY *.py server.sh haproxy.cfg /usr/local/lib/nexus-postgres/
+RUN chmod -R a+rX /usr/local/lib/nexus-postgres
+ENV PATRONICTL_CONFIG_FILE=/run/postgresql/patroni.json

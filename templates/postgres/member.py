@@ -1,0 +1,179 @@
+"""Run etcd and Patroni for one member, and serve its status. server.sh has prepared the volume.
+
+Usage: member.py run|status|isolated
+
+Patroni elects the leader and PostgreSQL replicates. This program only starts them in order, and stops them in reverse.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import asdict
+from http.server import BaseHTTPRequestHandler
+from pathlib import Path
+from socketserver import ThreadingTCPServer
+
+import member_etcd as etcd
+from member_monitor import Monitor, stopped_status
+from member_settings import DATA, GENERATION, INITIAL_SHARED_CONFIG, SHARED_PARAMETERS, STATUS_PORT, patroni_config
+
+# Seconds for which a member stays ready. A handover interrupts all members, and an unready one may be restarted.
+READY_GRACE = 12.0
+POLL_INTERVAL = 0.3  # seconds
+
+monitor, stopping = Monitor(), threading.Event()
+
+
+class StatusHandler(BaseHTTPRequestHandler):
+    """Answers the worker's check, the proxies, the operator and the other members."""
+
+    timeout = 5
+
+    def do_GET(self) -> None:
+        status = monitor.status
+        passes = {
+            "/status": True,
+            "/ready": time.monotonic() - monitor.ready_at < READY_GRACE and not stopping.is_set(),
+            f"/writable/{GENERATION}": status.is_writable,
+        }
+        self.respond(passes.get(self.path, False), json.dumps(asdict(status)), status.note)
+
+    def do_POST(self) -> None:
+        self.rfile.read(len("{}"))
+        try:
+            self.respond(True, json.dumps(etcd.answer_peer(self.path, self.headers.get("Authorization", ""))))
+        except OSError as error:
+            self.respond(False, str(error))
+
+    def respond(self, is_ok: bool, body: str = "", reason: str = "") -> None:
+        with suppress(ConnectionError):
+            self.send_response_only(200 if is_ok else 503, reason or None)
+            self.send_header("Content-Length", str(len(body.encode())))
+            self.end_headers()
+            self.wfile.write(body.encode())
+
+
+class IsolatedHandler(StatusHandler):
+    """Answers the check of a restore's isolated copy, which is a single server."""
+
+    def do_GET(self) -> None:
+        self.respond(subprocess.call(["pg_isready", "--quiet", "--host=127.0.0.1"]) == 0)
+
+
+class Server(ThreadingTCPServer):
+    """Unlike HTTPServer, it does not wait for DNS when it starts."""
+
+    allow_reuse_address = daemon_threads = True
+    request_queue_size = 64
+
+
+def _start_thread(target: Callable[[], None]) -> threading.Thread:
+    thread = threading.Thread(target=target, daemon=True)
+    thread.start()
+    return thread
+
+
+def _pause(children: list[subprocess.Popen]) -> None:
+    """Wait briefly. Raises SystemExit after a stop signal, or if a program has exited."""
+    time.sleep(POLL_INTERVAL)
+    if stopping.is_set():
+        sys.exit(0)
+    for child in children:
+        if child.poll() is not None:
+            sys.exit(f"error: {child.args[0]} exited with code {child.returncode}")
+
+
+def _retry(step: Callable[[], None], note: str, children: list[subprocess.Popen]) -> None:
+    monitor.report(stopped_status(note))
+    logged = set()
+    while True:
+        try:
+            return step()
+        except OSError as error:
+            if str(error) not in logged:
+                logged.add(str(error))
+                print(f"{note} ({error})", flush=True)
+        _pause(children)
+
+
+def _share_parameters() -> None:
+    """Store changed parameters. A member that restarts in its old version must not undo those of an update."""
+
+    def change(config: dict) -> dict:
+        config = config or INITIAL_SHARED_CONFIG
+        return {**config, "postgresql": {**config["postgresql"], "parameters": SHARED_PARAMETERS}}
+
+    record = etcd.DIRECTORY / "parameters.json"
+    if not (etcd.read_config() and record.exists() and json.loads(record.read_text()) == SHARED_PARAMETERS):
+        etcd.update_config(change)
+        etcd.write_file(record, json.dumps(SHARED_PARAMETERS))
+
+
+def _set_aside_partial_copy() -> None:
+    """pg_basebackup writes pg_control last, and Patroni does not resume an interrupted copy."""
+    if DATA.exists() and not (DATA / "global/pg_control").exists():
+        partial = DATA.with_name("stale-partial")
+        shutil.rmtree(partial, ignore_errors=True)
+        DATA.rename(partial)
+
+
+def _supervise(children: list[subprocess.Popen]) -> None:
+    if not etcd.has_joined():
+        _retry(etcd.join, "it is waiting for a quorum to admit it", children)
+    _set_aside_partial_copy()
+    # Debian 12's etcd requires the variable on arm64.
+    children.append(subprocess.Popen(etcd.command(), env={"PATH": os.environ["PATH"], "ETCD_UNSUPPORTED_ARCH": "arm64"}))
+    _retry(etcd.become_voter, "it is waiting for a quorum", children)
+    _retry(_share_parameters, "it is waiting for a quorum", children)
+    config = Path(os.environ["PATRONICTL_CONFIG_FILE"])
+    config.write_text(json.dumps(patroni_config()))
+    children.append(subprocess.Popen(["patroni", config]))
+    threads = [_start_thread(monitor.observe_forever), _start_thread(monitor.commit_forever)]
+    while all(thread.is_alive() for thread in threads):
+        _pause(children)
+    sys.exit("error: the member's monitor has failed")
+
+
+def _stop(children: list[subprocess.Popen]) -> None:
+    """Stop Patroni first, because a leader needs etcd to hand over."""
+    stopping.set()
+    if children and children[0].poll() is not None:  # a restart is faster than Patroni's attempts to reach it
+        etcd.forget_invalid_admission()
+        for patroni in children[1:]:
+            patroni.kill()
+    for child in reversed(children):
+        child.terminate()
+        child.wait()
+        if (DATA / "postmaster.pid").exists():  # Patroni was paused or killed
+            subprocess.call(["pg_ctl", "stop", "--silent", "--mode=fast", "--pgdata", DATA])
+
+
+def main(verb: str) -> None:
+    """Run a subcommand."""
+    if verb == "status":
+        print(json.dumps(etcd.request("127.0.0.1", STATUS_PORT, "/status")))
+        return
+    os.umask(0o077)
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, lambda *_: stopping.set())
+    _start_thread(Server(("", STATUS_PORT), IsolatedHandler if verb == "isolated" else StatusHandler).serve_forever)
+    children: list[subprocess.Popen] = []
+    while verb == "isolated":
+        _pause(children)
+    try:
+        _supervise(children)
+    finally:
+        _stop(children)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

@@ -1,0 +1,233 @@
+"""Observe the local member, and request the repairs that Patroni leaves to an operator."""
+
+from __future__ import annotations
+
+import math
+import os
+import subprocess
+import time
+from contextlib import closing, suppress
+from dataclasses import dataclass, field, replace
+
+import psycopg2
+from member_etcd import has_joined, read_config, request, update_config
+from member_settings import (
+    ADMIN,
+    DATA,
+    GENERATION,
+    NAME,
+    PASSWORD,
+    PATRONI_PORT,
+    PEERS,
+    SHARED_NAMES,
+    SHARED_PARAMETERS,
+    SOCKETS,
+    STATUS_PORT,
+)
+
+INTERVAL = 1.0  # seconds between observations, and between test commits
+MAX_AGE = 5.0  # seconds for which either counts
+MAX_LAG = 16 << 20  # bytes that a ready standby may have yet to replay
+STUCK_AFTER = 15.0  # seconds without streaming or progress
+REPAIR_INTERVAL = 60.0  # seconds between restarts or new copies
+
+_STANDBYS = """SELECT application_name, sync_state = 'sync', greatest(0, pg_current_wal_lsn() - replay_lsn)::bigint
+    FROM pg_stat_replication WHERE state = 'streaming' AND replay_lsn IS NOT NULL"""
+_OLDEST_SEGMENT = """SELECT min(substr(name, 9)), pg_size_bytes(current_setting('wal_segment_size'))
+    FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'"""
+_DROP_LOST_SLOTS = """SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
+    WHERE wal_status = 'lost' AND slot_type = 'physical' AND NOT active"""
+
+
+@dataclass(frozen=True)
+class Status:
+    """The operator's `MemberStatus`, and what other members need to know."""
+
+    generation: int = GENERATION
+    role: str = "waiting"
+    is_ready: bool = False
+    is_writable: bool = False
+    is_paused: bool = False
+    timeline: int = 0
+    position: int = 0
+    standbys: list[dict] = field(default_factory=list)
+    note: str = ""
+    oldest_position: int = 0  # from which the leader can still stream
+    needs_restart: bool = False
+    parameters: dict[str, str] = field(default_factory=SHARED_PARAMETERS.copy)
+
+
+def _connect() -> psycopg2.extensions.connection:
+    options = "-c search_path=pg_catalog -c statement_timeout=0 -c log_statement=none -c log_min_duration_statement=-1"
+    connection = psycopg2.connect(
+        host=SOCKETS, user=ADMIN, password=PASSWORD, dbname="postgres", connect_timeout=3, options=options
+    )
+    connection.autocommit = True
+    return connection
+
+
+def _patroni(path: str, body: dict | None = None, timeout: float = 2) -> dict:
+    return request("127.0.0.1", PATRONI_PORT, path, body, timeout=timeout, login=True)
+
+
+def _peer_status(name: str) -> Status:
+    known = Status.__dataclass_fields__  # the peer may have a newer image
+    return Status(**{key: value for key, value in request(name, STATUS_PORT, "/status").items() if key in known})
+
+
+def stopped_status(note: str) -> Status:
+    """Describe a member whose PostgreSQL does not respond. Only a complete copy has a position."""
+    if not has_joined() or (DATA / "backup_label").exists():
+        return Status(note=note)
+    result = subprocess.run(
+        ["pg_controldata", DATA], env={**os.environ, "LC_ALL": "C"}, capture_output=True, text=True, check=False
+    )
+    if result.returncode:
+        return Status(note=note)
+    values = dict(line.partition(":")[::2] for line in result.stdout.splitlines())
+    locations = (values[key].split("/") for key in ("Latest checkpoint location", "Minimum recovery ending location"))
+    timeline = max(int(values[key]) for key in ("Latest checkpoint's TimeLineID", "Min recovery ending loc's timeline"))
+    return Status(
+        note=note, timeline=timeline, position=max((int(high, 16) << 32) + int(low, 16) for high, low in locations)
+    )
+
+
+class Monitor:
+    """The latest observation. `observe_forever` and `commit_forever` each need a thread, because a commit can block."""
+
+    def __init__(self) -> None:
+        self._status = Status(note="it is starting")
+        self._observed_at = self._progress_at = time.monotonic()
+        self.ready_at = self._committed_at = self._repaired_at = -math.inf
+        self._connection: psycopg2.extensions.connection | None = None
+
+    @property
+    def status(self) -> Status:
+        if self._status.is_ready and time.monotonic() - self._observed_at > MAX_AGE:
+            return replace(self._status, is_ready=False, is_writable=False, note="PostgreSQL or Patroni does not respond")
+        return self._status
+
+    def report(self, status: Status) -> None:
+        """Store an observation, and log it if the role or the problem has changed."""
+        if (status.role, status.note) != (self._status.role, self._status.note):
+            print(f"{status.role}: {status.note or 'ready'}", flush=True)
+        self._observed_at = time.monotonic()
+        if status.is_ready:
+            self.ready_at = self._observed_at
+        if status.is_ready or status.position != self._status.position:
+            self._progress_at = self._observed_at
+        self._status = status
+
+    def commit_forever(self) -> None:
+        """While this member leads, commit a record that changes no table, but waits for the synchronous standby."""
+        while True:
+            time.sleep(INTERVAL / 5)
+            if self._status.role == "leader":
+                with suppress(psycopg2.Error), closing(_connect()) as connection:
+                    while True:
+                        connection.cursor().execute("SELECT pg_logical_emit_message(true, 'nexus', '')")
+                        self._committed_at = time.monotonic()
+                        time.sleep(INTERVAL)
+                self._committed_at = -math.inf
+
+    def observe_forever(self) -> None:
+        """Update the status, and repair."""
+        while True:
+            self.report(self._observe())
+            with suppress(OSError):
+                self._restart_for_parameters()
+            time.sleep(INTERVAL)
+
+    def _query(self, sql: str) -> list[tuple]:
+        if self._connection is None or self._connection.closed:
+            self._connection = _connect()
+        with self._connection.cursor() as cursor:
+            cursor.execute(sql)
+            return cursor.fetchall()
+
+    def _observe(self) -> Status:
+        try:
+            own = _patroni("/patroni")
+        except OSError:
+            return stopped_status("Patroni does not respond")
+        if own["state"] != "running" or "xlog" not in own:
+            is_empty = own["state"] == "stopped" and not (DATA / "PG_VERSION").exists()
+            notes = {
+                "creating replica": "it is copying the leader's data",
+                "starting": "PostgreSQL is starting or recovering",
+            }
+            note = (
+                "it is waiting for a leader to copy from"
+                if is_empty
+                else notes.get(own["state"], f"PostgreSQL: {own['state']}")
+            )
+            return stopped_status(note)
+        status = Status(
+            is_paused=own.get("pause", False),
+            timeline=own.get("timeline") or stopped_status("").timeline,
+            position=max(own["xlog"].get(key) or 0 for key in ("location", "received_location", "replayed_location")),
+            needs_restart=not SHARED_NAMES.isdisjoint(own.get("pending_restart_reason", ())),
+        )
+        try:
+            config = read_config()
+            roles = {member["role"]: member["name"] for member in _patroni("/cluster")["members"]}
+        except OSError:
+            return replace(status, note="it is waiting for a quorum")
+        if "leader" not in roles or (roles["leader"] == NAME) == (own["role"] == "replica"):
+            return replace(status, note="it is waiting for the election of a leader")
+        try:
+            if roles["leader"] == NAME:
+                if "sync_standby" in roles and "synchronous_mode_strict" not in config:
+                    update_config(lambda current: {**current, "synchronous_mode_strict": True})
+                return self._observe_leader(status)
+            can_fail_over = "synchronous_mode_strict" in config and (
+                "sync_standby" in roles or not config.get("synchronous_mode")
+            )
+            return self._observe_standby(status, _peer_status(roles["leader"]), can_fail_over=can_fail_over)
+        except (OSError, psycopg2.Error):
+            return replace(status, note="the leader does not respond")
+
+    def _observe_leader(self, status: Status) -> Status:
+        self._query(_DROP_LOST_SLOTS)  # Patroni creates them again
+        [(segment, size)] = self._query(_OLDEST_SEGMENT)
+        rows = sorted(row for row in self._query(_STANDBYS) if row[0] in PEERS)
+        is_read_only = self._query("SHOW default_transaction_read_only") == [("on",)]
+        commits = time.monotonic() - self._committed_at < MAX_AGE and not is_read_only
+        return replace(
+            status,
+            role="leader",
+            is_ready=commits,
+            is_writable=commits,
+            standbys=[{"name": name, "is_synchronous": is_synchronous, "lag": lag} for name, is_synchronous, lag in rows],
+            oldest_position=(int(segment[:8], 16) << 32) + int(segment[8:], 16) * size,
+            note="" if commits else "it does not commit" if rows else "commits are waiting for a standby",
+        )
+
+    def _observe_standby(self, status: Status, leader: Status, *, can_fail_over: bool) -> Status:
+        lag = next((standby["lag"] for standby in leader.standbys if standby["name"] == NAME), None)
+        if lag is None:
+            note = "it is not streaming from the leader"
+            if status.position < leader.oldest_position and time.monotonic() - self._progress_at > STUCK_AFTER:
+                self._repair(
+                    "/reinitialize", "copying the data again: the leader no longer has the log that this copy lacks"
+                )
+        elif lag > MAX_LAG:
+            note = "it is catching up"
+        else:
+            note = "" if can_fail_over else "the leader is choosing a synchronous standby"
+        return replace(status, role="standby", is_ready=not note, note=note)
+
+    def _restart_for_parameters(self) -> None:
+        """A standby cannot have a lower limit than its leader, so a rolling update alone never lowers one."""
+        if self._status.needs_restart:
+            members = {NAME: self._status, **{name: _peer_status(name) for name in PEERS}}
+            is_settled = all(other.is_ready and other.parameters == SHARED_PARAMETERS for other in members.values())
+            _, first = min((other.role != "leader", name) for name, other in members.items() if other.needs_restart)
+            if is_settled and first == NAME:
+                self._repair("/restart", "restarting PostgreSQL to apply its parameters")
+
+    def _repair(self, path: str, note: str) -> None:
+        if time.monotonic() - self._repaired_at > REPAIR_INTERVAL:
+            self._repaired_at, self.ready_at = time.monotonic(), -math.inf
+            self.report(replace(self._status, is_ready=False, is_writable=False, note=note))
+            _patroni(path, {}, timeout=REPAIR_INTERVAL)

@@ -1,0 +1,268 @@
+#!/bin/bash
+# Prepare a PostgreSQL volume, run its server, and connect to it. It needs only the official image.
+#
+# usage: server.sh serve             run a single server
+#        server.sh member            run a member of a replicated database; see member.py
+#        server.sh check             succeed if the local server commits a transaction
+#        server.sh dump | load       print all roles and databases as SQL, or read them into a new server
+#        server.sh psql | admin ...  run psql on the leader, as the owner or as the superuser
+#
+# In the volume:
+#   pgdata/       the data directory; that of an adopted database moves here when it is replicated
+#   .nexus-seed   the operator's permission to continue from this copy: `GENERATION`, `GENERATION new` or `single`
+#   member        `GENERATION NAME`, while this is a member's copy
+#   left          the last generation that it has left
+#   founder       exists until the first member has created the etcd cluster
+set -euo pipefail
+shopt -s nullglob inherit_errexit
+
+ADMIN=nexus_admin
+volume=$NEXUS_PG_VOLUME
+owner=${POSTGRES_USER:-app}
+database=${POSTGRES_DB:-$owner}
+password=${POSTGRES_PASSWORD:-$(cat "${POSTGRES_PASSWORD_FILE:-/dev/null}")}
+options=()
+
+fail() {
+  echo "error: $1" >&2
+  exit 1
+}
+
+literal() { printf "'%s'" "${1//\'/\'\'}"; }
+identifier() { printf '"%s"' "${1//\"/\"\"}"; }
+read_file() { [ ! -e "$1" ] || cat "$1"; }
+
+write_file() {
+  echo "$2" >"$1.new"
+  sync --file-system "$1.new" # everything that it vouches for must be on disk first
+  mv "$1.new" "$1"
+  sync "${1%/*}"
+}
+
+# Run the SQL on stdin, one statement per line, in the stopped data directory $1. This needs no role and logs no password.
+offline_sql() {
+  postgres --single -D "$1" "${options[@]}" -c exit_on_error=on -c log_min_error_statement=panic -c log_statement=none \
+    -c log_min_duration_statement=-1 -c log_checkpoints=off -c default_transaction_read_only=off \
+    -c synchronous_standby_names= template1
+}
+
+offline_is_true() {
+  local output
+  output=$(echo "SELECT $1 AS result" | offline_sql "$PGDATA") || exit 1
+  [[ $output == *'result = "t"'* ]]
+}
+
+# Set PGDATA to where the data is, or else to where it belongs.
+find_data() {
+  local path
+  for path in "$volume/pgdata" "${PGDATA:-}" "$volume" "$volume/data" "$volume"/[0-9]*/docker; do
+    if [[ $path/ == "$volume"/* && -s $path/PG_VERSION ]]; then
+      export PGDATA=$path
+      return
+    fi
+  done
+  export PGDATA=$volume/pgdata
+}
+
+has_data() { [ -s "$PGDATA/PG_VERSION" ]; }
+
+check_compatibility() {
+  local found
+  libc=$(getconf GNU_LIBC_VERSION 2>/dev/null) || fail "the image must be based on Debian, not on Alpine"
+  major=$(postgres --version | sed -E 's/^[^0-9]*([0-9]+).*/\1/')
+  [ "$major" = "$NEXUS_PG_VERSION" ] || fail "the image has PostgreSQL $major, but services.yml specifies $NEXUS_PG_VERSION"
+  has_data || return 0
+  found=$(cat "$PGDATA/PG_VERSION")
+  [ "$found" = "$major" ] || fail "the data is from PostgreSQL $found, but the image has $major; upgrade by dump and restore"
+  found=$(read_file "$PGDATA/nexus-libc")
+  [ "${found:-$libc}" = "$libc" ] || fail "the data was written with $found, but the image has $libc; use the same Debian release"
+}
+
+# Patroni would ignore an invalid parameter, or retry forever. Only an exit reverts the deploy.
+check_parameters() {
+  local variable name
+  for variable in "${!NEXUS_PG_SET_@}"; do
+    name=${variable#NEXUS_PG_SET_}
+    options+=(-c "${name//__/.}=${!variable}")
+  done
+  if [ -e "$PGDATA/global/pg_control" ] && [ "$major" -ge 15 ]; then
+    postgres -C shared_memory_size -c config_file=/dev/null "${options[@]}" >/dev/null # this also loads the libraries
+  else
+    postgres -C port -D /tmp -c config_file=/dev/null "${options[@]}" >/dev/null
+  fi
+}
+
+create_database() {
+  local staged=$volume/pgdata.new other
+  other=$(find "$volume" -maxdepth 4 \( -path "$staged" -o -name .nexus-ops -o -name lost+found \) -prune \
+    -o -name PG_VERSION -print -quit)
+  [ -z "$other" ] || fail "the volume has other data in ${other%/*}; set PGDATA to use it, or restore a backup"
+  rm -rf "$staged"
+  xargs initdb -D "$staged" --username=$ADMIN --data-checksums --auth-local=trust --auth-host=scram-sha-256 \
+    <<<"${POSTGRES_INITDB_ARGS:-}" >/dev/null
+  echo 'host all all all scram-sha-256' >>"$staged/pg_hba.conf"
+  {
+    echo "CREATE ROLE $(identifier "$owner") LOGIN PASSWORD $(literal "$password")"
+    [ "$database" = postgres ] || echo "CREATE DATABASE $(identifier "$database")"
+    echo "ALTER DATABASE $(identifier "$database") OWNER TO $(identifier "$owner")"
+  } | offline_sql "$staged" >/dev/null
+  write_file "$staged/nexus-libc" "$libc"
+  mv -T "$staged" "$PGDATA"
+  sync "$volume"
+}
+
+# Check data that another entrypoint has created. With another C library, text indexes silently miss rows.
+adopt_data() {
+  local same="datcollversion IS NOT DISTINCT FROM pg_database_collation_actual_version(oid)"
+  [ "$major" -ge 15 ] || same="EXISTS (SELECT FROM pg_collation WHERE collversion = '${libc#* }')"
+  offline_is_true "(SELECT bool_and($same) FROM pg_database WHERE datallowconn)" ||
+    fail "the data was written with another C library than the image's $libc; use the same Debian release, or dump and restore"
+  offline_is_true "EXISTS (SELECT FROM pg_roles WHERE rolname = '$ADMIN')" ||
+    echo "CREATE ROLE $ADMIN" | offline_sql "$PGDATA" >/dev/null
+  write_file "$PGDATA/nexus-libc" "$libc"
+}
+
+prepare_data() {
+  has_data || create_database
+  offline_is_true "EXISTS (SELECT FROM pg_roles, pg_database WHERE rolname = $(literal "$owner") AND datname = $(literal "$database"))" ||
+    fail "the data has no role $owner or no database $database; set POSTGRES_USER and POSTGRES_DB to those that it has"
+  [ -e "$PGDATA/nexus-libc" ] || adopt_data
+  echo "ALTER ROLE $ADMIN SUPERUSER REPLICATION LOGIN PASSWORD $(literal "$NEXUS_PG_ADMIN_PASSWORD")" |
+    offline_sql "$PGDATA" >/dev/null
+}
+
+# Turn a member's copy into plain data. Without standby.signal, crash recovery replays all that a standby has received.
+leave_generation() {
+  [ -e "$volume/member" ] || return 0
+  [[ -e $PGDATA/global/pg_control && ! -e $PGDATA/backup_label ]] || fail "this member's copy is incomplete"
+  write_file "$volume/left" "$(cut -d ' ' -f 1 "$volume/member")"
+  [ ! -e "$PGDATA/postgresql.base.conf" ] || mv "$PGDATA/postgresql.base.conf" "$PGDATA/postgresql.conf"
+  rm -rf "$PGDATA"/{standby.signal,patroni.dynamic.json,*.conf.backup} "$PGDATA"/pg_replslot/*_[123] "$volume"/{etcd,founder}
+  rm "$volume/member"
+}
+
+# Patroni must be able to replace the data directory without the etcd data. PG_VERSION moves last, so this can resume.
+move_data() {
+  if [ "$PGDATA" = "$volume" ]; then
+    install -d -m 0700 "$volume/pgdata"
+    find "$volume" -mindepth 1 -maxdepth 1 ! -name pgdata ! -name PG_VERSION ! -name '.nexus-*' ! -name lost+found \
+      -exec mv -t "$volume/pgdata" {} +
+    sync --file-system "$volume"
+    mv "$volume/PG_VERSION" "$volume/pgdata"
+  elif [ "$PGDATA" != "$volume/pgdata" ]; then
+    mv -T "$PGDATA" "$volume/pgdata"
+  fi
+  PGDATA=$volume/pgdata
+}
+
+found_generation() {
+  local rule="host replication $ADMIN all md5" # this method also accepts SCRAM
+  has_data || [[ $seed == *' new' ]] || fail "the volume has no data to replicate"
+  leave_generation
+  prepare_data
+  move_data
+  grep -qxF "$rule" "$PGDATA/pg_hba.conf" || printf '\n%s\n' "$rule" >>"$PGDATA/pg_hba.conf"
+  # ALTER SYSTEM would override Patroni.
+  sed -i -E '/^(fsync|full_page_writes|synchronous_commit|synchronous_standby_names) /d' "$PGDATA/postgresql.auto.conf"
+  rm -rf "$volume/etcd"
+  touch "$volume/founder"
+  write_file "$volume/member" "$NEXUS_PG_GENERATION $NEXUS_SERVICE"
+}
+
+open_volume() {
+  if [ "$(id -u)" = 0 ]; then
+    install -d -o postgres -g postgres /run/postgresql
+    find "$volume" \( -name .nexus-ops -o -name lost+found \) -prune -o ! -user postgres -exec chown -h postgres: {} +
+    exec setpriv --reuid=postgres --regid=postgres --init-groups env HOME=/run/postgresql bash "$0" "$1"
+  fi
+  cd "$volume"
+  exec 9<.
+  flock --nonblock 9 || fail "another server is using the volume"
+  seed=$(read_file .nexus-seed)
+  find_data
+  [[ $PGDATA != "$volume" || ! -d pgdata ]] || move_data
+  check_compatibility
+  [ ! -d "$PGDATA" ] || chmod 00700 "$PGDATA"
+  rm -f "$PGDATA/postmaster.pid" # in a new container, its process ID can belong to any program
+  check_parameters
+}
+
+serve() {
+  [[ ! -e member || $seed == single ]] || fail "the volume has a member's copy, which may be stale; deploy with replicas: 3"
+  [ "$seed" != single ] || has_data || fail "the volume has no data to continue from"
+  leave_generation
+  [ "$seed" != single ] || rm .nexus-seed
+  prepare_data
+  exec postgres -c 'listen_addresses=*' "${options[@]}"
+}
+
+member() {
+  local program=${0%/*}/member.py joined left
+  if [ -n "${NEXUS_ISOLATED:-}" ]; then
+    (python3 "$program" isolated 9<&- &)
+    serve
+  fi
+  joined=$(read_file member | cut -d ' ' -f 1) left=$(read_file left)
+  [[ -n $joined || ! $seed =~ ^[0-9]+$ || $seed -le $NEXUS_PG_GENERATION ]] || left=$seed # a restore is in progress
+  [[ ${joined:-0} -le $NEXUS_PG_GENERATION && ${left:-0} -lt $NEXUS_PG_GENERATION ]] ||
+    fail "the volume has newer data than this version of the service; run inv deploy"
+  if [ "${seed% new}" = "$NEXUS_PG_GENERATION" ]; then
+    [ "$joined" = "$NEXUS_PG_GENERATION" ] || found_generation
+    rm .nexus-seed
+  fi
+  exec python3 "$program" run
+}
+
+connect_to_leader() {
+  export PGHOST=/run/postgresql PGUSER=$ADMIN PGPASSWORD=$NEXUS_PG_ADMIN_PASSWORD PGDATABASE=$database PGCONNECT_TIMEOUT=3
+  if [[ -n ${NEXUS_PG_GENERATION:-} && -z ${NEXUS_ISOLATED:-} ]]; then
+    export PGHOST=$PGHOST,$NEXUS_PG_NAME-1,$NEXUS_PG_NAME-2,$NEXUS_PG_NAME-3 PGTARGETSESSIONATTRS=primary
+  fi
+}
+
+# The owner can set its database's search path, which must not choose the functions that the superuser calls.
+query() { PGOPTIONS="-c search_path=pg_catalog" psql --no-psqlrc --quiet --no-align --tuples-only --set ON_ERROR_STOP=1 "$@"; }
+
+# The target may already have any role, and keeps its own passwords for the owner and the superusers.
+dump_roles() {
+  local role
+  role=$(query -c "SELECT quote_ident($(literal "$owner"))")
+  # shellcheck disable=SC2016 # SQL's quotes
+  pg_dumpall --roles-only | grep -vF -e "ALTER ROLE $ADMIN WITH " -e "ALTER ROLE $role WITH " |
+    sed -E 's/^CREATE ROLE .*;$/DO $role$ BEGIN & EXCEPTION WHEN duplicate_object THEN END $role$;/; s/^(GRANT .*) GRANTED BY .*;$/\1;/'
+  query -c "SELECT concat_ws(' ', 'ALTER ROLE', quote_ident(rolname), 'LOGIN', CASE WHEN rolsuper THEN 'SUPERUSER' END,
+    CASE WHEN rolcreatedb THEN 'CREATEDB' END, CASE WHEN rolcreaterole THEN 'CREATEROLE' END,
+    CASE WHEN rolreplication THEN 'REPLICATION' END, CASE WHEN rolbypassrls THEN 'BYPASSRLS' END, ';')
+    FROM pg_roles WHERE rolname = $(literal "$owner")"
+}
+
+# The application's database comes first and without its name, so that it loads into any database.
+dump() {
+  local other
+  dump_roles
+  pg_dump
+  query --record-separator-zero -c "SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate
+    AND datname <> current_database() AND datname NOT LIKE 'nexus\_drill%' ORDER BY 1" |
+    while IFS= read -r -d '' other; do
+      if [ "$other" = postgres ]; then
+        printf '%s\n' '\connect postgres'
+        PGDATABASE=$other pg_dump
+      else
+        PGDATABASE=$other pg_dump --create
+      fi
+    done
+}
+
+main() {
+  case $1 in serve | member) open_volume "$1" ;; *) connect_to_leader ;; esac
+  case $1 in
+    serve | member | dump) "$1" ;;
+    check) query -d postgres -c "SELECT pg_catalog.pg_logical_emit_message(true, 'nexus', '')" >/dev/null ;;
+    load) psql --no-psqlrc --set ON_ERROR_STOP=1 >/dev/null && vacuumdb --all --analyze-only --quiet ;;
+    psql) PGUSER=$owner PGPASSWORD=$password exec psql "${@:2}" ;;
+    admin) exec psql "${@:2}" ;;
+    *) exit 64 ;;
+  esac
+}
+
+main "$@"
