@@ -214,4 +214,6 @@ def _spec_entry(spec: ServiceSpec) -> ServiceEntry:
         networks=spec.networks,
         internal=spec.internal,
         publish=tuple(port for port in spec.ports if port.public),
+        prefer_local=spec.prefer_local,
+        is_member=spec.is_member,
     )

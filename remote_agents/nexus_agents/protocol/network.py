@@ -141,6 +141,8 @@ class ServiceEntry:
     networks: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # empty on the host network
     internal: bool = field(default=False, metadata=OPTIONAL)  # it reaches only the services of its networks
     publish: tuple[PortMapping, ...] = field(default=(), metadata=OPTIONAL)
+    prefer_local: bool = field(default=False, metadata=OPTIONAL)  # see `ServiceSpec`
+    is_member: bool = field(default=False, metadata=OPTIONAL)  # of a group; it gets traffic regardless of its check
     endpoints: tuple[Endpoint, ...] = field(default=(), metadata=OPTIONAL)
 
 

@@ -176,13 +176,16 @@ def plan_routing(settings: RouterSettings, state: NetworkState | None, leases: M
     for name, entry in entries.items():
         states = state.endpoints(name)
         targets = _select(states)
+        if entry.is_member and not targets:  # members must find each other even if Consul has no current results
+            targets = tuple(e for e in entry.endpoints if not e.draining and e.host not in table.offline_hosts)
+        local = tuple(target for target in targets if entry.prefer_local and target.host == settings.host)
         services[name] = ServiceRoute(
             address=entry.address,
             app=entry.app,
             aliases=entry.aliases,
             networks=entry.networks,
             endpoints=entry.endpoints,
-            targets=targets,
+            targets=local or targets,
             # A client of a dead host gets a reset instead of a long timeout, provided that it can reconnect elsewhere.
             connected=tuple(e for e in entry.endpoints if e.host in state.live_hosts or e in targets or not targets),
             publish=entry.publish,
