@@ -28,7 +28,7 @@ class Check:
 
 def http_check(endpoint: Endpoint) -> Check | None:
     """Return the HTTP check of the endpoint's version, if it has one."""
-    if not ((http := endpoint.http) and http.check and (port := endpoint.port)):
+    if not ((http := endpoint.http) and http.check and (port := http.check.port or endpoint.port)):
         return None
     target = Target(
         address=endpoint.address,

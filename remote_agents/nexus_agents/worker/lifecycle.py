@@ -348,7 +348,8 @@ def _supervise(name: str, spec: ServiceSpec, history: InstanceHistory, passing: 
         paused = replace(history, crashes=0, pauses=history.pauses + 1, paused_until=now + pause)
         reason = f"crashed {history.crashes} times before becoming healthy; retrying in {pause:.0f} s"
         return Evaluation(paused, Step("pause", name, reason), False, InstanceState.CRASH_LOOP, reason)
-    if history.critical_since is not None and spec.check.kind is not CheckKind.TTL:
+    detects_hangs = spec.check.kind is not CheckKind.TTL and not spec.check.readiness_only
+    if history.critical_since is not None and detects_hangs:
         critical_for = now - history.critical_since
         if critical_for >= _critical_timeout(spec, history, history.critical_since):
             killed = replace(history, critical_since=None, passed=False)

@@ -120,6 +120,8 @@ def _phase(instance: AssignedInstance, has_passed: bool) -> _Phase:
         return _Phase.BLOCKED
     if not instance.own_report or report.state in (InstanceState.PULLING, InstanceState.WAITING, InstanceState.STOPPING):
         return _Phase.UNTIMED
+    if instance.spec.check.readiness_only:
+        return _Phase.UNTIMED
     if not has_passed or report.passing is None:
         return _Phase.STARTING
     return _Phase.TIMEOUTS if report.check_timed_out else _Phase.ERRORS

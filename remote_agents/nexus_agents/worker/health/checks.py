@@ -51,17 +51,17 @@ def read_passing(file: Path) -> set[str]:
 
 def build_check(spec: ServiceSpec, host_address: str) -> Check:
     """Return the check of an instance. `host_address` is the host's mesh address, for instances without their own."""
-    settings = spec.check
+    settings, port = spec.check, spec.check.port or spec.port
     check = Check(revision=spec.revision, settings=settings, in_container=spec.image is not None)
-    if settings.kind not in (CheckKind.HTTP, CheckKind.TCP) or spec.port is None or spec.network is NetworkMode.NONE:
+    if settings.kind not in (CheckKind.HTTP, CheckKind.TCP) or port is None or spec.network is NetworkMode.NONE:
         return check
     target = Target(
         address=spec.address or host_address,
-        port=(spec.target_port or spec.port) if spec.address else spec.port,
+        port=(settings.port or spec.target_port or port) if spec.address else port,
         timeout=settings.timeout,
         path=settings.path if settings.kind is CheckKind.HTTP else None,
-        https=spec.port in spec.https_ports,
-        h2c=spec.port in spec.h2c_ports,
+        https=port in spec.https_ports,
+        h2c=port in spec.h2c_ports,
         host=spec.check_host,
     )
     return replace(check, target=target)

@@ -649,3 +649,12 @@ def test_new_version_is_not_starting_while_the_old_process_exits(queued: bool, s
     """Without a queued restart, it is the new process that exits."""
     host = Host(unit=Unit("r1", "deactivating", queued=queued))
     assert ({evaluation.state for evaluation in host.run_for(70)}, host.steps) == ({state}, [])
+
+
+def test_readiness_check_never_kills_but_a_crash_loop_still_pauses() -> None:
+    host = running_host(desired=spec(readiness_only=True))
+    host.passing = False
+    assert all(evaluation.listed for evaluation in host.run_for(10 * START_GRACE))
+    assert host.verbs == []
+    crash_repeatedly(host, CRASH_LIMIT + 2)
+    assert host.verbs == ["pause"]
