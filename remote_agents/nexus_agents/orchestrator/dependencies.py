@@ -112,6 +112,7 @@ class Dependencies:
             name: replace(approved, schedule=spec.schedule)
             for name, spec in self.specs.items()
             if (approved := self.approved.get(name)) and _is_enabled(approved) and approved.is_job == spec.is_job
+            if approved.generation == spec.generation
         }
 
     def _has_started(self, spec: ServiceSpec) -> bool:

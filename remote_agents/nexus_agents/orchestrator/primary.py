@@ -44,6 +44,7 @@ from .network_table import NetworkInputs
 from .notices import Notices, collect_anonymous_volumes, read_notices, service_events
 from .placement.backoff import BackoffTracker
 from .placement.claims import ClaimTracker, release_claims
+from .placement.members import ReadinessHistory, other_generations
 from .placement.model import Action, DesiredService, InstanceReports, ObservedState, Worker, desired_services
 from .release_commands import IndexedRelease, ReleaseStep, next_release_step, ready_specs
 from .restarts import RestartTracker, apply_restarts
@@ -94,6 +95,8 @@ class PrimaryLoop:
         self._network = NetworkStore(consul, lock)
         self._rollouts, self._tracker = RolloutStore(consul, lock), RolloutTracker()
         self._restarts = RestartTracker()
+        self._readiness = ReadinessHistory()
+        self._has_reloaded = False  # in this cycle
         self._known: dict[str, set[str]] = {}  # host -> the instances that it has been assigned
         self.artifact_waits = ArtifactWaits()
         self.needs_trigger: object = None  # see `NeedsPublisher`
@@ -105,7 +108,7 @@ class PrimaryLoop:
         self._probes.reset()
         self._report_ages = ReportAges()  # workers cannot report while the cluster has no quorum
         self._tracker, self._restarts = RolloutTracker(), RestartTracker()
-        self._claims = ClaimTracker()
+        self._claims, self._readiness = ClaimTracker(), ReadinessHistory()
         self.catalog = None
 
     def invalidate(self) -> None:
@@ -128,9 +131,12 @@ class PrimaryLoop:
         except ConsulError as error:
             if error.code != 409:
                 raise
-            self.invalidate()
-            self._view.changed.set()
-            return "a record changed since it was read: planning again"
+            return self._plan_again("a record changed since it was read")
+
+    def _plan_again(self, reason: str) -> str:
+        self.invalidate()
+        self._view.changed.set()
+        return f"{reason}: planning again"
 
     def _follow_renames(self) -> None:
         """Reload after `volume.rename` has rewritten the stored versions. A cached one would start on an empty volume.
@@ -145,10 +151,11 @@ class PrimaryLoop:
 
     def _cycle(self) -> str:
         self._follow_renames()
+        self._has_reloaded = False
         if self._assignments is None or self._network.was_modified():
             # Between clouds, one request per key would take longer than the lease.
             with self._consul.prefetched(_RELOADED_PREFIXES):
-                self._assignments = self._reload_state()
+                self._assignments, self._has_reloaded = self._reload_state(), True
         self._lock.prune_events()
         if (hosts := self._view.desired_hosts()) is None:
             return "no hosts have been published yet: nothing was changed"
@@ -156,6 +163,7 @@ class PrimaryLoop:
         published, self._stopped = self._view.desired_state()
         self._lock.service_apps |= {name: spec.app for name, spec in (published.services if published else {}).items()}
         fenced = fenced_services(self._view.volume_placements(), published, self._assignments)
+        reported_versions = self._view.reported_versions()  # first, so that the reports are at least as new
         reports = self.artifact_waits.as_pulling(self._relevant_reports(hosts, self._assignments, fenced), now())
         drains, pauses = self._view.drains(), self._view.pauses(wall_time())
         in_use = [host for host, assigned in self._assignments.items() if assigned]
@@ -172,7 +180,7 @@ class PrimaryLoop:
             reports,
             confirmations=self._view.confirmations(),
             unreadable=self._unreadable,
-            reported_versions=self._view.reported_versions(),
+            reported_versions=reported_versions,
             fenced=fenced,
             offline_hosts=offline,
         )
@@ -204,9 +212,12 @@ class PrimaryLoop:
         specs, unreadable = published.services, frozenset(entry.key for entry in published.rejected)
         self._drop_unreadable(self._assignments, keep=unreadable)
         self._repair_addresses(self._assignments, inputs)
+        if superseded := list(other_generations(self._assignments, specs)):  # first, so that nothing falls back to them
+            self._write(inputs, superseded, specs, {}, self._observe(workers, inputs, unreadable), (), ())
+            return "removed the instances of a previous generation"
         measured = live_reports(reports, workers, self._assignments)
         counts, scale_reasons = self._autoscaler.update(specs, measured, now(), keep=unreadable)
-        observed = self._with_claims(self._observe(workers, reports, unreadable), specs)
+        observed = self._with_claims(self._observe(workers, inputs, unreadable), specs)
         releases = self._view.releases()
         stopped = dict.fromkeys(self._stopped, 0)
         specs, held, release_step, deferred = self._order_versions(specs, counts | stopped, releases, observed)
@@ -224,6 +235,9 @@ class PrimaryLoop:
         admission = Admission(self._network.planner(inputs), self._assignments, specs)
         trusted = avoid_stale_hosts(replace(observed, backoffs=self._backoffs.reasons()), desired, self._stale_reports)
         plan = plan_within_limits(trusted, desired, admission)
+        changes_member = any(action.service in desired and desired[action.service].group for action in plan.actions)
+        if changes_member and not self._has_reloaded:  # a watch may not have delivered a failure or a new generation yet
+            return self._plan_again("a member changes only after a consistent read")
         drain_blockers = {
             host: {**blockers, **self._one_off_blockers(host, releases)} for host, blockers in plan.drain_blockers.items()
         }
@@ -368,7 +382,7 @@ class PrimaryLoop:
                 self._lock.write([assignment_operation(host, self._lock.epoch, assignments[host], retained)], [])
                 self._unreadable = {**self._unreadable, **retained}
 
-    def _observe(self, workers: Mapping[str, Worker], reports: InstanceReports, unreadable: frozenset[str]) -> ObservedState:
+    def _observe(self, workers: Mapping[str, Worker], inputs: NetworkInputs, unreadable: frozenset[str]) -> ObservedState:
         revisions = {
             host: {name: spec.revision for name, spec in specs.items()}
             for host, specs in self._service_assignments().items()
@@ -376,15 +390,18 @@ class PrimaryLoop:
         for host, specs in self._unreadable.items():
             revisions[host] = {**dict.fromkeys(specs, ""), **revisions.get(host, {})}
         copies = find_volume_copies(self._view.report_keys(), self._service_assignments())
+        stored = self._network.assignment_versions
         return ObservedState(
             workers,
             revisions,
-            observed_instances(reports, workers),
+            observed_instances(inputs.reports, workers),
             volume_placements=self._view.volume_placements(),
             volume_copies=copies,
             unreadable=unreadable,
             environments=self._view.environments(),
             lacking=frozenset(self.artifact_waits.lacking),
+            lagging=frozenset(host for host, seen in inputs.reported_versions.items() if seen < stored.get(host, seen)),
+            recently_ready=self._readiness.update(self._assignments or {}, inputs.reports, now()),
         )
 
     def _with_claims(self, observed: ObservedState, published: Specs) -> ObservedState:

@@ -14,6 +14,7 @@ from ..common.consul import decode_entry, set_operation
 from ..protocol import keys
 from ..protocol.codec import to_data, try_from_data
 from ..protocol.rollouts import RestartRequest
+from ..protocol.spec import ServiceSpec
 from .assignments import Assignments, Specs
 from .placement.model import DesiredService
 from .rollouts.failures import AssignedInstance, FailureDetector
@@ -36,7 +37,7 @@ def apply_restarts(
     """Return the specs for new instances, which satisfy the requests, and the services with the instances to replace."""
     specs, desired = dict(specs), dict(desired)
     for name, (_, request) in requests.items():
-        if request and not request.failure and name in desired and desired[name].can_overlap:
+        if request and not request.failure and name in desired and _is_restartable(specs[name]):
             restarting = frozenset(
                 (instance, host)
                 for host, assigned in assignments.items()
@@ -73,13 +74,19 @@ class RestartTracker:
         self._progress = {key: self._progress.get(key) or _Progress(now) for key in current}
         for name, (index, request) in sorted(requests.items()):
             key, updated = keys.restart_request_key(name), None
-            if request and name in specs and specs[name].can_overlap:
+            if request and name in specs and _is_restartable(specs[name]):
+                if specs[name].is_member and name not in instances:
+                    continue  # it is unassigned between its stop and its start
                 updated = _next_state(request, instances.get(name, ()), self._progress[name, index], now)
             if updated is None:
                 return [{"Verb": "check-index", "Key": key, "Index": index}, {"Verb": "delete", "Key": key}]
             if updated != request:
                 return [{**set_operation(key, to_data(updated)), "Verb": "cas", "Index": index}]
         return []
+
+
+def _is_restartable(spec: ServiceSpec) -> bool:
+    return spec.can_overlap or spec.is_member
 
 
 def _next_state(

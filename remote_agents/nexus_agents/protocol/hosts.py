@@ -75,6 +75,7 @@ class RemainingReason(StrEnum):
     REPLACEMENT_STARTING = "replacement-starting"
     NO_OTHER_WORKER = "no-other-worker"
     PINNED_BY_VOLUME = "pinned-by-volume"
+    MEMBER_NOT_READY = "member-not-ready"
     JOB_RUNNING = "job-running"
     RELEASE_RUNNING = "release-running"
     HOST_DEAD = "host-dead"

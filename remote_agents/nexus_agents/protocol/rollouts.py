@@ -90,6 +90,8 @@ class Rollout:
     def reverted_spec(self, desired: ServiceSpec) -> ServiceSpec:
         """Return `previous` with the desired replicas, unless they would give it instances with empty volumes."""
         old, new = self.previous.replicas, desired.replicas
+        if desired.is_member:  # its host may have changed since
+            return replace(self.previous, replicas=new, labels=desired.labels)
         if self.previous.pinned_volumes and not new.is_zero and (old.all or new.all or new.max > 1):
             return self.previous
         return replace(self.previous, replicas=new)

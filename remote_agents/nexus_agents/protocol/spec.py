@@ -301,6 +301,11 @@ class ServiceSpec(Extensible):
         return bool(self.group and self.group.member)
 
     @property
+    def member_of(self) -> str:
+        """The name of the group of which it is a member, or an empty string."""
+        return self.group.name if self.group and self.is_member else ""
+
+    @property
     def generation(self) -> int:
         """Its group's generation, or 0. Versions of different generations never run together or replace each other."""
         return self.group.generation if self.group else 0
@@ -327,7 +332,7 @@ class ServiceSpec(Extensible):
     @property
     def can_overlap(self) -> bool:
         """Whether an instance's replacement can start beside it, on the same host."""
-        return not (self.in_place or self.uses_host_ports or self.is_job)
+        return not (self.in_place or self.uses_host_ports or self.is_job or self.is_member)
 
     @property
     def is_host_bound(self) -> bool:

@@ -143,4 +143,6 @@ def _timeout(service: DesiredService, instance: Instance | None) -> float:
     A move would end the requests of a busy instance, so it waits as long as a restart does.
     """
     may_be_busy = instance is not None and instance.state in _PROCESS_STATES
+    if may_be_busy and service.readiness_only:
+        return float("inf")
     return max(START_TIMEOUT + service.start_period, service.restart_after if may_be_busy else 0.0)

@@ -13,6 +13,7 @@ from ...protocol.capacity import Shortage
 from ...protocol.network import ClusterHost
 from ...protocol.spec import ServiceSpec
 from .claims import ClaimTracker
+from .members import other_generations
 from .memory import MemoryBudget
 from .model import Instance, ObservedState, VolumePlacement, Worker, desired_services
 from .planner import plan_one_off, plan_placement
@@ -64,6 +65,8 @@ def forecast(
         if "worker" in host.roles
     }
     assigned = {h: {n: s for n, s in (assignments or {}).get(h, {}).items() if not s.is_job_run} for h in workers}
+    for action in list(other_generations(assigned, specs)):
+        del assigned[action.host][action.instance]
     volumes = {name: VolumePlacement(host) for name, host in (volume_hosts or {}).items()}
     with_jobs = desired_services(specs, counts or {})
     desired = {name: service for name, service in with_jobs.items() if not specs[name].is_job}

@@ -131,6 +131,8 @@ class ObservedState:
         claims: By (instance, host). See `claims`.
         environments: The applications that are environments of another, such as staging.
         lacking: The (service, host) where the host has yet to fetch the service's version.
+        lagging: The hosts whose report is older than their assignment.
+        recently_ready: The (instance, host) of the members that have passed their check lately. See `members`.
     """
 
     workers: Mapping[str, Worker]
@@ -145,6 +147,8 @@ class ObservedState:
     claims: Mapping[tuple[str, str], MemoryClaim] = field(default_factory=dict)
     environments: frozenset[str] = frozenset()
     lacking: frozenset[tuple[str, str]] = frozenset()
+    lagging: frozenset[str] = frozenset()
+    recently_ready: frozenset[tuple[str, str]] = frozenset()
 
     def assigned(self, service: str, host: str) -> dict[str, str]:
         """Return the revision of each instance of a service that is assigned to a host."""
@@ -170,10 +174,13 @@ class DesiredService:
         can_overlap: A surge replica can start beside the replica that it replaces, even if the service is not stackable.
         host_bound: A surge replica must not start anywhere else.
         host_network: It listens on its host's addresses, which makes `in_place` the default.
-        restarting: The (instance, host) to replace even if they have the desired revision. Requires `can_overlap`.
+        restarting: The (instance, host) to replace regardless of their revision. Requires `can_overlap` or `group`.
         exclusive: Moves to another host are stop-first too. Requires `in_place`.
         request_mb: The memory that is counted for each instance.
         architectures: Those on which it can run. Empty means all.
+        readiness_only: A failing check is no reason to try another host.
+        group: The name of the group of which it is a member, if any.
+        replicated_volumes: The volumes of a member.
     """
 
     name: str
@@ -194,6 +201,9 @@ class DesiredService:
     request_mb: int = DEFAULT_REQUEST_MB
     architectures: tuple[str, ...] = ()
     app: str = DEFAULT_APP
+    readiness_only: bool = False
+    group: str = ""
+    replicated_volumes: tuple[str, ...] = ()
 
     def matches(self, worker: Worker) -> bool:
         """Return whether the worker has the service's labels and one of its architectures."""
@@ -205,7 +215,7 @@ def desired_services(specs: Mapping[str, ServiceSpec], counts: Mapping[str, int]
     desired = {}
     for name, spec in specs.items():
         count = None if spec.replicas.all and counts.get(name) != 0 else counts.get(name, spec.replicas.min)
-        volumes = () if spec.replicas.all else spec.pinned_volumes  # with `replicas: all`, each worker has its own data
+        volumes = () if spec.replicas.all or spec.is_member else spec.pinned_volumes  # each worker has its own data
         desired[name] = DesiredService(
             name=name,
             revision=spec.revision,
@@ -223,6 +233,9 @@ def desired_services(specs: Mapping[str, ServiceSpec], counts: Mapping[str, int]
             request_mb=request_mb(spec),
             architectures=spec.architectures,
             app=spec.app,
+            readiness_only=spec.check.readiness_only,
+            group=spec.member_of,
+            replicated_volumes=spec.pinned_volumes if spec.is_member else (),
         )
     return desired
 

@@ -14,6 +14,7 @@ from ...protocol import keys
 from ...protocol.capacity import Shortage
 from ...protocol.hosts import RemainingReason, RemainingService
 from .exclusive import stop_before_starting
+from .members import MemberPlanner
 from .memory import MemoryBudget
 from .model import Action, DesiredService, ObservedState, PlacementPlan
 from .replicas import ServicePlacement, current_placement
@@ -56,7 +57,7 @@ def plan_placement(observed: ObservedState, desired: Mapping[str, DesiredService
     all_notes += [f"{name} is left unchanged: its spec cannot be read" for name in sorted(observed.unreadable)]
     placements, waiting, shortages = list[ServicePlacement](), dict[str, str](), dict[str, Shortage]()
     memory = MemoryBudget(observed, desired)
-    volume_planner = VolumePlanner(observed, desired, load, memory)
+    volume_planner, member_planner = VolumePlanner(observed, desired, load, memory), MemberPlanner(observed, desired)
     remaining: dict[str, dict[str, RemainingService]] = {
         name: {} for name, worker in observed.workers.items() if worker.drained
     }
@@ -71,6 +72,13 @@ def plan_placement(observed: ObservedState, desired: Mapping[str, DesiredService
             steps, delayed = memory.admit(service, volume_plan.actions)
             waiting.update({name: volume_plan.wait_reason} if volume_plan.wait_reason else {})
             blockers = volume_drain_blockers(service, observed, steps)
+        elif service.group:
+            placement = current_placement(service, observed, load, memory)
+            member_plan = member_planner.plan(placement)
+            steps, delayed = memory.admit(service, member_plan.actions)
+            waiting.update({name: member_plan.wait_reason} if member_plan.is_stuck else {})
+            notes = (f"{name} {member_plan.wait_reason}",) if member_plan.wait_reason else ()
+            shortage, blockers = find_shortage(placement, observed, memory), dict(member_plan.drain_blockers)
         else:
             placement = current_placement(service, observed, load, memory)
             steps, delayed = memory.admit(service, plan_service(placement))

@@ -1,4 +1,4 @@
-"""Find the services that must follow a revert because they run the same code. This module does no I/O.
+"""Find the services that must follow a revert because they run the same code, or are members of one group.
 
 Each cycle derives them from the stored records, so a new primary completes what its predecessor began.
 """
@@ -17,16 +17,21 @@ def changes_code(previous: ServiceSpec, spec: ServiceSpec) -> bool:
     return code_of(spec) not in (None, code_of(previous)) and not spec.rolled_back_from
 
 
+def are_peers(one: ServiceSpec, other: ServiceSpec) -> bool:
+    """Return whether both are members of one group, which share their settings as well as their code."""
+    return one.is_member and one.member_of == other.member_of
+
+
 def reverts_to_follow(published: Specs, records: Mapping[str, Rollout]) -> dict[str, Rollout]:
-    """Map each service that has not failed to the record of one that was reverted from the same code."""
+    """Map each service that has not failed to the record of one that was reverted from the same code or in its group."""
     failed = {n: r for n, r in records.items() if r.has_failed and n in published and r.revision == published[n].revision}
-    causes = {
-        code_of(published[name]): record
-        for name, record in failed.items()
-        if record.linked and record.state is RolloutState.REVERTED and not record.reverted_with
-    }
+    causes = {name: r for name, r in failed.items() if r.state is RolloutState.REVERTED and not r.reverted_with}
     return {
-        name: causes[code_of(spec)] for name, spec in published.items() if code_of(spec) in causes and name not in failed
+        name: record
+        for cause, record in causes.items()
+        for name, spec in published.items()
+        if name not in failed
+        if are_peers(published[cause], spec) or (record.linked and code_of(published[cause]) == code_of(spec))
     }
 
 

@@ -20,7 +20,7 @@ from ..assignments import Assignments, Specs
 from ..placement.backoff import MAX_PER_SERVICE
 from ..placement.model import InstanceReports, ObservedState
 from .failures import AssignedInstance, FailureDetector, InstanceFailure
-from .shared_code import changes_code, retries_to_follow, reverts_to_follow
+from .shared_code import are_peers, changes_code, retries_to_follow, reverts_to_follow
 
 MOVE_TIMEOUT = 10.0  # seconds for placement to try another host after a failed start
 Instances = Sequence[AssignedInstance]
@@ -102,6 +102,8 @@ class RolloutTracker:
         step = RolloutStep({name: record for name, record in records.items() if name in inputs.observed.unreadable})
         for name, published in inputs.published.items():
             stored = records.get(name)
+            if stored and stored.previous.generation != published.generation:
+                continue
             if published.is_static_site or (stored and stored.previous.is_job != published.is_job):
                 continue
             if record := self._next_record(name, stored, inputs, step, now):
@@ -286,10 +288,13 @@ def _revert_with(cause: Rollout, spec: ServiceSpec, inputs: RolloutInputs, step:
     record = step.records.get(spec.name)
     if record is None or record.revision != spec.revision:  # a job, a stopped service, or one that has finished
         saved = inputs.saved().get(spec.name)
-        if saved is None or code_of(saved) != code_of(cause.previous) or saved.is_job != spec.is_job:
+        if saved is None or code_of(saved) != code_of(cause.previous):
+            return
+        if (saved.is_job, saved.generation) != (spec.is_job, spec.generation):
             return
         record = Rollout(revision=spec.revision, state=RolloutState.MONITORING, previous=saved, linked=True)
-    if cause.failure and changes_code(record.previous, spec) and not _has_left_volumes(spec, record, inputs):
+    is_affected = changes_code(record.previous, spec) or are_peers(cause.previous, spec)
+    if cause.failure and is_affected and not _has_left_volumes(spec, record, inputs):
         step.records[spec.name], step.events[spec.name] = _fail(spec, record, cause.failure, inputs)
 
 

@@ -34,14 +34,20 @@ class VolumeHandover:
     def __init__(self) -> None:
         self._volumes: dict[str, set[str]] = {}
         self._leaving: list[str] = []
+        self._outdated: list[str] = []  # assigned, but the process of a previous version may still run
 
     def update(self, specs: Mapping[str, ServiceSpec], units: Mapping[str, Unit], stopping: Collection[str]) -> None:
         """Record which services use which volumes. `stopping` holds the services whose stop has not finished."""
         running = {name for name, unit in units.items() if not unit.is_stopped} | set(stopping)
         current = [n for n, spec in specs.items() if n in units and units[n].revision == spec.revision]
         self._leaving = sorted(running - specs.keys())
-        self._volumes = {name: volumes for name, volumes in self._volumes.items() if name in self._leaving}
-        self._volumes |= {name: set(specs[name].pinned_volumes) for name in current}
+        # A unit has its new revision before the old process has exited.
+        replaced = {name for name in current if not (units[name].queued or units[name].active == "deactivating")}
+        self._outdated = sorted((running & specs.keys()) - replaced)
+        self._volumes = {name: volumes for name, volumes in self._volumes.items() if name in running}
+        self._volumes |= {name: set(specs[name].pinned_volumes) for name in replaced}
+        for name in self._volumes.keys() & self._outdated:
+            self._volumes[name] |= set(specs[name].pinned_volumes)
 
     def has_unassigned_user(self, volume: str) -> bool:
         """Return whether a stopping service may still write to the volume."""
@@ -50,7 +56,9 @@ class VolumeHandover:
     def start_blocker(self, spec: ServiceSpec) -> str:
         """Return a message if a stopping service may still write to one of the spec's volumes, or an empty string."""
         volumes = set(spec.pinned_volumes)
-        for name in self._leaving:
+        # A member takes over the volume of the single server, whose name stays assigned.
+        predecessors = [name for name in self._outdated if keys.service_of(name) == spec.member_of]
+        for name in (*self._leaving, *predecessors):
             if keys.service_of(name) == spec.name and not spec.in_place:
                 continue  # with `update: start-first`, the operator has allowed two versions to share the volumes
             if shared := volumes & self._volumes.get(name, volumes):

@@ -93,7 +93,7 @@ class Primary:
             before = self.consul.get("/v1/kv/?keys")[0]
             self.view.refresh_consistent()
             self.loop.cycle()
-            if self.consul.get("/v1/kv/?keys")[0] == before:
+            if self.consul.get("/v1/kv/?keys")[0] == before and self.loop._assignments is not None:
                 return cycles
         raise AssertionError("the primary keeps writing")
 

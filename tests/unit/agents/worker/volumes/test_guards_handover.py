@@ -9,7 +9,7 @@ import pytest
 
 from nexus_agents.common.consul import Consul
 from nexus_agents.protocol.reports import WaitReason
-from nexus_agents.protocol.spec import Replicas, ServiceSpec, VolumeMount
+from nexus_agents.protocol.spec import Group, Replicas, ServiceSpec, VolumeMount
 from nexus_agents.worker import agent, systemd
 from nexus_agents.worker.lifecycle import Unit
 from nexus_agents.worker.volumes.guards import VolumeHandover
@@ -57,3 +57,14 @@ def test_worker_waits_for_old_service_to_stop(
     worker._reconcile()
     assert ("start" in verbs) is starts
     assert worker._reporter.last_report().services["pg"].wait_reason is (None if starts else WaitReason.VOLUME_IN_USE)
+
+
+@pytest.mark.parametrize("agent_restarted", [True, False])
+def test_member_waits_until_a_proxy_has_replaced_the_single_server(agent_restarted: bool) -> None:
+    handover, member = VolumeHandover(), replace(spec("db-1"), group=Group(name="db", member=1))
+    specs = {"db": make_spec("db", revision="r2", group=Group(name="db")), "db-1": member}
+    if not agent_restarted:
+        handover.update({"db": spec("db")}, UP, ())
+    for unit, waits in ((UP["db"], True), (Unit("r2", "deactivating", queued=True), True), (Unit("r2", "active"), False)):
+        handover.update(specs, {"db": unit}, ())
+        assert (bool(handover.start_blocker(member)), handover.start_blocker(specs["db"])) == (waits, "")
