@@ -18,6 +18,7 @@ from ..artifacts import docker
 from ..artifacts.build_context import check_context, check_isolation, needs_buildkit, read_context
 from ..common.errors import NexusError
 from ..common.formatting import Reporter
+from ..common.resources import TEMPLATES_DIR
 from ..config.model.image import ImageBuild, LocalImage, WorkerBuild
 from ..config.model.service import Service
 from ..console.activity import collapsed_output
@@ -80,14 +81,18 @@ class ImageBuilder:
     def _build(self, service: Service, build: ImageBuild, architectures: Collection[str]) -> dict[str, str]:
         """Return the ID of the build for each architecture, or for this machine's if there is none."""
         reference = service.image or ""
-        directory = check_context(build, self.directory, self.state, reference, self.report)
+        if build.recipe:
+            directory = TEMPLATES_DIR / build.context
+        else:
+            directory = check_context(build, self.directory, self.state, reference, self.report)
         context = cache(lambda: read_context(build, directory))
         buildkit, secrets = needs_buildkit(build, directory), self._secrets_of(build)
         prefix = model.worker_repository(reference, self.app) + WORKER_BUILD_TAG
         on_workers = {name for builds in self.variants.values() for name in builds.values() if name.startswith(prefix)}
 
         def defer(arch: str) -> str:
-            name = prefix + content_hash([arch, context().digest])[:32]
+            inputs = [build.recipe, build.args] if build.recipe else context().digest
+            name = prefix + content_hash([arch, inputs])[:32]
             self.deferred[name] = WorkerBuild(
                 settings=build,
                 directory=directory,
@@ -102,6 +107,8 @@ class ImageBuilder:
             check_isolation(context().dockerfile, reference)
             return defer(arch)
 
+        if build.recipe:
+            return {arch: defer(arch) for arch in architectures}
         builds = {arch: name for arch in architectures if on_workers and (name := defer(arch)) in on_workers}
         pending = set(architectures) - builds.keys()
         if builds and not pending:

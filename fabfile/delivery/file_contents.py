@@ -61,7 +61,7 @@ def service_files_of(services: Services, secrets: Secrets) -> dict[str, bytes]:
     contents, stored = {}, secrets.services
     for service in services:
         directory = f"{SERVICES_DIR}/{service.app}"
-        for file in service.files:
+        for file in (file for file in service.files if file.sha256 in services.contents):  # Consul has the others
             contents[f"{directory}/{project_file_name(service.name, file.sha256)}"] = services.contents[file.sha256]
         if stored and service.secrets_digest:
             contents[f"{directory}/{secrets_name(service.name, service.secrets_digest)}"] = _secret_values(service, stored)

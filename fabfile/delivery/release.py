@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 
 from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY
-from nexus_agents.protocol.spec import content_hash
+from nexus_agents.protocol.spec import FileMount, content_hash
 
 from ..common.formatting import Reporter
+from ..common.resources import TEMPLATES_DIR
+from ..config.model import postgres
 from ..config.model.image import ResolvedImages
 from ..config.model.secrets import Secrets
 from ..config.model.service import Published, Service, Services
@@ -61,10 +64,31 @@ def build_release(
     packed = build_and_pack_sources(fleet.cluster, services, report)
     with_sources = build_source_variants(fleet.cluster, packed, facts, published, report)
     with_images, images = resolve_service_images(fleet, with_sources, facts, published, report)
-    final = with_rolled_back_versions(with_secret_digests(_with_shared_builds(with_images), secrets), published)
+    with_scripts = with_server_scripts(with_images, published)
+    final = with_rolled_back_versions(with_secret_digests(_with_shared_builds(with_scripts), secrets), published)
     release = Release(final, images, _find_unresolved_tags(fleet, final, facts, published))
     specs = (spec for spec in (*(published.needed or ()), *published.services.values()) if not spec.unverified)
     return release.with_build_digests({build: digests for spec in specs for build, digests in spec.build_digests.items()})
+
+
+def with_server_scripts(services: Services, published: Published) -> Services:
+    """Mount the script of each single PostgreSQL server.
+
+    A deployed server keeps its script until its image changes, so that an upgrade of Nexus Ops does not restart it.
+    """
+    if not any(service.postgres for service in services):
+        return services
+    content = (TEMPLATES_DIR / postgres.TEMPLATES / "server.sh").read_bytes()
+    source = f"nexus-postgres-{postgres.RECIPE}.sh"
+    current = FileMount(source=source, target=postgres.SERVER[-1], sha256=hashlib.sha256(content).hexdigest())
+
+    def mount(service: Service) -> Service:
+        deployed = published.services.get(service.name)
+        files = deployed.files if deployed and deployed.image == service.image else ()
+        return replace(service, files=(*service.files, next((file for file in files if file.source == source), current)))
+
+    entries = tuple(mount(service) if service.postgres else service for service in services)
+    return replace(services, entries=entries, contents={**services.contents, current.sha256: content})
 
 
 def _with_shared_builds(services: Services) -> Services:

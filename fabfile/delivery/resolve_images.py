@@ -65,7 +65,7 @@ def _resolve_local_images(
     volumes = {
         s: builder.local[b].volumes for s, name in names.items() for b in variants[name].values() if b in builder.local
     }
-    summary = tuple(_summarize(s, names[s.name], variants[names[s.name]]) for s in local)
+    summary = tuple(_summarize(s, names[s.name], variants[names[s.name]]) for s in local if not s.is_member)
     images = ResolvedImages(summary, {**builder.deferred, **builder.local}, volumes)
     return with_variants(model.with_images(services, names), variants), images
 

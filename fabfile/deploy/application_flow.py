@@ -20,6 +20,7 @@ from ..config.model.application import application_in
 from ..config.model.record import ApplicationRecord
 from ..config.model.secrets import Secrets
 from ..config.model.service import Published, Services
+from ..config.services.postgres import with_default_backups
 from ..console.output import print_message, print_warnings
 from ..consul_client.application_lock import ApplicationLock, application_lock
 from ..consul_client.kv import KvStore
@@ -43,6 +44,7 @@ from ..workspace.state import StateDirectory
 from ..workspace.vault.store import Vault
 from .checkouts import describe_checkout, record_without_changes
 from .data_risks import refuse_unplanned_risks
+from .database_passwords import plan_passwords, store_passwords, with_passwords
 from .handover import finish_handover
 from .plan.application import application_warnings, check_application, plan_application, with_completed_release
 from .plan.model import ApplicationPlan, DeployPlan, Supply
@@ -70,6 +72,9 @@ def prepare_application(
         NexusError: A precondition or a build fails.
     """
     cluster, hosts = fleet.cluster, [host for host in fleet.cluster.hosts if host.name in facts]
+    services = with_default_backups(services, cluster)
+    passwords = plan_passwords(fleet, services, facts.keys(), published, secrets)
+    secrets = with_passwords(secrets, passwords)
     check_application(cluster, services, facts, published)
     docker_installs = plan_docker_installs(fleet, services, hosts, facts)
     release = build_release(fleet, services, facts, published, secrets, print_message)
@@ -82,7 +87,7 @@ def prepare_application(
     plan = plan_application(cluster, release, published, facts=facts, secrets=secrets, record=record, supply=supply)
     active = [service for service in services if service.name not in published.stops]
     failed = find_failed_releases(fleet.select(running_managers(cluster, facts)), active)
-    plan = replace(plan, ancestry=ancestry, failed_releases=tuple(failure.service for failure in failed))
+    plan = replace(plan, ancestry=ancestry, failed_releases=tuple(f.service for f in failed), passwords=passwords)
     print_warnings(application_warnings(cluster, plan, published, time.time()))
     print_warnings(unavailable_warnings(supply.artifacts.unavailable))
     return plan
@@ -116,6 +121,7 @@ def apply_application(
         wait_for_second_copies(servers, plan.supply.artifacts.second_copies, print_message)
         return
     with application_lock(servers, plan.after.name, command, print_message) as lock:
+        store_passwords(fleet.cluster, plan.passwords)
         _require_current(fleet, deploy, plan, lock)
         with progress.running():
             delivered = _deliver(fleet, servers, deploy, plan, progress)

@@ -104,7 +104,7 @@ def check_plan_current(file: str, saved_plan: saved.SavedPlan, current_plan: Dep
 def _locally_built_services(plan: DeployPlan) -> str:
     """List the services whose image is built locally. Layers contain timestamps, so such builds are not reproducible."""
     services = plan.application.services if plan.application else ()
-    return ", ".join(service.name for service in services if service.image_build)
+    return ", ".join(service.name for service in services if service.image_build and not service.image_build.recipe)
 
 
 def outline_plan(plan: DeployPlan) -> saved.PlanOutline:
@@ -113,7 +113,7 @@ def outline_plan(plan: DeployPlan) -> saved.PlanOutline:
     host_plans = plan.hosts.host_plans if plan.hosts else {}
     files = [path for path in (plan.hosts and plan.cluster.source, services.source) if path]
     inputs = {
-        **saved.secret_inputs(plan.flows[0].secrets, services.app),
+        **saved.secret_inputs(plan.flows[-1].secrets, services.app),
         **{path.name: file_sha256(path) for path in files},
         # The deploy itself adds the digests of its builds on workers.
         **{f"the spec of {s.name}": encode(replace(s.spec(), build_digests={})).decode() for s in services},

@@ -7,7 +7,7 @@ because `destroy` left it behind or an operator copied it to a worker.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 
 from nexus_agents.protocol import keys
@@ -149,9 +149,7 @@ def record_discovered_volumes(
     names = {name for service in services for name in named_volumes(service.spec())}
     if not names or not (unplaced := sorted(names - store.all().keys())):
         return
-    existing, errors = for_each_host(workers, lambda remote: _existing_volumes(remote, unplaced))
-    if errors:
-        raise MultipleErrors(errors)
+    existing = find_existing_volumes(workers, unplaced)
     for name in unplaced:
         users = [service for service in services if name in named_volumes(service.spec())]
         with_data = [remote.host for remote in workers if name in existing[remote.host.name]]
@@ -162,6 +160,14 @@ def record_discovered_volumes(
         elif with_data:
             hosts = ", ".join(host.name for host in with_data)
             step("volumes", f"warning: {name} has data on {hosts} but no placement yet; check it with inv volume.list")
+
+
+def find_existing_volumes(workers: Sequence[Remote], names: Sequence[str]) -> Mapping[str, set[str]]:
+    """Return which of these volumes have a directory on each worker. Raises MultipleErrors if a worker fails."""
+    existing, errors = for_each_host(workers, lambda remote: _existing_volumes(remote, names))
+    if errors:
+        raise MultipleErrors(errors)
+    return existing
 
 
 def _existing_volumes(remote: Remote, names: Sequence[str]) -> set[str]:

@@ -21,7 +21,7 @@ def backup_policies(cluster: Cluster, services: Services) -> dict[str, BackupPol
                 continue
             owner = services.dump_service(volume)
             policies[volume] = BackupPolicy(
-                service=(owner or service).name,
+                service=service.group.name if service.group else (owner or service).name,
                 every=settings.every,
                 keep=settings.keep,
                 destinations=settings.to or tuple(cluster.backups),

@@ -26,6 +26,8 @@ class ImageBuild:
         dockerfile: The Dockerfile, relative to the context.
         target: The build stage, or empty for the last one.
         secrets: The name of the application's secret for each ID in `RUN --mount=type=secret,id=ID`.
+        recipe: If not 0, `context` is in Nexus Ops' templates, and a worker builds it. This number and `args` identify the
+            image instead of the files, so that it is the same for every operator and every version of Nexus Ops.
     """
 
     context: str = "."
@@ -33,6 +35,7 @@ class ImageBuild:
     args: Mapping[str, str] = field(default_factory=dict)
     target: str = ""
     secrets: Mapping[str, str] = field(default_factory=dict)
+    recipe: int = 0
 
 
 @dataclass(frozen=True, slots=True)

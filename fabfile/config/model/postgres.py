@@ -18,6 +18,11 @@ PORT = 5432
 STATUS_PORT = 8009  # of members and proxies
 READY_PATH = "/ready"
 
+TEMPLATES = "postgres"  # the directory in templates/
+# Deployed databases keep their programs until their `image` changes. Raising this number restarts them all at their next
+# deploy, so do it only if the earlier programs no longer work with the specs.
+RECIPE = 1
+
 PROGRAMS = "/usr/local/lib/nexus-postgres"  # in the containers
 SERVER = ("bash", f"{PROGRAMS}/server.sh")  # followed by serve, check, dump, load, psql or admin
 MEMBER = ("python3", f"{PROGRAMS}/member.py")  # followed by status
@@ -29,9 +34,19 @@ GENERATION_VARIABLE = "NEXUS_PG_GENERATION"  # for members and proxies
 VERSION_VARIABLE = "NEXUS_PG_VERSION"  # the major version in services.yml
 VOLUME_VARIABLE = "NEXUS_PG_VOLUME"  # where the volume is mounted
 PARAMETER_PREFIX = "NEXUS_PG_SET_"  # followed by a parameter's name, with `__` for a dot
+PASSWORD_VARIABLE = "POSTGRES_PASSWORD"  # the owner's
 ADMIN_PASSWORD_VARIABLE = "NEXUS_PG_ADMIN_PASSWORD"
 
 Spec = TypeVar("Spec", bound=ServiceSpec)
+
+
+@dataclass(frozen=True, slots=True)
+class PostgresSettings:
+    """A database as services.yml describes it. `version` is the major version, and `members` is 1 or `MEMBERS`."""
+
+    version: int
+    members: int
+    parameters: Mapping[str, str]
 
 
 @dataclass(frozen=True, slots=True)

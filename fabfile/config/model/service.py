@@ -32,6 +32,7 @@ from ...common.errors import KeyPath, ValidationError
 from .cluster import Host
 from .image import ImageBuild
 from .objective import Objective
+from .postgres import PostgresSettings
 from .record import ApplicationRecord
 from .routes import MaintenancePage, ServiceRoute
 
@@ -111,6 +112,8 @@ class Service(ServiceSpec):
     restore: tuple[str, ...] = ()  # the counterpart for `volume.restore`
     volume_backups: Mapping[str, VolumeBackup | None] = field(default_factory=dict)  # None for `backup: false`
     volume_writers: Mapping[str, tuple[str, ...]] = field(default_factory=dict)  # `writers`, by target
+    postgres: PostgresSettings | None = None  # of a single server, or of a database that has no layout yet
+    database: str = ""  # as in services.yml; `secret_env` and `depends_on` have its effects
     slo: Objective | None = None  # checked by drills
     rollback_spec: ServiceSpec | None = None  # the previous version, while a rollback keeps it active
     line: int | None = field(default=None, compare=False)  # in services.yml, 1-based
@@ -136,7 +139,7 @@ class Service(ServiceSpec):
 
     def error_at(self, key: KeyPath, message: str) -> ValidationError:
         """Return an error at the line of one of the service's keys, or of its nearest ancestor that is in the file."""
-        path = ("services", self.short_name, *key)
+        path = ("services", short_name(self.app, self.group.name if self.group else self.name), *key)
         lines = (self.key_lines.get(path[:length]) for length in range(len(path), 2, -1))
         return ValidationError(path, message, next(filter(None, lines), self.line))
 

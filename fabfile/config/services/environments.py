@@ -41,7 +41,7 @@ NAME_VARIABLE = "NEXUS_ENV"
 _HINT = "see Environments in docs/guides/applications.md"
 
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?")
-_PROGRAM_KEYS = frozenset(("command", "image", "build", "source", "static"))
+_PROGRAM_KEYS = frozenset(("command", "image", "build", "source", "static", "postgres"))
 _NEVER_INHERITED = frozenset(("domain", "routes", "redirect", "tls", "maintenance", "publish"))
 _RESTRICTIONS = frozenset(("allow_from", "basic_auth", "forward_auth"))
 _SYSTEM_FILE = re.compile(r"/etc/(localtime|timezone|ssl/certs(/.*)?)|/usr/share/(zoneinfo|fonts|ca-certificates)(/.*)?")
@@ -156,6 +156,8 @@ def _without_aliased(value: Any, path: KeyPath, tree: YamlDocument, original: Se
 def _inherited_keys(name: str, service: Mapping[str, Any], override: Mapping[str, Any]) -> dict[str, Any] | None:
     """Return the keys that an unvalidated service keeps, or None for a static site that has no domain."""
     dropped = set(_NEVER_INHERITED)
+    if "postgres" in service:
+        dropped.add("replicas")
     if service.get("network") == "host":
         dropped.add("network")
     if override.get("domain") is None:

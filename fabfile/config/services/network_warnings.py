@@ -35,7 +35,8 @@ def find_network_warnings(service: Service, services: Services, cluster: Cluster
         yield ("publish",), "no host has the role loadbalancer, so the ports with via: loadbalancers are not open"
 
 
-def _can_connect(client: Service, server: Service) -> bool:
+def can_connect(client: Service, server: Service) -> bool:
+    """Return whether their networks allow the connection."""
     if NetworkMode.NONE in (client.network, server.network):
         return False
     if server.uses_host_ports:
@@ -88,7 +89,7 @@ def _bypass_warnings(service: Service, others: list[Service]) -> _Warnings:
     # Sharing a named network is a decision; sharing the default one is not.
     default = qualified_name(service.app, DEFAULT_NETWORK)
     clients = [
-        other for other in others if _can_connect(other, service) and {*other.networks} & {*service.networks} <= {default}
+        other for other in others if can_connect(other, service) and {*other.networks} & {*service.networks} <= {default}
     ]
     if clients:
         names = ", ".join(client.short_name for client in clients[:_MAX_LISTED_SERVICES])

@@ -23,6 +23,7 @@ from ..yaml.schema import ExpectedNumberError, Key
 from ..yaml.variables import EnvVariable, ReadFailure, VariableResolver, load_env_file, validate_file_name
 from .keys import process
 from .keys.image import with_default_image_name
+from .keys.postgres import URL_VARIABLE
 from .keys.table import SERVICE_KEYS
 
 _COMMAND_VALIDATORS = (process.validate_command, process.validate_args)  # these split a string by shell rules
@@ -81,6 +82,7 @@ class _Normalizer:
         if "env_file" in result and isinstance(env := result.get("env", {}), dict):
             secrets = result.get("secrets")
             secret_names = [name for name in secrets if isinstance(name, str)] if isinstance(secrets, (list, dict)) else []
+            secret_names += [URL_VARIABLE] if "database" in result else []
             result["env"] = {**self.merge_env_files(result["env_file"], path, {*env, *secret_names}), **env}
         return result
 

@@ -23,6 +23,7 @@ from nexus_agents.protocol.spec import CheckKind, HealthCheck, NetworkMode, Repl
 
 from ...common.errors import InputError, KeyPath, ValidationError
 from ...common.formatting import quote_value
+from ..model.postgres import MEMBERS, PostgresSettings
 from ..model.service import KEY_TO_FIELD, Application, Service, Services, desired_routes, desired_services
 from ..yaml import schema, validators
 from ..yaml.document import YamlDocument, parse_yaml
@@ -32,9 +33,11 @@ from . import environments, suggestions
 from .keys import container_options, health, image, network, ports, process, rollout, routes, schedule, source, volumes
 from .keys.application import APPLICATION_KEYS, find_application_errors
 from .keys.files import attach_file_contents, attach_route_files, find_route_file_errors, read_referenced_files
+from .keys.postgres import expand_databases
 from .keys.secrets import find_secret_env_conflicts, split_secret_env, split_secret_files
 from .keys.table import SERVICE_KEYS
 from .normalize import coerce_numbers, normalize_services
+from .postgres import POSTGRES_HINT, as_server, find_database_errors
 from .qualify import LONG_NAME_HINT, find_long_names, qualify
 from .shared_releases import link_releases
 
@@ -158,10 +161,11 @@ def parse_services(
     if environment:
         tree, overrides = environments.apply_environment(tree, environment, source.name)
         variables = {**variables, environments.NAME_VARIABLE: environment}
-    tree = normalize_services(tree, variables, read)
+    tree, replicated = expand_databases(normalize_services(tree, variables, read), _KEY_NAMES)
     contents, read_errors = read_referenced_files(tree, read)
     value, tree = _validate(tree, source, [*read_errors, *find_route_file_errors(tree, contents)])
     entries = [_build_service(name, service, value.get("networks", {}), tree) for name, service in value["services"].items()]
+    entries = [_with_postgres(s, value["services"][s.name], tree, s.name in replicated) for s in entries]
     if environment:
         entries = environments.isolate(entries, overrides, tree, contents, source.name)
     services = Services(link_releases(entries), source, environment=environment)
@@ -175,6 +179,7 @@ def parse_services(
     services = attach_route_files(attach_file_contents(services, contents), contents)
     services = qualify(services, environments.application_name(value.get("app", DEFAULT_APP), environment))
     schema.raise_if_errors(find_long_names(services), source.name, LONG_NAME_HINT)
+    schema.raise_if_errors(find_database_errors(services), source.name, POSTGRES_HINT)
     if (size := len(encode([desired_services(services), desired_routes(services)]))) > MAX_DESIRED_SERVICES_BYTES:
         limit = f"the services total {size >> 10} KiB; the limit is {MAX_DESIRED_SERVICES_BYTES >> 10} KiB"
         raise InputError([f"{source.name}: {limit}"], "move large env values, arguments and pages into files on the hosts")
@@ -285,6 +290,13 @@ def _find_service_errors(service: Mapping[str, Any], path: KeyPath, tree: YamlDo
     yield from routes.find_route_errors(service, path, tree)
 
 
+def _with_postgres(service: Service, values: Mapping[str, Any], tree: YamlDocument, is_replicated: bool) -> Service:
+    if not (settings := values.get("postgres")):
+        return service
+    parameters = restore_spelling(settings.get("parameters", {}), ("services", service.name, "postgres", "parameters"), tree)
+    return as_server(service, PostgresSettings(settings["version"], MEMBERS if is_replicated else 1, parameters))
+
+
 def _build_service(name: str, service: Mapping[str, Any], networks: Mapping[str, Any], tree: YamlDocument) -> Service:
     """Build a service from its validated values, applying the defaults.
 
@@ -312,6 +324,7 @@ def _build_service(name: str, service: Mapping[str, Any], networks: Mapping[str,
     values.pop("scheme", None)
     values = source.apply_static_defaults(source.apply_source_defaults(values))
     values = image.with_image_build(container_options.group_container_options(values))
+    values.pop("postgres", None)  # see `_with_postgres`
     values.pop("env_file", None)  # already merged into env
     values |= split_secret_env(values.get("env", {}))
     values |= split_secret_files(values.get("secret_files", {}))

@@ -36,7 +36,7 @@ _MAX_USER_NAME_LENGTH = 31
 
 def find_service_warnings(services: Services, cluster: Cluster) -> tuple[str, ...]:
     """Return the warnings in file order, each formatted as `services.yml:LINE: services.NAME.KEY: …`."""
-    return tuple(
+    warnings = (
         service.error_at(key, message).render(services.file_name)
         for service in services
         for key, message in (
@@ -46,12 +46,15 @@ def find_service_warnings(services: Services, cluster: Cluster) -> tuple[str, ..
             *_secret_file_warnings(service, services.contents),
         )
     )
+    return tuple(dict.fromkeys(warnings))  # the members of a database share an entry
 
 
 def find_backup_warnings(services: Services, cluster: Cluster, volume_hosts: Mapping[str, str]) -> tuple[str, ...]:
     """Warn once about each volume whose data would not survive its host. `volume_hosts` has the current placements."""
     declared = {volume: service for service in services for volume in service.volume_backups}
-    users = {volume: s for s in reversed(services.entries) if not s.replicas.all for volume in s.pinned_volumes}
+    users = {
+        volume: s for s in reversed(services.entries) if s.is_member or not s.replicas.all for volume in s.pinned_volumes
+    }
     warnings = (
         service.error_at(service.volume_key(volume), f"the volume {short_name(service.app, volume)} {problem}")
         for volume, service in sorted((users | declared).items())
@@ -61,13 +64,15 @@ def find_backup_warnings(services: Services, cluster: Cluster, volume_hosts: Map
 
 
 def _backup_problems(volume: str, service: Service, cluster: Cluster, host: str | None) -> Iterator[str]:
-    if volume not in service.volume_backups:
+    if volume not in service.volume_backups and service.engine:
+        yield f"has no backup; add a repository to {cluster.source.name} for hourly dumps (docs/guides/back-up-volumes.md)"
+    elif volume not in service.volume_backups:
         yield "has no backup; see docs/guides/back-up-volumes.md, or set `backup: false` on the volume"
     if not (backup := service.volume_backups.get(volume)):
         return
     stores = {cluster.backups[name].host for name in backup.to or cluster.backups}
     candidates = {host} if host else {h.name for h in cluster.hosts if service.can_run_on(h)}
-    if len(stores) == 1 and stores <= candidates:
+    if len(stores) == 1 and stores <= candidates and not service.is_member:
         verb, advice = ("is", "") if stores == candidates else ("may be placed", ", or choose another worker with labels")
         yield f"{verb} on {min(stores)}, which also has its only backups; add a repository elsewhere{advice}"
     if service.backup and len(service.pinned_volumes) > 1:
@@ -94,7 +99,7 @@ def find_anonymous_volume_warnings(
         directories = [path for path in declared.get(service.name, ()) if (path.rstrip("/") or "/") not in mounted]
         # `find_service_warnings` already covers well-known databases.
         already_reported = not service.volumes and database_data_directory(service.image or "")
-        if not directories or service.schedule or already_reported:
+        if not directories or service.schedule or service.engine or already_reported:
             continue
         message = (
             f"the image stores data in {', '.join(directories)}, which is lost on every restart; to keep it, set volumes: "
@@ -162,7 +167,7 @@ def _service_warnings(service: Service, cluster: Cluster) -> KeyWarnings:
                 "set RABBITMQ_NODENAME: rabbit@localhost before its first start"
             ),
         )
-    if not replicas.all and replicas.max == 0 and service.schedule is None:
+    if not replicas.all and replicas.max == 0 and service.schedule is None and not service.is_member:
         yield ("replicas",), "is 0, so the service does not run"
     if service.all_routes and not cluster.hosts_with_role("loadbalancer"):
         key = "domain" if service.domain else "routes"
@@ -306,7 +311,7 @@ def find_volume_owner_warnings(services: Services, published: Published) -> Iter
         spec = service.spec()
         user = _effective_user(spec)
         for volume in sorted(_writable_volumes(spec) & previous_writers.keys()):
-            if user == "root" or user in previous_writers[volume]:
+            if user == "root" or spec.engine or user in previous_writers[volume]:
                 continue
             owner = "UID" if spec.image and not user.isdigit() else user
             message = (

@@ -164,6 +164,7 @@ class ApplicationPlan:
         failed_releases: The services whose release command has failed, and runs again.
         ancestry: How the checkout relates to the deployed commit.
         handover: The routes that move to another service.
+        passwords: Those of new databases, by scoped name. `secrets` includes them, but the managers do not have them yet.
     """
 
     release: Release
@@ -178,6 +179,7 @@ class ApplicationPlan:
     failed_releases: tuple[str, ...] = ()
     ancestry: Ancestry = Ancestry.CURRENT
     handover: Handover = field(default_factory=Handover)
+    passwords: Mapping[str, str] = field(default_factory=dict, repr=False)
 
     @property
     def services(self) -> Services:

@@ -19,7 +19,7 @@ from ...config.model.cluster import Cluster
 from ...config.model.secrets import PREVIOUS_PREFIX, Secrets, ServiceSecret, ServiceSecrets, scoped_secret_name
 from ...config.model.service import Services
 from ...config.services.keys.certificates import find_certificate_errors, find_wildcard_errors
-from ...config.services.keys.secrets import all_secret_names, check_service_secrets
+from ...config.services.keys.secrets import all_secret_names, check_service_secrets, database_secret_names
 from ...config.services.keys.volumes import BACKUP_HINT, find_unknown_repositories
 from ..state import StateDirectory
 from .backups import check_backup_secrets
@@ -54,7 +54,7 @@ def require_secrets(cluster: Cluster, services: Services) -> None:
     registries = used_registries(services) & cluster.registries.keys()
     if registries or any(all_secret_names(service) for service in services):
         secrets = Vault(cluster.state).load()
-        check_service_secrets(services, secrets)
+        check_service_secrets(services, secrets, database_secret_names(services))
         check_registry_passwords(cluster, registries, secrets)
         if errors := find_certificate_errors(services, secrets, time.time()):
             raise InputError(errors, "see docs/guides/domains.md")

@@ -52,6 +52,9 @@ def test_every_service_key_maps_to_model_field() -> None:
     derived -= {"revision", "check_host", "in_place", "rolled_back_from", "unverified", "run_id", "unknown_fields"}
     derived -= {"slot", "address", "internal", "routed", "restart_id", "restart_after", "awaited_releases", "exclusive"}
     assert derived == {
+        "engine",
+        "group",
+        "prefer_local",
         "secret_paths",
         "architectures",
         "variants",

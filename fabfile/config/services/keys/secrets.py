@@ -9,13 +9,14 @@ The load balancers use secrets too: basic authentication passwords and TLS priva
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from voluptuous import Invalid, MultipleInvalid, Schema
 
 from ....common.errors import InputError, KeyPath, ValidationError
 from ....common.formatting import quote_value
+from ...model.postgres import ADMIN_PASSWORD_VARIABLE, PASSWORD_VARIABLE
 from ...model.secrets import Secrets
 from ...model.service import Service, Services
 from ...yaml.document import YamlDocument
@@ -234,11 +235,17 @@ def all_secret_names(service: Service) -> tuple[str, ...]:
     return tuple(sorted({name for use in uses for name in use(service)}))
 
 
-def check_service_secrets(services: Services, secrets: Secrets | None) -> None:
-    """Raise InputError if a service refers to a secret that is not set, or whose value is invalid for that use."""
+def database_secret_names(services: Services) -> set[str]:
+    """Return the names of the secrets that a deploy generates for a new database."""
+    variables = (PASSWORD_VARIABLE, ADMIN_PASSWORD_VARIABLE)
+    return {service.secrets[variable] for service in services if service.postgres for variable in variables}
+
+
+def check_service_secrets(services: Services, secrets: Secrets | None, generated: Iterable[str] = ()) -> None:
+    """Raise InputError if a secret is neither set nor about to be `generated`, or its value is invalid for its use."""
     errors, unset = [], dict[str, None]()
     for service in services:
-        values = secrets.app_values(service.app) if secrets else {}
+        values = dict.fromkeys(generated, "generated") | (secrets.app_values(service.app) if secrets else {})
         problems: list[tuple[KeyPath, str]] = [((key,), message) for key, message in _find_secret_errors(service, values)]
         problems += [(("env", name), message) for name, message in find_secret_env_errors(service.secret_env, values)]
         for path, message in problems:

@@ -1,0 +1,181 @@
+"""Turn an entry with `postgres` into ordinary services.
+
+The parser yields a single server for every database. A deploy chooses the hosts of a replicated one, and `with_layouts`
+then replaces that server with a proxy and three members.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from nexus_agents.protocol.spec import CheckKind, ContainerOptions, Group, HealthCheck, Replicas
+
+from ...common.errors import KeyPath, ValidationError
+from ..model import postgres
+from ..model.cluster import Cluster
+from ..model.image import ImageBuild
+from ..model.postgres import SERVER, Layout, PostgresSettings, apply_layout
+from ..model.service import Service, Services, VolumeBackup
+from .keys.image import database_data_directory
+from .network_warnings import can_connect
+from .qualify import MAX_QUALIFIED_LENGTH
+
+POSTGRES_HINT = "see docs/guides/postgres.md"
+
+_DEFAULT_BACKUP = VolumeBackup(every=3600.0, keep=30 * 86400.0)
+_PROXY_MEMORY_MB = 128
+# Crash recovery can take long, and a restart would only begin it again.
+_SERVER_CHECK = HealthCheck(kind=CheckKind.EXEC, command=(*SERVER, "check"), interval=5.0, timeout=5.0, start_period=3600.0)
+_GROUP_CHECK = HealthCheck(
+    kind=CheckKind.HTTP, path=postgres.READY_PATH, port=postgres.STATUS_PORT, timeout=2.0, readiness_only=True
+)
+
+_MANAGED_PARAMETER = re.compile(
+    r"port|listen_addresses|unix_socket_\w+|data_directory|(config|hba|ident|external_pid)_file|include(_\w+)?"
+)
+_REPLICATION_PARAMETER = re.compile(
+    r"synchronous_standby_names|primary_\w+|recovery_(target\w*|min_apply_delay)|restore_command|promote_trigger_file"
+    r"|hot_standby|wal_log_hints|cluster_name|wal_(sender|receiver)_timeout|default_transaction_read_only"
+)
+# The only values with which no acknowledged commit is lost, and an absent member cannot fill the leader's disk.
+_SAFE_VALUES = {
+    "fsync": ("on|true|yes|1", "on"),
+    "full_page_writes": ("on|true|yes|1", "on"),
+    "synchronous_commit": ("on|true|yes|1|remote_apply", "on or remote_apply"),
+    "data_sync_retry": ("off|false|no|0", "off"),
+    "wal_level": ("replica|logical", "replica or logical"),
+    "max_slot_wal_keep_size": (r"[0-9].*", "a limit such as 10GB"),
+}
+
+
+def as_server(service: Service, settings: PostgresSettings) -> Service:
+    """Complete the service of an entry with `postgres`. The deploy adds the script that it runs."""
+    env = {postgres.PARAMETER_PREFIX + name.lower().replace(".", "__"): text for name, text in settings.parameters.items()}
+    env[postgres.VERSION_VARIABLE] = str(settings.version)
+    env[postgres.VOLUME_VARIABLE] = next((volume.target for volume in service.volumes), "")
+    return replace(
+        service,
+        postgres=settings,
+        engine=postgres.ENGINE,
+        env={**service.env, **env},
+        options=replace(service.options, entrypoint=(*SERVER, "serve")),
+        check=_SERVER_CHECK,
+        backup=(*SERVER, "dump"),
+        restore=(*SERVER, "load"),
+    )
+
+
+def find_database_errors(services: Services) -> Iterator[ValidationError]:
+    """Yield the errors between each qualified database, its parameters and the other services."""
+    for database in services:
+        if database.postgres:
+            problems = (*_own_problems(database), *_parameter_problems(database.postgres))
+            yield from (database.error_at(*problem) for problem in problems)
+            for other in services:
+                yield from (other.error_at(*problem) for problem in _conflicts(other, database))
+
+
+def _member_names(database: str) -> list[str]:
+    return [f"{database}-{number}" for number in range(1, postgres.MEMBERS + 1)]
+
+
+def _own_problems(database: Service) -> Iterator[tuple[KeyPath, str]]:
+    if [volume.is_pinned and not volume.read_only for volume in database.volumes] != [True]:
+        yield ("volumes",), "must be one named volume that is neither shared nor read-only; remove the key for the default"
+    if len(name := _member_names(database.name)[0]) > MAX_QUALIFIED_LENGTH:
+        yield (), f"the full name of its member {name} is longer than {MAX_QUALIFIED_LENGTH} characters; shorten it"
+
+
+def _parameter_problems(settings: PostgresSettings) -> Iterator[tuple[KeyPath, str]]:
+    is_replicated = settings.members > 1
+    for written, value in settings.parameters.items():
+        key, name = ("postgres", "parameters", written), written.lower()
+        pattern, advice = _SAFE_VALUES.get(name, (".*", ""))
+        if _MANAGED_PARAMETER.fullmatch(name) or (is_replicated and _REPLICATION_PARAMETER.fullmatch(name)):
+            yield key, "is managed by Nexus Ops; remove it"
+        elif is_replicated and not re.fullmatch(pattern, value.lower()):
+            yield key, f"this value is unsafe for a database with three members; use {advice}"
+
+
+def _conflicts(service: Service, database: Service) -> Iterator[tuple[KeyPath, str]]:
+    """Names are reserved with one member too, so that the database can grow."""
+    name = database.short_name
+    for taken in sorted({*_member_names(name)} & {service.short_name, *service.aliases, service.hostname or ""}):
+        yield (), f"the name {taken} is reserved for a member of the database {name}; choose another one"
+    admin_secret = database.secrets[postgres.ADMIN_PASSWORD_VARIABLE]
+    if service.postgres and service.secrets[postgres.PASSWORD_VARIABLE] == admin_secret:
+        advice = f"set secrets: {{{postgres.PASSWORD_VARIABLE}: ANOTHER_NAME}}"
+        yield ("secrets",), f"its password {admin_secret} is also that of the superuser of {name}; {advice}"
+    if service is not database:
+        for volume in {*service.pinned_volumes} & {*database.pinned_volumes}:
+            yield service.volume_key(volume), f"is the volume of the database {name}; use another one"
+    if service.database == name and not can_connect(service, database):
+        yield ("database",), f"{name} is on none of this service's networks; add a common one to networks"
+
+
+def with_default_backups(services: Services, cluster: Cluster) -> Services:
+    """Schedule dumps of each database whose volume has no `backup` setting, if the cluster has a repository."""
+
+    def schedule(service: Service) -> Service:
+        if not (cluster.backups and service.postgres) or service.volume_backups:
+            return service
+        return replace(service, volume_backups=dict.fromkeys(service.pinned_volumes, _DEFAULT_BACKUP))
+
+    return replace(services, entries=tuple(map(schedule, services)))
+
+
+def with_layouts(services: Services, layouts: Mapping[str, Layout]) -> Services:
+    """Replace each database that has a layout, by qualified name, with its proxy and its members."""
+    entries: list[Service] = []
+    for service in services:
+        if service.postgres and (layout := layouts.get(service.name)):
+            entries += (apply_layout(part, layout) for part in _replicate(service, service.postgres))
+        else:
+            entries.append(service)
+    return replace(services, entries=tuple(entries))
+
+
+def _replicate(server: Service, settings: PostgresSettings) -> Sequence[Service]:
+    network = f"members.{server.name}"  # no name in services.yml has a dot, so no other service can join it
+    identity = {postgres.NAME_VARIABLE: server.short_name}
+    member = replace(
+        server,
+        postgres=None,
+        image="nexus-postgres",
+        image_build=ImageBuild(context=postgres.TEMPLATES, args={"BASE": str(server.image)}, recipe=postgres.RECIPE),
+        env={**server.env, **identity},
+        options=replace(server.options, entrypoint=postgres.MEMBER_ENTRYPOINT),
+        check=_GROUP_CHECK,
+        drain_timeout=0.0,
+        networks=(network,),
+        aliases=(),
+        ports=(),
+    )
+    image_volume = str(database_data_directory(f"postgres:{settings.version}"))
+    proxy = Service(
+        name=server.name,
+        app=server.app,
+        engine=server.engine,
+        group=Group(name=server.name),
+        image=member.image,
+        image_build=member.image_build,
+        user="postgres",
+        env=identity,
+        options=ContainerOptions(entrypoint=postgres.PROXY_ENTRYPOINT, stop_signal="SIGTERM", tmpfs=(image_volume,)),
+        memory_mb=_PROXY_MEMORY_MB,
+        check=_GROUP_CHECK,
+        replicas=Replicas(all=True),
+        prefer_local=True,
+        port=server.port,
+        target_port=server.target_port,
+        ports=server.ports,
+        networks=tuple(sorted((*server.networks, network))),
+        internal=server.internal,
+        aliases=server.aliases,
+        line=server.line,
+        key_lines=server.key_lines,
+    )
+    names = enumerate(_member_names(server.name), start=1)
+    return [proxy, *(replace(member, name=name, group=Group(name=server.name, member=number)) for number, name in names)]

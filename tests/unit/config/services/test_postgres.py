@@ -1,0 +1,145 @@
+"""Tests for the keys `postgres` and `database`, and for the services that they become."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from fabfile.common.errors import InputError
+from fabfile.config.model.backups import backup_policies
+from fabfile.config.model.cluster import BackupDestination
+from fabfile.config.model.postgres import Layout, PostgresSettings, find_databases
+from fabfile.config.model.service import Services
+from fabfile.config.services.parser import parse_services
+from fabfile.config.services.postgres import with_default_backups, with_layouts
+from fabfile.config.services.warnings import find_backup_warnings, find_service_warnings
+from tests.support.samples.cluster import make_cluster
+
+CLUSTER = make_cluster(m1="manager worker", w1="worker", w2="worker")
+WITH_REPOSITORY = replace(CLUSTER, backups={"nearby": BackupDestination(host="m1")})
+LAYOUT = Layout(7, ("m1", "w1", "w2"))
+WRITTEN_BY_INIT = """
+    image: postgres:17, port: 5432, env: {POSTGRES_USER: app}, secrets: {POSTGRES_PASSWORD: DB_PASSWORD},
+    volumes: [db-data:/var/lib/postgresql/data], check: {exec: [pg_isready, -h, 127.0.0.1]},
+    backup: [pg_dump, -U, app, --clean, --if-exists], restore: [psql, -U, app, -q, -v, ON_ERROR_STOP=1]
+"""
+
+
+def parse(entries: str, top: str = "", environment: str = "") -> Services:
+    text, files = f"services: {{{entries}}}\n{top}", {".env": b"DATABASE_URL=sqlite://\nMEMBERS=3\nVERSION=18\n"}
+    return parse_services(text, Path("services.yml"), files.__getitem__, environment=environment)
+
+
+def test_one_line_gives_a_server_and_one_line_connects_to_it() -> None:
+    db, web = parse("main-db: {postgres: 17}, web: {image: web, database: main-db, env_file: .env}", "app: shop")
+    assert (db.image, db.port, db.pinned_volumes, db.group) == ("postgres:17-trixie", 5432, ("shop_main-db-data",), None)
+    assert web.secret_env == {"DATABASE_URL": ("postgresql://app:", "MAIN_DB_PASSWORD:url", "@main-db:5432/app")}
+    assert (web.depends_on, web.secrets) == (("shop_main-db",), {})
+
+
+def test_url_follows_the_owner_and_its_secret() -> None:
+    db = "db: {postgres: 17, env: [POSTGRES_USER=me, POSTGRES_DB=shop], secrets: [POSTGRES_PASSWORD]}"
+    web = parse(f"{db}, web: {{image: web, database: db, depends_on: [db]}}").service("web")
+    assert web.secret_env["DATABASE_URL"] == ("postgresql://me:", "POSTGRES_PASSWORD:url", "@db:5432/shop")
+
+
+def test_parameters_keep_their_spelling() -> None:
+    (db,) = parse("db: {postgres: {version: 17, parameters: {fsync: off, log_file_mode: 0640, auto_explain.X: 1.10}}}")
+    parameters = {name.removeprefix("NEXUS_PG_SET_"): value for name, value in db.env.items() if "_SET_" in name}
+    assert parameters == {"fsync": "off", "log_file_mode": "0640", "auto_explain__x": "1.10"}
+
+
+def test_version_and_members_can_be_variables() -> None:
+    (db,) = parse("db: {postgres: '${VERSION}', replicas: '${MEMBERS}'}")
+    assert (db.postgres, db.volumes[0].target) == (PostgresSettings(18, 3, {}), "/var/lib/postgresql")
+
+
+def test_environment_gets_one_member() -> None:
+    services = parse("db: {postgres: 17, replicas: 3}", "environments: {qa: {extra: {postgres: 17}}}", "qa")
+    assert [service.postgres for service in services] == [PostgresSettings(17, 1, {})] * 2
+
+
+def test_both_ways_of_adopting_keep_the_volume_the_owner_and_the_password() -> None:
+    (old,), (added,) = parse(f"db: {{{WRITTEN_BY_INIT}}}"), parse(f"db: {{postgres: 17, {WRITTEN_BY_INIT}}}")
+    assert parse("db: {postgres: 17}").entries == (replace(added, image="postgres:17-trixie"),)
+    assert added.volumes == old.volumes
+    assert old.secrets.items() < added.secrets.items()
+    assert old.env.items() < added.env.items()
+
+
+@pytest.mark.parametrize(
+    ("entries", "place"),
+    [
+        *((f"db: {{postgres: {value}}}", "db.postgres") for value in ("13", "17.2", "true", "null", "[17]", "latest")),
+        ("db: {postgres: {}}", "db.postgres.version"),
+        *((f"db: {{postgres: 17, replicas: {n}}}", "db.replicas") for n in (0, 2, 5, "all", "{min: 1, max: 3, cpu: 5}")),
+        *(
+            (f"db: {{postgres: 17, {setting}}}", f"db.{setting.partition(':')[0]}")
+            for setting in (
+                *("port: 5433", "user: me", "network: host", "update: start-first", "build: .", "args: [-c, fsync=off]"),
+                *("backup: [pg_dumpall]", "database: db", "image: 'postgres:17-alpine'", "pull: always, replicas: 3"),
+                *("volumes: []", "volumes: [/srv:/data]", "volumes: ['a:/a:ro']", "volumes: [a:/a, b:/b]", "env: 1"),
+                *("secrets: {POSTGRES_PASSWORD: DB_ADMIN_PASSWORD}", "secrets: 1", "memroy: 1G"),
+            )
+        ),
+        *(
+            (f"db: {{postgres: 17, env: {{{name}: pg_x}}}}", f"db.env.{name}")
+            for name in ("POSTGRES_PASSWORD", "POSTGRES_USER", "POSTGRES_HOST_AUTH_METHOD", "NEXUS_PG_SET_fsync")
+        ),
+        *(
+            (f"db: {{replicas: 3, postgres: {{version: 17, parameters: {{{k}: {v}}}}}}}", f"db.postgres.parameters.{k}")
+            for k, v in (
+                *(("FSync", "of"), ("synchronous_commit", "local"), ("full_page_writes", 0), ("port", 1), ("a", "[b]")),
+                *(("synchronous_standby_names", "''"), ("max_slot_wal_keep_size", -1), ("wal_level", "minimal")),
+            )
+        ),
+        ("db: {postgres: 17}, db-2: {image: x}", "db-2"),
+        ("db: {postgres: 17}, db-admin: {postgres: 17}", "db-admin.secrets"),
+        ("db: {postgres: 17}, web: {image: x, aliases: [db-1]}", "web"),
+        ("db: {postgres: 17}, web: {image: x, volumes: [db-data:/x]}", "web.volumes[0]"),
+        ("db: {image: postgres}, web: {image: x, database: db}", "web.database"),
+        ("db: {postgres: 17}, web: {image: x, database: db, network: none}", "web.database"),
+        ("db: {postgres: 17}, web: {image: x, database: db, env: {DATABASE_URL: x}}", "web.env.DATABASE_URL"),
+    ],
+)
+def test_invalid_entry_gets_one_error_at_its_place(entries: str, place: str) -> None:
+    with pytest.raises(InputError) as raised:
+        parse(entries)
+    assert [line.split(": ")[1] for line in raised.value.message.splitlines()] == [f"services.{place}"]
+
+
+@pytest.mark.parametrize("internal", [True, False])
+def test_only_the_proxy_can_reach_the_members(internal: bool) -> None:
+    entry = "db: {postgres: 17, replicas: 3, networks: [back], aliases: [pg], labels: {disk: ssd}, memory: 1G}"
+    proxy, *members = with_layouts(parse(entry, f"networks: {{back: {{internal: {internal}}}}}"), {"db": LAYOUT})
+    assert (proxy.networks, proxy.aliases, proxy.internal) == (("back", "members.db"), ("pg",), internal)
+    assert (proxy.secrets, proxy.volumes, proxy.labels) == ({}, (), {})
+    assert {(m.networks, m.aliases, m.internal, m.memory_mb) for m in members} == {(("members.db",), (), internal, 1024)}
+    with pytest.raises(InputError):
+        parse("web: {image: x, networks: [members.db]}", "networks: {members.db: {}}")
+
+
+def test_specs_record_the_layout_and_a_vacancy_restarts_nothing() -> None:
+    services, vacancy = parse("db: {postgres: 17, replicas: 3}", "app: shop"), Layout(7, ("m1", "", "w2"))
+    full, vacant = (with_layouts(services, {"shop_db": layout}) for layout in (LAYOUT, vacancy))
+    assert find_databases(service.spec() for service in vacant)["shop_db"].layout == vacancy
+    assert [service.revision for service in full] == [service.revision for service in vacant]
+    assert find_service_warnings(vacant, CLUSTER) == ()
+
+
+@pytest.mark.parametrize("layouts", [{}, {"db": LAYOUT}])
+@pytest.mark.parametrize(("backup", "every"), [("", 3600), ("backup: false", 0), ("backup: {every: 1m, keep: 1d}", 60)])
+def test_database_has_one_backup_policy(layouts: dict[str, Layout], backup: str, every: int) -> None:
+    parsed = parse(f"db: {{postgres: 17, replicas: 3, volumes: [{{source: v, target: /v, {backup}}}]}}")
+    policies = backup_policies(WITH_REPOSITORY, with_layouts(with_default_backups(parsed, WITH_REPOSITORY), layouts))
+    found = [(volume, policy.service, policy.every, policy.dump[-1]) for volume, policy in policies.items()]
+    assert found == ([("v", "db", every, "dump")] if every else [])
+
+
+@pytest.mark.parametrize("layouts", [{}, {"db": LAYOUT}])
+def test_without_a_repository_there_is_one_warning(layouts: dict[str, Layout]) -> None:
+    services = with_layouts(with_default_backups(parse("db: {postgres: 17}"), CLUSTER), layouts)
+    (warning,) = (*find_backup_warnings(services, CLUSTER, {}), *find_service_warnings(services, CLUSTER))
+    assert "services.db.volumes" in warning
