@@ -54,13 +54,15 @@ class Capture:
         """Back up to each repository in turn. A stopped service cannot run its dump command, so its files are saved."""
         policy = self._policy
         dump_argv = self._source.dump_argv(policy.service, policy.dump) if policy.dump else None
-        if not dump_argv and not policy.live:
+        if not (dump_argv or policy.live or policy.dump_only):
             self._save_stopped(repositories)
             return
         for restic in repositories:
             with self._reporting_failure(restic):
                 if dump_argv:
                     self._save_dump(restic, dump_argv)
+                elif policy.dump_only:
+                    raise BackupError(FailureReason.DUMP_FAILED, f"{policy.service} is not running on {self._host}")
                 else:
                     upload = self._upload_files(restic, self._tags(SnapshotKind.FILES))
                     self._succeed(restic, restic.confirm(upload.snapshot_id, self._host), upload.added)

@@ -89,6 +89,7 @@ def isolated_spec(spec: ServiceSpec, mounts: Sequence[VolumeMount], host: str) -
         spec.unassigned(),
         network=NetworkMode.NONE,
         hostname=hostname,
+        env={**spec.env, "NEXUS_ISOLATED": "1"},
         volumes=tuple(mounts),
         stop_timeout=max(spec.stop_timeout, MIN_STOP_TIMEOUT),
         options=replace(spec.options, devices=(), extra_hosts=own_names),

@@ -69,6 +69,7 @@ class Source:
     def dump_argv(self, service: str, command: Sequence[str]) -> list[str] | None:
         """Return the host command that prints a dump (see `dump`), or None if the service is stopped or is a job."""
         for spec in self.instances():
-            if spec.name == service and not spec.is_job_run:
+            is_member = spec.group is not None and spec.group.name == service
+            if (spec.name == service or is_member) and not spec.is_job_run:
                 return [*self.agents_command, "dump", spec.instance, "image" if spec.image else "command", *command]
         return None

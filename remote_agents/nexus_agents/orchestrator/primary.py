@@ -52,7 +52,15 @@ from .rollouts.store import RolloutStore
 from .rollouts.tracker import RolloutInputs, RolloutTracker, assigned_instances
 from .rollouts.versions import network_specs, reverted_specs
 from .stale_reports import ReportAges, avoid_stale_hosts
-from .volume_store import backfill_operations, fenced_services, find_volume_copies, limit_actions, placement_operations
+from .volume_store import (
+    backfill_operations,
+    backup_move_operations,
+    fenced_services,
+    find_volume_copies,
+    limit_actions,
+    next_backup_move,
+    placement_operations,
+)
 
 MAX_BACKFILLED_PLACEMENTS = 4  # missing volume placements that are recreated per transaction
 MAX_REFRESHED_ASSIGNMENTS = 24  # per transaction
@@ -265,7 +273,18 @@ class PrimaryLoop:
             self._run_jobs(specs, with_jobs, observed, inputs)
         if self._assignments is not None:
             self._track_restarts(specs, observed, reports)
+        self._move_backups(published, trusted)
         return "; ".join((plan.summary, *plan.notes))
+
+    def _move_backups(self, published: DesiredServices, observed: ObservedState) -> None:
+        """Let a ready member take the backups of its group's volume."""
+        if not next_backup_move(published, observed):
+            return
+        index, value = self._consul.read(keys.DESIRED_SERVICES, consistent=True)
+        if (current := try_from_data(DesiredServices, value)) and (move := next_backup_move(current, observed)):
+            self._lock.write(backup_move_operations(*move, observed, index), [])
+            self.invalidate()  # the watch may still have the old placement
+            self._view.changed.set()
 
     def _track_restarts(self, specs: Specs, observed: ObservedState, reports: InstanceReports) -> None:
         if requests := self._view.restart_requests():

@@ -13,7 +13,7 @@ from typing import Any
 from ..common.consul import decode_entry, encode_value
 from ..protocol import keys, volumes
 from ..protocol.codec import to_data, try_from_data
-from ..protocol.spec import DesiredServices
+from ..protocol.spec import DesiredServices, ServiceSpec
 from .assignments import Assignments
 from .placement.model import Action, DesiredService, ObservedState, VolumePlacement
 
@@ -91,6 +91,33 @@ def backfill_operations(observed: ObservedState, services: Services) -> list[dic
         if len(hosts) == 1 and volume not in observed.volume_placements
     }
     return [_placement_operation(volume, host, None) for volume, host in sorted(missing.items())]
+
+
+def next_backup_move(published: DesiredServices, observed: ObservedState) -> tuple[str, str] | None:
+    """Return a group's volume whose placement is not on a ready member, and the host of one. A held volume stays."""
+    members = [spec for spec in published.services.values() if spec.is_member]
+    for volume in sorted({volume for spec in members for volume in spec.pinned_volumes}):
+        placement = observed.volume_placements.get(volume, VolumePlacement(""))
+        ready = [host for host, spec in volumes.members_by_host(members, volume).items() if _is_ready(spec, host, observed)]
+        if ready and placement.hold is None and placement.host not in ready:
+            return volume, min(ready)
+    return None
+
+
+def _is_ready(spec: ServiceSpec, host: str, observed: ObservedState) -> bool:
+    instances = (observed.instances.get((name, host)) for name in observed.assigned(spec.name, host))
+    return host not in observed.stale and any(instance and instance.passing for instance in instances)
+
+
+def backup_move_operations(volume: str, host: str, observed: ObservedState, specs_index: int) -> list[dict[str, Any]]:
+    """Return the transaction for a `next_backup_move`, given the ModifyIndex of the specs on which it was planned.
+
+    After a group has shrunk, the placement selects the only current copy. Its own index would not show that if the host is
+    the same, because Consul ignores a write of an equal value.
+    """
+    index = observed.volume_placements.get(volume, VolumePlacement("")).index
+    unchanged_specs = {"Verb": "check-index", "Key": keys.DESIRED_SERVICES, "Index": specs_index}
+    return [unchanged_specs, {**_placement_operation(volume, host, None), "Index": index}]
 
 
 def limit_actions(

@@ -186,7 +186,7 @@ class WorkerSettings:
 class BackupPolicy:
     """How a volume is backed up: with the `dump` command if there is one, else `live`, else during a short stop."""
 
-    service: str  # runs the dump, and is copied for a drill
+    service: str  # runs the dump, and is copied for a drill; a group's name stands for its members
     every: float
     keep: float
     destinations: tuple[str, ...]  # never empty
@@ -194,6 +194,7 @@ class BackupPolicy:
     to_all: bool = field(default=False, metadata=OPTIONAL)  # `destinations` follows the repositories in hosts.yml
     dump: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # the service's `backup` command
     load: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # the service's `restore` command
+    dump_only: bool = field(default=False, metadata=OPTIONAL)  # the files of a stopped member may be outdated
     live: bool = field(default=False, metadata=OPTIONAL)
     drill_every: float | None = field(default=None, metadata=OPTIONAL)
     limit_kib: int | None = field(default=None, metadata=OPTIONAL)  # the upload rate per second

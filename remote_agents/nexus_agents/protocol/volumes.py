@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -12,9 +13,16 @@ from .codec import (
     LENIENT_TIMESTAMP,
     wire,
 )
+from .spec import ServiceSpec
 
 VOLUME_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,99}")  # also matches host names and the names of copies
 RENAMING = "volume.rename has not finished"  # the reason of its holds
+
+
+def members_by_host(specs: Iterable[ServiceSpec], volume: str) -> dict[str, ServiceSpec]:
+    """Return the members that replicate a volume, without the vacant ones. Empty for any other volume."""
+    members = (spec for spec in specs if spec.is_member and volume in spec.pinned_volumes)
+    return {spec.labels["host"]: spec for spec in members if "host" in spec.labels}
 
 
 def _safe_name(value: Any) -> str:
@@ -44,6 +52,8 @@ class VolumePlacement:
 
     The primary creates it with the first placement. After that, only the operator changes it. Read a damaged value as
     `VolumePlacement()`: its location is unknown, which is no reason to start or stop anything.
+
+    For a group's volume, it is the host of the member that takes the backups, and the primary moves it.
     """
 
     host: str = field(default="", metadata=wire(clean=_safe_name))  # empty if unknown

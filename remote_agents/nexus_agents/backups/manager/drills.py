@@ -14,6 +14,7 @@ from ...protocol.backups import CLOCK_TOLERANCE, BackupPolicy, DrillAssignment, 
 from ...protocol.capacity import can_run_on, request_mb
 from ...protocol.hosts import Pause, is_active
 from ...protocol.spec import ServiceSpec
+from ...protocol.volumes import members_by_host
 from .store import State
 
 RETRY_INTERVAL = 3600.0  # seconds after a failed drill, unless the schedule is shorter
@@ -74,14 +75,17 @@ def _assign(state: State, volume: str, alive: Collection[str], now: float) -> Ma
     snapshot = state.status(volume, destination).newest
     if spec is None or snapshot is None or placement.hold:
         return {}
-    host = _choose_host(state, spec, volume, [name for name in alive if _is_available(state, name, now)])
+    # Only the hosts of a group's members have their secrets.
+    copies = members_by_host(state.services.values(), volume) or dict.fromkeys(alive, spec)
+    available = {name: copy for name, copy in copies.items() if name in alive and _is_available(state, name, now)}
+    host = _choose_host(state, volume, available)
     if host is None:
         return {}
     assignment = DrillAssignment(
         id=f"{now * 1000:.0f}",
         at=now,
         deadline=now + BASE_TIMEOUT + min(max(snapshot.size, 0) / MIN_RATE, 86400),
-        spec=spec,
+        spec=copies[host],
         destination=destination,
         snapshot=snapshot,
         own_host=host == placement.host,
@@ -110,7 +114,7 @@ def _is_available(state: State, name: str, now: float) -> bool:
     )
 
 
-def _choose_host(state: State, spec: ServiceSpec, volume: str, available: Collection[str]) -> str | None:
+def _choose_host(state: State, volume: str, available: Mapping[str, ServiceSpec]) -> str | None:
     """Prefer enough memory, then a host other than the volume's, then the same architecture.
 
     Among equals, stay with the host of the last drill if it passed, so that few hosts ever see the volume's key and data.
@@ -119,14 +123,14 @@ def _choose_host(state: State, spec: ServiceSpec, volume: str, available: Collec
     architecture = state.hosts[holder].architecture if holder in state.hosts else None
 
     def may_run(name: str) -> bool:
-        host = state.hosts[name]
-        return name == holder or (
-            spec.labels.items() <= host.labels.items() and can_run_on(spec.architectures, host.architecture)
-        )
+        host, spec = state.hosts[name], available[name]
+        has_labels = spec.labels.items() <= {"host": name, **host.labels}.items()
+        return name == holder or (has_labels and can_run_on(spec.architectures, host.architecture))
 
     def rank(name: str) -> tuple[bool, bool, bool, int, str]:
         history = (1 if last.failure else -1) if last and last.host == name else 0
-        return not _fits(state, name, spec), name == holder, state.hosts[name].architecture != architecture, history, name
+        fits = _fits(state, name, available[name])
+        return not fits, name == holder, state.hosts[name].architecture != architecture, history, name
 
     return min(filter(may_run, available), key=rank, default=None)
 
