@@ -95,6 +95,7 @@ def _describe_check(spec: ServiceSpec) -> str:
 
 def choose_worker(workload: Workload, survey: VolumeSurvey, spec: ServiceSpec, holder: str, requested: str = "") -> str:
     """Prefer a worker other than the volume's `holder`, then its architecture. Raises RefusedError if none is suitable."""
+    members = survey.members(spec.pinned_volumes[0]) if spec.is_member else {}
 
     def obstacle(name: str) -> str:
         host = workload.hosts.get(name)
@@ -104,7 +105,9 @@ def choose_worker(workload: Workload, survey: VolumeSurvey, spec: ServiceSpec, h
             return survey.unavailable.get(name, "is not in the inventory")
         if name in workload.drained:
             return "is drained"
-        if name != holder and not spec.labels.items() <= host.labels.items():
+        if members and name not in members:
+            return "has no member of the database"
+        if name not in (holder, *members) and not spec.labels.items() <= host.labels.items():
             return f"does not have the labels of {spec.name}"
         if not can_run_on(spec.architectures, host.architecture):
             return f"is {host.architecture}, on which {spec.name} cannot run"
@@ -133,7 +136,9 @@ def prepare(context: VolumeContext, volume: str, *, host: str = "", destination:
     if policy is None or (spec := health.workload.specs.get(policy.service)) is None:
         hint = "add `backup: {every: 10m, keep: 30d}` to the volume in services.yml, and deploy"
         raise RefusedError(Refusal.NOT_CONFIGURED, f"{volume} has no scheduled backups", hint)
-    host = choose_worker(health.workload, context.survey, spec, holder, host)
+    members = context.survey.members(volume)  # they differ only in their names and hosts
+    host = choose_worker(health.workload, context.survey, next(iter(members.values()), spec), holder, host)
+    spec = members.get(host, spec)
     listing = list_backups(context, keyring, volume, destination)
     backup = select_backup(volume, listing, "", time.time())
     for other, error in listing.errors.items():

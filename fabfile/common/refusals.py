@@ -116,6 +116,7 @@ class Refusal(Enum):
     VOLUME_BACKUP_SUSPECT = auto()  # the operator must choose a backup
     VOLUME_SHARED = auto()
     VOLUME_PER_HOST = auto()
+    VOLUME_REPLICATED = auto()  # the command would affect only one member's copy
     VOLUME_TRANSFER_BLOCKED = auto()  # the message lists every obstacle to the move or restore
     VOLUME_LAYOUT_UNSAFE = auto()  # a mount or a symlink
     UID_MISMATCH = auto()

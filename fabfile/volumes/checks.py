@@ -44,6 +44,8 @@ def target_host_errors(survey: VolumeSurvey, name: str, host: Host) -> list[str]
         labels = spec.labels if name in named_volumes(spec) else {}
         if missing := [f"{key}: {value}" for key, value in host.missing_labels(labels).items()]:
             errors.append(f"{spec.name} uses it, but {host.name} lacks the required labels: {', '.join(missing)}")
+    if (members := survey.members(name)) and host.name not in members:
+        errors.append(f"{host.name} has no member of {survey.group(name)}; they are on {_join_names(sorted(members))}")
     if host.name in survey.unavailable:
         errors.append(f"{host.name} {survey.unavailable[host.name]}")
     return list(dict.fromkeys(errors))  # each service appears twice: as deployed, and as in services.yml
@@ -73,6 +75,9 @@ def plan_move(survey: VolumeSurvey, cluster: Cluster, name: str, host: str) -> l
     Raises:
         RefusedError: The volumes cannot move to the host.
     """
+    held = survey.placements.get(name)
+    if not (held and held.hold is not None and held.host == host):  # that only releases the hold
+        refuse_replicated(survey, name, "be moved", "inv host.remove HOST gives that host's member to a spare worker")
     placement, target = require_placement(survey, name), require_host(cluster, host)
     others = [other for volume in colocated_volumes(survey.specs, name)[1:] if (other := survey.placement(volume))]
     for each in (placement, *others):
@@ -168,6 +173,8 @@ def plan_removal(survey: VolumeSurvey, name: str, host: str) -> tuple[VolumeDire
     users = survey.services(name) + survey.services(name, "per-host") + survey.services(name, "shared")
     placement = survey.placements.get(name)
     target = host or (placement.host if placement else "")
+    if not host or host in survey.members(name) or (placement and host == placement.host):
+        refuse_replicated(survey, name, "be removed", "remove the database from services.yml, then run inv deploy")
     if users and (not placement or target == placement.host):
         hint = f"remove {_join_names(users)} from services.yml, then run inv deploy"
         raise RefusedError(Refusal.VOLUME_IN_USE, f"{_join_names(users)} use{'s' * (len(users) == 1)} {name}", hint)
@@ -220,6 +227,13 @@ def require_single_host(survey: VolumeSurvey, name: str) -> None:
             Refusal.VOLUME_PER_HOST,
             f"{name} is not on a single host: with `replicas: all`, every worker of {_join_names(users)} has its own data",
         )
+
+
+def refuse_replicated(survey: VolumeSurvey, name: str, action: str, hint: str) -> None:
+    """Raise RefusedError if a group replicates the volume. `action` follows "it cannot"."""
+    if group := survey.group(name):
+        problem = f"{name} is replicated by the members of {group}, so it cannot {action}"
+        raise RefusedError(Refusal.VOLUME_REPLICATED, problem, hint)
 
 
 def require_host(cluster: Cluster, name: str) -> Host:

@@ -39,7 +39,7 @@ from ..workspace.services_file import load_services_file
 from . import integrity, operations
 from .backup import back_up_to_file, back_up_to_repositories, prepare_backup
 from .backup_file import STDIO, check_backup_target, open_backup_for_reading, open_backup_for_writing, verify_backup
-from .checks import check_volume_name, find_only_copy, plan_backup, plan_move, plan_removal
+from .checks import check_volume_name, find_only_copy, plan_backup, plan_move, plan_removal, refuse_replicated
 from .download import download_backup, restic_environment
 from .host_runs import HostRunError
 from .model import Placement, list_volume_states
@@ -250,6 +250,8 @@ def backup(
         check_backup_target(file)
     cluster, name = load_volume(inventory_, name, env)
     with open_context(cluster, f"volume.backup {name}", name, read_only=live and bool(file)) as context:
+        if files:
+            refuse_replicated(context.survey, name, "be backed up as files", "omit --files to save a dump")
         if file:
             result = _back_up_to_file(context, name, file, live=live, files=files, yes=yes)
         else:

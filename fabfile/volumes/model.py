@@ -16,13 +16,13 @@ from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import decode, try_decode
 from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY
 from nexus_agents.protocol.spec import ServiceSpec
-from nexus_agents.protocol.volumes import RENAMING, VOLUME_NAME, VolumeHold, VolumePlacement
+from nexus_agents.protocol.volumes import RENAMING, VOLUME_NAME, VolumeHold, VolumePlacement, members_by_host
 
 from ..common.formatting import format_local_time, sanitize_line
 from ..config.model.application import list_applications
 from ..config.model.service import OLD_COPY_PATTERN, Published
 
-VolumeKind = Literal["pinned", "shared", "per-host"]
+VolumeKind = Literal["pinned", "shared", "per-host", "replicated"]
 AWAITING_RESTORE = "its directory is empty until its backup is restored"
 COMMITTING_RESTORE = "volume.restore has not finished switching to the restored data"
 PERSISTENT_HOLDS = (AWAITING_RESTORE, COMMITTING_RESTORE, RENAMING)  # a failed command does not release these
@@ -123,6 +123,18 @@ class VolumeSurvey:
         """Return the names of the services that use the volume. See `named_volumes` for `kind`."""
         return tuple(sorted({spec.name for spec in self.specs if name in named_volumes(spec, kind)}))
 
+    def group(self, name: str) -> str:
+        """Return the name of the service whose members replicate the volume, or an empty string."""
+        return next((spec.group.name for spec in self.specs if spec.group and name in spec.pinned_volumes), "")
+
+    def members(self, name: str) -> dict[str, ServiceSpec]:
+        """Return the members that replicate the volume, by host."""
+        return members_by_host(self.specs, name)
+
+    def available_members(self, name: str) -> dict[str, ServiceSpec]:
+        """Return those of the `members` whose host is alive and reachable."""
+        return {host: spec for host, spec in self.members(name).items() if host in self.free and host not in self.dead}
+
     def applications_with_uploads(self, name: str) -> list[str]:
         """Return the applications that use the volume and have a source or an image that only a deploy provides."""
         users = {spec.app for spec in self.specs if spec.name in self.services(name)}
@@ -131,11 +143,11 @@ class VolumeSurvey:
 
     def stop_timeout(self, name: str) -> float:
         """Return the longest stop timeout of the volume's services, in seconds."""
-        return max((float(spec.stop_timeout) for spec in self.specs if name in named_volumes(spec)), default=0)
+        return max((float(spec.stop_timeout) for spec in self.specs if _stops_for_hold(spec, name)), default=0)
 
     def start_period(self, name: str) -> float:
         """Return the longest health check start period of the volume's services, in seconds."""
-        checks = [spec.check for spec in self.specs if name in named_volumes(spec)]
+        checks = [spec.check for spec in self.specs if _stops_for_hold(spec, name)]
         return max((float(check.start_period or 0) for check in checks), default=0)
 
     def accounts(self, name: str) -> tuple[str, ...]:
@@ -189,15 +201,20 @@ def named_volumes(spec: ServiceSpec, kind: VolumeKind = "pinned") -> set[str]:
     """Return the service's named volumes of one kind.
 
     Args:
-        kind: `pinned` for volumes on a single host, `shared` for those that all workers share, or `per-host` for those
-            of which every worker has its own (`replicas: all`).
+        kind: `pinned` for volumes on a single host, `shared` for those that all workers share, `per-host` for those
+            of which every worker has its own (`replicas: all`), or `replicated` for those of a group's member.
     """
+    own_kind = "replicated" if spec.is_member else "per-host" if spec.replicas.all else "pinned"
     names = set()
     for volume in spec.volumes:
-        volume_kind = "shared" if volume.shared else "per-host" if spec.replicas.all else "pinned"
+        volume_kind = "shared" if volume.shared else own_kind
         if volume_kind == kind and volume.is_named:
             names.add(volume.source)
     return names
+
+
+def _stops_for_hold(spec: ServiceSpec, name: str) -> bool:
+    return name in named_volumes(spec) | named_volumes(spec, "replicated")
 
 
 def colocated_volumes(specs: Iterable[ServiceSpec], name: str) -> tuple[str, ...]:
@@ -251,7 +268,9 @@ def parse_volume_listing(host: str, lines: Iterable[str]) -> tuple[int, list[Vol
 def list_volume_states(survey: VolumeSurvey) -> tuple[VolumeState, ...]:
     """Return the state of every volume and every copy, sorted by name."""
     shared = {name for spec in survey.specs for name in named_volumes(spec, "shared")}
-    states = [_placed_volume_state(survey, placement) for placement in survey.placements.values()]
+    replicated = {name for spec in survey.specs for name in named_volumes(spec, "replicated")}
+    states = [_placed_volume_state(survey, p) for p in survey.placements.values() if p.name not in replicated]
+    states += [_replicated_volume_state(survey, name) for name in replicated]
     states += [
         _unplaced_copy_state(survey, d)
         for d in survey.directories
@@ -262,6 +281,8 @@ def list_volume_states(survey: VolumeSurvey) -> tuple[VolumeState, ...]:
 
 
 def _is_placed_here(survey: VolumeSurvey, directory: VolumeDirectory) -> bool:
+    if members := survey.members(directory.name):
+        return directory.host in members
     return directory.name in survey.placements and survey.placements[directory.name].host == directory.host
 
 
@@ -273,7 +294,7 @@ def _placed_volume_state(survey: VolumeSurvey, placement: Placement) -> VolumeSt
         status = "is dead" if placement.host in survey.dead else "is unreachable"
         problem = f"{placement.host} {status}" + (f": {_waiting_note(services)} until it is back" if services else "")
     elif placement.hold is not None:
-        problem = f"held since {format_local_time(placement.since, '%Y-%m-%d %H:%M')}: {placement.hold}"
+        problem = _describe_hold(placement)
     elif directory is None and services:
         problem = f"{placement.host} has no data for it"
     else:
@@ -281,6 +302,27 @@ def _placed_volume_state(survey: VolumeSurvey, placement: Placement) -> VolumeSt
     state = problem or ("in use" if services else "no service uses it")
     data = (directory.size, directory.changed) if directory else (None, None)
     return VolumeState(placement.name, placement.host or "?", data[0], data[1], services, state, not problem)
+
+
+def _replicated_volume_state(survey: VolumeSurvey, name: str) -> VolumeState:
+    """Return one row for the copies of all members. Its host is the one that takes the backups."""
+    placement, hosts = survey.placements.get(name, Placement(name, "")), sorted(survey.members(name))
+    copies = {host: copy for host in survey.available_members(name) if (copy := survey.directory(name, host))}
+    missing = ", ".join(host for host in hosts if host not in copies)
+    state = f"replicated on {', '.join(hosts)}" + (f"; unavailable on {missing}" if missing else "")
+    return VolumeState(
+        name=name,
+        host=placement.host or "?",
+        size=max((copy.size for copy in copies.values()), default=None),
+        changed=max((copy.changed for copy in copies.values()), default=None),
+        services=(survey.group(name),),
+        state=state if placement.hold is None else _describe_hold(placement),
+        ok=placement.hold is None and not missing,
+    )
+
+
+def _describe_hold(placement: Placement) -> str:
+    return f"held since {format_local_time(placement.since, '%Y-%m-%d %H:%M')}: {placement.hold}"
 
 
 def _waiting_note(services: tuple[str, ...]) -> str:
@@ -291,6 +333,8 @@ def _unplaced_copy_state(survey: VolumeSurvey, directory: VolumeDirectory) -> Vo
     services, per_host_services, ok = survey.services(directory.name), survey.services(directory.name, "per-host"), True
     if per_host_services:
         state = "in use: every worker has its own"
+    elif group := survey.group(directory.name):
+        state, ok = f"leftover: {group} has no member on this host", False
     elif copy := OLD_COPY_PATTERN.fullmatch(directory.name):
         origin = "from a failed restore" if copy["why"] == "failed" else f"from before it was {copy['why']}"
         state = f"copy of {copy['name']} {origin}"
@@ -321,7 +365,7 @@ def describe_volume_users(name: str, services: Iterable[str], lines: Iterable[st
             assignment = decode(Assignment, rest)
             assignment.require_complete()  # an unreadable spec may use the volume
             assigned = assignment.services.items()
-            users += [f"{service} is still assigned" for service, spec in assigned if name in named_volumes(spec)]
+            users += [f"{service} is still assigned" for service, spec in assigned if _stops_for_hold(spec, name)]
         elif kind == "unit":
             unit, _, state = rest.partition(" ")
             users += [f"{unit} is {state}"] if unit.startswith(prefixes) and state not in _STOPPED_STATES else []

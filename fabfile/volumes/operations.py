@@ -112,7 +112,8 @@ class VolumeContext:
         return hold_volume(self.placements, replace(placement, command=self.command), remote, reason, users, self.report)
 
     def users(self, name: str) -> VolumeUsers:
-        return VolumeUsers(self.survey.services(name), self.survey.stop_timeout(name))
+        services = self.survey.services(name) + self.survey.services(name, "replicated")
+        return VolumeUsers(services, self.survey.stop_timeout(name))
 
 
 def _mounted_by(specs: Iterable[ServiceSpec], volume: str) -> set[str]:
@@ -186,7 +187,8 @@ def adopt_volume(context: VolumeContext, placement: Placement, host: str) -> Pla
 
 def clean_up_interrupted(context: VolumeContext, placement: Placement) -> bool:
     """Clean up after an interrupted command, leaving the volume on its recorded host. Return whether that was needed."""
-    stale_hosts = [d.host for d in context.survey.directories if d.name == placement.name and d.host != placement.host]
+    active = {placement.host, *context.survey.members(placement.name)}
+    stale_hosts = [d.host for d in context.survey.directories if d.name == placement.name and d.host not in active]
     with context.locked(placement.name):
         held = (
             context.placements.write(placement, placement.host, None)

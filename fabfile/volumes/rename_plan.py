@@ -21,7 +21,7 @@ from ..common.errors import InputError, RefusedError
 from ..common.formatting import quote_value, sanitize_line
 from ..common.refusals import Refusal
 from ..config.model.versions import version_digest
-from .checks import plan_backup, require_single_host
+from .checks import plan_backup, refuse_replicated, require_single_host
 from .model import Placement, VolumeSurvey
 from .restore_plan import BackupListing
 
@@ -91,6 +91,7 @@ def plan_rename(survey: VolumeSurvey, values: Values, *, old: str, new: str, com
     if target and target.hold is None and not _exists(survey, old):
         return None
     require_single_host(survey, old)
+    refuse_replicated(survey, old, "be renamed", "deploy with `replicas: 1`, rename it, then deploy with `replicas: 3`")
     if source and target and (source.hold, source.command) == (RENAMING, command):
         stage = RenameStage.HELD if (target.hold, target.command) == (RENAMING, command) else RenameStage.COMMITTED
     else:

@@ -9,7 +9,6 @@ from nexus_agents.protocol.spec import CheckKind, ServiceSpec
 
 from ...config.model.cluster import Host
 from ...health.problems import Severity
-from ...volumes.model import named_volumes
 from ..model import Check, Diagnostics, Issue
 
 # Host labels that name a failure domain: hosts with the same value can fail together.
@@ -116,7 +115,7 @@ def _check_volume_backups(diagnostics: Diagnostics) -> Iterator[Issue]:
     consul = diagnostics.health.consul
     if diagnostics.health.cluster.backups and not consul.leader:  # the schedules are unknown
         return
-    volumes = {name for spec in diagnostics.specs.values() for name in named_volumes(spec) | named_volumes(spec, "per-host")}
+    volumes = {name for spec in diagnostics.specs.values() for name in spec.pinned_volumes}
     volumes -= {*diagnostics.disposable_volumes, *(consul.backups.volumes if consul.backups else ())}
     backed_up_at = diagnostics.maintenance.backed_up_at
     yield from _issue_for_names(sorted(volumes - backed_up_at.keys()), how="never backed up")
