@@ -21,7 +21,6 @@ from ..network.checks import check_range_unused, missing_packages
 from ..network.packages import require_available
 from ..ssh.fleet import Fleet
 from ..state.operations import ClusterVault
-from ..volumes.store import PlacementStore
 from ..workspace.editing import read_config_text
 from ..workspace.hosts_file import AddressEdits, find_host_entry, set_host_addresses
 from ..workspace.state import StateDirectory
@@ -108,7 +107,7 @@ def hold_empty_volumes(fleet: Fleet, host: str, volumes: Collection[str]) -> Non
     if not volumes:
         return
     managers = sorted(fleet.cluster.hosts_with_role("manager"), key=lambda manager: manager.name == host)
-    for name in hold_empty_directories(PlacementStore(fleet.select(managers)), [fleet[host]], volumes):
+    for name in hold_empty_directories(fleet.select(managers), [fleet[host]], volumes):
         print_message(f"{name} is empty on {host}, so it is held until its restore, or inv volume.move {name} {host}")
 
 

@@ -11,6 +11,7 @@ from dataclasses import replace
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import CONSUL, FailureReason
 from nexus_agents.protocol.ownership import OwnershipState
+from nexus_agents.protocol.volumes import members_by_host
 
 from ...common.errors import HostError, RefusedError
 from ...common.formatting import format_local_time
@@ -20,7 +21,7 @@ from ...config.model.service import VOLUMES_DIRECTORY
 from ...consul_client.kv import KvStore
 from ...consul_client.ownership import read_ownership, write_ownership
 from ...consul_client.published_backups import read_backup_policies
-from ...consul_client.published_services import read_deployed_services, read_published_hosts
+from ...consul_client.published_services import fetch_published_services, read_deployed_services, read_published_hosts
 from ...ssh.remote import Remote
 from ...volumes.host_runs import HostRunError
 from ...volumes.model import AWAITING_RESTORE
@@ -72,14 +73,14 @@ def guard_recovered_volumes(servers: Sequence[Remote], workers: Sequence[Remote]
     record_discovered_volumes(store, workers, read_deployed_services(servers), lambda host, text: notice(f"{host}: {text}"))
     for volume in sorted({*volumes} - store.all().keys()):
         _block_empty_start(servers, volume, [host.name for host in servers[0].cluster.hosts_with_role("worker")])
-    hold_empty_directories(store, workers, volumes)
+    hold_empty_directories(servers, workers, volumes)
 
 
 def guard_joining_workers(servers: Sequence[Remote], workers: Sequence[Remote], notice: Callable[[str], None]) -> None:
     """Hold the empty disks of workers that take the name of a removed host. Call this before publishing the hosts."""
     published, policies = read_published_hosts(servers), read_backup_policies(servers)
     if published and policies and (joining := [remote for remote in workers if remote.host.name not in published.hosts]):
-        for name in hold_empty_directories(PlacementStore(servers), joining, policies.volumes):
+        for name in hold_empty_directories(servers, joining, policies.volumes):
             notice(f"{name} is empty on its new host, so its services wait for: inv volume.restore {name}")
 
 
@@ -123,14 +124,22 @@ def _block_empty_start(servers: Sequence[Remote], volume: str, workers: Sequence
         store.put(keys.volume_marker_key(host, volume), True)
 
 
-def hold_empty_directories(store: PlacementStore, workers: Sequence[Remote], volumes: Collection[str]) -> list[str]:
-    """Hold and return each volume for which the operator has prepared a new disk. A worker would start on its directory."""
+def hold_empty_directories(servers: Sequence[Remote], workers: Sequence[Remote], volumes: Collection[str]) -> list[str]:
+    """Hold and return each volume for which the operator has prepared a new disk. A worker would start on its directory.
+
+    A replicated volume is held only if no member has data, because an empty member copies from the others.
+    """
+    store, specs = PlacementStore(servers), fetch_published_services(servers).services.values()
     remotes, held = {remote.host.name: remote for remote in workers}, []
     for name, placement in store.all().items():
-        if name in volumes and placement.hold is None and placement.host in remotes:
-            find = ["find", f"{VOLUMES_DIRECTORY}/{name}/", "-mindepth", "1", "!", "-name", "lost+found", "-print", "-quit"]
-            found = remotes[placement.host].run(find, repeat=True)
-            if not (found.code or found.stdout):  # the volume's marker covers a missing directory
-                store.write(replace(placement, command=f"volume.restore {name}"), placement.host, AWAITING_RESTORE)
-                held.append(name)
+        members = members_by_host(specs, name)
+        hosts = members.keys() or {placement.host}
+        if name not in volumes or placement.hold is not None or not hosts <= remotes.keys():
+            continue
+        find = ["find", f"{VOLUMES_DIRECTORY}/{name}/", "-mindepth", "1", "!", "-name", "lost+found", "-print", "-quit"]
+        results = [remotes[host].run(find, repeat=True) for host in hosts]
+        is_covered_by_marker = results[0].code and not members  # the directory is missing
+        if not (is_covered_by_marker or any(found.stdout for found in results)):
+            store.write(replace(placement, command=f"volume.restore {name}"), placement.host, AWAITING_RESTORE)
+            held.append(name)
     return held

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from fabfile.common.refusals import Refusal
-from fabfile.deploy.rollout.existing_backups import check_no_earlier_cluster, guard_joining_workers
+from fabfile.deploy.rollout.existing_backups import check_no_earlier_cluster, guard_joining_workers, hold_empty_directories
 from fabfile.volumes.host_runs import HostRunError
 from fabfile.volumes.model import AWAITING_RESTORE, Placement
 from fabfile.volumes.operations import hold_volume
@@ -19,6 +19,7 @@ from nexus_agents.protocol.codec import to_data
 from tests.support.hosts.volume_hosts import can_mount, volume_hosts
 from tests.support.refusals import refused
 from tests.support.samples.plans import published_applications
+from tests.support.samples.replicated_volume import database_specs
 from tests.unit.config.test_backups import BOTH, entry, services
 
 
@@ -70,3 +71,18 @@ def test_only_the_empty_disk_of_a_joining_worker_is_held(tmp_path: Path) -> None
         hosts.consul.put(keys.BACKUP_POLICIES, to_data(published_applications(users, cluster=BOTH).backups))
         guard_joining_workers([hosts.fleet["m1"]], [hosts.fleet["w1"], hosts.fleet["w2"]], print)
         assert [name for name in volumes if hosts.placement(name)["hold"]] == ["empty"]
+
+
+@pytest.mark.skipif(not can_mount(), reason="needs root and mount namespaces")
+def test_replicated_volume_is_held_only_if_no_member_has_data(tmp_path: Path) -> None:
+    with volume_hosts(tmp_path) as hosts:
+        servers, workers = [hosts.fleet["m1"]], [hosts.fleet["w1"], hosts.fleet["w2"]]
+        hosts.consul.put(keys.DESIRED_SERVICES, {"services": to_data(database_specs("w1", "w2", ""))})
+        hosts.consul.put(keys.volume_key("data"), {"host": "w1", "hold": None})
+        hosts.volume_dir("w1", "data").mkdir(parents=True)
+        hosts.volume_dir("w2", "data/rows").mkdir(parents=True)
+        assert hold_empty_directories(servers, workers[:1], ["data"]) == []
+        assert hold_empty_directories(servers, workers, ["data"]) == []
+        hosts.volume_dir("w2", "data").rename(tmp_path / "lost")
+        hosts.volume_dir("w1", "data").rmdir()
+        assert hold_empty_directories(servers, workers, ["data"]) == ["data"]
