@@ -18,6 +18,7 @@ from nexus_agents.protocol.backups import Credentials, DrillResult, Failure, Fai
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.restores import DrillRequest, StoredBackup
 from tests.support.messages import make_spec
+from tests.support.samples.replicated_volume import database_specs
 
 WORKER = ClusterHost(address="127.0.0.1", roles=("worker",), labels={"disk": "ssd"}, architecture="amd64")
 SPEC = make_spec("db", labels=WORKER.labels, architectures=("amd64",))
@@ -51,3 +52,9 @@ def test_the_result_has_the_age_and_the_duration_but_no_secret(reason: FailureRe
     assert "w1 holds the volume" in output["notes"][0]
     assert 'time="9.000"' in render_junit([record])
     assert "hunter2" not in json.dumps([output, *plan.rows()])
+
+
+@pytest.mark.parametrize(("second", "expected"), [("w2", "w2"), ("w3", "w1")])
+def test_a_database_is_drilled_only_on_the_hosts_of_its_members(second: str, expected: str) -> None:
+    specs, workload = database_specs("w1", second, ""), Workload(hosts={"w1": WORKER, "w2": WORKER})
+    assert choose_worker(workload, replace(SURVEY, specs=tuple(specs.values())), specs["db-1"], "w1") == expected

@@ -36,6 +36,7 @@ from tests.support.messages import make_spec
 from tests.support.platforms import skip_unless_linux
 from tests.support.polling import wait_for
 from tests.support.restic import rest_server_binary, restic_binary
+from tests.support.samples.replicated_volume import database_specs
 
 POLICY = BackupPolicy(service="db", every=600, keep=3600, destinations=("near",))
 STOPPING, STOPPED = "stopping the services", "uploading the last changes"
@@ -262,3 +263,17 @@ def test_directory_without_the_data_is_refused(tmp_path: Path, paths: tuple[str,
         (tmp_path / path).mkdir()
     with pytest.raises(BackupError, match=message):
         Source("data", tmp_path).directory()
+
+
+def test_member_runs_the_dump_of_its_group(source: Source) -> None:
+    source.assignments_file.write_bytes(encode(Assignment(epoch=1, services=database_specs("w1"))))
+    assert (source.dump_argv("db", ["dump"]) or [])[-3] == "db-1"
+    assert source.dump_argv("other", ["dump"]) is None
+
+
+@pytest.mark.slow
+def test_files_of_a_stopped_member_are_not_saved(source: Source, servers: Servers) -> None:
+    restic = servers.start()
+    source.assignments_file.unlink()
+    assert reasons(back_up(source, restic, dump=("dump",), dump_only=True)) == {"near": FailureReason.DUMP_FAILED}
+    assert not restic.snapshots()

@@ -146,6 +146,7 @@ def test_the_copy_can_write_to_nothing_of_production(source: str, read_only: boo
 def test_the_copy_of_an_applications_service_resolves_its_short_names() -> None:
     copy = isolated.isolated_spec(make_spec("shop_db", app="shop", image="pg", aliases=("sql",)), (), "w1")
     assert copy.options.extra_hosts == ("db:127.0.0.1", "db-w1:127.0.0.1", "sql:127.0.0.1")
+    assert copy.env["NEXUS_ISOLATED"] == "1"
 
 
 def render(spec: ServiceSpec) -> str:

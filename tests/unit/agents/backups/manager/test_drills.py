@@ -29,6 +29,7 @@ from nexus_agents.protocol.spec import DesiredServices
 from nexus_agents.protocol.volumes import VolumeHold, VolumePlacement
 from tests.support.kv_snapshots import kv_snapshot
 from tests.support.messages import make_spec
+from tests.support.samples.replicated_volume import database_specs
 
 NOW, DAY = 1e9, 86400
 WORKER = ClusterHost(address="127.0.0.1", roles=("worker",), labels={"disk": "ssd"}, architecture="amd64")
@@ -139,3 +140,10 @@ def test_chaos_hold_blocks_scheduled_drills() -> None:
     cluster = Cluster()
     cluster.values[keys.DRILL_HOLD] = {}
     assert cluster.step() == {}
+
+
+@pytest.mark.parametrize(("second", "expected"), [("w2", {"w2": "db-2"}), ("w3", {"w1": "db-1"})])
+def test_a_group_is_drilled_with_the_member_of_the_chosen_host(second: str, expected: dict[str, str]) -> None:
+    cluster = Cluster()
+    cluster.values[keys.DESIRED_SERVICES] = DesiredServices(services=database_specs("w1", second, ""))
+    assert {host: drill.spec.name for host, drill in cluster.step().items()} == expected

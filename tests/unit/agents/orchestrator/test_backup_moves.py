@@ -1,0 +1,68 @@
+"""Test which member takes the backups of a group's volume."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from http import HTTPStatus
+from pathlib import Path
+
+import pytest
+
+from nexus_agents.orchestrator.placement.model import Instance, ObservedState, VolumePlacement
+from nexus_agents.orchestrator.volume_store import backup_move_operations, next_backup_move
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.spec import DesiredServices
+from tests.support.consul.real_api import Api, real_consul
+from tests.support.samples.replicated_volume import database_specs
+
+PUBLISHED = DesiredServices(services=database_specs("w1", "w2", "w3"))
+
+
+def observe(placement: VolumePlacement | None, *ready: str) -> ObservedState:
+    names = {f"w{number}": keys.instance_name(f"db-{number}", 1) for number in (1, 2, 3)}
+    return ObservedState(
+        workers={},
+        assignments={host: {name: "r1"} for host, name in names.items()},
+        instances={(name, host): Instance("r1", host in ready) for host, name in names.items()},
+        volume_placements={"data": placement} if placement else {},
+    )
+
+
+@pytest.mark.parametrize("placement", [VolumePlacement("w1"), VolumePlacement("removed"), VolumePlacement(""), None])
+def test_backups_move_to_a_ready_member(placement: VolumePlacement | None) -> None:
+    assert next_backup_move(PUBLISHED, observe(placement, "w3")) == ("data", "w3")
+
+
+@pytest.mark.parametrize(
+    "observed",
+    [
+        observe(VolumePlacement("w2"), "w1", "w2"),
+        observe(VolumePlacement("w1")),
+        observe(VolumePlacement("w1", hold=""), "w2"),
+        replace(observe(VolumePlacement("w1"), "w2"), stale=frozenset({"w2"})),
+    ],
+    ids=["ready", "none-ready", "held", "stale-report"],
+)
+def test_backups_stay(observed: ObservedState) -> None:
+    assert next_backup_move(PUBLISHED, observed) is None
+
+
+@pytest.mark.slow
+def test_move_fails_after_a_shrink_or_a_hold(tmp_path: Path) -> None:
+    with real_consul(tmp_path) as consul:
+        api = Api(consul)
+
+        def write(key: str, value: str) -> int:
+            api.request("PUT", f"/v1/kv/{key}", value, {})
+            return int(json.loads(api.request("GET", f"/v1/kv/{key}", None, {}).body)[0]["ModifyIndex"])
+
+        def move(specs_index: int, index: int) -> int:
+            operations = backup_move_operations("data", "w2", observe(VolumePlacement("w1", index=index)), specs_index)
+            return api.request("PUT", "/v1/txn", json.dumps([{"KV": operation} for operation in operations]), {}).status
+
+        before = write(keys.DESIRED_SERVICES, "three"), write(keys.volume_key("data"), "w1")
+        shrunk = write(keys.DESIRED_SERVICES, "one"), write(keys.volume_key("data"), "w1")
+        assert move(*before) == HTTPStatus.CONFLICT
+        held = write(keys.volume_key("data"), "held")
+        assert (move(*shrunk), move(shrunk[0], held)) == (HTTPStatus.CONFLICT, HTTPStatus.OK)
