@@ -134,13 +134,14 @@ def select_dump_loader(
         RefusedError: There is no such service, or there are several.
     """
     commands = {policy.service: policy.load} if policy and policy.load else {}
-    commands |= {service.name: service.restore for service in services if service.restore}
-    writers = [n for n, spec in deployed.items() if any(m.source == name and not m.read_only for m in spec.volumes)]
+    commands |= {s.group.name if s.group else s.name: s.restore for s in services if s.restore}
+    mounting = [spec for spec in deployed.values() if any(m.source == name and not m.read_only for m in spec.volumes)]
+    writers = {spec.group.name if spec.group else spec.name: spec for spec in mounting}
     loaders = [service for service in writers if service in commands]
     if (owner := services.dump_service(name)) and owner.name in loaders:
         loaders = [owner.name]
     if len(loaders) == 1:
-        return deployed[loaders[0]], tuple(commands[loaders[0]])
+        return writers[loaders[0]], tuple(commands[loaders[0]])
     if loaders:
         problem, step = f"{_join_names(loaders)} each have a `restore` command", "remove all but one from services.yml"
     elif writers:

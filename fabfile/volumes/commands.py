@@ -42,13 +42,13 @@ from .backup_file import STDIO, check_backup_target, open_backup_for_reading, op
 from .checks import check_volume_name, find_only_copy, plan_backup, plan_move, plan_removal, refuse_replicated
 from .download import download_backup, restic_environment
 from .host_runs import HostRunError
-from .model import Placement, list_volume_states
+from .model import Placement, VolumeSurvey, list_volume_states
 from .operations import VolumeContext
 from .rename import prepare_rename, renaming
 from .rename_plan import check_names
 from .repositories import list_backups, load_keyring
 from .restore import Restore, finish_restore, prepare_from_repository, prepare_restore, restore_volume
-from .restore_plan import Backup, describe_loss, has_current_data, missing_companions
+from .restore_plan import Backup, describe_loss, has_current_data, lacks_quorum, missing_companions
 from .store import survey_volumes
 from .transfer import check_matching_uids, pull_missing_images
 
@@ -81,12 +81,13 @@ def load_volume(inventory: str, name: str, env: str) -> tuple[Cluster, str]:
 
 def _wait_for_services(context: VolumeContext, name: str, stopped_at: float | None) -> None:
     """Wait until the volume's services are ready, and print their downtime since `stopped_at`. Exits with 1 on timeout."""
-    services = context.survey.services(name)
-    if not services:
+    services = _affected_services(context.survey, name)
+    if not services or lacks_quorum(context.survey, name):
         return
+    awaited = {*services, *(member.name for member in context.survey.available_members(name).values())}
     timeout = SERVICE_READY_TIMEOUT + context.survey.start_period(name)
     if not wait_until_converged(
-        context.fleet, set(services), timeout, lambda text: print_message(f"services: {text}"), lambda _: True
+        context.fleet, awaited, timeout, lambda text: print_message(f"services: {text}"), lambda _: True
     ):
         print_message(f"error: {', '.join(services)} did not become ready within {timeout:.0f} s")
         print_message("hint: inv service.list; inv events; inv service.logs NAME")
@@ -94,6 +95,10 @@ def _wait_for_services(context: VolumeContext, name: str, stopped_at: float | No
     if stopped_at is not None:
         verb = "was" if len(services) == 1 else "were"
         print_message(f"{', '.join(services)} {verb} stopped for {format_seconds(time.monotonic() - stopped_at)}")
+
+
+def _affected_services(survey: VolumeSurvey, name: str) -> tuple[str, ...]:
+    return (group,) if (group := survey.group(name)) else survey.services(name)
 
 
 def _downtime_note(services: Sequence[str]) -> str:
@@ -291,13 +296,16 @@ def _back_up_to_file(context: VolumeContext, name: str, file: str, *, live: bool
         )
     placement = plan_backup(context.survey, name)
     service = None if files else context.services.dump_service(name)
-    request = ExportRequest(service=service.name, dump=tuple(service.backup)) if service else ExportRequest(live=live)
+    owner = context.survey.group(name) or (service.name if service else "")
+    request = ExportRequest(service=owner, dump=tuple(service.backup)) if service else ExportRequest(live=live)
+    if not request.dump:
+        refuse_replicated(context.survey, name, "be backed up as files", "deploy it again to record its backup command")
     with _confirmed_stop(context, placement, not (service or live), yes):
         with open_backup_for_writing(file) as write:
             size, result = back_up_to_file(context, placement, request, write)
         record_backup(context.fleet.cluster.state, name)
         push_history(context.fleet.cluster)
-        note = f" by the backup command of {service.name}" if service else _stop_note(result.stopped_for)
+        note = f" by the backup command of {owner}" if service else _stop_note(result.stopped_for)
         print_message(f"{name}: {format_bytes(size)} saved{note}")
     return {"file": file, "size": size, "downtime": result.stopped_for}
 
@@ -413,7 +421,7 @@ def _run_restore(context: VolumeContext, plan: Restore, yes: bool, content: Iter
         print_message(describe_loss(survey, plan.placement, plan.backup))
         print_warnings(plan.warnings)
         is_serving = has_current_data(survey, name) and plan.placement.hold is None
-        downtime = f" {_downtime_note(survey.services(name))}." if is_serving else ""
+        downtime = f" {_downtime_note(_affected_services(survey, name))}." if is_serving else ""
         confirm(f"Restore {name} on {plan.host}?{downtime}", yes)
         held_at = restore_volume(context, plan, content)
         stopped_at = held_at if is_serving else None

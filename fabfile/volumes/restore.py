@@ -27,9 +27,11 @@ from .integrity import fetch_drills, fetch_status, report_restore
 from .model import COMMITTING_RESTORE, PERSISTENT_HOLDS, Placement
 from .operations import VolumeContext
 from .repositories import fetch_policy, list_backups, load_keyring
+from .restore_members import fetch_unchanged_database, start_generation
 from .restore_plan import (
     NEWEST,
     Backup,
+    absent_member_warnings,
     can_resume,
     check_partial,
     has_current_data,
@@ -71,9 +73,10 @@ def prepare_restore(context: VolumeContext, name: str, kind: SnapshotKind, *, ho
     survey, workload = context.survey, fetch_services_health(context.servers).workload
     placement, host = plan_restore(survey, context.fleet.cluster, workload, name, host=host, size=size)
     request, warnings = StageRequest(copy_id="", kind=kind), [fence_warning(survey, placement)]
+    warnings += absent_member_warnings(survey, name)
     if kind is SnapshotKind.DUMP:
         spec, load = select_dump_loader(name, context.services, workload.specs, fetch_policy(context.servers, name))
-        request = replace(request, spec=spec, load=load)
+        request = replace(request, spec=survey.members(name).get(host, spec), load=load)
         if others := ", ".join(other for other in spec.pinned_volumes if other != name):
             warnings.append(f"only {name} is restored: what {spec.name} writes to {others} while loading is discarded")
     else:
@@ -156,7 +159,9 @@ def restore_volume(context: VolumeContext, restore: Restore, content: Iterable[b
     name, target = restore.placement.name, context.fleet[restore.host]
     with context.locked(name) as holder:
         # The operator confirmed without the lock, and staging can take hours.
-        if (context.placements.get(name) or Placement(name, "")).index != restore.placement.index:
+        if context.survey.group(name):
+            fetch_unchanged_database(context, name)
+        elif (context.placements.get(name) or Placement(name, "")).index != restore.placement.index:
             message = f"{name}: another process has changed its placement"
             raise RefusedError(Refusal.CONCURRENT_CHANGE, message, "run the same command again")
         if restore.pending:
@@ -201,6 +206,9 @@ def _stage(context: VolumeContext, restore: Restore, copy_id: str, content: Iter
 
 def _commit(context: VolumeContext, restore: Restore, holder: LockHolder) -> None:
     placement, name, target = restore.placement, restore.placement.name, context.fleet[restore.host]
+    is_replicated = bool(context.survey.group(name))
+    if is_replicated:  # the primary may have moved the backups to another member
+        placement = replace(context.placements.get(name) or placement, host=restore.host)
     is_lost = needs_fence(context.survey, placement)
     with context.hold(placement, holder, wait=not is_lost) as held:
         is_fenced = is_lost and context.survey.services(name)
@@ -212,6 +220,8 @@ def _commit(context: VolumeContext, restore: Restore, holder: LockHolder) -> Non
         for line in run_volume_script(target, "commit", name, holder.id, operations.old_copy_suffix("replaced")):
             copy = line.removeprefix("saved ")
             context.report(f"the previous data is saved as {copy}; inv volume.remove {copy} deletes it")
+        if is_replicated:
+            start_generation(context, name, restore.host)
         if restore.pending:  # before the hold is released, so that a rerun never discards what the services write
             committed = replace(restore.pending, committed=True, at=time.time())
             context.kv_store.put(keys.pending_restore_key(name), committed)

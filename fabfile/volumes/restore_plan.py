@@ -26,6 +26,7 @@ from ..common.errors import InputError, RefusedError
 from ..common.formatting import format_bytes, format_local_time, quote_value, sanitize_line
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
+from ..config.model.postgres import MEMBERS
 from ..health.capacity import Workload, check_change_fits
 from .checks import free_space_errors, require_host, require_single_host, target_host_errors
 from .model import Placement, VolumeSurvey, colocated_volumes
@@ -178,7 +179,9 @@ def _parse_time(text: str, now: float) -> float:
 
 
 def has_current_data(survey: VolumeSurvey, name: str) -> bool:
-    """Return whether the volume's recorded host is reachable and has its directory."""
+    """Return whether the volume's recorded host is reachable and has its directory. Any member's host counts."""
+    if members := survey.members(name):
+        return any(survey.directory(name, host) for host in members)
     placement = survey.placements.get(name)
     return placement is not None and survey.directory(name, placement.host) is not None
 
@@ -187,13 +190,13 @@ def is_in_place(pending: PendingRestore, survey: VolumeSurvey, name: str) -> boo
     """Return whether services may already be writing to the restored data, which must then not be replaced again."""
     if not (pending.committed and has_current_data(survey, name)):
         return False
-    placement = survey.placements[name]
-    return placement.host == pending.host and placement.hold is None
+    placement = survey.placements.get(name)
+    return placement is not None and placement.host in (pending.host, *survey.members(name)) and placement.hold is None
 
 
 def can_resume(pending: PendingRestore, options: tuple[str, ...], survey: VolumeSurvey, name: str, now: float) -> bool:
     """Return whether a command with these options continues the interrupted restore."""
-    if pending.options != options or pending.host not in survey.free:
+    if pending.options != options or not (pending.host in survey.free or survey.group(name)):
         return False
     if is_in_place(pending, survey, name):
         return now - pending.at < _RESUME_WINDOW_COMMITTED
@@ -218,6 +221,9 @@ def plan_restore(
     """
     require_single_host(survey, name)
     placement = survey.placement(name) or Placement(name, "")
+    if survey.group(name):
+        host = _choose_member(survey, cluster, workload, placement, host=host, size=size)
+        return replace(placement, host=host), host
 
     def check(target: str) -> None:
         errors = target_host_errors(survey, name, require_host(cluster, target))
@@ -239,6 +245,36 @@ def plan_restore(
                 suitable.append(candidate)
         host = _choose_host(survey, cluster, placement, suitable)
     return replace(placement, host=placement.host or host), host
+
+
+def _choose_member(
+    survey: VolumeSurvey, cluster: Cluster, workload: Workload, placement: Placement, *, host: str, size: int
+) -> str:
+    """Return the host of a member that can start from the backup, preferring the one that takes the backups."""
+    name, all_errors = placement.name, []
+    members = sorted((h for h in cluster.hosts if h.name in survey.members(name)), key=lambda h: h.name != placement.host)
+    for target in [require_host(cluster, host)] if host else members:
+        errors = target_host_errors(survey, name, target) + _relocation_errors(survey, workload, name, target.name)
+        errors = errors or free_space_errors(survey.free_space(name, target.name), target.name, size)
+        if not errors:
+            return target.name
+        all_errors += errors
+    hint = "omit --host" if host else "recover a member's host, or replace it with inv host.replace"
+    raise RefusedError(Refusal.VOLUME_TRANSFER_BLOCKED, "\n".join([f"cannot restore {name}", *all_errors]), hint)
+
+
+def lacks_quorum(survey: VolumeSurvey, name: str) -> bool:
+    """Return whether the volume is replicated, and too few members are available for it to accept writes."""
+    return bool(survey.group(name)) and len(survey.available_members(name)) <= MEMBERS // 2
+
+
+def absent_member_warnings(survey: VolumeSurvey, name: str) -> list[str]:
+    """Return what the operator should know about the members that a restore cannot reach."""
+    absent = ", ".join(sorted(survey.members(name).keys() - survey.available_members(name).keys()))
+    warnings = [f"unavailable: {absent}. A member that returns sets its old data aside"] if absent else []
+    if lacks_quorum(survey, name):
+        warnings.append(f"{survey.group(name)} accepts no writes until a second member runs, or you deploy `replicas: 1`")
+    return warnings
 
 
 def _relocation_errors(survey: VolumeSurvey, workload: Workload, name: str, target: str) -> list[str]:
