@@ -41,10 +41,11 @@ def preview_gameday(fleet: Fleet, schedule: Sequence[ScheduledDrill], json: bool
 
 
 def _describe_impact(plan: DrillPlan) -> str:
-    """Describe the target, the unmanaged containers that stop with it, and the stateful services that go down."""
+    """Describe the target, and the unmanaged containers, stateful services and databases that it interrupts."""
     containers = f"; also stops {', '.join(plan.unmanaged_containers)}" if plan.unmanaged_containers else ""
     downtime = f"; down during the drill: {', '.join(plan.stopped_services)}" if plan.stopped_services else ""
-    return f"{plan.target.text}{containers}{downtime}"
+    failovers = f"; fails over: {', '.join(plan.failovers)}" if plan.failovers else ""
+    return f"{plan.target.text}{containers}{downtime}{failovers}"
 
 
 def run_gameday(fleet: Fleet, schedule: Sequence[ScheduledDrill], load: bool) -> tuple[list[DrillRecord], Path]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Literal, TypeAlias
 
-from nexus_agents.protocol.timing import TimingProfile
+from nexus_agents.protocol.timing import WAN, TimingProfile
 
 Verdict: TypeAlias = Literal["PASS", "FAIL", "UNKNOWN", "ABORTED", "SKIPPED"]
 # How a measurement compares to its limit. `close`: met within the error bar; `never`: the event was not observed;
@@ -24,13 +24,16 @@ class DrillGuarantee:
 
 
 _HANDOVER_DRILLS = ("stop-primary", "kill-primary", "freeze-primary")
+_WAN_ALLOWANCES = {"kill-database": 15.0}  # seconds; an election and a promotion take many round trips
 
 
 def guarantee_for(key: str, guarantee: DrillGuarantee, timing: TimingProfile) -> DrillGuarantee:
     """Return the built-in guarantee with this key as it applies under a timing profile."""
-    if key not in _HANDOVER_DRILLS or not timing.handover_allowance or guarantee.recover_s is None:
+    wan_allowance = _WAN_ALLOWANCES.get(key, 0.0) if timing == WAN else 0.0
+    allowance = timing.handover_allowance if key in _HANDOVER_DRILLS else wan_allowance
+    if not allowance or guarantee.recover_s is None:
         return guarantee
-    limit = guarantee.recover_s + timing.handover_allowance
+    limit = guarantee.recover_s + allowance
     return replace(guarantee, text=f"{guarantee.text} ({limit:g} s with {timing.name} timing)", recover_s=limit)
 
 

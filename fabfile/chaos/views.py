@@ -43,6 +43,8 @@ def plan_lines(plan: DrillPlan) -> Iterator[tuple[str, str]]:
         yield "ALSO STOPS", f"{', '.join(plan.unmanaged_containers)}: not managed by Nexus Ops; restarted by the undo"
     if plan.stopped_services:
         yield "DOWNTIME", f"{', '.join(plan.stopped_services)}: the data is on {', '.join(plan.target.hosts)}"
+    if plan.failovers:
+        yield "FAILOVER", f"{', '.join(plan.failovers)}: queries fail until a standby has taken over"
     if plan.ineligible_services:
         yield "ineligible", "; ".join(plan.ineligible_services)
     duration = f"{plan.hold} s" if plan.hold else "until the cluster recovers, or three times the guaranteed time"
@@ -87,6 +89,7 @@ def plan_json(plan: DrillPlan) -> dict[str, Any]:
         "load_rate": plan.load_rate if plan.load_target else 0,
         "unmanaged_containers": list(plan.unmanaged_containers),
         "stopped_services": list(plan.stopped_services),
+        "failovers": list(plan.failovers),
         "ineligible_services": list(plan.ineligible_services),
         "refusal_reasons": list(plan.refusal_reasons),
         "force_reason": plan.force_reason,

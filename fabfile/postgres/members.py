@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from threading import Thread
 
@@ -55,16 +55,22 @@ def query_members(
 
 
 def run_in_member(
-    fleet: Fleet, member: Member, argv: Iterable[str], *, stdin: Iterable[bytes] = (), timeout: float = 60
+    fleet: Fleet,
+    member: Member,
+    argv: Iterable[str],
+    *,
+    stdin: Iterable[bytes] = (),
+    timeout: float = 60,
+    on_line: Callable[[str], None] | None = None,
 ) -> str:
-    """Run `argv` in the member's container, and return its stdout.
+    """Run `argv` in the member's container, and return its stdout. `on_line` gets each line as it arrives.
 
     Raises:
         HostError: It failed, or took more than `timeout` seconds. In the latter case, it may still be running.
     """
     remote = fleet[member.host]
     command = ["docker", "exec", "--interactive", keys.instance_id(member.name), *argv]
-    result = remote.run(command, stdin, limit=CommandLimits(idle_timeout=timeout, total_timeout=timeout))
+    result = remote.run(command, stdin, on_line=on_line, limit=CommandLimits(idle_timeout=timeout, total_timeout=timeout))
     if result.code:
         raise command_error(remote.host, result)
     return result.stdout.decode("utf-8", "replace")

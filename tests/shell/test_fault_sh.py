@@ -111,6 +111,8 @@ def test_script_accepts_default_arguments_of_every_catalog_fault(host: FaultyHos
     host.unit("nexus-dns.service")
     prepare_disk(host)
     args = script_arguments(fault, resolve_arguments(fault, {}), "web", ["198.18.9.2"] if fault.peers != "none" else [])
+    if name == "kill-database":
+        run_web_in_container(host)
     result = host.arm(name, *args)
     assert result.lines == ("armed",) or result.lines[0].startswith(
         (
@@ -535,6 +537,29 @@ def test_hang_service_uses_docker_pause_for_container(host: FaultyHost) -> None:
     assert host.observe() == "present"
     assert host.revert() == ("reverted",)
     assert not (host.fake / "paused").exists()
+
+
+@pytest.mark.slow
+def test_kill_database_freezes_the_container_and_the_undo_kills_it(host: FaultyHost) -> None:
+    run_web_in_container(host)
+    host.arm_and_inject("kill-database", "web")
+    assert (host.fake / "paused").exists()
+    assert "docker kill nexus-svc-web" not in host.log
+    assert host.observe() == "present"
+    assert host.revert() == ("reverted",)
+    assert "docker kill nexus-svc-web" in host.log
+
+
+@pytest.mark.parametrize("was_restarted", [False, True])
+def test_kill_database_undo_spares_a_container_that_it_did_not_freeze(host: FaultyHost, was_restarted: bool) -> None:
+    run_web_in_container(host)
+    if was_restarted:
+        host.arm_and_inject("kill-database", "web")
+        host.unit(WEB)
+    else:
+        host.arm("kill-database", "web")
+    assert host.revert() == ("reverted",)
+    assert "docker kill nexus-svc-web" not in host.log
 
 
 def test_stop_docker_revert_starts_only_previously_active_units(host: FaultyHost) -> None:

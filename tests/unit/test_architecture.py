@@ -159,7 +159,11 @@ def test_host_code_imports_only_bundled_libraries() -> None:
     """Hosts have the standard library, and the zipapp bundles dacite. A deploy installs the others on managers."""
     available = sys.stdlib_module_names | {"nexus_agents", "dacite"}
     others = [(path, name) for path in sources(REMOTE) for name in top_level_imports(path) - available]
-    assert others == [(AGENTS / "protocol/stored_files.py", "cryptography"), (AGENTS / "records/rfc2136.py", "dns")]
+    assert others == [
+        (AGENTS / "protocol/stored_files.py", "cryptography"),
+        (AGENTS / "records/rfc2136.py", "dns"),
+        (REMOTE / "scripts/python/write_rows.py", "psycopg2"),  # runs in the container of a database member
+    ]
 
 
 def test_no_package_shadows_a_library() -> None:

@@ -7,16 +7,17 @@ measure that outage. It is refused only if several are configured and the target
 does not recover immediately, so this exception does not apply to it.
 
 A stateful service whose data is on the target cannot start anywhere else and is down during the fault. The plan lists
-it, but it is not a reason to refuse the drill.
+it, but it is not a reason to refuse the drill. A replicated database must keep a majority of its members.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from ...config.model.cluster import Cluster
 from ...config.model.service import Service, Services
 from ...health.services import ServiceHealth, ServicesHealth
+from ...postgres.model import Member
 from .model import Fault
 from .targets import Target
 
@@ -28,12 +29,14 @@ def refusal_reasons(
     services_health: ServicesHealth,
     alive: Mapping[str, bool],
     stopped_services: Collection[str] = (),
+    members: Sequence[Member] = (),
 ) -> tuple[str, ...]:
     """Return one sentence for each thing that the fault would take down. If there are none, the drill may run.
 
     Args:
         alive: Whether Consul lists each host as alive. Empty if unknown.
         stopped_services: The result of `stopped_stateful_services`. These services are not checked.
+        members: The members of all replicated databases.
     """
     targeted = frozenset(target.hosts)
     remaining = frozenset(h.name for h in cluster.hosts if not alive or alive.get(h.name, False)) - targeted
@@ -47,9 +50,23 @@ def refusal_reasons(
     if "instances" in fault.losses:
         for service in services_health.services:
             affected = service.name == target.service if fault.targets_instance else service.name not in stopped_services
-            if affected:
+            if affected and not any(member.name == service.name for member in members):
                 reasons += _check_service(fault, target, service, cluster)
-    return tuple(reasons)
+    return (*reasons, *_check_databases(fault, target, members))
+
+
+def takes_down(fault: Fault, target: Target, member: Member) -> bool:
+    """Return whether the fault stops or partitions a member of a database."""
+    is_target = member.name == target.service if fault.targets_instance else member.host in target.hosts
+    return is_target and "instances" in fault.losses
+
+
+def _check_databases(fault: Fault, target: Target, members: Sequence[Member]) -> Iterator[str]:
+    for name in sorted({m.spec.group.name for m in members if m.spec.group and takes_down(fault, target, m)}):
+        own = [m for m in members if m.spec.group and m.spec.group.name == name]
+        count, needed = sum(m.is_ready and not takes_down(fault, target, m) for m in own), len(own) // 2 + 1
+        if count < needed:
+            yield f"Writes to {name} would stop: {count} of {len(own)} members would remain, and {needed} are required."
 
 
 def _hosts_with_role(cluster: Cluster, role: str, names: frozenset[str]) -> list[str]:

@@ -1,7 +1,7 @@
 """The data types that define a fault: targets, arguments, detection, recovery, guarantees and gameday order.
 
-The definitions are in `processes`, `hosts`, `network`, `resources` and `operator_actions`. The fault script injects and
-undoes them on the host, and `chaos.runner` waits and measures.
+The definitions are in `processes`, `databases`, `hosts`, `network`, `resources` and `operator_actions`. The fault script
+injects and undoes them on the host, and `chaos.runner` waits and measures.
 """
 
 from __future__ import annotations
@@ -64,7 +64,8 @@ Detection: TypeAlias = Literal[
 #   steady: the full steady state holds again while the fault is still active.
 #   steady_elsewhere: the same without the target hosts. Every service has all its instances, and there is a primary.
 #   steady_after: the fault stays for `hold` seconds. The time is measured from the undo until the full steady state.
-Recovery: TypeAlias = Literal["steady", "steady_elsewhere", "steady_after"]
+#   writable: a new leader of the database has acknowledged one of the drill's rows.
+Recovery: TypeAlias = Literal["steady", "steady_elsewhere", "steady_after", "writable"]
 # What is unavailable during the fault, on its target hosts or for its target service.
 Loss: TypeAlias = Literal["instances", "quorum", "balancer", "primary"]
 # The hosts that a target host is partitioned from: none, those outside the target, or all others.
@@ -168,6 +169,7 @@ class Fault:
         role: The role that target hosts must have, or None for any.
         role_by_value: Overrides `role`, keyed by the value of the first argument.
         targets_instance: The fault affects one instance of a service, not a whole host.
+        targets_leader: The target is the leader of a replicated database.
         containers_only: Only services that run in a container can be targets.
         stops_containers: The fault stops all containers on the host, including unmanaged ones.
         stateful_only: Only services that store data in a volume can be targets.
@@ -205,6 +207,7 @@ class Fault:
     role: Role | None = None
     role_by_value: Mapping[str, Role] = field(default_factory=dict)
     targets_instance: bool = False
+    targets_leader: bool = False
     containers_only: bool = False
     stops_containers: bool = False
     stateful_only: bool = False

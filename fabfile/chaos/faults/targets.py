@@ -52,19 +52,21 @@ def resolve_target(
     alive: Mapping[str, bool],
     role: Role | None = None,
     stateful: Collection[str] = (),
+    ineligible: Collection[str] = (),
 ) -> Target:
     """Resolve `spec` against the current state of the cluster.
 
     Args:
         alive: Whether Consul lists each host as alive. Empty if unknown.
         role: The result of `catalog.required_role`.
-        stateful: The services that cannot run without their current host.
+        stateful: The services that the loss of their current host interrupts.
+        ineligible: The services that are never chosen automatically.
 
     Raises:
         InputError: `spec` does not name a usable target. The error suggests similar names and lists the valid forms.
     """
     role = role or fault.role
-    return _TargetResolver(fault, spec, cluster, services_health, raft_leader, alive, role, stateful).resolve()
+    return _TargetResolver(fault, spec, cluster, services_health, raft_leader, alive, role, stateful, ineligible).resolve()
 
 
 def peer_addresses(
@@ -96,6 +98,7 @@ class _TargetResolver:
     alive: Mapping[str, bool]
     role: Role | None
     stateful: Collection[str]
+    ineligible: Collection[str]
 
     def resolve(self) -> Target:
         kind, _, rest = self.spec.partition(":")
@@ -160,9 +163,8 @@ class _TargetResolver:
 
     def _pick_instance(self, host: str | None = None) -> Target:
         """Pick an instance of the service with the most passing instances, so that the others can cover for it."""
-        services = [
-            s for s in self.services_health.services if any(i.passing and host in (None, i.host) for i in s.instances)
-        ]
+        eligible = (s for s in self.services_health.services if s.name not in self.ineligible)
+        services = [s for s in eligible if any(i.passing and host in (None, i.host) for i in s.instances)]
         if not services:
             self._reject(f"no service has a passing instance{f' on {host}' if host else ''}")
         return self._resolve_instance(max(services, key=lambda s: s.passing).name, host)

@@ -139,6 +139,7 @@ def _summary_rows(record: DrillRecord, history: Sequence[DrillRecord], page: Pat
     rows = build_measures(record)
     measures = {row.kind: row for row in rows}
     yield from (_measure_row(row) for row in rows if row.kind in (MeasureKind.DETECTION, MeasureKind.RECOVERY))
+    yield from (_measure_row(row) for row in rows if row.kind is MeasureKind.WRITES)
     yield from _request_rows(record, measures.get(MeasureKind.FAILED_REQUESTS))
     yield from (_measure_row(row) for row in rows if row.kind is MeasureKind.OBJECTIVE)
     yield from _primary_rows(record, measures.get(MeasureKind.PRIMARIES))

@@ -8,20 +8,22 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Sequence
-from contextlib import ExitStack
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 
-from ...common.errors import HostError, NexusError
+from ...common.errors import HostError, NexusError, RefusedError
+from ...common.refusals import Refusal
 from ...config.model.objective import Objective
 from ...consul_client import lock
 from ...health import queries
 from ...health.history import Trace
 from ...health.verify import fetch_trace
+from ...postgres.members import query_members
 from ...ssh.fleet import Fleet, for_each_host
 from ...ssh.remote import Remote
 from ...workspace.state import StateDirectory
-from ..faults import catalog, targets
+from ..faults import catalog, databases, targets
 from ..limits import Verdict
 from ..verdict.evaluate import decide_verdict, measurement_errors
 from ..verdict.record import DrillRecord, RequestStats, Sample, summarize_requests
@@ -30,8 +32,10 @@ from .load import LoadGenerator, RequestSample
 from .operator_commands import OperatorCommands
 from .plan import DrillPlan
 from .prober import Prober
+from .rows import RowWriter
 from .state import DrillRun, EventCallback
 from .waits import (
+    SETTLE_TIMEOUT,
     DeferredSignals,
     RequestsCallback,
     await_recovery_or_timeout,
@@ -95,6 +99,8 @@ def run_drill(
             else None
         )
         check_load(run, load, on_requests)
+        if plan.members:
+            stack.enter_context(_writing_rows(run, fleet))
         commands = OperatorCommands(run, fleet, program, fleet.cluster.state / f"drill-{fault_id}.snap", held.release)
         stack.callback(commands.clean_up)
         commands.run_before_fault()
@@ -118,6 +124,22 @@ def run_drill(
         if load:
             load.stop()
     return build_record(run, fleet, began_unix, prober.error, list(load.samples) if load else [], reconnects_before)
+
+
+@contextmanager
+def _writing_rows(run: DrillRun, fleet: Fleet) -> Iterator[None]:
+    """Write rows from a member outside the target. Raises RefusedError if the database has changed since the plan."""
+    plan = run.plan
+    leader = databases.require_leader(query_members(fleet, [member.spec for member in plan.members]))
+    if leader.name != databases.require_leader(plan.members).name:
+        raise RefusedError(Refusal.CONCURRENT_CHANGE, f"{leader.name} has become the leader", "run the drill again")
+    client = next(member for member in plan.members if member.host not in plan.target.hosts)
+    run.add_event(elapsed_seconds(run), "phase", "writing rows")
+    with RowWriter(fleet, client, plan.ttl + 2 * SETTLE_TIMEOUT, run.observe_rows) as writer:
+        yield
+        run.add_event(elapsed_seconds(run), "phase", "counting rows")
+    if writer.error:
+        run.add_event(elapsed_seconds(run), "note", f"{writer.error}; drop the database {writer.scratch} if it still exists")
 
 
 def _select_driver(fleet: Fleet, plan: DrillPlan, fault_id: str, power: PowerSwitch | None) -> FaultDriver:
@@ -223,6 +245,7 @@ def build_record(
         run.connection_lost,
         _load_objective(run),
         guarantee_key=expectation.key,
+        rows=run.rows,
     )
 
 
@@ -237,7 +260,7 @@ def _final_verdict(
     findings: tuple[str, ...] | None,
     known_errors: Sequence[str],
 ) -> tuple[Verdict, str]:
-    """Decide the verdict. In order of precedence: history violations, problems such as a failed undo, an abort, limits."""
+    """Decide the verdict. In order of precedence: lost rows, history violations, other problems, an abort, limits."""
     probe_times = [o.requested_at - run.started_at for o in run.observations]
     errors = measurement_errors(
         samples,
@@ -256,9 +279,10 @@ def _final_verdict(
         leadership_violations=findings,
         measurement_errors=[*known_errors, *errors],
         objective=_load_objective(run),
+        rows=run.rows,
     )
     problems = "; ".join([*run.problems, *run.late_request_problems(samples)])
-    if findings:
+    if findings or (run.rows and run.rows.missing):
         return verdict, f"{reason} {problems}".rstrip()
     if problems:
         return "FAIL", f"{problems[:1].upper()}{problems[1:]}."

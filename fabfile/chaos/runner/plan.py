@@ -16,7 +16,8 @@ from ...config.model.cluster import Cluster
 from ...config.model.service import Service, Services
 from ...facts.addresses import HostAddress
 from ...health.services import ServicesHealth
-from ..faults import bad_version, blast_radius, catalog, targets
+from ...postgres.model import Member, find_leader
+from ..faults import bad_version, blast_radius, catalog, databases, targets
 from ..faults.guarantees import GUARANTEES, Expectation, select_expectation
 from ..faults.model import Fault
 from ..faults.targets import Target
@@ -33,6 +34,7 @@ class ClusterState:
     Attributes:
         alive: Whether Consul lists each host as alive.
         consul_version: The Consul version.
+        databases: The members of each database. A single server has none.
     """
 
     cluster: Cluster
@@ -43,6 +45,12 @@ class ClusterState:
     services: Services = field(default_factory=Services)
     consul_version: str = ""
     timing: TimingProfile = LAN
+    databases: Mapping[str, tuple[Member, ...]] = field(default_factory=dict)
+
+    @property
+    def leaders(self) -> dict[str, Member]:
+        """The leader of each replicated database that has one."""
+        return {name: leader for name, members in self.databases.items() if (leader := find_leader(members))}
 
     @property
     def passing(self) -> dict[str, int]:
@@ -85,6 +93,8 @@ class DrillPlan:
         restart_after: Seconds before which the target instance must not be restarted, or 0.
         connections: The service address and port of each service that must keep accepting connections.
         client_host: The host that opens those connections, or None if there are none.
+        failovers: The replicated databases that lose their leader.
+        members: The members of the database to which the drill writes rows, if it does.
     """
 
     fault: Fault
@@ -106,6 +116,8 @@ class DrillPlan:
     restart_after: float = 0.0
     connections: Mapping[str, tuple[str, int]] = field(default_factory=dict)
     client_host: str | None = None
+    failovers: tuple[str, ...] = ()
+    members: tuple[Member, ...] = ()
 
     @property
     def hold(self) -> int:
@@ -153,22 +165,12 @@ def plan_drill(
         RefusedError: No service is eligible, or the blast radius is too large.
     """
     values = catalog.resolve_arguments(fault, request.values)
-    role = catalog.required_role(fault, values)
-    ineligible = _ineligible_services(fault, state)
-    spec = request.target or _default_target(fault, state, ineligible)
     cluster, health = state.cluster, state.services_health
-    stateful = blast_radius.stateful_services(state.services)
-    target = targets.resolve_target(fault, spec, cluster, health, state.raft_leader, state.alive, role, stateful)
-    if fault.stateful_only and target.service not in stateful:
-        raise RefusedError(
-            Refusal.STATEFUL_SERVICE_REQUIRED,
-            f"{target.service} stores no data on its host, so it would not wait for it",
-            "nothing was injected",
-        )
-    if target.service in ineligible:
-        raise RefusedError(
-            Refusal.SERVICE_INELIGIBLE, f"{target.service} {ineligible[target.service]}", "nothing was injected"
-        )
+    ineligible = _ineligible_services(fault, state)
+    if fault.targets_leader:
+        target, members = databases.resolve_leader(request.target, state.databases)
+    else:
+        target, members = _resolve_target(fault, request.target, values, state), ()
     stopped = blast_radius.stopped_stateful_services(fault, target, state.services, health)
     if stopped and fault.injected_by == "wipe":
         raise RefusedError(
@@ -177,15 +179,18 @@ def plan_drill(
             "choose another target; nothing was injected",
         )
     expectation = select_expectation(fault, target, cluster, health.primary, table, values)
-    reasons = blast_radius.refusal_reasons(fault, target, cluster, health, state.alive, stopped)
+    all_members = [member for own in state.databases.values() for member in own]
+    reasons = blast_radius.refusal_reasons(fault, target, cluster, health, state.alive, stopped, all_members)
     if reasons and not request.force:
         raise RefusedError(
             Refusal.OUTAGE_RISK,
             f"{fault.name} on {target.text} would cause an outage: {' '.join(reasons)}",
             "choose another target, or use --force 'REASON' to run it anyway; nothing was injected",
         )
-    # A stopped service cannot respond, so it cannot be used to check a limit on failed requests.
-    excluded = stopped if expectation.guarantee.failed_requests is not None else ()
+    failovers = tuple(name for name, leader in state.leaders.items() if blast_radius.takes_down(fault, target, leader))
+    # A service that is stopped or waits for its database cannot be used to check a limit on failed requests.
+    waiting = (s.name for s in state.services if set(s.depends_on) & set(failovers))
+    excluded = (*stopped, *waiting) if expectation.guarantee.failed_requests is not None else ()
     load_target, no_load_reason = _select_load_target(target, state, excluded) if request.load else (None, "--no-load")
     if load_target is None:
         expectation = _without_requests(expectation, no_load_reason)
@@ -209,12 +214,42 @@ def plan_drill(
         request.rate,
         stopped_services=stopped,
         ineligible_services=tuple(f"{name} {reason}" for name, reason in ineligible.items()),
+        failovers=failovers,
+        members=members,
     )
     if fault.awaits_restart:
         plan = _with_restart_delay(plan, state.services)
     if fault.checks_connections:
         plan = _with_connections(plan, state)
     return replace(plan, ttl=_resolve_ttl(plan, request.ttl))
+
+
+def _resolve_target(fault: Fault, spec: str, values: Mapping[str, str], state: ClusterState) -> Target:
+    """Resolve `spec`, or the default target if it is empty. Raises like `plan_drill`."""
+    ineligible = _ineligible_services(fault, state) | databases.ineligible_services(fault, state.services)
+    stateful = blast_radius.stateful_services(state.services)
+    target = targets.resolve_target(
+        fault,
+        spec or _default_target(fault, state, ineligible),
+        state.cluster,
+        state.services_health,
+        raft_leader=state.raft_leader,
+        alive=state.alive,
+        role=catalog.required_role(fault, values),
+        stateful=stateful | {leader.name for leader in state.leaders.values()},
+        ineligible=ineligible,
+    )
+    if target.service in ineligible:
+        raise RefusedError(
+            Refusal.SERVICE_INELIGIBLE, f"{target.service} {ineligible[target.service]}", "nothing was injected"
+        )
+    if fault.stateful_only and target.service not in stateful:
+        raise RefusedError(
+            Refusal.STATEFUL_SERVICE_REQUIRED,
+            f"{target.service} stores no data on its host, so it would not wait for it",
+            "nothing was injected",
+        )
+    return target
 
 
 def _with_connections(plan: DrillPlan, state: ClusterState) -> DrillPlan:

@@ -14,12 +14,14 @@ from nexus_agents.protocol.timing import LAN
 from ...common.errors import HostError, RefusedError
 from ...common.polling import Attempts
 from ...common.refusals import Refusal
+from ...config.model.postgres import find_databases
 from ...consul_client.api import Consul
 from ...consul_client.published_services import read_deployed_services
 from ...facts.addresses import resolve_addresses
 from ...facts.identity import read_identities
 from ...health.queries import fetch_consul_status, manager_remotes
 from ...network.timing import deployed_profile
+from ...postgres.members import fetch_members
 from ...ssh.fleet import Fleet
 from ...ssh.remote import Remote
 from ...workspace.state import StateDirectory
@@ -50,15 +52,17 @@ def read_cluster_state(fleet: Fleet) -> ClusterState:
     if hold := status.services_health.drill_hold:
         raise RefusedError(Refusal.DRILLS_ON_HOLD, f"{hold}; nothing was injected", "inv chaos.unhold")
     facts, _ = fleet.probe()
+    services = read_deployed_services(fleet.select(cluster.hosts_with_role("manager")))
     return ClusterState(
         cluster,
         status.services_health,
         status.leader,
         status.members,
         resolve_addresses(cluster, facts, StateDirectory(cluster.state).addresses()),
-        read_deployed_services(fleet.select(cluster.hosts_with_role("manager"))),
+        services,
         _consul_version(fleet, str(status.server)),
         deployed_profile(read_identities(facts).values()) or LAN,
+        {name: fetch_members(fleet, database) for name, database in find_databases(services).items()},
     )
 
 

@@ -10,7 +10,7 @@ from nexus_agents.protocol.codec import try_decode
 from ...config.model.cluster import Cluster
 from ...health.services import ServiceHealth
 from ..faults import bad_version
-from ..verdict.record import EventKind, PrimaryChange, Sample, TimelineEvent
+from ..verdict.record import EventKind, PrimaryChange, RowStats, Sample, TimelineEvent
 from .load import RequestSample
 from .plan import UNDO_MARGIN, DrillPlan
 from .prober import PROBE_INTERVAL, Observation, unhealthy_hosts, unsettled_services
@@ -50,6 +50,10 @@ class DrillRun:
     abort_reason: str = ""
     connection_lost: bool = False  # a lost connection caused the abort
     problems: list[str] = field(default_factory=list)  # failures other than missed limits, such as a failed undo
+    rows: RowStats | None = None
+
+    def observe_rows(self, rows: RowStats) -> None:
+        self.rows = rows
 
     def add_event(self, at_s: float, kind: EventKind, text: str) -> None:
         event = TimelineEvent(round(at_s, 2), kind, text)
@@ -209,6 +213,8 @@ class DrillRun:
 
     def _is_recovered(self, observation: Observation) -> bool:
         """Check for recovery. A fault that is not held must be detected first: until then the cluster only looks healthy."""
+        if self.plan.expectation.recovery == "writable":
+            return bool(self.rows and self.rows.failovers)
         if not self.plan.hold and self.detected_s is None:
             return False
         return not self.recovery_blockers(observation)
@@ -233,11 +239,11 @@ class DrillRun:
         """Return one clause per service with too few passing instances outside the target.
 
         Replicas share the remaining hosts, unless a host can run only one. Stateful services that wait for their data are
-        not expected elsewhere.
+        not expected elsewhere. The failover of a database has its own guarantee.
         """
         missing = []
         for service in observation.services_health.services:
-            if service.name in self.plan.stopped_services:
+            if service.name in (*self.plan.stopped_services, *self.plan.failovers):
                 continue
             capacity = self.plan.capacity_elsewhere.get(service.name, len(self.cluster.hosts_with_role("worker")))
             needed = capacity if service.desired is None else min(service.desired, capacity)

@@ -19,7 +19,7 @@ from typing import TypeAlias
 from ...common.formatting import format_count, format_exact_seconds, format_milliseconds, format_seconds
 from ...config.model.objective import Objective
 from ..limits import DrillGuarantee, Verdict, compare_to_limit
-from .record import RequestStats, Sample
+from .record import RequestStats, RowStats, Sample
 
 # (event, measured seconds, limit in seconds)
 TimeMeasurements: TypeAlias = Iterable[tuple[str, float | None, float | None]]
@@ -37,19 +37,27 @@ def decide_verdict(
     leadership_violations: Sequence[str] | None = None,
     measurement_errors: Sequence[str] = (),
     objective: Objective | None = None,
+    rows: RowStats | None = None,
 ) -> tuple[Verdict, str]:
     """Return the verdict and a sentence that explains it.
 
-    A violation in the leadership history is always FAIL. Otherwise, a measurement error is UNKNOWN. Otherwise, a time of
-    None fails any limit on it, because an event that was never observed did not happen in time.
+    A lost row or a violation in the leadership history is always FAIL. Otherwise, a measurement error is UNKNOWN.
+    Otherwise, a time of None fails any limit on it, because an event that was never observed did not happen in time.
 
     Args:
         leadership_violations: Violations in the leadership history, or None if it was not checked.
         measurement_errors: The result of the function `measurement_errors`, plus any errors of the runner.
     """
+    if rows and rows.missing:
+        return (
+            "FAIL",
+            f"The database lost {format_count(rows.missing)} of {format_count(rows.acknowledged)} acknowledged rows.",
+        )
     if leadership_violations:
         more = f"; and {len(leadership_violations) - 1} more" if len(leadership_violations) > 1 else ""
         return "FAIL", f"The leadership history is inconsistent: {leadership_violations[0]}{more}."
+    if rows and rows.missing is None:
+        measurement_errors = [*measurement_errors, "the rows were not counted"]
     if measurement_errors:
         return "UNKNOWN", f"The measurement failed: {'; '.join(measurement_errors)}."
     times = (("detected", detected_s, guarantee.detect_s), ("recovered", recovered_s, guarantee.recover_s))
@@ -58,6 +66,8 @@ def decide_verdict(
     if violations:
         return "FAIL", f"{_join_clauses(violations)}."
     met = [*_describe_met_limits(times, error_s), *_allowed_failures(requests, guarantee)]
+    if rows:
+        met.append(f"none of {format_count(rows.acknowledged)} acknowledged rows was lost")
     return "PASS", f"{_join_clauses(met or ['no violation of the guarantee was observed'])}."
 
 

@@ -11,7 +11,7 @@ from ...common.formatting import format_count, format_exact_seconds, format_mill
 from ...health.history import Trace
 from ..limits import LimitResult, compare_to_limit
 from .evaluate import evaluate_objective
-from .record import DrillRecord, RequestStats
+from .record import DrillRecord, RequestStats, RowStats
 
 SINGLE_PRIMARY_GUARANTEE = "one primary at a time"  # checked by every drill, in addition to its own guarantee
 
@@ -26,10 +26,11 @@ OUTCOME_LABELS: Mapping[LimitResult, str] = {
 
 
 class MeasureKind(Enum):
-    """What a row measures. Only OBJECTIVE can occur more than once in a drill."""
+    """What a row measures. Only WRITES and OBJECTIVE can occur more than once in a drill."""
 
     DETECTION = auto()
     RECOVERY = auto()
+    WRITES = auto()
     FAILED_REQUESTS = auto()
     PRIMARIES = auto()
     OBJECTIVE = auto()
@@ -62,7 +63,7 @@ class Measure:
 
 
 def build_measures(record: DrillRecord) -> tuple[Measure, ...]:
-    """Return the rows for detection, recovery, failed requests, primaries and the service-level objective.
+    """Return the rows for detection, recovery, writes, failed requests, primaries and the service-level objective.
 
     A row with neither a measurement nor a limit is omitted. UNKNOWN and ABORTED drills prove nothing about the cluster, so
     their numbers are not evaluated.
@@ -71,6 +72,7 @@ def build_measures(record: DrillRecord) -> tuple[Measure, ...]:
     candidates = (
         _time_measure(MeasureKind.DETECTION, "detected", record.detected_s, guarantee.detect_s, record.error_s),
         _time_measure(MeasureKind.RECOVERY, "recovered", record.recovered_s, guarantee.recover_s, record.error_s, since),
+        *(_write_measures(record.rows) if record.rows else ()),
         _failed_requests_measure(record.requests, guarantee.failed_requests),
         _primaries_measure(record.leadership_violations, record.trace),
     )
@@ -94,6 +96,14 @@ def _time_measure(
     return Measure(
         kind, name, measured, limit_text, compare_to_limit(value, limit, error_s), value, limit, has_limit=limit is not None
     )
+
+
+def _write_measures(rows: RowStats) -> Iterator[Measure]:
+    if rows.missing is not None:
+        pause = format_seconds(rows.pause_s)
+        yield Measure(MeasureKind.WRITES, "pause", f"{pause} without a commit", "no limit", "unlimited", has_limit=False)
+        lost = f"{format_count(rows.missing)} of {format_count(rows.acknowledged)} acknowledged"
+        yield Measure(MeasureKind.WRITES, "lost rows", lost, "none", "violated" if rows.missing else "met")
 
 
 def _failed_requests_measure(requests: RequestStats, limit: int | None) -> Measure | None:

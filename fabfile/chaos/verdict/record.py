@@ -56,6 +56,23 @@ class RequestStats:
 
 
 @dataclass(frozen=True, slots=True)
+class RowStats:
+    """The numbered rows that a drill wrote to a database.
+
+    Attributes:
+        acknowledged: The commits that returned without an error or a warning.
+        missing: How many of those the database no longer has, or None if they were not counted.
+        failovers: How often a newly promoted leader acknowledged a row.
+        pause_s: The longest time without a commit.
+    """
+
+    acknowledged: int = 0
+    missing: int | None = None
+    failovers: int = 0
+    pause_s: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
 class PrimaryChange:
     """The election of `host` as the primary of `epoch`. `at_s` is negative if that was before the drill started."""
 
@@ -91,6 +108,7 @@ class DrillRecord:
         connection_lost: A lost connection aborted the drill, not the operator or the cluster.
         objective: The service-level objective of the service that received the load.
         guarantee_key: The key of `guarantee` in the guarantee table.
+        rows: None unless the drill wrote to a database.
     """
 
     drill: str
@@ -120,6 +138,7 @@ class DrillRecord:
     connection_lost: bool = False
     objective: Objective | None = None
     guarantee_key: str = ""
+    rows: RowStats | None = None
 
     @property
     def has_verdict(self) -> bool:

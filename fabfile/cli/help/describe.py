@@ -111,7 +111,7 @@ def _drill_entry(fault: Fault) -> Entry:
     if "service" in fault.target_kinds and (
         fault.targets_instance or fault.stateful_only or "host" not in fault.target_kinds
     ):
-        words += ["--target", "service:db" if fault.stateful_only else "service:web"]
+        words += ["--target", "service:db" if fault.stateful_only or fault.targets_leader else "service:web"]
     elif "host" in fault.target_kinds:
         words += ["--target", {"manager": "m2", "loadbalancer": "lb1"}.get(fault.role or "", "w1")]
     preview = [*words, "--dry-run"]

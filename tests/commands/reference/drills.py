@@ -13,6 +13,8 @@ _NOTES = {
     "kill-service": "A failure usually means that the service starts slowly, or that its check has a long `interval`.",
     "hang-service": "A `tcp` or `ttl` check cannot detect a hang, so use `http`. Requests in the first 5 s may fail.",
     "bad-release": "Jobs, stop-first services and those with `auto_revert: false` or a `ttl` check are not eligible.",
+    "kill-database": """**Queries fail until a standby has taken over.** It needs three ready members. With `wan` timing,
+        the limit is 45 s. See [Test a database failover](../guides/test-database-failover.md).""",
     "kill-balancer": "With a single load balancer, requests fail until it has restarted.",
     "kill-mesh": "A single host has no mesh, and refuses this drill.",
     "stop-host": "Outside the lab, it requires `--mode reboot`, which resets the host without a clean shutdown.",

@@ -58,4 +58,4 @@ def test_forwarded_acme_challenge_survives_a_lost_syn() -> None:
 def test_distance_relaxes_only_the_handover_guarantees() -> None:
     near, far = cluster_guarantees(CLUSTER, LAN), cluster_guarantees(CLUSTER, WAN)
     changed = {key: guarantee.recover_s for key, guarantee in far.items() if guarantee != near[key]}
-    assert changed == {"stop-primary": 4, "kill-primary": 7, "freeze-primary": 12}
+    assert changed == {"stop-primary": 4, "kill-primary": 7, "freeze-primary": 12, "kill-database": 45}

@@ -307,7 +307,8 @@ def test_plan_cuts_power_only_for_power_off_faults() -> None:
     assert plan("stop-host", "w1").cuts_power
     assert not plan("stop-host", "w1", values={"mode": "reboot"}).cuts_power
     assert plan("lose-volume-host", snapshot=WITH_VOLUMES, values={"mode": "power-off"}).cuts_power
-    assert not [name for name in GAMEDAY_FAULTS if name != "stop-host" and plan(name, snapshot=WITH_VOLUMES).cuts_power]
+    others = GAMEDAY_FAULTS.keys() - {"stop-host", "kill-database"}
+    assert not [name for name in others if plan(name, snapshot=WITH_VOLUMES).cuts_power]
     assert all(fault.no_power_switch_hint for fault in GAMEDAY_FAULTS.values() if fault.power_off_when)
 
 
@@ -336,6 +337,7 @@ def test_gameday_order_goes_from_process_to_host_faults() -> None:
         "stop-primary",
         "kill-primary",
         "freeze-primary",
+        "kill-database",
         "partition on one",
         "partition on one mode udp",
         "partition on minority",
