@@ -5,6 +5,7 @@ them share the SSH connections of one fleet:
 
 managers     blocking queries, with separate threads per manager so that a dead one does not delay the others
 hosts        load, memory, disks and clock, every few seconds
+members      the role and lag of each member of a database
 traffic      the load balancers' request counters
 drills       the local directory of drill reports, which `inv chaos` writes from another process
 diagnostics  the full check of `inv doctor`: shortly after a change or a new finding, otherwise once a minute
@@ -27,7 +28,7 @@ from ..doctor.collect import OperatorFiles, collect_diagnostics, fetch_host_diag
 from ..doctor.diagnose import diagnose
 from ..health.history import LoggedEvent
 from ..health.model import ConsulStatus
-from ..health.queries import fetch_consul_status, manager_remotes
+from ..health.queries import fetch_consul_status, manager_remotes, with_member_statuses
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
 from .model.metrics import Counters, parse_counters, traffic_between
@@ -46,6 +47,7 @@ _TRAFFIC_SAMPLES = 6  # size of the window over which traffic rates are computed
 _HOST_POLL_INTERVAL = 10.0
 _HOST_TIMEOUT = 25.0  # the host itself waits up to 20 s for its disks
 _TRAFFIC_POLL_INTERVAL = 5.0
+_MEMBER_POLL_INTERVAL = 5.0
 _DIAGNOSTICS_INTERVAL = 60.0
 _SETTLE_DELAY = 4.0  # from a change to the next full check, which would otherwise see an intermediate state
 _DRILLS_POLL_INTERVAL = 1.0
@@ -106,6 +108,7 @@ class Collector:
         for remote in self._fleet:
             self._start_thread(partial(self._poll_host, remote))
         self._start_thread(self._poll_diagnostics)
+        self._start_thread(self._poll_members)
         self._start_thread(self._watch_drills)
         if self._read_metrics:
             self._start_thread(partial(self._poll_traffic, self._read_metrics))
@@ -188,6 +191,14 @@ class Collector:
         self._state.update(lambda state: replace(state, host_readings={**state.host_readings, name: reading}))
         if previous and previous.error and not reading.error:
             self._refresh_requested.set()  # the host is reachable again, but its state is still unknown
+
+    def _poll_members(self) -> None:
+        while not self._stopped.is_set():
+            if services := self._state.current.services:
+                statuses = with_member_statuses(self._fleet, services).member_statuses
+                if statuses != self._state.current.member_statuses:
+                    self._state.update(partial(replace, member_statuses=statuses))
+            self._stopped.wait(_MEMBER_POLL_INTERVAL if services else _MIN_QUERY_INTERVAL)
 
     def _poll_traffic(self, read_metrics: Callable[[Remote], str]) -> None:
         """Compute traffic rates over the recent samples. The counters change every 10 s, which is every second sample."""

@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterator, Sequence
 
 from ..common.errors import InputError
+from ..health.databases import replicated_databases
 from ..health.services import ServicesHealth
 from ..monitoring.logs import LogFormat
 from ..ssh.fleet import Fleet
@@ -61,8 +62,10 @@ def resolve_log_source(fleet: Fleet, health: ServicesHealth, kind: str, name: st
         raise InputError([f"{name}: log source not found"], "reload the page")
     if service.is_static:
         return fleet.select(fleet.cluster.hosts_with_role("loadbalancer")), _BALANCER_UNITS
-    placed = [fleet[host] for host in dict.fromkeys(i.host for i in service.instances) if host in fleet.remotes]
-    return placed or fleet.select(fleet.cluster.hosts_with_role("worker")), service_units(name)
+    parts = database.services if (database := replicated_databases(health).get(name)) else (service,)
+    units = [unit for part in parts for unit in service_units(part.name)]
+    placed = [fleet[host] for host in dict.fromkeys(i.host for s in parts for i in s.instances) if host in fleet.remotes]
+    return placed or fleet.select(fleet.cluster.hosts_with_role("worker")), units
 
 
 def stream_log_lines(remotes: Sequence[Remote], units: Sequence[str]) -> Iterator[list[str]]:

@@ -21,6 +21,7 @@ from ..facts.model import Facts, LeftoverFault, UnmanagedFirewall
 from ..facts.paths import DELIVERY_UNIT, RECENT_UNITS, backup_units, expected_units
 from ..network.timing import deployed_profile
 from .backups import backup_problems, backups_json
+from .databases import DatabaseHealth, listed_services, services_json
 from .delivery import gap_problems
 from .dns import dns_problems
 from .drift import detect_drift
@@ -114,7 +115,7 @@ class ClusterHealth:
             *_primary_problems(consul),
             *ownership_problems(self.cluster, ownership),
             *(dns_problems(consul.services_health) if self.cluster.dns and ownership.is_owner else ()),
-            *(problem for service in consul.services_health.services for problem in _service_problems(service)),
+            *_listed_problems(consul.services_health),
             *(
                 _missing_instances(name, ServiceVerdict(passing=passing, expected=instances))
                 for name, (passing, instances) in sorted(consul.unmanaged_services.items())
@@ -184,7 +185,7 @@ class ClusterHealth:
             "paused": dict(consul.services_health.paused),
             "overrides": [o.json() for service in consul.services_health.services for o in service.overrides],
             "drills_held": consul.services_health.drill_hold or None,
-            "services": [service.json() for service in consul.services_health.services],
+            "services": services_json(consul.services_health),
             "unmanaged_services": [
                 {"name": name, "passing": passing, "instances": instances}
                 for name, (passing, instances) in sorted(consul.unmanaged_services.items())
@@ -318,6 +319,20 @@ def _agent_problems(health: HostHealth) -> Iterator[Problem]:
     """Yield a problem for each agent that is running but cannot read from or write to Consul."""
     for unit, error in health.agent_errors.items():
         yield Problem(ProblemKind.AGENT_FAILING, {"agent": unit.removesuffix(".service"), "why": error}, health.host.name)
+
+
+def _listed_problems(health: ServicesHealth) -> Iterator[Problem]:
+    """Yield the problems of all services, jobs and databases."""
+    for service, database in listed_services(health):
+        yield from _database_problems(database) if database else _service_problems(service)
+
+
+def _database_problems(database: DatabaseHealth) -> Iterator[Problem]:
+    yield from database.problems()
+    for service in database.services if database.is_stopped else (database.proxy,):
+        yield from (problem for problem in _service_problems(service) if problem.kind is not ProblemKind.SERVICE_DOWN)
+    if held := next((service for service in database.services if service.held_volume and service.waiting_reason), None):
+        yield _waiting_problem(held)
 
 
 def _service_problems(service: ServiceHealth) -> Iterator[Problem]:

@@ -92,6 +92,34 @@ class ProblemKind(Enum):
         "service {name}: 0 of {expected} instances passing",
         "inv service.logs {name}\ndocs/runbook/service-not-starting.md",
     )
+    DATABASE_DOWN = ProblemSpec(
+        "database down",
+        "each replicated database takes writes and has its standbys",
+        Severity.DOWN,
+        "database {name} cannot take writes: {why}",
+        "inv logs {services}\ndocs/guides/operate-postgres.md",
+    )
+    STANDBY_MISSING = ProblemSpec(
+        "standby",
+        "each member of a database is ready",
+        Severity.BROKEN,
+        "database {name} is missing a standby: {why}",
+        "inv service.logs {member}\nif the host is lost for good: inv host.replace {host}",
+    )
+    DATABASE_VACANCY = ProblemSpec(
+        "database members",
+        "each member of a database has a worker",
+        Severity.BROKEN,
+        "database {name} has only {ready} of {total} members: {why}",
+        "inv add-worker ADDRESS",
+    )
+    FAILOVER_PAUSED = ProblemSpec(
+        "database failover",
+        "no database's automatic failover is paused",
+        Severity.BROKEN,
+        "database {name}: automatic failover is paused",
+        "inv deploy",
+    )
     MISSING_VOTERS = ProblemSpec(
         "voters",
         "every manager is a Raft voter",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -27,6 +27,7 @@ from ..consul_client.acl_drift import detect_acl_drift
 from ..consul_client.api import Consul, parse_member_liveness, query_first_server
 from ..consul_client.kv import KvEntry, KvStore, json_by_key
 from ..facts.model import Facts
+from ..postgres.members import query_members
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from ..workspace.vault.store import Vault
@@ -66,6 +67,7 @@ def cluster_health_from_facts(fleet: Fleet, facts: Mapping[str, Facts], errors: 
     """Query Consul and combine its status with the results of a probe that has just run."""
     servers = fleet.select(h for h in fleet.cluster.hosts_with_role("manager") if h.name in facts)
     status = fetch_consul_status(servers)
+    status = replace(status, services_health=with_member_statuses(fleet, status.services_health, [e.host for e in errors]))
     if status.leader or status.server is None:  # if no server responded, Consul may have rejected the operator's token
         lines = detect_acl_drift(servers, fleet.cluster, Vault(fleet.cluster.state).load()) or ()
         # Surplus policies and tokens do not make the cluster unhealthy. The next deploy removes them.
@@ -73,6 +75,14 @@ def cluster_health_from_facts(fleet: Fleet, facts: Mapping[str, Facts], errors: 
     health = evaluate_health(fleet.cluster, facts, {error.host: error.reason for error in errors}, status)
     hints = {error.host: error.hint for error in errors if isinstance(error, HostKeyError)}
     return replace(health, hosts=tuple(replace(h, key_hint=hints.get(h.host.name, "")) for h in health.hosts))
+
+
+def with_member_statuses(fleet: Fleet, health: ServicesHealth, unreachable: Collection[str] = ()) -> ServicesHealth:
+    """Add what the running members of databases report. Without any, no host is contacted."""
+    running = {service.name for service in health.services if service.instances}
+    specs = [spec for spec in health.workload.specs.values() if spec.is_member and spec.name in running]
+    members = query_members(fleet, specs, skip=health.workload.dead.union(unreachable))
+    return replace(health, member_statuses={member.name: member.status for member in members if member.status})
 
 
 def fetch_consul_status(servers: Iterable[Remote]) -> ConsulStatus:

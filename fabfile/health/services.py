@@ -19,6 +19,7 @@ from nexus_agents.protocol.service_health import ServiceVerdict, evaluate_servic
 
 from ..common.formatting import join_truncated, sanitize_line, with_count
 from ..config.model.overrides import Override
+from ..postgres.model import MemberStatus
 from .capacity import Workload
 from .jobs import JobHealth
 from .maintenance import DrainedHost
@@ -335,6 +336,7 @@ class ServicesHealth:
         dns: The last report on the public DNS records. It remains after `dns` is removed from hosts.yml.
         stopping: The services with an instance that is draining or exiting, even if it is no longer assigned.
         fetching: The live hosts that are fetching an artifact from another host.
+        member_statuses: What the members of databases report, by service. Empty unless they were queried.
     """
 
     services: tuple[ServiceHealth, ...] = ()
@@ -348,6 +350,7 @@ class ServicesHealth:
     ownership: Ownership = ORIGINAL
     stopping: frozenset[str] = frozenset()
     fetching: frozenset[str] = frozenset()
+    member_statuses: Mapping[str, MemberStatus] = field(default_factory=dict)
     workload: Workload = field(default_factory=Workload, compare=False, repr=False)
 
 

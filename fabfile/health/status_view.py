@@ -14,11 +14,12 @@ from ..console.output import print_table, substitute_program_name
 from ..console.terminal import create_console
 from ..network.timing import describe_profile
 from .backups import BACKUP_COLUMNS, backup_rows
+from .databases import DatabaseHealth, listed_services
 from .dns import describe_records
 from .model import ClusterHealth
 from .problems import Problem, ProblemKind
-from .services import ServiceHealth
-from .views import describe_placement, placement_backoff_lines, print_service_rows
+from .services import ServiceHealth, ServicesHealth
+from .views import describe_name, describe_placement, placement_backoff_lines, print_service_rows
 
 _MAX_PROBLEMS = 8  # without --verbose; one dead host can degrade a hundred services
 _DOCTOR = "inv doctor"
@@ -39,7 +40,7 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
         _print_verdict(health, "NOT healthy", "bold red", pluralize(len(problems), "problem"))
         _print_problems(health, problems, limit=len(problems) if verbose else _MAX_PROBLEMS)
     else:
-        counts = f"{pluralize(len(health.hosts), 'host')}, {pluralize(len(services.services), 'service')}"
+        counts = f"{pluralize(len(health.hosts), 'host')}, {pluralize(len(listed_services(services)), 'service')}"
         _print_verdict(health, "healthy", "bold green", f"{counts}, primary {services.primary}")
     if notes := (*placement_backoff_lines(services), *health.notes, *_unlisted_host_lines(health)):
         print()
@@ -47,7 +48,7 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
             _print_wrapped("note: ", note, "yellow")
     if services.services:
         print()
-        _print_services(services.services, urls)
+        _print_services(services, urls)
     if health.consul.backups:
         print()
         print_table(BACKUP_COLUMNS, backup_rows(health.consul.backups, services.workload.volume_hosts))
@@ -82,6 +83,8 @@ def next_command(problem: Problem, health: ClusterHealth) -> str:
         if service is None or service.waiting_reason:  # it is unmanaged or has not started, so there are no logs
             return _DOCTOR
         hosts = {instance.host for instance in service.instances if instance.host_down}
+    if problem.kind is ProblemKind.STANDBY_MISSING:
+        hosts = {problem.values["host"]}
     if problem.kind is ProblemKind.BACKUP:
         hosts = {health.consul.services_health.workload.volume_hosts.get(problem.values["name"], "")}
     unreachable = [host.host.name for host in health.hosts if not host.reachable]
@@ -127,22 +130,26 @@ def _print_wrapped(label: str, text: str, style: str = "") -> None:
     create_console().print(Text.assemble((label, style), body), soft_wrap=True)
 
 
-def _print_services(services: Sequence[ServiceHealth], urls: Mapping[str, Sequence[str]]) -> None:
-    columns = ["service", "ready", "hosts", *(["url"] if urls else [])]
+def _print_services(health: ServicesHealth, urls: Mapping[str, Sequence[str]]) -> None:
+    columns, listed = ["service", "ready", "hosts", *(["url"] if urls else [])], listed_services(health)
     rows = [
         [
-            service.name + " (reverted)" * service.is_reverted,
-            "job"
-            if service.job
-            else "files"
-            if service.is_static
-            else f"{service.passing}/{service.expected + service.shortfall}",
-            describe_placement(service),
+            describe_name(service, database),
+            _describe_readiness(service, database),
+            describe_placement(service, database),
             "\n".join(urls.get(service.name, "-")),
         ][: len(columns)]
-        for service in services
+        for service, database in listed
     ]
-    print_service_rows(services, columns, rows)
+    print_service_rows([service for service, _ in listed], columns, rows)
+
+
+def _describe_readiness(service: ServiceHealth, database: DatabaseHealth | None) -> str:
+    if service.job or service.is_static:
+        return "job" if service.job else "files"
+    if database and not database.is_stopped:
+        return f"{database.ready}/{len(database.members)}"
+    return f"{service.passing}/{service.expected + service.shortfall}"
 
 
 def _print_details(health: ClusterHealth) -> None:

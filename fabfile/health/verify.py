@@ -27,6 +27,7 @@ from ..ssh.remote import Remote
 from ..workspace.state import StateDirectory
 from ..workspace.vault.pki import WARN_DAYS, days_left
 from ..workspace.vault.store import Vault
+from .databases import replicated_databases
 from .guarantees import GUARANTEES, TRACE_GUARANTEES
 from .history import TermLog, Trace, build_trace, parse_actions, parse_term_log
 from .log_errors import error_query, summarize_log_errors
@@ -53,6 +54,7 @@ _STATUS_CHECKS = {
     ),
     ProblemKind.LEFTOVER_FAULT: (ProblemKind.HOST_UNREACHABLE,),
 }
+_DATABASE_RISKS = (ProblemKind.STANDBY_MISSING, ProblemKind.DATABASE_VACANCY, ProblemKind.FAILOVER_PAUSED)
 _DNS_BLOCKERS = (ProblemKind.NO_CERTIFICATE, ProblemKind.NOT_OWNER, ProblemKind.NO_PRIMARY, ProblemKind.NO_QUORUM)
 
 Probe = Callable[[Fleet, ClusterHealth], tuple[Sequence[Problem], str]]  # returns the problems, and what it tested
@@ -90,6 +92,8 @@ def run_checks(fleet: Fleet, health: ClusterHealth) -> Iterator[CheckResult]:
     yield from (_select_problems(health, kind, others) for kind, others in _STATUS_CHECKS.items())
     if health.cluster.dns:
         yield _select_problems(health, ProblemKind.DNS_RECORDS, _DNS_BLOCKERS)
+    if replicated_databases(health.consul.services_health):
+        yield _select_problems(health, ProblemKind.DATABASE_DOWN, _DATABASE_RISKS)
     yield from run_probes(fleet, health)
     yield _run_check("the certificates are not about to expire", lambda: _check_certificates(health))
     name = "a test service registers, passes its check and deregisters"

@@ -10,6 +10,7 @@ from nexus_agents.protocol.applications import DEFAULT_APP
 
 from ..common.formatting import format_local_time
 from ..console.output import print_table
+from .databases import DatabaseHealth, listed_services
 from .jobs import JobHealth
 from .services import HOST_DOWN_LABEL, ServiceHealth, ServicesHealth, summarize_places
 
@@ -35,10 +36,17 @@ def job_run_lines(health: ServicesHealth) -> list[str]:
     ]
 
 
-def describe_placement(service: ServiceHealth) -> str:
+def describe_name(service: ServiceHealth, database: DatabaseHealth | None) -> str:
+    """Return the name, with a mark if the previous version runs in place of the desired one."""
+    return service.name + " (reverted)" * any(s.is_reverted for s in (database.services if database else (service,)))
+
+
+def describe_placement(service: ServiceHealth, database: DatabaseHealth | None = None) -> str:
     """Return where a service runs, or when a job runs next. An instance that is not passing shows its state."""
     if service.is_stopped and not service.active_hosts:
         return "suspended" if service.job else "stopped"
+    if database:
+        return "\n".join(f"{member.host or '-'} ({member.short_name}): {member.label}" for member in database.members)
     if service.job:
         return describe_job_schedule(service.job)
     if service.is_static:
@@ -72,36 +80,33 @@ def print_service_rows(services: Sequence[ServiceHealth], columns: list[str], ro
 
 def print_service_table(services_health: ServicesHealth) -> None:
     """Print each service's desired and passing counts and its hosts. An instance that is not passing shows its state."""
-    print_service_rows(
-        services_health.services,
-        ["service", "desired", "passing", "hosts"],
-        [
-            [
-                s.name + " (reverted)" * s.is_reverted,
-                "all" if s.desired is None else str(s.desired),
-                str(s.passing),
-                describe_placement(s),
-            ]
-            if s.job is None and not s.is_static
-            else [s.name, "job" if s.job else "files", "-", describe_placement(s)]
-            for s in services_health.services
-        ],
-    )
+    listed = listed_services(services_health)
+    rows = [[describe_name(s, database), *_counts(s, database), describe_placement(s, database)] for s, database in listed]
+    print_service_rows([service for service, _ in listed], ["service", "desired", "passing", "hosts"], rows)
 
 
-def print_instance_table(service: ServiceHealth) -> None:
-    """Print a service's address, and one row for each instance."""
+def _counts(service: ServiceHealth, database: DatabaseHealth | None) -> tuple[str, str]:
+    if service.job or service.is_static:
+        return "job" if service.job else "files", "-"
+    if database and not database.is_stopped:
+        return str(len(database.members)), str(database.ready)
+    return "all" if service.desired is None else str(service.desired), str(service.passing)
+
+
+def print_instance_table(service: ServiceHealth, *members: ServiceHealth) -> None:
+    """Print a service's address, and one row for each instance, including those of a database's members."""
     if service.address:
         print(f"\nservice address: {service.address}")
     rows = [
         [
             f"{i.host}/{i.slot}",
-            keys.instance_name(service.name, i.slot),
+            keys.instance_name(s.name, i.slot),
             i.address or "-",
-            i.label + " (previous version)" * (i.passing and i.current == service.is_reverted),
+            i.label + " (previous version)" * (i.passing and i.current == s.is_reverted),
             "yes" if i.passing else "no",
         ]
-        for i in service.instances
+        for s in (service, *members)
+        for i in s.instances
     ]
     if rows:
         print()

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from nexus_agents.protocol.applications import short_name
-from nexus_agents.protocol.codec import LENIENT, StrEnum, short_text, wire
+from nexus_agents.protocol.codec import LENIENT, StrEnum, short_text, wire, within
 from nexus_agents.protocol.spec import ServiceSpec
 
 _TEXT = wire(lenient=True, clean=short_text)
@@ -26,7 +26,7 @@ class Standby:
 
     name: str = field(default="", metadata=_TEXT)  # as in services.yml: db-2
     is_synchronous: bool = False
-    lag: int = 0  # bytes of the write-ahead log that it has not replayed
+    lag: int = field(default=0, metadata=wire(lenient=True, clean=within(0, 2**64)))  # bytes of the log yet to replay
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -39,7 +39,8 @@ from ..deploy.wait import wait_for_services
 from ..facts.managers import reachable_managers
 from ..facts.paths import AGENT_ZIPAPP
 from ..health.capacity import check_change_fits
-from ..health.queries import fetch_service_health, fetch_services_health, find_service, manager_remotes
+from ..health.databases import replicated_databases, services_json
+from ..health.queries import fetch_service_health, fetch_services_health, find_service, manager_remotes, with_member_statuses
 from ..health.services import ServiceHealth, maintenance_lines, restart_notes, summarize_places
 from ..health.views import job_run_lines, placement_backoff_lines, print_instance_table, print_service_table, waiting_lines
 from ..ssh.fleet import Fleet
@@ -62,14 +63,17 @@ def list_(c: Context, name: str = "", env: str = "", inventory_: str = "", json:
     with Fleet(cluster) as fleet:
         require_state_present(fleet)
         health = fetch_services_health(manager_remotes(fleet))
-    if name:
-        health = replace(health, services=(find_service(health, name),))
+        if name:
+            database = replicated_databases(health).get(name)
+            health = replace(health, services=database.services if database else (find_service(health, name),))
+        health = with_member_statuses(fleet, health)
+    problems = [problem.text for database in replicated_databases(health).values() for problem in database.problems()]
     if json:
-        print_json([s.json() for s in health.services])
+        print_json(services_json(health))
     else:
         print_service_table(health)
         if name:
-            print_instance_table(health.services[0])
+            print_instance_table(*health.services)
         for service in health.services:
             if service.rollout_note:
                 print_message(f"{service.name}: {service.rollout_note}")
@@ -78,13 +82,14 @@ def list_(c: Context, name: str = "", env: str = "", inventory_: str = "", json:
         for line in restart_notes(health):
             print_message(line)
         for line in (
+            *problems,
             *waiting_lines(health),
             *placement_backoff_lines(health),
             *job_run_lines(health),
             *maintenance_lines(health),
         ):
             print_message(line)
-    if not all(s.is_converged for s in health.services):
+    if problems or not all(s.is_converged for s in health.services):
         raise Exit(code=1)
 
 

@@ -12,6 +12,8 @@ from nexus_agents.protocol.service_health import Availability
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.formatting import format_local_time, with_count
+from ...config.model.postgres import VERSION_VARIABLE
+from ...health.databases import DatabaseHealth, MemberState, listed_services
 from ...health.jobs import JobHealth
 from ...health.services import InstanceHealth, ServiceHealth
 from .hosts import Level
@@ -80,12 +82,13 @@ def build_service_rows(evaluated: EvaluatedState) -> tuple[ServiceRow, ...]:
     specs = evaluated.diagnostics.specs if evaluated.diagnostics else {}
     traffic = evaluated.state.traffic or {}
     dead = {name for name, alive in evaluated.status.members.items() if not alive}
+    listed = listed_services(evaluated.services)
     managed = [
-        _with_overrides(_service_row(s, specs.get(s.name), traffic.get(s.name), dead), s)
-        for s in evaluated.services.services
+        _with_overrides(_database_row(db) if db else _service_row(s, specs.get(s.name), traffic.get(s.name), dead), s)
+        for s, db in listed
     ]
     if any(s.app != DEFAULT_APP for s in evaluated.services.services):
-        labeled = (replace(row, app=s.app) for row, s in zip(managed, evaluated.services.services, strict=True))
+        labeled = (replace(row, app=s.app) for row, (s, _) in zip(managed, listed, strict=True))
         managed = sorted(labeled, key=lambda row: row.app)
     unmanaged = [
         ServiceRow(name, "ok" if passing >= count else "bad", ServiceState.UNMANAGED, f"{passing} of {count}")
@@ -129,6 +132,26 @@ def _service_row(
         service.desired is not None,
         service.desired,
     )
+
+
+def _database_row(database: DatabaseHealth) -> ServiceRow:
+    version = f"postgres {database.members[0].spec.env.get(VERSION_VARIABLE, '')}"
+    if database.is_stopped:
+        return ServiceRow(database.name, "off", ServiceState.STOPPED, "0 of 0", version=version)
+    ready = [member for member in database.members if member.state is MemberState.READY]
+    statuses = map(_service_status, (database.proxy, *(member.service for member in ready)))
+    level, state = min(statuses, key=lambda status: status[0] == "ok")
+    if any(database.problems()):
+        level, state = "bad", ServiceState.DEGRADED if database.is_writable else ServiceState.DOWN
+    notes = (
+        *(f"{m.name} on {m.host}: {m.label}" if m in ready else m.reason for m in database.members),
+        *["automatic failover is paused"] * database.is_paused,
+        *(f"{member.name}: {note}" for member in ready for note in _service_notes(member.service)),
+        *(f"proxy: {note}" for note in _service_notes(database.proxy)),
+    )
+    places = tuple((member.host, member in ready, member.label) for member in database.members if member.host)
+    count = f"{database.ready} of {len(database.members)}"
+    return ServiceRow(database.name, level, state, count, places=places, version=version, notes=notes, restarts=True)
 
 
 def _service_status(service: ServiceHealth) -> tuple[Level, ServiceState]:

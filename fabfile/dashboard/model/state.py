@@ -12,6 +12,7 @@ from ...facts.diagnostics import ClockOffset, HostDiagnostics
 from ...health.history import LoggedEvent
 from ...health.model import ConsulStatus, evaluate_health
 from ...health.services import ServicesHealth
+from ...postgres.model import MemberStatus
 
 _STATUS_MAX_AGE = 15.0  # seconds; a working manager answers a blocking query at least every 5 s
 
@@ -65,6 +66,7 @@ class DashboardState:
         status: The cluster status from Consul, received at `status_at`. None until a manager has responded.
         services: The service health last reported by a manager with a quorum, at `services_at`.
         diagnostics: The result of the last full check, as in `inv doctor`. None until the first one finishes.
+        member_statuses: What the members of databases last reported, by service.
         host_readings: The latest reading of each host.
         events: The orchestrator's events, oldest first.
         audit: The audit records of commands that changed something.
@@ -88,6 +90,7 @@ class DashboardState:
     cpu_history: Mapping[str, tuple[float | None, ...]] = field(default_factory=dict)
     stale: bool = False
     diagnostics_error: str = ""
+    member_statuses: Mapping[str, MemberStatus] = field(default_factory=dict)
 
     @property
     def consul(self) -> ConsulStatus | None:
@@ -98,6 +101,9 @@ class DashboardState:
         """
         if self.diagnostics and (self.status is None or self.status_at < self.diagnostics.now - _STATUS_MAX_AGE):
             return self.diagnostics.health.consul
+        if self.status and self.member_statuses:
+            services = replace(self.status.services_health, member_statuses=self.member_statuses)
+            return replace(self.status, services_health=services)
         return self.status
 
     @property

@@ -8,6 +8,7 @@ from nexus_agents.protocol.dns import managed_domains
 from nexus_agents.protocol.spec import CheckKind, ServiceSpec
 
 from ...config.model.cluster import Host
+from ...health.databases import listed_services
 from ...health.problems import Severity
 from ..model import Check, Diagnostics, Issue
 
@@ -55,8 +56,9 @@ def _check_failure_domains(diagnostics: Diagnostics) -> Iterator[Issue]:
     """Report services whose instances share one failure domain although another is available, and likewise managers."""
     cluster = diagnostics.health.cluster
     hosts_by_name = {host.name: host for host in cluster.hosts}
-    for service in diagnostics.health.consul.services_health.services:
-        hosts = [hosts_by_name[name] for name in hosts_by_name.keys() & {i.host for i in service.instances}]
+    for service, database in listed_services(diagnostics.health.consul.services_health):
+        used = {member.host for member in database.members} if database else {i.host for i in service.instances}
+        hosts = [hosts_by_name[name] for name in hosts_by_name.keys() & used]
         labels = diagnostics.specs[service.name].labels if service.name in diagnostics.specs else {}
         others = [host for host in cluster.hosts_with_role("worker") if not host.missing_labels(labels)]
         for domain in _shared_failure_domains(hosts, others):

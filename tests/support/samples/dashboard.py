@@ -23,6 +23,7 @@ from nexus_agents.protocol.spec import CheckKind, HealthCheck, Replicas
 from tests.support.messages import make_spec
 from tests.support.samples.backup_health import backup_health, failing_values
 from tests.support.samples.cluster import make_cluster
+from tests.support.samples.database_health import LEADER, STANDBY, database_health
 from tests.support.samples.diagnostics import FACTS, GB, make_diagnostics, status
 
 DAY = 86_400.0
@@ -220,6 +221,10 @@ def failing_backups(now: float) -> DashboardState:
     return replace(state, status=replace(state.status, backups=backup_health(failing_values(now), now)))
 
 
+def with_services(health: ServicesHealth, now: float) -> DashboardState:
+    return replace(six_hosts(now), status=status(SIX_HOSTS, leader="m2", services_health=health))
+
+
 def nothing_deployed(now: float) -> DashboardState:
     bare = replace(FACTS, units={}, current=None)
     consul = status(SIX_HOSTS, server=None, leader=None, voters=(), members={}, services_health=ServicesHealth())
@@ -238,6 +243,7 @@ CASES: Mapping[str, Callable[[float], DashboardState]] = {
     "nothing-deployed": nothing_deployed,
     "first-look": lambda _: DashboardState(SIX_HOSTS),
     "many-instances": many_instances,
+    "database": lambda now: with_services(database_health("ready ready waiting", LEADER, STANDBY), now),
     "restarting": restarting,
     "failing-backups": failing_backups,
 }

@@ -1,0 +1,74 @@
+"""A replicated database in Consul, as the commands and the alerts read it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from fabfile.config.model.postgres import ENGINE, VERSION_VARIABLE, Layout, apply_layout
+from fabfile.consul_client.kv import KvEntry
+from fabfile.health.services import ServicesHealth
+from fabfile.health.services_parser import parse_services_health
+from fabfile.postgres.model import MemberStatus, Role, Standby
+from nexus_agents.alerts.cluster_state import ClusterState
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.assignments import Assignment
+from nexus_agents.protocol.codec import encode
+from nexus_agents.protocol.hosts import Drain
+from nexus_agents.protocol.network import ClusterHost, DesiredHosts
+from nexus_agents.protocol.reports import InstanceReport, InstanceState, WorkerReport
+from nexus_agents.protocol.spec import DesiredServices, Group, Replicas
+from tests.support.kv_snapshots import kv_snapshot
+from tests.support.messages import make_spec
+
+HOSTS = ("m1", "w1", "w2")
+STANDBY = MemberStatus(role=Role.STANDBY, is_ready=True)
+LEADER = MemberStatus(
+    role=Role.LEADER,
+    is_ready=True,
+    is_writable=True,
+    standbys=(Standby(name="db-2", is_synchronous=True), Standby(name="db-3", lag=2048)),
+)
+_READY = InstanceReport(state=InstanceState.RUNNING, revision="r1", passing=True)
+_REPORTS = {
+    "ready": _READY,
+    "old": replace(_READY, revision="r0"),
+    "waiting": replace(_READY, passing=False, check_output="GET /ready: 503 copying the data"),
+    "looping": replace(_READY, passing=False, state=InstanceState.CRASH_LOOP, note="exit code 1"),
+}
+
+
+def _consul(states: str) -> tuple[dict[str, object], dict[str, bool]]:
+    """Return the KV values and the hosts' liveness. `states` has a word for each member; proxies need two ready ones."""
+    by_host = dict(zip(HOSTS, states.split(), strict=True))
+    layout = Layout(1, tuple("" if state == "vacant" else host for host, state in by_host.items()))
+    proxy = make_spec("db", engine=ENGINE, group=Group(name="db"), replicas=Replicas(all=True), env={VERSION_VARIABLE: "17"})
+    members = [apply_layout(replace(proxy, name=f"db-{n}", group=Group(name="db", member=n)), layout) for n in (1, 2, 3)]
+    hosts = {host: ClusterHost(address="198.18.0.1", roles=("worker",)) for host in HOSTS}
+    values: dict[str, object] = {
+        keys.DESIRED_SERVICES: DesiredServices(services={spec.name: spec for spec in (proxy, *members)}),
+        keys.DESIRED_HOSTS: DesiredHosts(range="198.18.0.0/16", hosts=hosts),
+    }
+    proxy_report = _REPORTS["ready" if states.count("ready") + states.count("old") >= 2 else "waiting"]
+    for (host, state), member in zip(by_host.items(), members, strict=True):
+        if state in _REPORTS:
+            values[keys.assignment_key(host)] = Assignment(epoch=1, services={"db": proxy, member.name: member})
+            values[keys.report_key(host)] = WorkerReport(services={"db": proxy_report, member.name: _REPORTS[state]})
+        elif state == "drained":
+            values[keys.drain_key(host)] = Drain()
+        elif state == "stopped":
+            values |= {keys.STOPS + name: {} for name in ("db", member.name)}
+    return values, {host: state != "dead" for host, state in by_host.items()}
+
+
+def database_health(states: str = "ready ready ready", *statuses: MemberStatus) -> ServicesHealth:
+    """Return what a command reads. `statuses` are those of the first members."""
+    values, alive = _consul(states)
+    checks = [{"Node": host, "CheckID": "serfHealth", "Status": "passing"} for host in HOSTS if alive[host]]
+    health = parse_services_health([KvEntry(key, encode(value), 1) for key, value in values.items()], checks)
+    return replace(health, primary="m1", member_statuses={f"db-{n}": status for n, status in enumerate(statuses, 1)})
+
+
+def database_cluster_state(states: str) -> ClusterState:
+    """Return what the alerts agent reads."""
+    values, alive = _consul(states)
+    return ClusterState(kv_snapshot(values), alive=alive)
