@@ -20,6 +20,7 @@ from ..console.activity import Activity
 from ..console.output import print_message
 from ..console.verbosity import is_verbose
 from ..health import wait as health_wait
+from ..health.databases import replicated_databases
 from ..health.queries import manager_remotes
 from ..health.routing import find_loopback_listeners, probe_routers
 from ..health.services import CrashDetector, ServiceHealth, ServicesHealth
@@ -45,7 +46,7 @@ class _Observer:
 
     @property
     def services(self) -> list[ServiceHealth]:
-        return [s for s in self.health.services if s.name in self._names]
+        return health_wait.awaited_services(self.health, self._names)
 
     def in_state(self, *states: RolloutState) -> dict[str, Rollout]:
         """Return this command's rollouts that are in one of the states, by service."""
@@ -101,6 +102,7 @@ def wait_for_services(
         is_ready = _stays_ready(fleet, observer) or converge()
     for service in (s for s in observer.services if s.deferral_note):
         _print_wrapped(f"{service.name}: {service.deferral_note}")
+    _warn_of_absent_members(observer)
     postponed = [s for s in observer.services if s.postponed_reason and (s.name in updated or not allow_postponed)]
     if is_ready and not (observer.failed or observer.crashes.crashed or postponed):
         if len(services):
@@ -129,6 +131,13 @@ def wait_for_services(
         show_failed_release_commands(fleet, changed)
         _report_not_ready(fleet, observer, desired)
     raise Exit(code=1)
+
+
+def _warn_of_absent_members(observer: _Observer) -> None:
+    databases = replicated_databases(observer.health)
+    for database in (databases[s.name] for s in observer.services if s.name in databases and not s.is_stopped):
+        for member in (member for member in database.members if member.is_absent):
+            _print_wrapped(f"warning: {database.name} is missing a member: {member.reason}")
 
 
 def _converge(fleet: Fleet, names: set[str], seconds: float, desired: set[str], observer: _Observer) -> bool:
@@ -219,6 +228,7 @@ def _report_crashes(fleet: Fleet, service: ServiceHealth, detector: CrashDetecto
 def _report_not_ready(fleet: Fleet, observer: _Observer, desired: set[str]) -> None:
     """Print the services that are not ready although no rollout of theirs has failed, such as new ones."""
     health = observer.health
+    grouped = {name for name, spec in health.workload.specs.items() if spec.group}
     pending = [s for s in observer.services if not s.is_converged and s.name not in observer.failed]
     not_ready = sorted({s.name for s in pending} | (desired - {s.name for s in health.services}))
     if observer.failed and not not_ready:
@@ -227,6 +237,8 @@ def _report_not_ready(fleet: Fleet, observer: _Observer, desired: set[str]) -> N
     for service in pending:
         for line in (f"{service.name}: {service.rollout_note}", *service.reasons()) if service.rollout_note else ():
             _print_wrapped(line, indent="  ")
+        if service.waiting_reason and service.name in grouped:  # the cause is in another member's log
+            continue
         broken = [(i.host, i.slot) for i in service.instances if i.current and not (i.passing or i.host_down)]
         for host, slot in (*broken, *((host, 1) for host, _ in service.backoff_hosts))[:1]:
             print_failure_log(fleet, host, keys.instance_name(service.name, slot), service.revision)
@@ -237,7 +249,7 @@ def _report_not_ready(fleet: Fleet, observer: _Observer, desired: set[str]) -> N
         print_message(f"hint: {problem.text}")
     if "all" in health.paused:
         return
-    for service in pending:
+    for service in (service for service in pending if service.name not in grouped):
         # If all instances pass, the service only lacks hosts, and its version is not the cause.
         if not (service.instances and all(i.current and i.passing for i in service.instances)):
             _print_rollback_hint(fleet, service.name)

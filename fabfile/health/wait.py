@@ -16,6 +16,7 @@ from ..common.errors import HostError
 from ..common.formatting import join_truncated
 from ..common.scripts import load_shell_script
 from ..ssh.fleet import Fleet
+from .databases import DatabaseHealth, MemberState, replicated_databases
 from .queries import fetch_services_health, manager_remotes
 from .services import InstanceHealth, ServiceHealth, ServicesHealth
 
@@ -27,6 +28,7 @@ CRASH_LOOP_TIMEOUT = 5.0  # seconds to keep waiting once all pending services ar
 ELECTION_TIMEOUT = 30.0  # seconds to keep waiting while no manager responds; a Raft election takes up to 10
 ROUTING_TIMEOUT = 45.0  # seconds for routers and balancers to apply a table; they fetch it at least every 30
 FETCH_TIMEOUT = 1800.0  # seconds to wait for hosts that fetch a version; the report of a stopped agent never changes
+MEMBER_TIMEOUT = 1800.0  # seconds to wait for a member that reports nothing new; it keeps trying afterwards
 _FETCH_GRACE = 60.0  # seconds after a fetch in which a host tries another origin, or retries the start
 _ROUTING_NOTICE_DELAY = 3.0  # seconds before that wait is reported
 _CHECK_NOTICE_DELAY = 5.0  # seconds before a failing check is reported; it fails briefly during every start
@@ -93,6 +95,54 @@ class _Fetches:
         return now < self._until
 
 
+class _WaitingMembers:
+    """Follows the members that wait for a quorum, crash recovery or a first copy."""
+
+    def __init__(self) -> None:
+        self._since: dict[tuple[str, str], float] = {}  # (service, output of its check) -> monotonic time
+
+    def is_awaited(self, health: ServicesHealth, services: list[ServiceHealth], now: float) -> bool:
+        specs = health.workload.specs
+        members = (s for s in services if s.name in specs and specs[s.name].is_member and not _is_stuck(s))
+        notes = ((s.name, i.check_output) for s in members for i in s.instances if i.current and i.check_output)
+        return now - max((self._since.setdefault(note, now) for note in notes), default=float("-inf")) < MEMBER_TIMEOUT
+
+
+def awaited_services(health: ServicesHealth, names: set[str] | None) -> list[ServiceHealth]:
+    """Return the named services, or all. A database includes its members, except those that have no host to run on.
+
+    Services that wait for a database in vain get a `waiting_reason`.
+    """
+    awaited = {s.name: s for s in health.services if names is None or s.name in names}
+    for database in replicated_databases(health).values():
+        if database.is_stopped or not any(service.name in awaited for service in database.services):
+            continue
+        awaited[database.name] = database.proxy
+        for member in database.members:
+            awaited[member.name] = replace(member.service, desired=1)
+            if member.is_absent:
+                del awaited[member.name]
+        if obstacles := ", ".join(_obstacles(database)):
+            blocked = {member.name for member in database.members}
+            if not database.proxy.passing:
+                blocked |= {database.name, *(s.name for s in awaited.values() if database.name in s.awaits)}
+            for name in blocked & awaited.keys():
+                if not (awaited[name].is_converged or _is_stuck(awaited[name])):
+                    awaited[name] = replace(awaited[name], waiting_reason=f"is waiting for {obstacles}")
+    return [awaited[name] for name in sorted(awaited)]
+
+
+def _obstacles(database: DatabaseHealth) -> list[str]:
+    """Describe the members without which the others can neither become ready nor take their turn in an update."""
+    if broken := [m.name for m in database.missing if not m.is_absent and _is_stuck(m.service)]:
+        return broken
+    absent = [member for member in database.members if member.is_absent]
+    has_quorum = 2 * len(absent) < len(database.members)
+    if has_quorum and not all(m.state in (MemberState.HOST_DOWN, MemberState.DRAINED) for m in database.missing):
+        return []
+    return [f"{member.name} ({member.label})" for member in absent]
+
+
 def wait_until_converged(
     fleet: Fleet,
     names: set[str] | None,
@@ -122,10 +172,11 @@ def wait_until_converged(
     attempts: set[tuple[str, bool, int]] = set()
     converged: tuple[float, TableVersion] | None = None  # since when, and with which table; jobs keep changing it
     readings, notices, fetches = poll_services(fleet), _CheckNotices(), _Fetches(report)
+    members = _WaitingMembers()
     while True:
         health = next(readings)
         observe(health)
-        services = [s for s in health.services if names is None or s.name in names]
+        services = awaited_services(health, names)
         is_converged = is_current(health) and all(s.is_converged for s in services)
         converged = (converged or (time.monotonic(), health.network.version)) if is_converged else None
         pending = _pending_routing(health, services, converged[1]) if converged else ""
@@ -136,7 +187,8 @@ def wait_until_converged(
         if text and text != reported:
             (progress or report)(text)
             reported = text
-        for line in notices.update(services, time.monotonic()):
+        explained = {name for name, database in replicated_databases(health).items() if database.missing}  # by its members
+        for line in notices.update([s for s in services if s.name not in explained], time.monotonic()):
             report(line)
         if converged:
             if not pending:
@@ -152,6 +204,8 @@ def wait_until_converged(
         is_fetching = fetches.is_awaited(health, services, time.monotonic())
         if stopping or is_fetching or any(map(_is_preparing, services)):
             deadline = time.monotonic() + seconds  # the worker enforces its own timeouts for these steps
+        if members.is_awaited(health, services, time.monotonic()):
+            deadline = time.monotonic() + seconds
         ready = sum(i.passing and i.current for s in services for i in s.instances)
         if new := {(s.name, s.is_reverted, len(s.backoff_hosts)) for s in services if s.rollout} - attempts:
             attempts, most_ready = attempts | new, None  # a revert, or an attempt on another host, gets the full time

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -10,9 +11,11 @@ import pytest
 
 from fabfile.common.errors import HostError
 from fabfile.health import queries, wait
+from fabfile.health.network import NetworkHealth
 from fabfile.health.services import InstanceHealth, ServiceHealth, ServicesHealth
 from fabfile.health.wait import wait_until_converged
 from nexus_agents.protocol.reports import InstanceState, WaitReason
+from tests.support.samples.database_health import database_health
 
 
 def health(state: str) -> ServicesHealth:
@@ -188,3 +191,47 @@ def test_fetch_of_the_version_is_awaited_but_not_forever(
 
 def test_progress_counts_no_instances_of_a_static_site() -> None:
     assert wait._describe_progress(ServiceHealth("site", 0, (), is_static=True)) == "site (static)"
+
+
+def wait_for_database(monkeypatch: pytest.MonkeyPatch, states: Mapping[float, str]) -> tuple[bool, float, list[str]]:
+    monkeypatch.setattr(wait, "POLL_INTERVAL", 4)
+    return run_wait(monkeypatch, {at: replace(database_health(s), network=NetworkHealth()) for at, s in states.items()})
+
+
+def test_waiting_members_are_progress(monkeypatch: pytest.MonkeyPatch) -> None:
+    states = {0.0: "waiting waiting waiting", 500: "ready ready waiting", 1000: "ready ready ready"}
+    converged, elapsed, messages = wait_for_database(monkeypatch, states)
+    assert converged
+    assert elapsed >= 1000
+    assert [message.split()[0] for message in messages if "copying the data" in message] == ["db-1", "db-2", "db-3"]
+
+
+def test_members_update_in_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    states = {0.0: "waiting old old", 200: "ready waiting old", 400: "ready ready waiting", 600: "ready ready ready"}
+    assert wait_for_database(monkeypatch, states)[0]
+
+
+def test_member_that_reports_nothing_new_ends_the_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    converged, elapsed, _ = wait_for_database(monkeypatch, {0: "ready ready waiting"})
+    assert not converged
+    assert elapsed > wait.MEMBER_TIMEOUT
+
+
+@pytest.mark.parametrize("state", ["dead", "vacant", "drained"])
+def test_member_without_a_host_is_not_awaited(monkeypatch: pytest.MonkeyPatch, state: str) -> None:
+    assert wait_for_database(monkeypatch, {0: f"ready waiting {state}", 300: f"ready ready {state}"})[0]
+
+
+@pytest.mark.parametrize(
+    ("states", "cause"),
+    [("looping waiting waiting", "exit code 1"), ("waiting dead vacant", "db-2 (host-down)"), ("old old dead", "db-3")],
+)
+def test_blocked_database_ends_the_wait_with_the_cause(monkeypatch: pytest.MonkeyPatch, states: str, cause: str) -> None:
+    converged, elapsed, messages = wait_for_database(monkeypatch, {0: states})
+    assert (converged, elapsed < 17) == (False, True)
+    assert any(cause in message for message in messages)
+
+
+def test_waiting_for_a_database_includes_its_members() -> None:
+    assert [s.name for s in wait.awaited_services(database_health("ready waiting dead"), {"db"})] == ["db", "db-1", "db-2"]
+    assert wait.awaited_services(database_health(), {"web"}) == []
