@@ -238,7 +238,9 @@ _RULE_KEYS = (
     _boolean_rule("failover", "a manager has taken over from a failed primary"),
     _duration_rule("host_dead", "a host has been down", "10 s"),
     _duration_rule("quorum", "the cluster has been one manager failure away from losing quorum", "10 s"),
-    _duration_rule("service_short", "a service has had too few instances", "60 s"),
+    _duration_rule(
+        "service_short", "a service has had too few instances, or a database a missing leader or standby,", "60 s"
+    ),
     _boolean_rule("loop", "an instance crashes or is in a restart loop"),
     _boolean_rule("release", "the release command of a new version has failed"),
     _boolean_rule("rollout", "a new version has failed, whether or not it was reverted"),

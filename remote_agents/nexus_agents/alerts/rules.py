@@ -20,6 +20,7 @@ from ..protocol.network import DesiredHosts
 from ..protocol.reports import InstanceReport, InstanceState, RecentRestarts, WaitReason
 from ..protocol.rollouts import Rollout, RolloutState
 from ..protocol.service_health import AssignedInstance, Availability, failed_run
+from ..protocol.spec import ServiceSpec
 from ..protocol.timing import format_duration
 from .certificates import Certificate
 from .cluster_state import ClusterState, current_reports, service_instances, service_verdicts
@@ -34,6 +35,7 @@ DISK_HYSTERESIS_PERCENT = 3  # how far usage must fall below the threshold to re
 # Caddy renews a certificate when a third of its lifetime remains. If only a sixth remains, renewal is failing.
 _RENEWAL_OVERDUE_DIVISOR = 6
 _FIRST_CERTIFICATE_GRACE = 900.0  # seconds that Caddy may take to obtain a domain's first certificate
+_NEVER = 1e9  # seconds; JSON has no infinity
 _MAX_FACTS_AGE = 900.0  # seconds; a host publishes its facts at least every 5 minutes
 _UNIT_IMPACT = {
     "nexus-delivery": "the host does not fetch the versions that it has missed",
@@ -192,9 +194,14 @@ def service_conditions(cluster: ClusterState, rules: Rules, once_ready: Collecti
 
 def _shortage_conditions(cluster: ClusterState, min_duration: float, once_ready: Collection[str]) -> Iterator[Condition]:
     """Yield a condition per service that is degraded or down, unless a backup has stopped it."""
-    instances = service_instances(cluster)
-    for name, verdict in service_verdicts(cluster).items():
-        if verdict.lacks_instances and not any(map(_is_stopped_for_backup, instances.get(name, ()))):
+    instances, verdicts = service_instances(cluster), service_verdicts(cluster)
+    for name, verdict in verdicts.items():
+        spec, duration = cluster.desired.services[name], max(min_duration, 0 if name in once_ready else NEW_SERVICE_GRACE)
+        if spec.group and (spec.is_member or not verdict.passing):
+            group = verdicts.get(spec.group.name)
+            if group and group.expected and not verdict.passing:
+                yield _group_condition(spec, spec.group.name, duration, is_writable=group.passing > 0)
+        elif verdict.lacks_instances and not any(map(_is_stopped_for_backup, instances.get(name, ()))):
             is_down = verdict.availability is Availability.DOWN
             subject = f"service {name} is down" if is_down else f"service {name}"
             yield Condition(
@@ -205,10 +212,39 @@ def _shortage_conditions(cluster: ClusterState, min_duration: float, once_ready:
                 resolved_text=f"service {name} has all its instances again",
                 action=_shortage_action(cluster, name, instances.get(name, ())),
                 next_command=f"nexus service.logs {name}",
-                min_duration=max(min_duration, 0 if name in once_ready else NEW_SERVICE_GRACE),
+                min_duration=duration,
                 level=int(is_down),
                 urgent=is_down,
             )
+
+
+def _group_condition(spec: ServiceSpec, group: str, duration: float, *, is_writable: bool) -> Condition:
+    """Build the condition for a group's proxy or member that has no passing instance.
+
+    Each member has its own, so that the steps of a rolling restart do not add up to `duration`.
+    """
+    outage = Condition(
+        id=f"service_short:{spec.name}",
+        rule="service_short",
+        app=spec.app,
+        text=f"database {group} has no leader that takes writes",
+        resolved_text=f"database {group} takes writes again",
+        action="writes resume when two members are ready",
+        next_command="nexus status; nexus help docs/guides/operate-postgres.md",
+        min_duration=duration,
+    )
+    if not spec.is_member:
+        return replace(outage, level=1, urgent=True)
+    host = spec.labels.get("host", "")
+    return replace(
+        outage,
+        text=f"database {group} is missing a standby: {spec.name} {f'on {host} is not ready' if host else 'has no worker'}",
+        resolved_text=f"database {group} is no longer missing {spec.name}",
+        action="writes stop while a second member is missing",
+        next_command=f"nexus status; nexus service.logs {spec.name}" if host else "nexus add-worker ADDRESS",
+        host=host,  # its drain mutes the alert
+        min_duration=duration if is_writable else _NEVER,  # an outage is one alert, but resolves no earlier one
+    )
 
 
 def _is_stopped_for_backup(instance: AssignedInstance) -> bool:

@@ -8,9 +8,10 @@ import pytest
 
 from nexus_agents.alerts.certificates import Certificate
 from nexus_agents.alerts.cluster_state import ClusterState
-from nexus_agents.alerts.incidents import DueIncidents
+from nexus_agents.alerts.incidents import DueIncidents, due_notification, mark_notified, update_incidents
 from nexus_agents.alerts.messages import format_message
 from nexus_agents.alerts.rules import dns_conditions, host_conditions, service_conditions
+from nexus_agents.alerts.silences import mute_filter
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.alerts import Incident
 from nexus_agents.protocol.assignments import Assignment
@@ -23,6 +24,7 @@ from nexus_agents.protocol.reports import InstanceReport, InstanceState, WaitRea
 from nexus_agents.protocol.spec import DesiredServices, Replicas
 from tests.support.kv_snapshots import kv_snapshot
 from tests.support.messages import make_spec
+from tests.support.samples.database_health import database_cluster_state
 
 DAY = 86400
 ASSIGNED = {keys.assignment_key(host): Assignment(epoch=1, services={"web": make_spec()}) for host in ("w1", "w2")}
@@ -113,3 +115,29 @@ def test_notification_names_the_application_of_a_service(app: str) -> None:
     [condition] = service_conditions(cluster, {"service_short": 60}, [])
     message = format_message("prod", DueIncidents([Incident(condition=condition, since=0)], [], []), "m1", 0)
     assert (message.apps, "Application: " in message.text) == ((app,), app == "shop")
+
+
+@pytest.mark.parametrize(
+    ("steps", "expected"),
+    [
+        (["ready ready dead"] * 3, [("db-3", False)]),
+        (["ready ready vacant"] * 3, [("db-3", False)]),
+        (["waiting dead dead"] * 3, [("db", True)]),
+        (["ready ready dead"] * 3 + ["waiting dead dead"] * 9, [("db-3", False), ("db", True)]),
+        (["waiting old old"] * 2 + ["ready waiting old"] * 2 + ["ready ready waiting"] * 2, []),
+        (["ready ready drained"] * 3, []),
+        (["stopped stopped vacant"] * 3, []),
+    ],
+)
+def test_database_raises_one_alert_at_a_time(steps: list[str], expected: list[tuple[str, bool]]) -> None:
+    """The steps are 40 seconds apart."""
+    incidents, sent = dict[str, Incident](), []
+    for step, states in enumerate(steps):
+        cluster, now = database_cluster_state(states), 40.0 * step
+        conditions = service_conditions(cluster, {"service_short": 60}, cluster.desired.services)
+        incidents = update_incidents(incidents, conditions, lambda _: False, now)
+        if due := due_notification(incidents, mute_filter(cluster, frozenset(), now), [], DAY, now):
+            assert not due.resolved
+            sent += [(i.condition.id.removeprefix("service_short:"), i.condition.urgent) for i in due.new]
+            incidents = mark_notified(incidents, due, now)
+    assert sent == expected
