@@ -19,13 +19,15 @@ OPTIONAL_POSITIONALS = {
     "deploy": (0, "--plan"),
     "logs": (0, "--service"),
     "pause": (0, "--host"),
+    "postgres.psql": (0, "--name"),
+    "postgres.switchover": (0, "--name"),
     "resume": (0, "--host"),
     "volume.backup": (1, "--file"),
     "volume.restore": (1, "--file"),
 }
 
 # Commands that pass the words after `--` to another program.
-REMAINDER_COMMANDS = frozenset({"consul", "host.exec", "host.shell", "service.exec", "service.run"})
+REMAINDER_COMMANDS = frozenset({"consul", "host.exec", "host.shell", "postgres.psql", "service.exec", "service.run"})
 
 
 def rewrite_arguments(args: list[str], command: ParserContext) -> list[str]:

@@ -57,6 +57,8 @@ _COMMANDS = {
     "lab.up": "lab.commands:up",
     "lab.down": "lab.commands:down",
     "lab.status": "lab.commands:status",
+    "postgres.psql": "services.postgres:psql",
+    "postgres.switchover": "services.postgres:switchover",
     "secrets.rotate": "cluster.commands.secrets:rotate",
     "secrets.export": "cluster.commands.secrets:export",
     "secrets.import": "cluster.commands.secrets:import_",

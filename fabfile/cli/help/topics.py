@@ -102,6 +102,16 @@ _SERVICES = (
     Entry("service.maintenance", "Turn a service's maintenance page on or off", ["web on --page back-soon.html", "web off"]),
 )
 
+_POSTGRES = (
+    Entry(
+        "postgres.psql",
+        "Open psql on a database",
+        ["", "db -- -c 'select now()'", "--admin -- -c 'create extension vector'"],
+        remainder="[-- ARGUMENT...]",
+    ),
+    Entry("postgres.switchover", "Make a standby the database's leader", ["", "db --to w2"], values={"to": "MEMBER"}),
+)
+
 _MONITORING = (
     Entry("status", "Show the cluster's health and its services", ["", "--verbose"], {1: "the cluster is unhealthy"}),
     Entry(
@@ -274,6 +284,7 @@ TOPICS = (
     Topic("monitoring", "Monitoring", _MONITORING),
     Topic("hosts", "Hosts", _HOSTS),
     Topic("volumes", "Volumes", _VOLUMES),
+    Topic("postgres", "PostgreSQL", _POSTGRES),
     Topic("secrets", "Secrets", _SECRETS),
     Topic("cluster", "Cluster", _CLUSTER),
     CHAOS_TOPIC,

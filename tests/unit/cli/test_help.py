@@ -70,7 +70,9 @@ def test_examples_are_accepted_by_the_parser(nexus: Nexus, monkeypatch: pytest.M
         assert call.name == command.name
         convert_options(call.as_kwargs, inspect.signature(COMMANDS[command.name].body).parameters, {})
         if not command.usage.endswith("[-- COMMAND...]"):
-            assert bool(result.core.remainder) == command.usage.endswith("-- COMMAND...")
+            assert command.usage.endswith("[-- ARGUMENT...]") or bool(result.core.remainder) == command.usage.endswith(
+                "-- COMMAND..."
+            )
 
 
 def test_every_parameter_is_named_and_described() -> None:

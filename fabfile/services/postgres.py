@@ -1,0 +1,134 @@
+"""The `postgres.*` commands."""
+
+from __future__ import annotations
+
+from invoke.context import Context
+
+from nexus_agents.protocol import keys
+
+from ..common.errors import InputError, NexusError, RefusedError
+from ..common.formatting import quote_value
+from ..common.polling import Attempts
+from ..common.refusals import Refusal
+from ..config.model.postgres import SERVER, Database, find_databases
+from ..console.attach import AttachedTerminal, run_attached
+from ..console.command import command
+from ..console.inputs import load_inventory, trailing_command
+from ..console.names import project_app, resolve_service
+from ..console.output import confirm, print_message
+from ..consul_client.application_lock import application_lock
+from ..facts.paths import AGENT_ZIPAPP
+from ..health.databases import DatabaseHealth, MemberHealth, MemberState, replicated_databases
+from ..health.queries import fetch_services_health, find_service, manager_remotes, with_member_statuses
+from ..health.services import ServicesHealth
+from ..postgres.members import run_in_member
+from ..ssh.fleet import Fleet
+from .stops import require_not_stopped
+
+_SWITCHOVER_TIMEOUT = 120.0  # seconds, which include the old leader's shutdown checkpoint
+_NAME_HELP = {"name": "database (default: the application's only one)"}
+
+
+@command(help={**_NAME_HELP, "admin": "connect as the superuser instead of the database's owner"})
+def psql(c: Context, name: str = "", admin: bool = False, env: str = "", inventory_: str = "", debug: bool = False) -> None:
+    """Run psql on a database's leader, interactively or with SQL from stdin. Exits with psql's exit code."""
+    cluster, terminal = load_inventory(inventory_), AttachedTerminal()
+    name = resolve_service(cluster, name, env)
+    with Fleet(cluster) as fleet:
+        health = fetch_services_health(manager_remotes(fleet))
+        database = select_database(health, name, project_app(cluster, env))
+        servers = [find_service(health, spec.name) for spec in database.members or database.specs]
+        running = [(server.name, i) for server in servers for i in server.instances if not i.host_down]
+        if not running:
+            raise NexusError(f"{database.name} is not running on any host", "inv status")
+        server, instance = max(running, key=lambda candidate: candidate[1].passing)  # each member reaches the leader
+        argv = ["/usr/bin/python3", "-I", AGENT_ZIPAPP, "exec", keys.instance_name(server, instance.slot)]
+        argv += [*terminal.arguments, *SERVER, "admin" if admin else "psql", *trailing_command()]
+        run_attached(terminal, fleet[instance.host], argv, "inv status")
+
+
+@command(help={**_NAME_HELP, "to": "member or host that must become the leader (default: the synchronous standby)"})
+def switchover(
+    c: Context, name: str = "", to: str = "", env: str = "", inventory_: str = "", yes: bool = False, debug: bool = False
+) -> None:
+    """Make the synchronous standby the leader. No commit is lost, but writes pause and clients must reconnect."""
+    cluster = load_inventory(inventory_)
+    name = resolve_service(cluster, name, env)
+    with Fleet(cluster) as fleet:
+        servers = manager_remotes(fleet)
+        spec = select_database(fetch_services_health(servers), name, project_app(cluster, env)).service
+        leader, target = plan_switchover(_fetch_database(fleet, spec.name), to)
+        if target is leader:
+            print_message(f"{leader.name} on {leader.host} is already the leader of {spec.name}")
+            return
+        confirm(f"Move the leader of {spec.name} from {leader.host} to {target.host}, and close its connections?", yes)
+        with application_lock(servers, spec.app, f"postgres.switchover {spec.name}", print_message):
+            leader, target = plan_switchover(_fetch_database(fleet, spec.name), target.name)  # time has passed
+            if target is not leader:
+                _switch_leader(fleet, spec.name, leader, target)
+    print_message(f"{target.name} on {target.host} is the leader of {spec.name}, and takes writes")
+
+
+def select_database(health: ServicesHealth, name: str, app: str) -> Database:
+    """Return the named database, or the application's only one. Raises InputError if there is none, or it is stopped."""
+    databases = find_databases(health.workload.specs.values())
+    own = [database.name for database in databases.values() if database.service.app == app]
+    hint = f"specify one of: {', '.join(own)}" if own else "add `db: {postgres: 17}` to services.yml, then run inv deploy"
+    if not name and len(own) != 1:
+        raise InputError([f"the application has {'several databases' if own else 'no database'}"], hint)
+    if name and name not in databases:
+        raise InputError([f"{quote_value(name)}: database not found"], hint)
+    database = databases[name or own[0]]
+    require_not_stopped(find_service(health, database.name))
+    return database
+
+
+def plan_switchover(database: DatabaseHealth, to: str) -> tuple[MemberHealth, MemberHealth]:
+    """Return the leader and its successor, which are the same if `to` names the leader.
+
+    Raises:
+        InputError: `to` is neither empty, nor a member or its host.
+        RefusedError: A member is not ready, or the requested one may lack commits.
+    """
+    members, leader = [m for m in database.members if m.state is not MemberState.VACANT], database.leader
+    requested = next((m for m in members if to in (m.name, m.short_name, m.host)), None)
+    if to and not requested:
+        choices = ", ".join(f"{m.short_name} on {m.host}" for m in members)
+        raise InputError([f"--to {quote_value(to)}: not a member of {database.name} or its host"], f"members: {choices}")
+    reasons = [m.reason for m in members if m.state is not MemberState.READY]
+    reasons += ["automatic failover is paused"] * database.is_paused
+    synchronous = next((m for m in members if m.standby and m.standby.is_synchronous), None)
+    if reasons or not (leader and synchronous and database.is_writable):
+        why = "; ".join(reasons) or "it has no writable leader with a synchronous standby"
+        raise RefusedError(Refusal.CLUSTER_UNHEALTHY, f"cannot move the leader of {database.name}: {why}", "inv status")
+    if requested and requested not in (leader, synchronous):
+        raise RefusedError(
+            Refusal.DATA_AT_RISK,
+            f"{requested.name} on {requested.host} cannot take over: only the synchronous standby has every commit",
+            f"omit --to, which moves the leader to {synchronous.name} on {synchronous.host}",
+        )
+    return leader, requested or synchronous
+
+
+def _fetch_database(fleet: Fleet, name: str) -> DatabaseHealth:
+    databases = replicated_databases(with_member_statuses(fleet, fetch_services_health(manager_remotes(fleet))))
+    if name not in databases:
+        raise InputError([f"{name} has no standby"], "set `replicas: 3` in services.yml, then run inv deploy")
+    return databases[name]
+
+
+def _switch_leader(fleet: Fleet, name: str, leader: MemberHealth, target: MemberHealth) -> None:
+    """Request the switchover, and wait for its effect, because patronictl exits with 0 even if Patroni declines."""
+    argv = ["patronictl", "switchover", "--force", "--leader", leader.short_name, "--candidate", target.short_name]
+    output = run_in_member(fleet, target, argv, timeout=_SWITCHOVER_TIMEOUT)
+    print_message(f"waiting for {target.name} to take writes, and for {leader.name} to follow it")
+    for _ in Attempts(_SWITCHOVER_TIMEOUT, 1.0):
+        database = _fetch_database(fleet, name)
+        has_moved = database.leader is not None and database.leader.name == target.name and database.is_writable
+        pending = [member.reason for member in database.missing if member.host]
+        if has_moved and not (pending or database.proxy.verdict.lacks_instances):
+            return
+    if has_moved:
+        raise NexusError(f"{target.name} is the leader, but {'; '.join(pending) or 'a proxy is not ready'}", "inv status")
+    print_message(output)
+    raise NexusError(f"{target.name} has not become the writable leader of {name}", "inv status")
