@@ -16,7 +16,7 @@ from ..common.errors import HostError
 from ..common.formatting import join_truncated
 from ..common.scripts import load_shell_script
 from ..ssh.fleet import Fleet
-from .databases import DatabaseHealth, MemberState, replicated_databases
+from .databases import DatabaseHealth, replicated_databases
 from .queries import fetch_services_health, manager_remotes
 from .services import InstanceHealth, ServiceHealth, ServicesHealth
 
@@ -133,14 +133,12 @@ def awaited_services(health: ServicesHealth, names: set[str] | None) -> list[Ser
 
 
 def _obstacles(database: DatabaseHealth) -> list[str]:
-    """Describe the members without which the others can neither become ready nor take their turn in an update."""
+    """Describe the members without which the others cannot become ready. The primary reports a blocked update."""
     if broken := [m.name for m in database.missing if not m.is_absent and _is_stuck(m.service)]:
         return broken
     absent = [member for member in database.members if member.is_absent]
     has_quorum = 2 * len(absent) < len(database.members)
-    if has_quorum and not all(m.state in (MemberState.HOST_DOWN, MemberState.DRAINED) for m in database.missing):
-        return []
-    return [f"{member.name} ({member.label})" for member in absent]
+    return [] if has_quorum else [f"{member.name} ({member.label})" for member in absent]
 
 
 def wait_until_converged(

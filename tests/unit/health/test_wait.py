@@ -224,7 +224,7 @@ def test_member_without_a_host_is_not_awaited(monkeypatch: pytest.MonkeyPatch, s
 
 @pytest.mark.parametrize(
     ("states", "cause"),
-    [("looping waiting waiting", "exit code 1"), ("waiting dead vacant", "db-2 (host-down)"), ("old old dead", "db-3")],
+    [("looping waiting waiting", "exit code 1"), ("waiting dead vacant", "db-2 (host-down)")],
 )
 def test_blocked_database_ends_the_wait_with_the_cause(monkeypatch: pytest.MonkeyPatch, states: str, cause: str) -> None:
     converged, elapsed, messages = wait_for_database(monkeypatch, {0: states})
