@@ -20,6 +20,7 @@ from ..config.model.secrets import Secrets, ServiceSecret, ServiceSecrets, scope
 from ..config.model.service import Published, Service, Services
 from ..config.services.keys.secrets import database_secret_names
 from ..config.services.postgres import POSTGRES_HINT
+from ..console.output import print_message
 from ..ssh.fleet import Fleet
 from ..state.operations import ClusterVault
 from ..volumes.store import find_existing_volumes
@@ -38,7 +39,7 @@ def plan_passwords(
     """
     missing = database_secret_names(services) - secrets.app_values(services.app).keys()
     databases, existing = [service for service in services if service.postgres], set(published.volume_hosts)
-    if unplaced := {s.pinned_volumes[0] for s in databases if s.secrets[PASSWORD_VARIABLE] in missing} - existing:
+    if unplaced := {s.pinned_volumes[0] for s in databases if missing.intersection(s.secrets.values())} - existing:
         workers = fleet.select(host for host in fleet.cluster.hosts_with_role("worker") if host.name in hosts)
         existing.update(*find_existing_volumes(workers, sorted(unplaced)).values())
     option = f" --env {services.environment}" if services.environment else ""
@@ -55,8 +56,8 @@ def _find_errors(
     database: Service, published: Published, missing: Collection[str], option: str
 ) -> Iterator[ValidationError]:
     deployed = [spec for spec in published.services.values() if database.pinned_volumes[0] in spec.pinned_volumes]
-    has_superuser = any(spec.engine for spec in deployed)  # adopted data gains it
-    for variable in (PASSWORD_VARIABLE, ADMIN_PASSWORD_VARIABLE) if has_superuser else (PASSWORD_VARIABLE,):
+    is_adopted = any(not spec.engine for spec in deployed)  # so it has yet to gain the superuser
+    for variable in (PASSWORD_VARIABLE,) if is_adopted else (PASSWORD_VARIABLE, ADMIN_PASSWORD_VARIABLE):
         if (name := database.secrets[variable]) in missing:
             advice = f"store its current password: inv secrets.set {name}{option}"
             yield database.error_at((), f"has data, but the secret {name} is not set; {advice}")
@@ -90,3 +91,4 @@ def store_passwords(cluster: Cluster, passwords: Mapping[str, str]) -> None:
     """Store the result of `plan_passwords` on the managers. Raises RefusedError without a majority."""
     if passwords:
         ClusterVault(cluster).update(lambda secrets: with_passwords(secrets, passwords))
+        print_message(f"generated secrets: {', '.join(passwords)}")

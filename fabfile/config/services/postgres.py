@@ -84,6 +84,9 @@ def _member_names(database: str) -> list[str]:
 def _own_problems(database: Service) -> Iterator[tuple[KeyPath, str]]:
     if [volume.is_pinned and not volume.read_only for volume in database.volumes] != [True]:
         yield ("volumes",), "must be one named volume that is neither shared nor read-only; remove the key for the default"
+    for n, file in enumerate(database.files):
+        if file.target.startswith("/docker-entrypoint-initdb.d"):
+            yield ("files", n), "is not run with postgres; use a release command, or inv postgres.psql --admin < FILE"
     if len(name := _member_names(database.name)[0]) > MAX_QUALIFIED_LENGTH:
         yield (), f"the full name of its member {name} is longer than {MAX_QUALIFIED_LENGTH} characters; shorten it"
 

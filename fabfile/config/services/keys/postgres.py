@@ -170,10 +170,10 @@ def _key_problems(service: Mapping[str, Any], refused: set[str]) -> _Problems:
 
 
 def _variable_problems(service: Mapping[str, Any]) -> _Problems:
-    for key, allowed in (("env", _ACCOUNT_VARIABLES), ("secrets", _PASSWORD_VARIABLES)):
+    for key, allowed in (("env", (*_ACCOUNT_VARIABLES, "POSTGRES_INITDB_ARGS")), ("secrets", _PASSWORD_VARIABLES)):
         for name, value in _entries(service, key).items():
-            if key == "env" and name in _PASSWORD_VARIABLES:
-                yield (key, name), f"must be a secret; use secrets: {{{name}: NAME}}, or remove it for a generated one"
+            if key == "env" and (password := name.removesuffix("_FILE")) in _PASSWORD_VARIABLES:
+                yield (key, name), f"must be a secret; use secrets: {{{password}: NAME}}, or remove it for a generated one"
             elif name in _ACCOUNT_VARIABLES and (key != "env" or not _is_account_name(value)):
                 yield (key, name), "must be a name in env (letters, digits, _ and -) that does not start with pg_ or nexus_"
             elif name not in allowed and _MANAGED_VARIABLE.fullmatch(name):

@@ -73,6 +73,7 @@ def test_both_ways_of_adopting_keep_the_volume_the_owner_and_the_password() -> N
     ("entries", "place"),
     [
         *((f"db: {{postgres: {value}}}", "db.postgres") for value in ("13", "17.2", "true", "null", "[17]", "latest")),
+        ("db: {postgres: 17, files: [.env:/docker-entrypoint-initdb.d/a.sql]}", "db.files[0]"),
         ("db: {postgres: {}}", "db.postgres.version"),
         *((f"db: {{postgres: 17, replicas: {n}}}", "db.replicas") for n in (0, 2, 5, "all", "{min: 1, max: 3, cpu: 5}")),
         *(
