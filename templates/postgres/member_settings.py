@@ -55,7 +55,7 @@ def patroni_config() -> dict:
         "max_slot_wal_keep_size": f"{retained_mb}MB",
         "wal_sender_timeout": "5s",  # commits wait this long for a lost standby
         "wal_receiver_timeout": "10s",
-        "wal_retrieve_retry_interval": "500ms",
+        "wal_retrieve_retry_interval": "1s",
         # The sessions of a lost host would otherwise keep their locks for two hours.
         "tcp_keepalives_idle": 10,
         "tcp_keepalives_interval": 3,
@@ -68,10 +68,7 @@ def patroni_config() -> dict:
     return {
         "scope": SCOPE,
         "name": NAME,
-        "log": {
-            "format": "patroni %(levelname)s: %(message)s",
-            "loggers": {"patroni.__main__": "WARNING", "patroni.ha": "WARNING"},
-        },
+        "log": {"format": "patroni %(levelname)s: %(message)s", "level": "WARNING"},
         "etcd3": {"host": "127.0.0.1:2379", "use_proxies": True},
         "restapi": {
             "listen": f"0.0.0.0:{PATRONI_PORT}",
