@@ -91,6 +91,7 @@ class Refusal(Enum):
     CONSUL_DOWNGRADE = auto()
     CONSUL_UPGRADE_TOO_LARGE = auto()
     DATA_AT_RISK = auto()
+    DATABASE_VERSION = auto()
     BACKUPS_EXIST = auto()
     NOT_OWNER = auto()
     ORPHANED_SERVICES = auto()

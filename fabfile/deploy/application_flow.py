@@ -20,7 +20,7 @@ from ..config.model.application import application_in
 from ..config.model.record import ApplicationRecord
 from ..config.model.secrets import Secrets
 from ..config.model.service import Published, Services
-from ..config.services.postgres import with_default_backups
+from ..config.services.postgres import with_default_backups, with_layouts
 from ..console.output import print_message, print_warnings
 from ..consul_client.application_lock import ApplicationLock, application_lock
 from ..consul_client.kv import KvStore
@@ -37,7 +37,7 @@ from ..facts.managers import reachable_managers, running_managers
 from ..facts.model import Facts
 from ..facts.service_files import app_of_path
 from ..ssh.fleet import Fleet
-from ..ssh.remote import Remote
+from ..ssh.remote import Remote, guarded_by
 from ..state.operations import require_current_state
 from ..volumes.store import PlacementStore, record_discovered_volumes
 from ..workspace.state import StateDirectory
@@ -45,6 +45,7 @@ from ..workspace.vault.store import Vault
 from .checkouts import describe_checkout, record_without_changes
 from .data_risks import refuse_unplanned_risks
 from .database_passwords import plan_passwords, store_passwords, with_passwords
+from .databases import plan_databases, prepare_volumes, retire_former_members
 from .handover import finish_handover
 from .plan.application import application_warnings, check_application, plan_application, with_completed_release
 from .plan.model import ApplicationPlan, DeployPlan, Supply
@@ -75,6 +76,10 @@ def prepare_application(
     services = with_default_backups(services, cluster)
     passwords = plan_passwords(fleet, services, facts.keys(), published, secrets)
     secrets = with_passwords(secrets, passwords)
+    databases = plan_databases(fleet, services, facts, published)
+    services = with_layouts(services, {database.name: database.layout for database in databases if database.layout})
+    placed = {database.volume: database.source for database in databases if database.source}
+    published = replace(published, volume_hosts={**published.volume_hosts, **placed})
     check_application(cluster, services, facts, published)
     docker_installs = plan_docker_installs(fleet, services, hosts, facts)
     release = build_release(fleet, services, facts, published, secrets, print_message)
@@ -85,6 +90,7 @@ def prepare_application(
     )
     record, ancestry = describe_checkout(release.services, published.records.get(services.app, ApplicationRecord()))
     plan = plan_application(cluster, release, published, facts=facts, secrets=secrets, record=record, supply=supply)
+    plan = replace(plan, databases=databases, changes=(*plan.changes, *(line for d in databases for line in d.lines())))
     active = [service for service in services if service.name not in published.stops]
     failed = find_failed_releases(fleet.select(running_managers(cluster, facts)), active)
     plan = replace(plan, ancestry=ancestry, failed_releases=tuple(f.service for f in failed), passwords=passwords)
@@ -133,6 +139,7 @@ def apply_application(
         except Exit:  # a failed version leaves files behind too
             _prune(fleet, deploy, delivered, lock, progress)
             raise
+        retire_former_members(fleet, plan.databases, print_message)
         _prune(fleet, deploy, delivered, lock, progress)
     wait_for_second_copies(servers, plan.supply.artifacts.second_copies, print_message)
 
@@ -200,7 +207,9 @@ def _publish(
             progress.step(subject, line)
     first = plan.handover.interim or plan.after
     save_previous_versions(servers, first.specs, state.entries)
-    change = ApplicationChange(before=plan.before, after=first, services=plan.services, hosts=hosts)
+    with guarded_by(lock.check):
+        writes = prepare_volumes(fleet, servers, plan.databases, state.published, partial(progress.notice, "databases"))
+    change = ApplicationChange(before=plan.before, after=first, services=plan.services, hosts=hosts, writes=writes)
     publish_application(fleet, servers, change, lock, state.entries)
 
 
@@ -226,7 +235,7 @@ def _wait(fleet: Fleet, plan: ApplicationPlan, awaited: Collection[str]) -> None
     """Wait for this application's services, including those that it removes. Raises Exit if one is not ready."""
     if awaited or plan.affects_services:
         removed = plan.before.service_names - plan.after.service_names
-        names = {*(awaited or plan.after.specs), *removed}
+        names = {*(plan.with_members(awaited) or plan.after.specs), *removed}
         wait_for_services(fleet, plan.services, names, plan.new_services, plan.updated_services, allow_postponed=not awaited)
         StateDirectory(fleet.cluster.state).save_verified_at(time.time())  # log lines until now belong to the deploy
 

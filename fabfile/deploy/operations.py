@@ -114,10 +114,8 @@ def prepare_deploy(fleet: Fleet, request: DeployRequest, *, read_only: bool = Fa
         hosts = prepare_cluster(fleet, observed, request.hosts, removed_host=request.removed_host, except_app=app)
     if request.services is not None:
         application = _prepare_application(fleet, observed, request.services, hosts)
-        if request.awaited:
-            application = replace(
-                application, rollouts={n: r for n, r in application.rollouts.items() if n in request.awaited}
-            )
+        if awaited := application.with_members(request.awaited):
+            application = replace(application, rollouts={n: r for n, r in application.rollouts.items() if n in awaited})
     return _with_effects(fleet, DeployPlan(fleet.cluster, observed, hosts, application), read_only)
 
 
@@ -165,7 +163,8 @@ def _with_effects(fleet: Fleet, plan: DeployPlan, read_only: bool) -> DeployPlan
         by_host = fetch_services_health(servers).workload.assignments if application.before.unreadable else {}
         replaced = replaced_specs(application, (spec for specs in by_host.values() for spec in specs.values()))
         in_containers = fetch_container_risks(fleet, plan.observed.facts, list(replaced))
-        plan = replace(plan, data_risks=(*plan.data_risks, *in_containers))
+        of_members = (risk for database in application.databases for risk in database.risks)
+        plan = replace(plan, data_risks=(*plan.data_risks, *in_containers, *of_members))
     if read_only or (hosts and hosts.host_changes) or (application and (application.changes or application.retries)):
         workload = fetch_workload(servers, plan.observed)
         plan = replace(plan, placement_notes=check_placement(plan, after, workload))

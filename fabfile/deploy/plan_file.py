@@ -18,7 +18,8 @@ from ..common.refusals import Refusal
 from ..common.strict_json import JsonError
 from ..common.version import VERSION
 from ..config.model.cluster import Cluster
-from ..config.model.service import Services
+from ..config.model.postgres import GENERATION_VARIABLE
+from ..config.model.service import Service, Services
 from ..console.output import print_message
 from .plan import saved
 from .plan.model import DeployPlan
@@ -115,13 +116,19 @@ def outline_plan(plan: DeployPlan) -> saved.PlanOutline:
     inputs = {
         **saved.secret_inputs(plan.flows[-1].secrets, services.app),
         **{path.name: file_sha256(path) for path in files},
-        # The deploy itself adds the digests of its builds on workers.
-        **{f"the spec of {s.name}": encode(replace(s.spec(), build_digests={})).decode() for s in services},
+        **{f"the spec of {s.name}": _spec_input(s) for s in services},
         **{f"the desired state of {name}": saved.manifest_input(part.desired) for name, part in host_plans.items()},
     }
     steps = [step for host_plan in host_plans.values() for step in saved.host_steps(host_plan)]
     goals = tuple(saved.generation_step(name, host_plan.desired.id) for name, host_plan in host_plans.items())
     return saved.PlanOutline(inputs, (*steps, *((line, "") for line in _cluster_steps(plan))), goals)
+
+
+def _spec_input(service: Service) -> str:
+    """Omit what only the deploy determines: the digests of its builds on workers, and a database's generation."""
+    if service.group:
+        service = replace(service, group=replace(service.group, generation=0), env={**service.env, GENERATION_VARIABLE: ""})
+    return encode(replace(service.spec(), build_digests={})).decode()
 
 
 def _cluster_steps(plan: DeployPlan) -> Iterator[str]:

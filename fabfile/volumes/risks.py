@@ -15,12 +15,13 @@ from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.backups import BackupPolicies
 from nexus_agents.protocol.codec import StrEnum, try_decode
 from nexus_agents.protocol.network import DesiredHosts
-from nexus_agents.protocol.spec import DesiredServices, ServiceSpec, VolumeMount
+from nexus_agents.protocol.spec import DesiredServices, Replicas, ServiceSpec, VolumeMount
 from nexus_agents.protocol.volumes import VolumePlacement
 
 from ..common.formatting import format_interval
 from ..config.model.backups import backup_policies, with_repositories, with_volume_policies
 from ..config.model.cluster import Cluster
+from ..config.model.postgres import find_databases
 from ..config.model.service import Services, host_path, writes_data
 
 # The KV prefixes that `parse_data_state` needs.
@@ -34,6 +35,8 @@ class RiskKind(StrEnum):
     DETACH = "detach"
     SHARE = "share"
     NO_VOLUME = "no-volume"  # a container that is replaced has a database outside every volume
+    STALE_COPY = "stale-copy"  # a database continues from a copy that may lack commits
+    ARCHITECTURES = "architectures"  # a database's members differ in architecture
     BACKUP_OFF = "backup-off"
     BACKUP_KEEP = "backup-keep"
     BACKUP_EVERY = "backup-every"
@@ -147,6 +150,7 @@ def with_services(current: DataState, cluster: Cluster, services: Services) -> D
 
 def find_data_risks(before: DataState, after: DataState) -> tuple[DataRisk, ...]:
     """Return the risks of replacing `before` with `after`, each with a distinct ID."""
+    before, after = _without_members(before), _without_members(after)
     risks = (
         *_removed_services(before, after),
         *_detached_data(before, after),
@@ -154,6 +158,16 @@ def find_data_risks(before: DataState, after: DataState) -> tuple[DataRisk, ...]
         *_reduced_backups(before.backups, after.backups),
     )
     return tuple({risk.id: risk for risk in risks}.values())
+
+
+def _without_members(state: DataState) -> DataState:
+    """Represent each replicated database as a single server, because its members have the same data."""
+    specs, volume_hosts = {name: spec for name, spec in state.specs.items() if not spec.is_member}, dict(state.volume_hosts)
+    for name, database in find_databases(state.specs.values()).items():
+        if database.members:
+            specs[name] = replace(database.members[0], name=name, replicas=Replicas(), labels={})
+            volume_hosts.setdefault(database.volume, "")
+    return replace(state, specs=specs, volume_hosts=volume_hosts)
 
 
 def _data_mounts(spec: ServiceSpec, state: DataState) -> Iterator[VolumeMount]:
@@ -204,6 +218,8 @@ def _detachment(mount: VolumeMount, old: ServiceSpec, new: ServiceSpec, before: 
         return f"{mount.source} is mounted at {target} instead" if target else f"{mount.source} is no longer mounted"
     if successor.source != mount.source:
         return f"{successor.source} replaces {mount.source}"
+    if old.engine and not new.engine:
+        return f"without `{old.engine}`, the image may not find its data directory"
     if hidden := [path for path in _targets(new) - _targets(old) if path.startswith(f"{mount.target}/")]:
         return f"a new mount hides {min(hidden)}"
     # `service.scale` can replace `replicas: all` with 0. Neither that nor its reversal changes any instance's directory.

@@ -6,13 +6,41 @@ command that is interrupted before it publishes has changed nothing.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 
 from ..common.errors import HostError
 from ..common.formatting import Reporter, sanitize_line
 from ..ssh.remote import Remote
 from .operations import VolumeUsers, old_copy_suffix, wait_until_unused
 from .transfer import run_volume_script
+
+
+@dataclass(frozen=True, slots=True)
+class Copy:
+    """What a host has in a database's volume.
+
+    Attributes:
+        versions: The major versions of its data directories. Empty if it has no data.
+        generation: 0 unless it belongs to a member.
+        member: The name of that member without its application, such as `db-2`.
+        left: The last generation that it has left.
+    """
+
+    versions: frozenset[str]
+    generation: int = 0
+    member: str = ""
+    left: int = 0
+
+
+def read_copy(remote: Remote, volume: str) -> Copy:
+    """Inspect the volume, which need not exist. Raises HostError."""
+    text = "\n".join(run_volume_script(remote, "database", volume, repeat=True))
+    versions = frozenset(re.findall(r"^version ([0-9.]{1,4})$", text, re.MULTILINE))
+    member = re.search(r"^member ([0-9]{1,12}) ([a-z0-9_-]+)$", text, re.MULTILINE)
+    left = re.search(r"^left ([0-9]{1,12})$", text, re.MULTILINE)
+    return Copy(versions, int(member[1]), member[2]) if member else Copy(versions, left=int(left[1]) if left else 0)
 
 
 def next_generation(now: float, *known: int) -> int:

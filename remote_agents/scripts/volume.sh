@@ -16,6 +16,8 @@
 #        volume.sh ROOT drop NAME        delete the volume
 #        volume.sh ROOT clean NAME       delete incoming copies that were never committed
 #        volume.sh ROOT seed NAME TEXT   write NAME/.nexus-seed for a database; TEXT that ends in `new` creates the volume
+#        volume.sh ROOT database NAME    print `version MAJOR` for PostgreSQL's data, `member GENERATION NAME` and
+#                                        `left GENERATION`; see templates/postgres/server.sh
 # Names that start with a dot are temporary. Only `commit`, `retire`, `rename` and `drop` change a volume, by renaming it
 # under a lock. If a commit is interrupted between its two renames, the next command finishes it.
 #
@@ -412,6 +414,19 @@ clean() {
   if [ -n "$disk" ] && enter_store "$1"; then delete .incoming-* .ready-* .removing-*; fi
 }
 
+first_line() {
+  printf '%s %s\n' "$1" "$(dd if="$2" iflag=nofollow,nonblock bs=100 count=1 2>/dev/null | head -n 1)"
+}
+
+database() {
+  [ -d "$1" ] || return 0
+  first_line member "$1/member"
+  first_line left "$1/left"
+  for file in "$1"/PG_VERSION "$1"/*/PG_VERSION "$1"/*/*/PG_VERSION; do
+    case "$file" in "$1"/stale-* | "$1"/pgdata.new/*) ;; *) [ ! -f "$file" ] || first_line version "$file" ;; esac
+  done
+}
+
 # A service can write to the volume, so the file is created exclusively and only renamed afterwards.
 seed() {
   ! is_disk_missing "$1" || fail "$volumes/$1 is not mounted; mount its disk, or delete $volumes/.disk-$1"
@@ -429,7 +444,7 @@ without_volumes() {
   shift
   case "$verb" in
     unpack | seed) mkdir -m 0700 "$volumes" ;; # the same mode as the worker agent uses
-    retire | drop | clean | layout) exit 0 ;;
+    retire | drop | clean | layout | database) exit 0 ;;
     list)
       free_space "$root/var/lib"
       exit 0
@@ -464,7 +479,7 @@ main() {
       "$verb" "$@"
       close_store "$name"
       ;;
-    list | layout | users | pack | unpack | checksum)
+    list | layout | users | pack | unpack | checksum | database)
       exec 9>&-
       "$verb" "$@"
       ;;

@@ -249,3 +249,13 @@ def test_seed_follows_no_symlink(shell: str, tmp_path: Path, link: str) -> None:
     (data / link).symlink_to(victim)
     assert run(shell, tmp_path, "seed", "data", "single").code == 0
     assert (victim.read_text(), (data / ".nexus-seed").read_text()) == ("intact", "single\n")
+
+
+def test_database_ignores_stale_data_symlinks_and_pipes(shell: str, tmp_path: Path) -> None:
+    data = volumes(tmp_path) / "data"
+    for path, text in {"18/docker/PG_VERSION": "18", "stale-1/pgdata/PG_VERSION": "17", "member": "7 db-2"}.items():
+        (data / path).parent.mkdir(parents=True, exist_ok=True)
+        (data / path).write_text(f"{text}\n")
+    (data / "PG_VERSION").symlink_to(data / "member")
+    os.mkfifo(data / "left")
+    assert run(shell, tmp_path, "database", "data").lines == ("member 7 db-2", "left ", "version ", "version 18")

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
 from nexus_agents.protocol.network import DesiredHosts
@@ -29,6 +29,7 @@ from ...facts.managers import reachable_managers, running_managers, stopped_mana
 from ...facts.model import Facts
 from ...network.timing import Distance
 from ...volumes.risks import DataRisk
+from .databases import DatabasePlan
 from .diff import HostPlan
 from .hosts import desired_hosts
 from .waves import managers_joining_first
@@ -180,6 +181,7 @@ class ApplicationPlan:
     ancestry: Ancestry = Ancestry.CURRENT
     handover: Handover = field(default_factory=Handover)
     passwords: Mapping[str, str] = field(default_factory=dict, repr=False)
+    databases: tuple[DatabasePlan, ...] = ()
 
     @property
     def services(self) -> Services:
@@ -223,6 +225,10 @@ class ApplicationPlan:
         )
         resumed = (name for name, record in self.rollouts.items() if record.state is not RolloutState.MONITORING)
         return frozenset((*changed, *resumed))
+
+    def with_members(self, names: Collection[str]) -> set[str]:
+        """Return these services, and the members of the databases among them."""
+        return {*names, *(name for name, spec in self.after.specs.items() if spec.group and spec.group.name in names)}
 
 
 @dataclass(frozen=True, slots=True)
