@@ -29,6 +29,7 @@ def backup_policies(cluster: Cluster, services: Services) -> dict[str, BackupPol
                 to_all=not settings.to,
                 dump=owner.backup if owner else (),
                 load=(owner or service).restore,  # earlier backups may be dumps
+                dump_only=service.group is not None,
                 live=settings.live,
                 drill_every=settings.drill,
                 limit_kib=settings.limit and settings.limit >> 10,

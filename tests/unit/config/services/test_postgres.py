@@ -135,6 +135,7 @@ def test_specs_record_the_layout_and_a_vacancy_restarts_nothing() -> None:
 def test_database_has_one_backup_policy(layouts: dict[str, Layout], backup: str, every: int) -> None:
     parsed = parse(f"db: {{postgres: 17, replicas: 3, volumes: [{{source: v, target: /v, {backup}}}]}}")
     policies = backup_policies(WITH_REPOSITORY, with_layouts(with_default_backups(parsed, WITH_REPOSITORY), layouts))
+    assert all(policy.dump_only == bool(layouts) for policy in policies.values())
     found = [(volume, policy.service, policy.every, policy.dump[-1]) for volume, policy in policies.items()]
     assert found == ([("v", "db", every, "dump")] if every else [])
 
