@@ -10,6 +10,7 @@ import time
 from dataclasses import replace
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.volumes import members_by_host
 
 from ..common.errors import RefusedError
 from ..common.refusals import Refusal
@@ -25,7 +26,7 @@ def fetch_unchanged_database(context: VolumeContext, volume: str) -> Database:
     """Return the volume's database. Raises RefusedError if it has been deployed or restored since the survey."""
     name = context.survey.group(volume)
     database = find_databases(fetch_published_services(context.servers).services.values()).get(name)
-    if database is None or database != find_databases(context.survey.specs).get(name):
+    if database is None or members_by_host(database.members, volume) != context.survey.members(volume):
         raise _changed_error(name)
     return database
 
