@@ -12,6 +12,8 @@ import pytest
 from nexus_agents.orchestrator.placement.model import Instance, ObservedState, VolumePlacement
 from nexus_agents.orchestrator.volume_store import backup_move_operations, next_backup_move
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.delivery import is_eligible
+from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.spec import DesiredServices
 from tests.support.consul.real_api import Api, real_consul
 from tests.support.samples.replicated_volume import database_specs
@@ -66,3 +68,11 @@ def test_move_fails_after_a_shrink_or_a_hold(tmp_path: Path) -> None:
         assert move(*before) == HTTPStatus.CONFLICT
         held = write(keys.volume_key("data"), "held")
         assert (move(*shrunk), move(shrunk[0], held)) == (HTTPStatus.CONFLICT, HTTPStatus.OK)
+
+
+def test_taking_the_backups_requires_no_files_of_other_members() -> None:
+    host = ClusterHost(address="127.0.0.1", roles=("worker",))
+    assert [name for name, spec in PUBLISHED.services.items() if is_eligible(spec, "w2", host, {"data": "w2"})] == [
+        "db",
+        "db-2",
+    ]
