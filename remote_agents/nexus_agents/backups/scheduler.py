@@ -14,12 +14,20 @@ from ..common.consul import Consul, ConsulError, KvSnapshot
 from ..common.notify import log, notify, ping_watchdog
 from ..common.runtime import now, sleep, wall_time
 from ..protocol import keys
-from ..protocol.backups import BackupPolicies, BackupPolicy, BackupReport, DrillAssignment, DrillResult
+from ..protocol.backups import (
+    BackupPolicies,
+    BackupPolicy,
+    BackupReport,
+    BackupResult,
+    DrillAssignment,
+    DrillResult,
+    RepositoryStatus,
+)
 from ..protocol.codec import ProtocolError
 from ..protocol.volumes import VolumePlacement
 from ..worker.health.checks import read_passing
 from ..worker.units.service import AGENTS_COMMAND
-from .schedule import due_destinations, holds_volume
+from .schedule import due_destinations, holds_volume, with_result
 from .settings import RUN_LIMITS
 from .source import Source
 
@@ -70,6 +78,12 @@ class Scheduler:
         if not holds_volume(values.get(VolumePlacement, keys.volume_key(volume)), self._host):
             return False
         report = values.get(BackupReport, keys.backup_report_key(self._host, volume)) or BackupReport()
+        # A group continues one schedule. Otherwise every rolling restart would start dumps, and interrupt them.
+        for name in policy.destinations if policy.dump_only else ():
+            status = values.get(RepositoryStatus, keys.repository_status_key(volume, name)) or RepositoryStatus()
+            own = report.results.get(name, BackupResult(at=0))
+            if status.newest and status.newest.host != self._host and status.newest.at > own.at:
+                report = with_result(report, name, BackupResult(at=status.newest.at))
         return report.running_since is not None or bool(due_destinations(policy, report, unix_now))
 
     def _is_ready(self, volume: str, waited: float) -> bool:
@@ -95,7 +109,7 @@ def main(settings: Mapping[str, Any], token: str) -> int:
     host, consul, values = settings["host"], Consul(token), KvSnapshot()
     scheduler = Scheduler(host)
     own = keys.backup_reports_prefix(host), keys.drill_assignments_prefix(host)
-    prefixes = keys.OWNERSHIP, keys.BACKUP_POLICIES, keys.VOLUMES, *own
+    prefixes = keys.OWNERSHIP, keys.BACKUP_POLICIES, keys.VOLUMES, keys.REPOSITORY_STATUS, *own
     notify("READY=1")
     while True:
         try:

@@ -25,6 +25,7 @@ from nexus_agents.protocol.backups import (
     DrillResult,
     Failure,
     FailureReason,
+    RepositoryStatus,
     SnapshotInfo,
 )
 from nexus_agents.protocol.codec import encode, to_data
@@ -113,3 +114,12 @@ def test_drill_starts_until_it_has_a_result(scheduler: Scheduler, answered: str,
     result = DrillResult(id=answered, host="w1", at=1)
     values = snapshot_of({keys.drill_assignment_key("w1", "a"): assignment, keys.drill_report_key("w1", "a"): result})
     assert scheduler.runs_to_start(values, 0, 2) == runs
+
+
+def test_member_continues_the_schedule_of_another(scheduler: Scheduler) -> None:
+    status = RepositoryStatus(newest=SnapshotInfo(id="1", at=DAY, host="w2"))
+    policies = BackupPolicies(volumes={"a": replace(POLICY, dump_only=True)})
+    statuses = {keys.repository_status_key("a", name): status for name in POLICY.destinations}
+    values = snapshot_of({keys.BACKUP_POLICIES: policies, keys.volume_key("a"): HERE, **statuses})
+    runs = [scheduler.runs_to_start(values, now, DAY + now) for now in (0, 5, POLICY.every, POLICY.every + 5)]
+    assert runs == [[], [], [], [("run", "a")]]
