@@ -77,7 +77,8 @@ class Rollout:
     def describe_failure(self) -> str:
         """Return why the version failed or was reverted, as a clause."""
         cause = self.failure.describe() if self.failure else "unknown reason"
-        return f"it shares its code with {self.reverted_with}, and {cause}" if self.reverted_with else cause
+        shared = "version" if self.previous.is_member else "code"
+        return f"it shares its {shared} with {self.reverted_with}, and {cause}" if self.reverted_with else cause
 
     @property
     def has_failed(self) -> bool:

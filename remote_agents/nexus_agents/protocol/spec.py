@@ -378,6 +378,11 @@ class DesiredServices(TracksRejected):
     services: Mapping[str, ServiceSpec] = field(metadata=wire(skip_invalid=True))
 
 
+def member_names(specs: Mapping[str, ServiceSpec], group: str) -> list[str]:
+    """Return the sorted names of a group's members. Empty for any other service."""
+    return sorted(name for name, spec in specs.items() if spec.member_of == group)
+
+
 def content_hash(value: object) -> str:
     """Return the hexadecimal SHA-256 of the canonical JSON of a message or a plain value."""
     return hashlib.sha256(json.dumps(to_data(value), sort_keys=True, separators=(",", ":")).encode()).hexdigest()

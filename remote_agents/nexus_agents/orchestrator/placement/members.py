@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from enum import IntEnum, auto
 
 from ...protocol import keys
 from ...protocol.hosts import RemainingReason, RemainingService
+from ...protocol.reports import InstanceState
 from ...protocol.spec import ServiceSpec
 from .model import Action, DesiredService, InstanceReports, ObservedState
 from .replicas import ServicePlacement, is_up
-from .rollout import FAILING_STATES
 
 # Seconds for which a member stays protected after its check last passed. While one member stops, the others fail their
 # checks until they have a new leader, which is no reason to restart them too. A failover takes up to 45 s.
@@ -45,6 +46,14 @@ class ReadinessHistory:
                 report = reports.get(host, {}).get(name)
                 self._passed_at[name, host] = now if report and report.passing else before.get((name, host), now)
         return frozenset(key for key, at in self._passed_at.items() if now - at < READINESS_GRACE)
+
+
+class _Delay(IntEnum):
+    """For how long a member is expected to be missing."""
+
+    BRIEF = auto()
+    LONG = auto()  # as during its first copy
+    NEEDS_OPERATOR = auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,15 +90,16 @@ class MemberPlanner:
         others = [other for other in self._desired.values() if other.group == member.group and other is not member]
         is_group_stopped = all(service.count == 0 for service in (member, *others))
         obstacles = [obstacle for other in others if (obstacle := self._obstacle(other))]
-        obstacles += [(True, f"the spec of {n} cannot be read") for n in observed.unreadable if n.startswith(member.group)]
+        unreadable = (name for name in observed.unreadable if name.startswith(member.group))  # they may be members
+        obstacles += [(_Delay.NEEDS_OPERATOR, f"the spec of {name} cannot be read") for name in unreadable]
         if is_group_stopped or not obstacles or not self._is_protected(step):
             self._stopping.add(member.name)
             return MemberPlan((step,))
-        is_stuck, cause = max(obstacles)
+        delay, cause = max(obstacles)
         reason = f"it stops only while the other members are ready, and {cause}"
-        blocker = RemainingService(code=RemainingReason.MEMBER_NOT_READY, reason=reason, stuck=is_stuck)
+        blocker = RemainingService(code=RemainingReason.MEMBER_NOT_READY, reason=reason, stuck=delay > _Delay.BRIEF)
         blockers = {step.host: blocker} if observed.workers[step.host].drained else {}
-        return MemberPlan((), f"is waiting: {reason}", is_stuck and not blockers, blockers)
+        return MemberPlan((), f"is waiting: {reason}", delay is _Delay.NEEDS_OPERATOR and not blockers, blockers)
 
     def _assigned(self, member: str) -> list[tuple[str, str, str]]:
         """Return the name, host and revision of a member's instances. Only a restore can leave more than one."""
@@ -131,25 +141,30 @@ class MemberPlanner:
         may_serve = instance.passing or (key in self._observed.recently_ready and not instance.failures)
         return may_serve and not cancels_update
 
-    def _obstacle(self, member: DesiredService) -> tuple[bool, str] | None:
-        """Return whether a member needs an operator to become ready, and its state. None if it is confirmed as ready."""
+    def _obstacle(self, member: DesiredService) -> tuple[_Delay, str] | None:
+        """Return for how long and why a member is missing. None if it is confirmed as ready."""
         name, observed = member.name, self._observed
         worker = next(filter(member.matches, observed.workers.values()), None)
         assigned = self._assigned(name)
         if assigned:
             worker = observed.workers[assigned[0][1]]
         elif worker is None or member.count == 0:
-            return True, f"{name} has no host: inv add-worker"
+            return _Delay.NEEDS_OPERATOR, f"{name} has no host: inv add-worker"
         host, instance = worker.name, observed.instances.get((name, worker.name))
         if not worker.alive or worker.paused:
-            return True, f"{host}, the host of {name}, is {'paused' if worker.alive else 'down'}"
-        if worker.drained and (worker.allow_downtime or not assigned):
-            return True, f"{host}, the host of {name}, is drained"
+            return _Delay.NEEDS_OPERATOR, f"{host}, the host of {name}, is {'paused' if worker.alive else 'down'}"
+        if worker.drained and (worker.allow_downtime or not assigned):  # otherwise it stays until its turn
+            return _Delay.NEEDS_OPERATOR, f"{host}, the host of {name}, is drained"
+        if host in observed.stale:
+            return _Delay.LONG, f"{host}, the host of {name}, has stopped reporting"
         revision = observed.assigned(name, host).get(name)
-        if instance and instance.revision == revision == member.revision and instance.state in FAILING_STATES:
-            return True, f"{name} fails to start on {host}"
+        if instance and instance.revision == revision == member.revision and instance.state is InstanceState.CRASH_LOOP:
+            return _Delay.NEEDS_OPERATOR, f"{name} keeps crashing on {host}"
         is_confirmed = name not in self._stopping and host not in observed.lagging
-        return None if revision and is_confirmed and is_up(instance, revision) else (False, f"{name} is not ready")
+        if revision and is_confirmed and is_up(instance, revision):
+            return None
+        is_overdue = assigned and (name, host) not in observed.recently_ready
+        return _Delay.LONG if is_overdue else _Delay.BRIEF, f"{name} is not ready"
 
 
 def _remove(instance: str, host: str, revision: str, reason: str) -> Action:

@@ -14,6 +14,7 @@ from nexus_agents.protocol.reports import WorkerReport
 from nexus_agents.protocol.rollouts import RestartRequest
 from nexus_agents.protocol.spec import CheckKind, Group, HealthCheck, Replicas, ServiceSpec, VolumeMount
 from nexus_agents.protocol.volumes import VolumeHold, VolumePlacement
+from nexus_agents.worker.health.checks import build_check
 from tests.support.messages import make_instance_report
 from tests.unit.agents.orchestrator import test_network
 from tests.unit.agents.orchestrator.test_dependencies import API, report, start, updated, versions
@@ -149,3 +150,10 @@ def test_restarts_take_turns(primary: Primary) -> None:
         report(primary)
     assert {primary.assigned()[member.name].restart_id for member in MEMBERS} == {"a"}
     assert not primary.view.restart_requests()
+
+
+def test_check_can_use_another_port() -> None:
+    spec = replace(PROXY, address="198.19.1.2", target_port=5432, check=replace(PROXY.check, port=8009))
+    target = build_check(spec, "198.19.1.1").target
+    assert target
+    assert target.port == 8009
