@@ -6,10 +6,11 @@ In the project of the application `shop`, `web` means `shop_web`, and with `--en
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from nexus_agents.protocol.applications import DEFAULT_APP, qualified_name, short_name
+from nexus_agents.protocol.spec import member_names
 
 from ..common.errors import InputError
 from ..common.formatting import join_truncated, quote_value
@@ -97,6 +98,12 @@ def resolve_service(cluster: Cluster, name: str, env: str = "") -> str:
     if resolved not in scope.owners and (suggestion := scope.suggest(name)):
         raise InputError([f"{quote_value(name)}: service not found in {scope.app}; {suggestion}"], "inv service.list")
     return resolved
+
+
+def fetch_member_names(cluster: Cluster, names: Collection[str]) -> list[str]:
+    """Return the names of these services' members. There are none if no manager responds."""
+    specs = _fetch_published(cluster).services if names else {}
+    return [member for name in names for member in member_names(specs, name)]
 
 
 def fetch_service_scope(cluster: Cluster, env: str = "") -> NameScope:

@@ -151,6 +151,9 @@ def plan_service_rollback(consul: Consul, name: str) -> ServiceRollback:
                 [f"{name}: service not found; the cluster runs {', '.join(services) or 'nothing'}"], "inv service.list"
             )
         current, previous = services[name], store.get(keys.previous_version_key(name)).decode(ServiceSpec)
+        if current.group:
+            message = f"{name} cannot be rolled back: the members of {current.group.name} change only together, in a deploy"
+            raise RefusedError(Refusal.ROLLBACK_UNSUPPORTED, message, _MANUAL_ROLLBACK_HINT)
         health = _read_health(consul).get(name) or ServiceHealth(name, 0, ())
         works = _version_works(health)
         if health.rollout and not (works and previous):

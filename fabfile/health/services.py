@@ -390,7 +390,7 @@ def maintenance_lines(health: ServicesHealth) -> list[str]:
     shortfalls += [note for service in health.services for note in service.delay_notes]
     held = [f"{health.drill_hold}; inv chaos.unhold"] * bool(health.drill_hold)
     drained = [f"{host.text}; inv host.undrain {host.host}" for host in health.drained]
-    overrides = [override.text for service in health.services for override in service.overrides]
+    overrides = dict.fromkeys(override.text for service in health.services for override in service.overrides)
     deferred = [f"{service.name}: {service.deferral_note}" for service in health.services if service.deferral_note]
     return [*paused, *drained, *overrides, *deferred, *shortfalls, *held]
 

@@ -144,7 +144,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
                 shortage=shortages.get(name),
                 has_drained_hosts=bool(drained),
                 app=sanitize_line(apps.get(name, DEFAULT_APP)),
-                overrides=tuple(override for override in overrides if override.service == name),
+                overrides=tuple(override for override in overrides if override.service in (name, spec and spec.member_of)),
                 is_stop_applied=name in applied.stopped,
                 is_release_deferred=name in stops and not update.rollout and _needs_release(spec, release),
                 deferred_by=sanitize_line(deferral.stopped) if deferral else "",

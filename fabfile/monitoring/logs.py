@@ -19,7 +19,7 @@ from ..common.errors import HostError, InputError
 from ..common.formatting import format_local_time, quote_value
 from ..console.command import command
 from ..console.inputs import load_inventory, select_hosts
-from ..console.names import fetch_service_scope, resolve_service
+from ..console.names import fetch_member_names, fetch_service_scope, resolve_service
 from ..console.options import parse_comma_list
 from ..console.output import print_errors, print_message
 from ..console.terminal import create_console
@@ -159,7 +159,8 @@ def _show_logs(
         )
     selected = select_hosts(cluster, hosts)
     services = [resolve_service(cluster, name, env) for name in services]
-    query = replace(query, units=[*(unit for name in services for unit in service_units(name)), *units] or _CLUSTER_UNITS)
+    sources = (*services, *fetch_member_names(cluster, services))
+    query = replace(query, units=[*(unit for name in sources for unit in service_units(name)), *units] or _CLUSTER_UNITS)
     view = LogView(
         max(len(host.name) for host in selected), as_json, follow, fetch_service_scope(cluster).owners if as_json else {}
     )

@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from nexus_agents.protocol.hosts import OperatorRequest
 from nexus_agents.protocol.routes import Route
-from nexus_agents.protocol.spec import Replicas, ServiceSpec
+from nexus_agents.protocol.spec import Replicas, ServiceSpec, member_names
 
 from ..artifacts.project_paths import ProjectPaths
 from ..common.errors import InputError, OutdatedPlanError
@@ -39,9 +39,22 @@ def fetch_owner(fleet: Fleet, service: str) -> ApplicationState:
     return application_in(published, published.services[service].app)
 
 
+def whole_service(application: ApplicationState, name: str, verb: str) -> list[str]:
+    """Return the names of a service and its members. Raises InputError for a single member."""
+    if group := application.specs[name].member_of:
+        raise InputError([f"{name} is a member of {group}, and cannot {verb} alone"], f"inv service.{verb} {group}")
+    return [name, *member_names(application.specs, name)]
+
+
 def with_replicas(spec: ServiceSpec, count: int) -> ServiceSpec:
     """Return the spec with a fixed number of instances. Raises InputError if the service cannot have that many."""
-    if spec.is_job:
+    if spec.engine:
+        database = spec.member_of or spec.name
+        problem = (
+            f"is a member of the database {database}" if spec.is_member else "is a database, which only a deploy scales"
+        )
+        hint = f"set `replicas` to 1 or 3 in services.yml, then run inv deploy; to stop it: inv service.stop {database}"
+    elif spec.is_job:
         problem, hint = "is a job: it runs on a schedule and has no replicas", f"to suspend it: inv service.stop {spec.name}"
     elif spec.is_static_site:
         problem, hint = "is a static site, and has no instances", f"inv service.maintenance {spec.name} on"

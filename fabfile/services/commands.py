@@ -167,7 +167,7 @@ def stop(
     name = resolve_service(cluster, name, env)
     with Fleet(cluster) as fleet:
         application = changes.fetch_owner(fleet, name)
-        spec = application.specs[name]
+        spec, names = application.specs[name], changes.whole_service(application, name, "stop")
         if spec.is_static_site:
             raise InputError([f"{name} is a static site, and has no instances"], f"inv service.maintenance {name} on")
         if dependents := [other.name for other in application.specs.values() if name in other.depends_on]:
@@ -176,7 +176,7 @@ def stop(
         workload = fetch_services_health(manager_remotes(fleet)).workload
         accepted = review_risks(fetch_instance_risks(fleet, workload, service=name), accept_risk, yes=yes)
         confirm(f"{action} {cluster.name}{accepted}?", yes)
-        stops.stop_services(fleet, application, [name], f"service.stop {name}")
+        stops.stop_services(fleet, application, names, f"service.stop {name}")
     print_message(f"{name} is {'suspended' if spec.is_job else 'stopped'}; to resume it: inv service.start {name}")
 
 
@@ -209,11 +209,12 @@ def restart(
         state = fetch_restart_state(fleet, name)
         stops.require_not_stopped(state.service)
         hosts = ", ".join(summarize_places(instance.host for instance in state.service.instances))
-        if hosts and state.in_place_reason:
+        if hosts and state.in_place_reason and not state.members:
             print_message(f"Each instance of {name} stops before it starts again, because {state.in_place_reason}.")
         workload = fetch_services_health(manager_remotes(fleet)).workload
         accepted = review_risks(fetch_instance_risks(fleet, workload, service=name), accept_risk, yes=yes)
-        confirm(f"Restart {name} on {hosts or 'no host'}, one at a time{accepted}?", yes)
+        members = "".join(f"{member}, " for member in state.members if member != name)
+        confirm(f"Restart {members}{'then ' * bool(members)}{name} on {hosts or 'no host'}, one at a time{accepted}?", yes)
         restart_service(fleet, state, print_message)
 
 
@@ -240,9 +241,10 @@ def start(c: Context, name: str, detach: bool = False, env: str = "", inventory_
 
 def _resume(fleet: Fleet, service: ServiceHealth, *, detach: bool) -> None:
     name, application = service.name, changes.fetch_owner(fleet, service.name)
+    names = changes.whole_service(application, name, "start")
     if service.is_stopped or service.is_stop_applied:
         record_change_start(f"resume {name}")
-        stops.resume_services(fleet, application, [name], f"service.start {name}")
+        stops.resume_services(fleet, application, names, f"service.start {name}")
         print_message(f"{name} is resumed" + "; it runs at its next scheduled time" * bool(service.job))
     elif service.desired != 0:
         print_message(f"{name} is not stopped")
@@ -387,8 +389,11 @@ def _select_instance(fleet: Fleet, name: str, place: str, *, needs_instance: boo
         message = f"no manager can report where {name} runs ({error.first_line})"
         raise InputError([message], f"specify its worker with --host: {', '.join(workers)}") from error
     service = find_service(health, name)
-    instances = service.instances
-    if not (instances or needs_instance) and (spec := health.workload.specs.get(name)):
+    instances, spec = service.instances, health.workload.specs.get(name)
+    if spec and spec.is_member and not needs_instance:
+        message = f"{name} is a member of {spec.member_of}: a second container must not use its data"
+        raise InputError([message], f"inv service.exec {name} -- COMMAND")
+    if spec and not (instances or needs_instance):
         return one_off.choose_worker(health.workload, spec, host), 1, spec
     stops.require_not_stopped(service)
     matching = [i for i in instances if host in ("", i.host) and slot in ("", str(i.slot))]

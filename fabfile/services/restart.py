@@ -13,12 +13,12 @@ from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import try_from_data
 from nexus_agents.protocol.reports import InstanceState, WorkerReport
 from nexus_agents.protocol.rollouts import HEALTHY_DEADLINE, RestartRequest
-from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.spec import ServiceSpec, member_names
 
 from ..common.errors import HostError
 from ..common.formatting import sanitize_line
 from ..consul_client.api import Consul, query_first_server
-from ..consul_client.kv import KvEntry, KvStore, json_by_key
+from ..consul_client.kv import Delete, KvEntry, KvStore, Put, json_by_key
 from ..health.queries import find_service, manager_remotes
 from ..health.services import InstanceHealth, ServiceHealth, ServicesHealth
 from ..health.services_parser import KV_PREFIXES, live_hosts, parse_services_health
@@ -26,6 +26,7 @@ from ..health.wait import poll, restart_instance
 from ..ssh.fleet import Fleet
 
 _MARGIN = 30.0  # seconds beyond the cluster's own limits, so that the primary reports a failure first
+_MEMBER_TIMEOUT = 300.0  # seconds for one member to get its turn, stop, start and catch up
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +43,12 @@ class RestartState:
     specs: Mapping[str, ServiceSpec]
     request: RestartRequest | None
     draining: bool
+
+    @property
+    def members(self) -> list[str]:
+        """The members that the restart covers: the service itself, or those of its group."""
+        name, specs = self.service.name, self.health.workload.specs
+        return [name] if name in specs and specs[name].is_member else member_names(specs, name)
 
     @property
     def in_place_reason(self) -> str:
@@ -88,10 +95,13 @@ def parse_restart_state(name: str, entries: Sequence[KvEntry], checks: Sequence[
 
 def fetch_restart_state(fleet: Fleet, name: str) -> RestartState:
     """Read a service's state. Raises HostError if no manager responds, and InputError if there is no such service."""
+    return _fetch_states(fleet, [name])[0]
 
-    def query(consul: Consul) -> RestartState:
-        entries = KvStore(consul).get_prefixes(KV_PREFIXES)
-        return parse_restart_state(name, entries, consul.request("GET", "/v1/health/state/any"))
+
+def _fetch_states(fleet: Fleet, names: Sequence[str]) -> list[RestartState]:
+    def query(consul: Consul) -> list[RestartState]:
+        entries, checks = KvStore(consul).get_prefixes(KV_PREFIXES), consul.request("GET", "/v1/health/state/any")
+        return [parse_restart_state(name, entries, checks) for name in names]
 
     return query_first_server(manager_remotes(fleet), query)
 
@@ -103,6 +113,10 @@ def restart_service(fleet: Fleet, state: RestartState, report: Callable[[str], N
         HostError: An instance did not become healthy. The remaining ones were not restarted.
     """
     name, instances = state.service.name, state.service.instances
+    if state.members:
+        _restart_members(fleet, state, report)
+    if name in state.members:
+        return
     if state.in_place_reason or not instances:
         for instance in instances:
             restart_instance(fleet, name, instance, state.start_timeout)
@@ -113,6 +127,47 @@ def restart_service(fleet: Fleet, state: RestartState, report: Callable[[str], N
         store, key = KvStore(manager_remotes(fleet)), keys.restart_request_key(name)
         store.put(key, request)
         follow_restart(request.id, poll(lambda: fetch_restart_state(fleet, name)), lambda: store.delete(key), report)
+
+
+def _restart_members(fleet: Fleet, state: RestartState, report: Callable[[str], None]) -> None:
+    """Request all restarts at once. The primary chooses their order, also if this process is interrupted."""
+    names = [member.service.name for member in _fetch_states(fleet, state.members) if member.specs]
+    if not names:
+        raise HostError("cluster", f"no live host runs {', '.join(state.members)}", "inv status")
+    store, request = KvStore(manager_remotes(fleet)), RestartRequest(id=uuid.uuid4().hex[:12])
+    store.transact([Put(keys.restart_request_key(name), request) for name in names])
+    try:
+        follow_members(poll(lambda: _fetch_states(fleet, names)), report)
+    except HostError:
+        store.transact([Delete(keys.restart_request_key(name)) for name in names])
+        raise
+
+
+def follow_members(
+    readings: Iterator[Sequence[RestartState]], report: Callable[[str], None], clock: Callable[[], float] = time.monotonic
+) -> None:
+    """Wait until the primary has ended each member's request. Raises HostError if one fails or none can continue."""
+    restarted, progress_at = set[str](), clock()
+    for states in readings:
+        for service in (s.service for s in states if s.request is None and s.service.name not in restarted):
+            report(f"{service.name}: restarted, ready")
+            restarted.add(service.name)
+            progress_at = clock()
+        if not (pending := [state for state in states if state.request]):
+            return
+        if failed := [state for state in pending if state.request and state.request.failure]:
+            raise _restart_error(failed[0], ())
+        obstacles = [_member_obstacle(state) for state in pending]
+        if all(obstacles) or clock() - progress_at > _MEMBER_TIMEOUT:
+            cause = obstacles[0] or f"no member became ready within {_MEMBER_TIMEOUT:.0f} s"
+            names = ", ".join(state.service.name for state in pending)
+            raise HostError("cluster", f"the restart of {names} was canceled: {cause}", "inv status")
+
+
+def _member_obstacle(state: RestartState) -> str:
+    if keys.ALL_HOSTS in state.health.paused or any(instance.paused for instance in state.service.instances):
+        return "placement is paused"
+    return state.service.waiting_reason and f"{state.service.name} {state.service.waiting_reason}"
 
 
 def follow_restart(

@@ -3,40 +3,30 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.hosts import OperatorRequest
 
-from ..common.errors import HostError, InputError, OutdatedPlanError, RefusedError
+from ..common.errors import HostError, InputError, OutdatedPlanError
 from ..common.operator_name import operator_name
-from ..common.refusals import Refusal
 from ..config.model.application import ApplicationState
 from ..console.activity import Activity
 from ..console.output import print_message
 from ..consul_client.application_lock import application_lock
 from ..consul_client.kv import Delete, KvStore, Put
 from ..consul_client.published_services import fetch_published_services
-from ..facts.paths import AGENT_ZIPAPP
+from ..deploy.agent_support import require_current_agents
 from ..health.queries import manager_remotes
 from ..health.services import ServiceHealth
 from ..health.wait import poll_services
-from ..ssh.fleet import Fleet, for_each_host
-from ..ssh.remote import Remote
+from ..ssh.fleet import Fleet
 from .jobs import RESPONSE_TIMEOUT
 
 
 def new_request() -> OperatorRequest:
     """Return a request by this operator, at the current time."""
     return OperatorRequest(since=round(time.time()), requested_by=operator_name())
-
-
-def require_current_agents(remotes: Iterable[Remote]) -> None:
-    """Raise RefusedError if a reachable host has agents that predate stops. A zip file lists its names as plain text."""
-    results, _ = for_each_host(remotes, lambda remote: remote.run(["grep", "-qF", "protocol/stops.py", AGENT_ZIPAPP]))
-    if outdated := sorted(host for host, result in results.items() if result.code == 1):
-        message = f"the agents on {', '.join(outdated)} are too old for this command; nothing was changed"
-        raise RefusedError(Refusal.NOT_DEPLOYED, message, "upgrade them: inv deploy --hosts all")
 
 
 def require_not_stopped(service: ServiceHealth) -> None:

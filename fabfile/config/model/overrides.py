@@ -58,10 +58,10 @@ class Override:
 def list_overrides(
     specs: Mapping[str, ServiceSpec], routes: Iterable[Route], stops: Mapping[str, OperatorRequest]
 ) -> tuple[Override, ...]:
-    """Return the overrides of the services in `specs`, sorted by service."""
+    """Return the overrides of the services in `specs`, sorted by service. A group's stop is listed once."""
     windows, overrides = {route.service: route.window for route in routes if route.window}, []
     for name, spec in sorted(specs.items()):
-        if name in stops:
+        if name in stops and not spec.is_member:
             overrides.append(Override(name, OverrideKind.SUSPENDED if spec.is_job else OverrideKind.STOPPED, stops[name]))
         if name in windows:
             overrides.append(Override(name, OverrideKind.MAINTENANCE, windows[name]))

@@ -57,6 +57,8 @@ def without_rollback_marker(spec: ServiceSpec) -> ServiceSpec:
 
 def find_rollback_blocker(current: ServiceSpec, before: ServiceSpec) -> str:
     """Return why the hosts can no longer run the previous version, or an empty string if they can."""
+    if (current.engine, current.generation) != (before.engine, before.generation):
+        return "it managed or replicated its data differently"
     if (current.network, current.networks, current.internal) != (before.network, before.networks, before.internal):
         return "it used different networks"  # a rollback must not undo isolation
     if current.hostname != before.hostname:  # another service may have that name now

@@ -20,6 +20,7 @@ from fabfile.config.model.service import Published
 from fabfile.consul_client.kv import Delete
 from fabfile.consul_client.published_services import parse_published
 from fabfile.delivery.release import Release
+from fabfile.deploy.agent_support import require_current_agents
 from fabfile.deploy.plan.application import plan_application
 from fabfile.deploy.plan.model import ApplicationPlan, Supply
 from fabfile.deploy.publish import ApplicationChange, plan_writes
@@ -28,7 +29,6 @@ from fabfile.health.capacity import Workload
 from fabfile.health.endpoints import endpoint_lines
 from fabfile.services.changes import with_maintenance
 from fabfile.services.one_off import choose_worker
-from fabfile.services.stops import require_current_agents
 from nexus_agents.protocol import keys, stops
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.hosts import OperatorRequest
