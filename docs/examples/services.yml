@@ -173,7 +173,13 @@ services:
     network: host
     port: 8123
 
-  # A database. Its volume is on one worker, and the service always runs there. The volume survives restarts, new
+  # PostgreSQL, with a volume, generated passwords and scheduled dumps. The short form is `postgres: 17`.
+  orders:
+    postgres: {version: 17, parameters: {max_connections: 200}}
+    replicas: 3                  # survives the loss of any host; default: 1
+
+  # A database that you configure yourself.
+  # Its volume is on one worker, and the service always runs there. The volume survives restarts, new
   # versions, and removal of the service from this file.
   db:
     image: postgres:16
@@ -196,6 +202,7 @@ services:
   # A service with no port and an exec check. It has two minutes to pass the check for the first time.
   mailer:
     command: /srv/web/bin/mailer
+    database: orders             # sets DATABASE_URL and depends_on
     check: {exec: [/srv/web/bin/mailer, status], start_period: 2m}
 
   # Your own program: a directory or tar archive next to this file, which the deploy uploads to the workers. The command
