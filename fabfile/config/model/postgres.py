@@ -33,6 +33,7 @@ NAME_VARIABLE = "NEXUS_PG_NAME"  # the database's name in services.yml; for memb
 GENERATION_VARIABLE = "NEXUS_PG_GENERATION"  # for members and proxies
 VERSION_VARIABLE = "NEXUS_PG_VERSION"  # the major version in services.yml
 VOLUME_VARIABLE = "NEXUS_PG_VOLUME"  # where the volume is mounted
+INTERNAL_VARIABLES = (NAME_VARIABLE, GENERATION_VARIABLE, VERSION_VARIABLE, VOLUME_VARIABLE)
 PARAMETER_PREFIX = "NEXUS_PG_SET_"  # followed by a parameter's name, with `__` for a dot
 PASSWORD_VARIABLE = "POSTGRES_PASSWORD"  # the owner's
 ADMIN_PASSWORD_VARIABLE = "NEXUS_PG_ADMIN_PASSWORD"

@@ -12,6 +12,7 @@ from nexus_agents.protocol.spec import VARIANT_KEYS, NetworkMode, ServiceSpec
 
 from .application import application_in
 from .ports import describe_opened_ports
+from .postgres import INTERNAL_VARIABLES, PARAMETER_PREFIX
 from .routes import restrictions
 from .service import Published, Service, Services, desired_services
 from .versions import YAML_KEYS, flatten_options, without_rollback_marker
@@ -35,6 +36,7 @@ _INTERNAL_FIELDS = (
 _ROLLOUT_FIELDS = ("exclusive", "auto_revert", "drain_timeout", "restart_after", "depends_on", "awaited_releases")
 # A field of a spec, or of a route -> its key in services.yml
 _SPEC_KEYS = YAML_KEYS | {"secrets_digest": "secrets", "secret_files": "secrets", "secret_paths": "secrets"}
+_SPEC_KEYS |= dict.fromkeys(("engine", "group", "prefer_local"), "postgres")
 _ROUTE_KEYS = {
     "accounts": "basic_auth",
     "aliases": "domain",
@@ -130,8 +132,14 @@ def _flatten_spec(spec: ServiceSpec) -> Json:
     """Return the spec as JSON, with each environment variable and container option as a top-level field."""
     data = flatten_options(spec)
     for key in ("env", "secret_env"):
-        data |= {f"env.{name}": value for name, value in data.pop(key, {}).items()}
+        data |= {_variable_key(name): value for name, value in data.pop(key, {}).items()}
     return data
+
+
+def _variable_key(name: str) -> str:
+    if name.startswith(PARAMETER_PREFIX):
+        return f"postgres.parameters.{name.removeprefix(PARAMETER_PREFIX).replace('__', '.')}"
+    return "postgres" if name in INTERNAL_VARIABLES else f"env.{name}"
 
 
 def _diff_routes(service: str, before: Mapping[str, Route], after: Mapping[str, Route]) -> Iterator[str]:

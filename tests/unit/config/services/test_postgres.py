@@ -12,10 +12,11 @@ from fabfile.config.model.backups import backup_policies
 from fabfile.config.model.cluster import BackupDestination
 from fabfile.config.model.postgres import Layout, PostgresSettings, find_databases
 from fabfile.config.model.service import Services
+from fabfile.config.model.service_diff import diff_services
 from fabfile.config.services.parser import parse_services
 from fabfile.config.services.postgres import with_default_backups, with_layouts
 from fabfile.config.services.warnings import find_backup_warnings, find_service_warnings
-from tests.support.samples.cluster import make_cluster
+from tests.support.samples.cluster import as_published, make_cluster
 
 CLUSTER = make_cluster(m1="manager worker", w1="worker", w2="worker")
 WITH_REPOSITORY = replace(CLUSTER, backups={"nearby": BackupDestination(host="m1")})
@@ -49,6 +50,12 @@ def test_parameters_keep_their_spelling() -> None:
     (db,) = parse("db: {postgres: {version: 17, parameters: {fsync: off, log_file_mode: 0640, auto_explain.X: 1.10}}}")
     parameters = {name.removeprefix("NEXUS_PG_SET_"): value for name, value in db.env.items() if "_SET_" in name}
     assert parameters == {"fsync": "off", "log_file_mode": "0640", "auto_explain__x": "1.10"}
+
+
+def test_plan_names_a_changed_parameter_as_it_is_written() -> None:
+    changed = parse("db: {postgres: {version: 17, parameters: {hnsw.ef_search: 9}}}")
+    (line,) = diff_services(as_published(parse("db: {postgres: 17}")), changed)
+    assert line.endswith("changed: postgres.parameters.hnsw.ef_search")
 
 
 def test_version_and_members_can_be_variables() -> None:
