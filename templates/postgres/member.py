@@ -130,8 +130,8 @@ def _supervise(children: list[subprocess.Popen]) -> None:
     if not etcd.has_joined():
         _retry(etcd.join, "it is waiting for a quorum to admit it", children)
     _set_aside_partial_copy()
-    # Debian 12's etcd requires the variable on arm64.
-    children.append(subprocess.Popen(etcd.command(), env={"PATH": os.environ["PATH"], "ETCD_UNSUPPORTED_ARCH": "arm64"}))
+    arch = {"ETCD_UNSUPPORTED_ARCH": "arm64"} if os.uname().machine == "aarch64" else {}  # for Debian 12's etcd
+    children.append(subprocess.Popen(etcd.command(), env={"PATH": os.environ["PATH"], **arch}))
     _retry(etcd.become_voter, "it is waiting for a quorum", children)
     _retry(_share_parameters, "it is waiting for a quorum", children)
     config = Path(os.environ["PATRONICTL_CONFIG_FILE"])

@@ -86,7 +86,7 @@ def stopped_status(note: str) -> Status:
         return Status(note=note)
     values = dict(line.partition(":")[::2] for line in result.stdout.splitlines())
     locations = (values[key].split("/") for key in ("Latest checkpoint location", "Minimum recovery ending location"))
-    timeline = max(int(values[key]) for key in ("Latest checkpoint's TimeLineID", "Min recovery ending loc's timeline"))
+    timeline = max((int(path.name[:8], 16) for path in DATA.glob("pg_wal/" + "[0-9A-F]" * 24)), default=0)
     return Status(
         note=note, timeline=timeline, position=max((int(high, 16) << 32) + int(low, 16) for high, low in locations)
     )

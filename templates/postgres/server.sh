@@ -43,7 +43,7 @@ write_file() {
 offline_sql() {
   postgres --single -D "$1" "${options[@]}" -c exit_on_error=on -c log_min_error_statement=panic -c log_statement=none \
     -c log_min_duration_statement=-1 -c log_checkpoints=off -c default_transaction_read_only=off \
-    -c synchronous_standby_names= template1
+    -c synchronous_standby_names= "${@:2}" template1
 }
 
 offline_is_true() {
@@ -88,7 +88,7 @@ check_parameters() {
   if [ -e "$PGDATA/global/pg_control" ] && [ "$major" -ge 15 ]; then
     postgres -C shared_memory_size -c config_file=/dev/null "${options[@]}" >/dev/null # this also loads the libraries
   else
-    postgres -C port -D /tmp -c config_file=/dev/null "${options[@]}" >/dev/null
+    postgres -C port -D /tmp -c log_min_messages=fatal -c config_file=/dev/null "${options[@]}" >/dev/null
   fi
 }
 
@@ -131,13 +131,16 @@ prepare_data() {
     offline_sql "$PGDATA" >/dev/null
 }
 
-# Turn a member's copy into plain data. Without standby.signal, crash recovery replays all that a standby has received.
+# Turn a member's copy into plain data.
 leave_generation() {
   [ -e "$volume/member" ] || return 0
   [[ -e $PGDATA/global/pg_control && ! -e $PGDATA/backup_label ]] || fail "this member's copy is incomplete"
   write_file "$volume/left" "$(cut -d ' ' -f 1 "$volume/member")"
   [ ! -e "$PGDATA/postgresql.base.conf" ] || mv "$PGDATA/postgresql.base.conf" "$PGDATA/postgresql.conf"
-  rm -rf "$PGDATA"/{standby.signal,patroni.dynamic.json,*.conf.backup} "$PGDATA"/pg_replslot/*_[123] "$volume"/{etcd,founder}
+  rm -rf "$PGDATA"/{patroni.dynamic.json,*.conf.backup} "$PGDATA"/pg_replslot/*_[123] "$volume"/{etcd,founder}
+  # Crash recovery would stop at the last failover. Archive recovery replays all that a standby has received.
+  [ ! -e "$PGDATA/standby.signal" ] || mv "$PGDATA/standby.signal" "$PGDATA/recovery.signal"
+  offline_sql "$PGDATA" -c restore_command=false -c hot_standby=off </dev/null >/dev/null
   rm "$volume/member"
 }
 

@@ -1,0 +1,129 @@
+"""templates/postgres/server.sh in the substitute image, on the local Docker."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Callable
+
+import pytest
+
+from fabfile.common.resources import TEMPLATES_DIR
+from tests.e2e.support.postgres import lab_docker
+from tests.e2e.support.postgres_image import build_substitute
+
+Shell = Callable[[str], str]
+_PRELUDE = """
+export NEXUS_PG_VOLUME=$PGDATA NEXUS_PG_VERSION=17 NEXUS_PG_ADMIN_PASSWORD="ad'min" POSTGRES_USER=app POSTGRES_PASSWORD="p'w"
+server() { bash /programs/server.sh "$@"; }
+start() { "$@" >&2 & until pg_isready -qh 127.0.0.1; do kill -0 $!; sleep 0.2; done; }
+serve() { start bash /programs/server.sh serve; }
+stop() { kill $!; wait $!; }
+refused() { timeout 60 bash /programs/server.sh "$1" 2>&1 | tail -n 1; }
+"""
+
+
+@pytest.fixture(scope="module")
+def shell(postgres_cluster: object) -> Shell:
+    """Run a script in a new container, and return its stdout."""
+    docker = lab_docker()
+    argv = ["docker", "run", "--rm", "--init", "--network=none", f"--volume={TEMPLATES_DIR / 'postgres'}:/programs:ro"]
+    argv += [build_substitute(docker), "bash", "-ec"]
+
+    def run(script: str) -> str:
+        result = subprocess.run([*argv, _PRELUDE + script], env=docker.env, text=True, capture_output=True, check=False)
+        assert result.returncode == 0, result.stdout + result.stderr
+        return result.stdout
+
+    return run
+
+
+def test_dump_restores_roles_and_databases_but_not_the_owners_password(shell: Shell) -> None:
+    output = shell("""
+        serve
+        server check
+        server admin -qc 'CREATE EXTENSION vector' -c 'CREATE ROLE reader' -c 'GRANT reader TO app'
+        server admin -qc 'CREATE DATABASE "a b"'
+        server psql -qc "CREATE TABLE t AS SELECT '[1,2]'::vector" -c 'GRANT SELECT ON t TO reader'
+        server admin -qd 'a b' -c 'CREATE TABLE other AS SELECT 7'
+        server dump >/tmp/dump
+        stop
+        rm -r "$PGDATA"/*
+        POSTGRES_PASSWORD=staging
+        serve
+        server load </tmp/dump
+        server psql -h 127.0.0.1 -Atc 'TABLE t' -c 'SHOW is_superuser'
+        server admin -h 127.0.0.1 -Atd 'a b' -c 'TABLE other'
+        stop
+        rm -r "$PGDATA"/*
+        start sh /official.sh
+        psql -U app -v ON_ERROR_STOP=1 </tmp/dump >&2
+        psql -U app -Atc 'TABLE t'
+    """)
+    assert output.split() == ["[1,2]", "off", "7", "[1,2]"]
+
+
+def test_adopted_data_keeps_its_roles_and_still_runs_with_the_images_entrypoint(shell: Shell) -> None:
+    output = shell("""
+        start sh /official.sh
+        psql -U app -qc 'CREATE TABLE t AS SELECT 7'
+        stop
+        serve
+        server psql -Atc 'TABLE t' -c 'SHOW is_superuser'
+        stop
+        start sh /official.sh
+        psql -U app -Atc 'TABLE t'
+    """)
+    assert output.split() == ["7", "on", "7"]
+
+
+def test_data_from_another_c_library_is_not_adopted(shell: Shell) -> None:
+    output = shell("""
+        start sh /official.sh
+        psql -U app -qc 'UPDATE pg_database SET datcollversion = NULL'  # as on Alpine
+        stop
+        refused serve
+    """)
+    assert "another C library" in output
+
+
+def test_standby_that_continues_alone_keeps_the_rows_since_a_failover(shell: Shell) -> None:
+    output = shell("""
+        run() { setpriv --reuid=postgres --regid=postgres --init-groups "$@" >&2; }
+        export PGUSER=nexus_admin PGDATABASE=app
+        serve
+        run pg_basebackup -D /tmp/next -R -c fast --no-sync
+        stop
+        cp -a /tmp/next /tmp/survivor
+        run pg_ctl start -D /tmp/next -o "-c synchronous_standby_names=survivor"
+        run pg_ctl promote -D /tmp/next
+        run pg_ctl start -D /tmp/survivor -o "-p 5433 -c cluster_name=survivor"
+        psql -qc 'CREATE TABLE t AS SELECT 7'
+        run pg_ctl stop -D /tmp/survivor -m immediate
+        run pg_ctl stop -D /tmp/next -m immediate
+        cd "$PGDATA" && rm -r pgdata && mv /tmp/survivor pgdata
+        echo 5 db-3 >member && echo single >.nexus-seed
+        serve
+        server admin -Atc 'TABLE t' -c 'SELECT pg_is_in_recovery()'
+    """)
+    assert output.split() == ["7", "f"]
+
+
+def test_unsafe_starts_are_refused(shell: Shell) -> None:
+    lines = shell("""
+        export NEXUS_PG_GENERATION=5 NEXUS_SERVICE=db-1
+        cd "$PGDATA"
+        echo 5 >.nexus-seed && refused member
+        serve && stop
+        NEXUS_PG_VERSION=18 refused serve
+        NEXUS_PG_SET_no_such_parameter=1 refused serve
+        NEXUS_PG_SET_shared_preload_libraries=missing refused member
+        POSTGRES_USER=other refused serve
+        echo 6 >.nexus-seed && refused member
+        echo 6 db-1 >member && refused member && refused serve
+        echo glibc 2.36 >pgdata/nexus-libc && refused serve
+        echo 16 >pgdata/PG_VERSION && refused serve
+        rm member && mv pgdata elsewhere && refused serve
+    """).splitlines()
+    causes = ["no data to replicate", "specifies 18", "no_such_parameter", "missing", "no role other", "newer data"]
+    causes += ["newer data", "member's copy", "glibc 2.36", "PostgreSQL 16", "other data"]
+    assert [line for cause, line in zip(causes, lines, strict=True) if cause not in line] == []
