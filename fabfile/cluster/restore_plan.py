@@ -55,6 +55,7 @@ from ..consul_client.stored_state import (
     newest_plausible_epoch,
     newest_valid_epoch,
 )
+from .restore_databases import unrestorable_databases, with_present_layouts
 from .restore_network import recover_ledger, with_own_addresses
 
 # Taken from the snapshot if there is no current value.
@@ -100,7 +101,7 @@ def merge_keys(current: KeyValues, old: KeyValues, hosts: HostDiskStates) -> dic
         old: The KV store in the snapshot.
         hosts: The state on each host's disk.
     """
-    epoch = next_epoch(current, old, hosts)
+    epoch, old = next_epoch(current, old, hosts), with_present_layouts(current, old)
     after = {key: value for key, value in old.items() if is_desired_state_key(key)}
     after |= {key: value for key, value in current.items() if not is_desired_state_key(key) and key not in _PRIMARY_KEYS}
     restored_prefixes = (
@@ -425,7 +426,7 @@ def snapshot_time(values: KeyValues) -> float:
 
 def describe_restore_changes(current: Snapshot, old: Snapshot) -> list[tuple[str, str]]:
     """Describe what a restore changes, as (action, subject) pairs. Empty if only the epoch changes."""
-    before, after = desired_services(current.values), desired_services(old.values)
+    before, after = desired_services(current.values), desired_services(with_present_layouts(current.values, old.values))
     lines = [
         (action, f"service {', '.join(sorted(names))}")
         for action, names in (
@@ -435,6 +436,8 @@ def describe_restore_changes(current: Snapshot, old: Snapshot) -> list[tuple[str
         )
         if names
     ]
+    for name in sorted(unrestorable_databases(current.values, old.values)):
+        lines.append(("skip", f"database {name}: its members have changed since; use inv deploy for it"))
     locks = _user_locks(current)
     user_keys = [
         {k: v for k, v in s.values.items() if not k.startswith((ROOT, keys.SERVICE_FILES)) and k not in locks}

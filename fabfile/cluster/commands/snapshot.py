@@ -48,6 +48,7 @@ from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
 from ..repository_snapshots import download_repository_snapshot, list_repository_snapshots
 from ..restore import restore_snapshot, volumes_to_restore
+from ..restore_databases import with_present_layouts
 from ..restore_plan import describe_restore_changes, desired_services, snapshot_time, stored_epoch, withheld_applications
 
 NO_SNAPSHOT = "none"  # the SNAPSHOT argument that restores without a snapshot
@@ -202,8 +203,9 @@ def restore(
             path = Path(snapshot).expanduser()
             content = path.read_bytes() if path.is_file() else _fetch_snapshot(cluster, managers, secrets, snapshot)
             old = snapshots.open_own_snapshot(secrets, content, snapshot)
-        _show_restore_plan(cluster, managers, old, snapshot)
-        risks = fetch_restore_risks(managers, cluster, old.values if old else {})
+        current = parse_snapshot(snapshots.take_snapshot(managers))
+        _show_restore_plan(cluster, current, old, snapshot)
+        risks = fetch_restore_risks(managers, cluster, with_present_layouts(current.values, old.values) if old else {})
         show_risks(risks)
         accept_risks(risks, parse_comma_list("--accept-risk", accept_risk), yes=yes)
         confirm_by_name(f"Restore cluster {cluster.name}{describe_accepted(risks)}?", cluster.name, yes)
@@ -266,7 +268,7 @@ def _supply_restored_versions(fleet: Fleet, managers: list[Remote], secrets: Sec
     return any(entry.need.is_current for entry in supply.artifacts.unavailable)
 
 
-def _show_restore_plan(cluster: Cluster, managers: list[Remote], old: Snapshot | None, name: str) -> None:
+def _show_restore_plan(cluster: Cluster, current: Snapshot, old: Snapshot | None, name: str) -> None:
     """Print what the restore will change."""
     lines = [("keep", "service placement, volume placement, history, all tokens in use")]
     if old is None:
@@ -277,7 +279,7 @@ def _show_restore_plan(cluster: Cluster, managers: list[Remote], old: Snapshot |
             f"{format_local_time(at, '%Y-%m-%d %H:%M')} ({_format_age(time.time() - at)} ago)" if at else "an unknown time"
         )
         print_message(f"{name}: {cluster.name} as of {taken}, epoch {stored_epoch(old.values)}, {services}")
-        lines = [*describe_restore_changes(parse_snapshot(snapshots.take_snapshot(managers)), old), *lines]
+        lines = [*describe_restore_changes(current, old), *lines]
     for action, detail in (*lines, ("note", "failover is unavailable for a few seconds")):
         print_message(f"  {action:<11} {detail}")
 
