@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.volumes import members_by_host
 
 from ..common.errors import InputError, OutdatedPlanError, RefusedError
 from ..common.formatting import quote_value
@@ -75,7 +76,8 @@ def plan_removal(fleet: Fleet, name: str, *, delete_volumes: bool) -> Removal:
     for placement in (survey.placements[volume] for volume in sorted(volumes) if volume in survey.placements):
         found.setdefault((placement.name, placement.host), VolumeDirectory(placement.name, placement.host))
     for host in (host.name for host in fleet.cluster.hosts_with_role("worker") if host.name in survey.unreachable):
-        for volume in sorted(volumes - survey.placements.keys()):  # with `replicas: all`, each worker has a directory
+        replicated = {volume for volume in volumes if host in members_by_host(survey.specs, volume)}
+        for volume in sorted(replicated | (volumes - survey.placements.keys())):  # `replicas: all` has no placement
             found[volume, host] = VolumeDirectory(volume, host)
     if delete_volumes and (lost := next((d for d in found.values() if d.host in survey.unreachable), None)):
         message = f"{lost.host}, which may have {lost.name}, is unreachable; nothing was changed"

@@ -50,9 +50,22 @@ def plan_databases(
         state = _observe(fleet, service, published, workers.hosts.keys(), facts.keys())
         check_version(service.name, settings.version, state)
         plans.append(plan := plan_database(service, settings.members, state, workers, time.time()))
+        if plan.source and state.deployed:
+            _require_restartable(fleet.select(running_managers(fleet.cluster, facts)), plan, published)
         added = (plan.source, *plan.joining) if plan.transition is Transition.CREATE else plan.joining
         workers = workers.reserving(added, request_mb(service))
     return tuple(plans)
+
+
+def _require_restartable(servers: Sequence[Remote], plan: DatabasePlan, published: Published) -> None:
+    """Raise RefusedError unless the primary will stop the old generation and start the new one."""
+    problem, requests = f"the members of {plan.name} cannot change while", KvStore(servers).list_keys(keys.HOST_REQUESTS)
+    if plan.name in published.stops:
+        raise RefusedError(Refusal.SERVICE_INELIGIBLE, f"{problem} it is stopped", f"inv service.start {plan.name}")
+    if any(keys.pause_key(host) in requests for host in (keys.ALL_HOSTS, *plan.state.copies, *plan.joining)):
+        raise RefusedError(Refusal.PLACEMENT_PAUSED, f"{problem} placement is paused", "inv resume")
+    if keys.drain_key(plan.source) in requests:
+        raise RefusedError(Refusal.OUTAGE_RISK, f"{problem} {plan.source} is drained", f"inv host.undrain {plan.source}")
 
 
 def fetch_workers(fleet: Fleet, facts: Mapping[str, Facts], published: Published) -> Workers:
@@ -104,10 +117,12 @@ def prepare_volumes(
         retire_copies((fleet[host] for host in plan.joining), plan.volume, report)
         if plan.transition is Transition.SHRINK:
             _pause_failover(fleet, plan)
+            report(f"{plan.name}: automatic failover is paused")
         elif plan.transition is Transition.RECOVER:
             _require_leaderless(fleet, plan)
         if plan.transition not in (Transition.KEEP, Transition.REATTACH):
             generation = plan.layout.generation if plan.layout else 0
+            report(f"{plan.name}: marking the copy on {plan.source} as the one to start from")
             write_seed(fleet[plan.source], plan.volume, generation, may_create=plan.transition is Transition.CREATE)
     return tuple(Put(keys.volume_key(placement.name), placement.value()) for placement in placements)
 

@@ -41,6 +41,7 @@ from .checkouts import application_checkout_risks
 from .cluster_flow import apply_cluster, prepare_cluster
 from .container_data import fetch_container_risks, replaced_specs
 from .data_risks import accept_risks, describe_accepted, find_deploy_risks
+from .member_moves import apply_moves, plan_moves
 from .plan.dns import diff_records, route_domains
 from .plan.hosts import with_published_roles
 from .plan.model import ApplicationPlan, ClusterPlan, DeployPlan, Observation
@@ -118,7 +119,8 @@ def prepare_deploy(fleet: Fleet, request: DeployRequest, *, read_only: bool = Fa
         require_group_support(fleet, application, hosts)
         if awaited := application.with_members(request.awaited):
             application = replace(application, rollouts={n: r for n, r in application.rollouts.items() if n in awaited})
-    return _with_effects(fleet, DeployPlan(fleet.cluster, observed, hosts, application), read_only)
+    moves = plan_moves(fleet, hosts, published_after(hosts, observed.published), app) if hosts else ()
+    return _with_effects(fleet, DeployPlan(fleet.cluster, observed, hosts, application, moves=moves), read_only)
 
 
 def _prepare_application(
@@ -221,6 +223,8 @@ def apply_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> None
             unpublished = apply_cluster(fleet, plan, plan.hosts, request.command, progress)
     elif plan.hosts:
         print_warnings(push_inventory(plan.cluster, plan.hosts.selected, unless_behind=True))
+    if plan.hosts:
+        apply_moves(fleet, plan.hosts, plan.moves, request.command, progress)
     if application := plan.application:
         apply_application(fleet, plan, application, request.command, progress, hosts=unpublished, awaited=request.awaited)
         if plan.has_changes:

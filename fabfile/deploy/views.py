@@ -60,7 +60,7 @@ def _application_sections(plan: DeployPlan) -> dict[str, Sequence[str]]:
     app = plan.application.after.name if plan.application else DEFAULT_APP
     return {
         "services" if app == DEFAULT_APP else f"services of {app}": list(service_lines(plan)),
-        "placement": plan.placement_notes,
+        "placement": (*plan.member_changes, *plan.placement_notes),
         "backups": plan.backup_changes,
         "DNS records": plan.record_changes,
         "overrides (a deploy does not end them)": [f"! {substitute_program_name(o.text)}" for o in plan.overrides],
@@ -225,7 +225,7 @@ def plan_json(plan: DeployPlan, diffs: bool = True) -> dict[str, object]:
         "data_risks": [risk.json() for risk in plan.data_risks],
         "published_hosts": list(hosts.host_changes) if hosts else [],
         "services": list(service_lines(plan)),
-        "placement": list(plan.placement_notes),
+        "placement": [*plan.member_changes, *plan.placement_notes],
         "overrides": [override.json() for override in plan.overrides],
         "packages": {name: list(packages) for name, packages in hosts.packages.items()} if hosts else {},
         "engines": list(plan.docker_installs),

@@ -14,6 +14,7 @@ from nexus_agents.protocol.hosts import DrainPurpose
 from ..common.errors import InputError, RefusedError
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host
+from ..config.model.postgres import Database
 from ..consul_client.quorum import Quorum
 from ..deploy.plan.waves import Wave
 from ..facts.identity import HostIdentity, read_identities
@@ -45,6 +46,7 @@ class Removal:
         backed_up: The volumes of a dead host that have scheduled backups.
         restores: The host on which to restore each of them, if that was requested or is offered.
         broken: The services that were already unhealthy for another reason than this host.
+        databases: Those with a member on the host. Their volumes are not in `volumes`, because other hosts have the data.
     """
 
     cluster: Cluster
@@ -65,6 +67,7 @@ class Removal:
     backed_up: tuple[str, ...] = ()
     restores: Mapping[str, str] = field(default_factory=dict)
     broken: tuple[str, ...] = ()
+    databases: tuple[Database, ...] = ()
 
     @property
     def arguments(self) -> str:
@@ -249,6 +252,9 @@ def describe_role_effects(removal: Removal) -> Iterator[tuple[str, str]]:
             yield "volume", f"{volume} {fate}; {_waiting_services_note(users)}"
     if removal.dead and removal.volumes and not removal.is_other_machine:
         yield "power", "keep the old machine off: it cannot rejoin, and would run its services on stale data"
+    for database in removal.databases:
+        successor = "the new machine" if removal.command else "a spare worker, or else the next one that is added,"
+        yield "database", f"{database.name} loses a member; {successor} copies the data from the leader"
     for volume in removal.per_host_volumes:
         yield "volume", f"{volume} (replicas: all): this host's data {fate}, and is not copied to another host"
     for name, destination in cluster.backups.items():
@@ -328,6 +334,19 @@ def check_new_machine(new: Host, facts: Facts, identity: HostIdentity | None, cl
             [f"{configured}, but the new machine has {', '.join(addresses) or 'none'}"],
             f"specify its address in the cluster: --cluster-address {addresses[0] if addresses else 'IP'}",
         )
+
+
+def check_member_architecture(removal: Removal, architecture: str | None) -> None:
+    """Raise RefusedError if the new machine would bring another architecture into a database."""
+    for database in removal.databases:
+        hosts = database.layout.hosts if database.layout else ()
+        used = {host.architecture for name, host in removal.workload.hosts.items() if name in hosts and host.architecture}
+        if used and architecture not in used:
+            raise RefusedError(
+                Refusal.ARCHITECTURE_MISMATCH,
+                f"the new machine is {architecture}, but the members of {database.name} are {min(used)}",
+                f"use an {min(used)} machine, or first deploy {database.name} with `replicas: 1`",
+            )
 
 
 def describe_replacement(

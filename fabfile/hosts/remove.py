@@ -18,6 +18,7 @@ from ..common.formatting import Reporter
 from ..common.polling import Attempts
 from ..common.refusals import Refusal
 from ..config.model.cluster import Host
+from ..config.model.postgres import find_databases
 from ..config.model.service import Published
 from ..console.output import print_message
 from ..consul_client import lock
@@ -73,10 +74,11 @@ def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, comm
     ssh_error = next((error.short_reason for error in errors if error.host == host.name), "")
     servers = fleet.select(running_managers(fleet.cluster, facts))
     specs = (read_published_services(servers) or Published()).services.values()
+    databases = tuple(d for d in find_databases(specs).values() if d.layout and host.name in d.layout.hosts)
     volumes = {
         placement.name: tuple(sorted(spec.name for spec in specs if placement.name in named_volumes(spec)))
         for placement in PlacementStore(servers).all().values()
-        if placement.host == host.name
+        if placement.host == host.name and all(placement.name != database.volume for database in databases)
     }
     health = fetch_services_health(servers)
     drained = hosts_drain.drain_state(health, host.name)
@@ -87,6 +89,7 @@ def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, comm
         and identity.host in ("", host.name)
     )
     key_changed = any(isinstance(error, HostKeyError) for error in errors if error.host == host.name)
+    grouped = {spec.name for spec in specs if spec.group}
     return Removal(
         fleet.cluster,
         host,
@@ -96,7 +99,7 @@ def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, comm
         gates.fetch_stable_quorum(servers),
         volumes,
         leave_volumes,
-        tuple(s.name for s in health.services if any(i.host == host.name for i in s.instances)),
+        tuple(s.name for s in health.services if s.name not in grouped and any(i.host == host.name for i in s.instances)),
         key_changed or (host.name in facts and not identity_matches),
         drained.replacement_address if drained else None,
         command,
@@ -106,6 +109,7 @@ def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, comm
         shortages=shortages_without(health.workload, host.name),
         workload=health.workload,
         broken=broken_elsewhere(health.services, host.name),
+        databases=databases,
     )
 
 

@@ -27,7 +27,7 @@ from ..workspace.state import StateDirectory
 from ..workspace.vault.credentials import token_names
 from . import drain
 from .add import as_option_errors
-from .checks import Removal, check_new_machine, describe_replacement
+from .checks import Removal, check_member_architecture, check_new_machine, describe_replacement
 from .remove import remove_from_cluster
 from .trust import trust_host
 
@@ -73,11 +73,12 @@ def show_replacement(removal: Removal, new: Host, edits: AddressEdits) -> None:
         print_message(f"  {topic:<9} {effect}")
 
 
-def validate_new_machine(cluster: Cluster, services: Services, new: Host, fingerprint: str, yes: bool) -> None:
+def validate_new_machine(removal: Removal, services: Services, new: Host, fingerprint: str, yes: bool) -> None:
     """Confirm and pin the new machine's key, and check that it can join the cluster.
 
     Its binaries are downloaded now, so that a failed download is noticed while the old machine is still in service.
     """
+    cluster = removal.cluster
     updated = replace(cluster, hosts=tuple(new if host.name == new.name else host for host in cluster.hosts))
     trust_host(updated, new, fingerprint=fingerprint, yes=yes, replace=True)
     with Fleet(updated, [new]) as fleet:
@@ -90,6 +91,7 @@ def validate_new_machine(cluster: Cluster, services: Services, new: Host, finger
         plan_docker_installs(fleet, services, [new], facts)
     state = StateDirectory(cluster.state)
     check_new_machine(new, facts[new.name], read_identities(facts).get(new.name), state.cluster_id)
+    check_member_architecture(removal, facts[new.name].arch)
     resolve_binaries(updated, [new], facts, state, print_message)
 
 

@@ -129,6 +129,7 @@ def _settings_of(service: Service) -> ServiceSettings:
         writers=service.volume_writers,
         slo=service.slo,
         route_secrets=tuple(sorted(tls_keys | passwords)),
+        labels=service.member_labels,
     )
 
 

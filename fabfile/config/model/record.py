@@ -89,6 +89,7 @@ class ServiceSettings:
         disposable: The targets of the volumes with `backup: false`. Unlike a volume's name, a target survives a rename.
         writers: `writers`, by target.
         route_secrets: The names of the secrets in `tls` and `basic_auth`, of which a route has only digests.
+        labels: Those that a worker needs to get a member of this database.
     """
 
     backup: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
@@ -97,6 +98,7 @@ class ServiceSettings:
     writers: Mapping[str, tuple[str, ...]] = field(default_factory=dict, metadata=OPTIONAL)
     slo: Objective | None = field(default=None, metadata=OPTIONAL)
     route_secrets: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
+    labels: Mapping[str, str] = field(default_factory=dict, metadata=OPTIONAL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

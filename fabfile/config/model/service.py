@@ -114,6 +114,7 @@ class Service(ServiceSpec):
     volume_writers: Mapping[str, tuple[str, ...]] = field(default_factory=dict)  # `writers`, by target
     postgres: PostgresSettings | None = None  # of a single server, or of a database that has no layout yet
     database: str = ""  # as in services.yml; `secret_env` and `depends_on` have its effects
+    member_labels: Mapping[str, str] = field(default_factory=dict)  # a database's `labels`, in its proxy
     slo: Objective | None = None  # checked by drills
     rollback_spec: ServiceSpec | None = None  # the previous version, while a rollback keeps it active
     line: int | None = field(default=None, compare=False)  # in services.yml, 1-based

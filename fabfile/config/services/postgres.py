@@ -171,6 +171,7 @@ def _replicate(server: Service, settings: PostgresSettings) -> Sequence[Service]
         check=_GROUP_CHECK,
         replicas=Replicas(all=True),
         prefer_local=True,
+        member_labels=server.labels,
         port=server.port,
         target_port=server.target_port,
         ports=server.ports,

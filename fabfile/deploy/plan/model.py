@@ -241,6 +241,7 @@ class DeployPlan:
         record_changes: Lines that describe the effect on the public DNS records.
         placement_notes: Lines that describe how memory and architectures restrict the services.
         data_risks: The changes that the operator must accept by ID. The deploy publishes no others.
+        moves: The databases of other applications than `application` whose members change hosts.
     """
 
     cluster: Cluster
@@ -250,6 +251,7 @@ class DeployPlan:
     record_changes: tuple[str, ...] = ()
     placement_notes: tuple[str, ...] = ()
     data_risks: tuple[DataRisk, ...] = ()
+    moves: tuple[DatabasePlan, ...] = ()
 
     @property
     def flows(self) -> tuple[ClusterPlan | ApplicationPlan, ...]:
@@ -258,7 +260,11 @@ class DeployPlan:
     @property
     def has_changes(self) -> bool:
         """Whether a deploy would change anything. A retry is not a change."""
-        return any(plan.has_changes for plan in self.flows)
+        return bool(self.moves) or any(plan.has_changes for plan in self.flows)
+
+    @property
+    def member_changes(self) -> tuple[str, ...]:
+        return tuple(line for move in self.moves for line in move.lines())
 
     @property
     def backup_changes(self) -> tuple[str, ...]:

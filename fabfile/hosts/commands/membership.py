@@ -23,6 +23,7 @@ from ...console.output import confirm, print_errors, print_message
 from ...consul_client.published_services import read_deployed_services
 from ...deploy.container_data import fetch_instance_risks
 from ...deploy.data_risks import refuse_pending_risks, review_risks
+from ...deploy.member_moves import require_spare_members
 from ...deploy.operations import DeployRequest, apply_deploy, confirm_deploy, prepare_deploy, run_deploy
 from ...ssh.fleet import Fleet
 from ...state.discovery import find_entry_points
@@ -192,6 +193,7 @@ def remove(
         removal, services = plan_removal(fleet, host, dead, leave_volumes), _deployed_services(fleet, name)
         removal = _with_restores(removal, services, restore=restore, yes=yes, is_replaced=False)
         check_removal(removal)
+        require_spare_members(fleet, removal.databases, () if removal.dead else [name])
         if not allow_downtime:
             check_last_balancer(removal, [service.name for service in services if service.all_routes])
             check_remaining_capacity(removal)
@@ -320,6 +322,7 @@ def replace(
         removal, restores = _plan_replacement(fleet, services, old, new.ssh, restore=restore, yes=yes)
         if removal:
             check_removal(removal)
+            require_spare_members(fleet, removal.databases, () if removal.dead else [name])
             refuse_pending_risks(fleet, leaving=name)
             hosts_replace.show_replacement(removal, new, edits)
             risks = () if removal.dead else fetch_instance_risks(fleet, removal.workload, hosts=[name])
@@ -329,7 +332,7 @@ def replace(
         if dry_run:
             return
         if removal:
-            hosts_replace.validate_new_machine(cluster, services, new, fingerprint, yes)
+            hosts_replace.validate_new_machine(removal, services, new, fingerprint, yes)
             confirm(f"Replace {name} with {new.ssh}{accepted}?", yes)
             hosts_replace.retire_old_machine(fleet, removal, new, edits, allow_downtime)
     cluster = load_inventory(inventory_)

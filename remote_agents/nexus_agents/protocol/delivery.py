@@ -190,10 +190,11 @@ def list_needs(catalog: Catalog, hosts: Mapping[str, ClusterHost]) -> list[Need]
                 needs[name, artifact.service, artifact] = need
 
     for spec, placements, is_current in _list_versions(catalog):
+        is_vacant = any(placed.is_member and not placed.labels for placed in placements)  # no worker may have its secrets
         for name, host in hosts.items():
             if "loadbalancer" in host.roles:
                 add(name, _static_files(spec), is_current)
-            if all(is_eligible(placed, name, host, catalog.volume_hosts) for placed in placements):
+            if not is_vacant and all(is_eligible(placed, name, host, catalog.volume_hosts) for placed in placements):
                 add(name, worker_artifacts(spec, host.architecture or "", catalog.logins), is_current)
             elif is_eligible(catalog.desired[spec.name], name, host, catalog.volume_hosts):
                 # A rollback keeps the current labels. Wider ones spread an earlier version's code, but not its secrets.

@@ -172,7 +172,7 @@ def test_unavailable_binary_is_reported_before_any_change(monkeypatch: pytest.Mo
     monkeypatch.setattr(hosts_replace, "Fleet", lambda *_: FakeFleet(cluster))
     monkeypatch.setattr(hosts_replace, "probe_hosts", lambda *_: ({"w1": bare_facts()}, ()))
     with pytest.raises(NexusError, match="missing"):
-        hosts_replace.validate_new_machine(cluster, Services(), cluster.host("w1"), "", True)
+        hosts_replace.validate_new_machine(Removal(cluster, cluster.host("w1")), Services(), cluster.host("w1"), "", True)
 
 
 @pytest.mark.parametrize(

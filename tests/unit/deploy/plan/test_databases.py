@@ -10,8 +10,9 @@ import pytest
 from fabfile.common.errors import RefusedError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.postgres import Layout, find_databases
-from fabfile.config.model.service import Services, desired_services
+from fabfile.config.model.service import Published, Services, desired_services
 from fabfile.config.services.postgres import with_layouts
+from fabfile.delivery.plan import catalog_of
 from fabfile.deploy.plan.databases import (
     DatabasePlan,
     DatabaseState,
@@ -22,13 +23,16 @@ from fabfile.deploy.plan.databases import (
     plan_database,
 )
 from fabfile.deploy.plan_file import _spec_input
+from fabfile.health.capacity import Workload
+from fabfile.hosts.checks import Removal, check_member_architecture
 from fabfile.postgres.model import Member, MemberStatus, Role
 from fabfile.volumes.seeds import Copy
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import encode
+from nexus_agents.protocol.delivery import ArtifactKind, list_needs
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.volumes import VolumePlacement
-from tests.unit.config.test_backups import services
+from tests.unit.config.test_backups import BOTH, services
 from tests.unit.volumes.test_risks import risks, stored
 
 NOW, LAYOUT = 100, Layout(50, ("w1", "w2", "w3"))
@@ -164,6 +168,12 @@ def test_member_leaves_only_a_former_worker_for_a_suitable_one(available: Worker
     assert (result.layout, bool(list(result.lines()))) == (Layout(50, ("w1", "w2", third)), third != "w3")
 
 
+def test_vacant_member_spreads_no_secrets() -> None:
+    members = {s.name: replace(s.spec(), secrets_digest="d") for s in database(Layout(50, ("w1", "w2", ""))) if s.is_member}
+    needs = list_needs(catalog_of(Published(services=members)), workers().hosts)
+    assert {need.host for need in needs if need.artifact.kind == ArtifactKind.FILE} == {"w1", "w2"}
+
+
 def test_interrupted_shrink_is_undone_only_if_three_members_stay() -> None:
     state = deployed(LAYOUT, replace(LEADER, is_paused=True))
     assert plan(3, state).paused
@@ -175,6 +185,14 @@ def test_member_can_leave_only_two_ready_ones() -> None:
     check_members_can_leave("db", members, ["w3"])
     with pytest.raises(RefusedError):
         check_members_can_leave("db", members, ["w2"])
+
+
+def test_replacement_machine_needs_a_members_architecture() -> None:
+    databases = tuple(find_databases(database(LAYOUT)).values())
+    removal = Removal(BOTH, BOTH.host("w1"), databases=databases, workload=Workload(hosts=workers().hosts))
+    check_member_architecture(removal, "amd64")
+    with pytest.raises(RefusedError):
+        check_member_architecture(removal, "arm64")
 
 
 def test_saved_plan_compares_hosts_but_not_the_generation() -> None:
