@@ -29,6 +29,7 @@ INTERVAL = 1.0  # seconds between observations, and between test commits
 MAX_AGE = 5.0  # seconds for which either counts
 MAX_LAG = 16 << 20  # bytes that a ready standby may have yet to replay
 STUCK_AFTER = 15.0  # seconds without streaming or progress
+RECOVERY_STUCK_AFTER = 180.0  # seconds of recovery in which the control file does not advance
 REPAIR_INTERVAL = 60.0  # seconds between restarts or new copies
 
 _STANDBYS = """SELECT application_name, sync_state = 'sync', greatest(0, pg_current_wal_lsn() - replay_lsn)::bigint
@@ -73,6 +74,12 @@ def _patroni(path: str, body: dict | None = None, timeout: float = 2) -> dict:
 def _peer_status(name: str) -> Status:
     known = Status.__dataclass_fields__  # the peer may have a newer image
     return Status(**{key: value for key, value in request(name, STATUS_PORT, "/status").items() if key in known})
+
+
+def _copied_bytes() -> int:
+    with suppress(OSError):  # Patroni deletes a failed copy
+        return sum(path.stat().st_size for path in DATA.glob("base/*/*"))
+    return 0
 
 
 def stopped_status(note: str) -> Status:
@@ -151,17 +158,7 @@ class Monitor:
         except OSError:
             return stopped_status("Patroni does not respond")
         if own["state"] != "running" or "xlog" not in own:
-            is_empty = own["state"] == "stopped" and not (DATA / "PG_VERSION").exists()
-            notes = {
-                "creating replica": "it is copying the leader's data",
-                "starting": "PostgreSQL is starting or recovering",
-            }
-            note = (
-                "it is waiting for a leader to copy from"
-                if is_empty
-                else notes.get(own["state"], f"PostgreSQL: {own['state']}")
-            )
-            return stopped_status(note)
+            return self._observe_stopped(own)
         status = Status(
             is_paused=own.get("pause", False),
             timeline=own.get("timeline") or stopped_status("").timeline,
@@ -186,6 +183,21 @@ class Monitor:
             return self._observe_standby(status, _peer_status(roles["leader"]), can_fail_over=can_fail_over)
         except (OSError, psycopg2.Error):
             return replace(status, note="the leader does not respond")
+
+    def _observe_stopped(self, own: dict) -> Status:
+        state = own["state"]
+        if state == "creating replica":
+            self._progress_at = time.monotonic()
+            return Status(note=f"it is copying the leader's data ({_copied_bytes() / 1e9:.0f} GB)")
+        if not (DATA / "PG_VERSION").exists():
+            return Status(note="it is waiting for a leader to copy from")
+        # After pg_rewind, recovery waits forever for log that the leader no longer has.
+        if state == "starting" and time.monotonic() - self._progress_at > RECOVERY_STUCK_AFTER:
+            with suppress(OSError):
+                if all(_peer_status(name).is_ready for name in PEERS):
+                    self._repair("/reinitialize", "copying the data again: its recovery makes no progress")
+        note = "PostgreSQL is starting or recovering" if state == "starting" else f"PostgreSQL: {state}"
+        return replace(stopped_status(note), is_paused=own.get("pause", False))
 
     def _observe_leader(self, status: Status) -> Status:
         self._query(_DROP_LOST_SLOTS)  # Patroni creates them again

@@ -40,6 +40,8 @@ INITIAL_SHARED_CONFIG = {
     "retry_timeout": 9,
     "primary_start_timeout": 10,
     "synchronous_mode": True,
+    # The default would bar the synchronous standby during a bulk load, although it lacks no acknowledged commit.
+    "maximum_lag_on_failover": 2**62,
     "check_timeline": True,
     "ignore_slots": [{"type": "logical"}],
     "postgresql": {"use_pg_rewind": True},
