@@ -145,6 +145,8 @@ def plan_database(spec: ServiceSpec, members: int, state: DatabaseState, workers
         RefusedError: There are too few workers, or it is not known which copy is current.
     """
     plan = DatabasePlan(name=spec.name, volume=spec.pinned_volumes[0], state=state)
+    if not state.layout:
+        plan = replace(plan, risks=_check_for_later_copies(plan))
     if members == 1:
         return _shrink(plan) if state.layout or state.member_copies else plan
     if state.layout:
@@ -159,7 +161,7 @@ def plan_database(spec: ServiceSpec, members: int, state: DatabaseState, workers
         transition=Transition.GROW if source else Transition.CREATE,
         layout=Layout(generation, hosts),
         source=hosts[0],
-        risks=tuple(_architecture_risks(spec.name, workers.architectures(hosts))),
+        risks=(*plan.risks, *_architecture_risks(spec.name, workers.architectures(hosts))),
     )
 
 
@@ -204,6 +206,27 @@ def check_members_can_leave(name: str, members: Sequence[Member], hosts: Collect
             f"{name} cannot lose {', '.join(m.host for m in leaving)}: {', '.join(causes) or 'it needs two members'}",
             "take one member at a time while the others are ready (inv status), or first deploy `replicas: 1`",
         )
+
+
+def _check_for_later_copies(plan: DatabasePlan) -> tuple[DataRisk, ...]:
+    """Compare the copies with each other, because new managers can have an outdated placement, or none.
+
+    Returns a risk if members may have continued after the placed copy. Raises RefusedError if a single server has
+    continued after the members.
+    """
+    state = plan.state
+    newest = max((copy.generation for copy in state.copies.values()), default=0)
+    if state.member_copies:
+        if later := [host for host, copy in state.copies.items() if copy.left >= newest]:
+            host = max(later, key=lambda name: state.copies[name].left)
+            message = f"{plan.name} has continued on {host} after its members on {', '.join(state.member_copies)} stopped"
+            hint = f"use that copy: inv volume.move {plan.volume} {host}"
+            if state.placed in (*state.copies, *state.unreachable):  # a move would copy that host's data over it
+                hint = f"remove {plan.name} from services.yml, and their copies: inv volume.remove {plan.volume} --host HOST"
+            raise RefusedError(Refusal.VOLUME_AMBIGUOUS, message, hint)
+    elif not state.deployed and (placed := state.copies.get(state.placed)) and placed.left < newest:
+        return (_stale_risk(plan.name, [state.placed]),)
+    return ()
 
 
 def _find_source(plan: DatabasePlan) -> str:
@@ -279,13 +302,14 @@ def _reattach(plan: DatabasePlan, spec: ServiceSpec, workers: Workers) -> Databa
         raise RefusedError(Refusal.VOLUME_IN_USE, message, "to rename a database, first deploy it with `replicas: 1`")
     if not copies.keys() <= set(hosts):
         raise _ambiguous(plan, copies, f"delete a former member's copy: inv volume.remove {plan.volume} --host HOST")
+    # Otherwise the recorded host, or a missing member, may have continued without them.
+    is_current = placed in copies if placed else len(copies) == MEMBERS
     return replace(
         plan,
         transition=Transition.REATTACH,
         layout=fill_vacancies(Layout(copies[min(copies)].generation, hosts), spec, workers),
         source=placed if placed in copies else min(copies),
-        # The recorded host may have continued without them.
-        risks=(_stale_risk(plan.name, copies),) if placed and placed not in copies else (),
+        risks=() if is_current else (_stale_risk(plan.name, copies),),
     )
 
 

@@ -125,6 +125,27 @@ def test_removed_members_continue_their_generation(placed: str, expected: list[s
     assert [risk.id for risk in result.risks] == expected
 
 
+@pytest.mark.parametrize("members", [1, 3])
+@pytest.mark.parametrize("placed", ["", "w2"])
+def test_leftovers_never_replace_the_server_that_left_them(members: int, placed: str) -> None:
+    copies = {**COPIES, "w1": replace(PLAIN, left=50)}
+    with pytest.raises(RefusedError, match="has continued on w1") as error:
+        plan(members, DatabaseState(placed=placed, copies=copies))
+    assert ("volume.remove" if placed else "volume.move db-data w1") in error.value.hint
+    assert not plan(members, DatabaseState(placed="w1", copies=copies)).risks
+
+
+@pytest.mark.parametrize(
+    ("members", "state"),
+    [
+        *((members, DatabaseState(placed="w4", copies={**COPIES, "w4": PLAIN})) for members in (1, 3)),
+        (3, DatabaseState(copies={"w2": COPIES["w2"], "w3": COPIES["w3"]})),
+    ],
+)
+def test_copy_that_another_may_have_superseded_is_a_risk(members: int, state: DatabaseState) -> None:
+    assert [risk.id for risk in plan(members, state, workers("w1 w2 w3 w4")).risks] == ["stale-copy:db"]
+
+
 @pytest.mark.parametrize(
     ("members", "state", "changes", "reason"),
     [
