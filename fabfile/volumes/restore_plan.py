@@ -264,7 +264,7 @@ def _choose_member(
 
 
 def lacks_quorum(survey: VolumeSurvey, name: str) -> bool:
-    """Return whether the volume is replicated, and too few members are available for it to accept writes."""
+    """Return whether the volume is replicated, and too few members are available for it to have a standby."""
     return bool(survey.group(name)) and len(survey.available_members(name)) <= MEMBERS // 2
 
 
@@ -273,7 +273,7 @@ def absent_member_warnings(survey: VolumeSurvey, name: str) -> list[str]:
     absent = ", ".join(sorted(survey.members(name).keys() - survey.available_members(name).keys()))
     warnings = [f"unavailable: {absent}. A member that returns sets its old data aside"] if absent else []
     if lacks_quorum(survey, name):
-        warnings.append(f"{survey.group(name)} accepts no writes until a second member runs, or you deploy `replicas: 1`")
+        warnings.append(f"{survey.group(name)} stores its commits on only one host until a second member runs")
     return warnings
 
 
