@@ -18,7 +18,7 @@ from typing import Any
 import psycopg2
 
 INTERVAL = 0.05  # seconds between rows, and between attempts
-RETRY_TIMEOUT = 30.0  # seconds for which the final statements wait for a leader
+RETRY_TIMEOUT = 60.0  # seconds for which the final statements wait for a leader
 # The name of a WAL file starts with the timeline, which increases with every promotion.
 INSERT = "INSERT INTO numbers VALUES (%s) RETURNING left(pg_walfile_name(pg_current_wal_lsn()), 8)"
 
