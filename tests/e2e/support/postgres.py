@@ -19,7 +19,7 @@ from fabfile.config.model.postgres import MEMBER, SERVER
 from fabfile.lab import compose, engine, nodes
 from fabfile.lab.engine import Engine
 from fabfile.lab.power import LabPowerSwitch
-from tests.e2e.support.lab import Lab, eventually, service_lines
+from tests.e2e.support.lab import Lab, eventually, service_hosts, service_lines
 from tests.e2e.support.postgres_image import TAGS, build_substitute, provide_substitute
 
 WORKERS = ("m1", "w1", "w2")
@@ -99,6 +99,20 @@ class Postgres:
 
     def wait_ready(self, count: int = 3) -> None:
         eventually(lambda: sum(status["is_ready"] for status in self.members().values()) == count, SECONDS, self.members)
+
+    def wait_converged(self) -> None:
+        """Wait until the members are ready, and the cluster reports every proxy and client as passing."""
+        self.wait_ready()
+        for name in ("db", "client"):
+            eventually(lambda name=name: set(service_hosts(self.lab, name)) == set(self.workers), SECONDS, self.lab.status)
+
+    def nodes_by_role(self) -> list[str]:
+        """Return the nodes of the leader, the synchronous standby and the other standby."""
+        self.wait_ready()
+        leader = self.leader()
+        synchronous = self.admin_sql("SELECT application_name FROM pg_stat_replication WHERE sync_state = 'sync'")
+        names = {node: self.in_member(node, "printenv", "NEXUS_SERVICE").strip() for node in self.workers}
+        return sorted(self.workers, key=lambda node: (node != leader, names[node] != synchronous))
 
     def sql(self, text: str, node: str = "") -> str:
         """Run SQL as the owner through db:5432, from a client that can connect, or only from that of `node`."""
