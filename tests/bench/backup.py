@@ -3,20 +3,16 @@
 from __future__ import annotations
 
 import json
-import os
 import secrets
-import shutil
 import statistics
-import subprocess
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 import pytest
 
 from fabfile.common.errors import NexusError
-from fabfile.lab import compose, engine, nodes
+from fabfile.lab import engine, nodes
 from fabfile.lab.power import LabPowerSwitch
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import BackupReport
@@ -24,10 +20,10 @@ from nexus_agents.protocol.codec import decode
 from tests.bench.harness import machine, tools
 from tests.bench.harness.measure import Progress
 from tests.bench.harness.report import format_number, goal_line, table
+from tests.bench.lab.replace import new_lab
 from tests.e2e.support import backups
 from tests.e2e.support.backups import VOLUME, CommitWriter, S3Server, sql
-from tests.e2e.support.baseline import Baseline, program_settings
-from tests.e2e.support.lab import KEEP, Lab, eventually, service_host
+from tests.e2e.support.lab import Lab, eventually, service_host
 
 WORK = tools.WORK / "backup"
 _ROLES = {"m1": ["manager"], "w1": ["worker"], "w2": ["worker"]}
@@ -83,7 +79,7 @@ def measure(megabytes: int, every: int, runs: int, progress: Progress) -> tuple[
         NexusError: A step failed, or a requirement is missing.
     """
     try:
-        with _new_lab(progress) as lab, backups.s3_server() as s3:
+        with new_lab(WORK, progress) as lab, backups.s3_server() as s3:
             benchmark = _Benchmark(lab, s3, progress)
             with CommitWriter(lab, benchmark.host) as writer:
                 timings = benchmark.time_backups(megabytes, runs)
@@ -112,23 +108,6 @@ def render(timings: Mapping[str, Sequence[Timing]], recovery: Recovery) -> tuple
         goals.append((f"{kind} backup within 1.2 times plain restic", 1.2, ratio))
     lines = "".join(goal_line(*goal, more_is_better=False) for goal in goals)
     return [table(("backup", "tool", "median s"), rows), lines], all(value <= limit for _, limit, value in goals)
-
-
-@contextmanager
-def _new_lab(progress: Progress) -> Iterator[Lab]:
-    lab = Lab(WORK / "project" / "hosts.yml", verbose=False)
-    lab.inventory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    nodes.STATE_DIRECTORY.mkdir(parents=True, exist_ok=True, mode=0o700)
-    engine.ensure_engine(nodes.STATE_DIRECTORY, progress)
-    os.environ.update(engine.docker_environment(nodes.STATE_DIRECTORY))
-    if compose.compose_file(nodes.STATE_DIRECTORY).exists():
-        subprocess.run([*nodes.compose_command(), "down", "--volumes", "--timeout", "0"], check=True, capture_output=True)
-    shutil.rmtree(nodes.STATE_DIRECTORY.parent / "lab", ignore_errors=True)  # the state of the removed cluster
-    try:
-        yield Baseline(lab, program_settings(WORK, current_caddy=False)).new_nodes()
-    finally:
-        if not KEEP:
-            nodes.down(progress)
 
 
 def _timed(action: Callable[[], object]) -> float:

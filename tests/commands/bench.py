@@ -177,6 +177,40 @@ def backup(
         raise Exit(code=1)
 
 
+@command(
+    help={
+        **_HELP,
+        "runs": "number of runs per event and workload (default: 3)",
+        "seconds": "duration of each run of pgbench (default: 10)",
+        "clouds": "use the lab with three clouds, and its goals",
+        "inventory_": "reuse the cluster that a run with NEXUS_LAB_KEEP=1 left behind; overwrites its services.yml",
+    }
+)
+def postgres(
+    c: Context,
+    runs: int = 3,
+    seconds: int = 10,
+    clouds: bool = False,
+    inventory_: str = "",
+    report: str = "",
+    yes: bool = False,
+    debug: bool = False,
+) -> None:
+    """Time the failovers and updates of three PostgreSQL members, and run pgbench. Replaces the lab, then removes it."""
+    from tests.bench import postgres as bench_postgres
+
+    require_linux(_ALTERNATIVE)
+    if seconds < 1:
+        raise InputError([f"--seconds: must be at least 1, not {seconds}"], "--seconds 10")
+    count = _validate_runs(runs)
+    reuse = _load_lab(inventory_, runs)[0].source.resolve() if inventory_ else None
+    confirm(f"Overwrite {reuse.with_name('services.yml')}, and power off hosts?" if reuse else "Replace the lab?", yes)
+    parts, goals_met = bench_postgres.measure(count, seconds, print_message, clouds=clouds, reuse=reuse)
+    _publish({f"bench.postgres, {'clouds' if clouds else 'flat'} lab": parts}, report)
+    if not goals_met:
+        raise Exit(code=1)
+
+
 def _load_lab(inventory_: str, runs: int) -> tuple[Cluster, int]:
     """Return the cluster and the number of runs. Raises RefusedError if the cluster is not the lab."""
     from tests.bench.lab.cluster import require_lab

@@ -273,6 +273,7 @@ _DEVELOPMENT = (
     ),
     Entry("bench.backup", "Measure backups, and the recovery of a lost database", ["--runs 1"]),
     Entry("bench.clouds", "Measure stability and failover across three clouds", ["--minutes 5"]),
+    Entry("bench.postgres", "Measure a database's failover and speed", ["--clouds --runs 1"]),
     Entry("bench.network", "Measure the mesh and starting many services", ["--runs 2"]),
 )
 

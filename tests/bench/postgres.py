@@ -1,0 +1,213 @@
+"""bench.postgres: the pauses in writes to a replicated database, its throughput and its memory."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from enum import Enum
+from pathlib import Path
+from statistics import median
+
+import yaml
+
+from fabfile.common.errors import NexusError
+from fabfile.lab.compose import ORACLE_NODE
+from tests.bench.harness import machine, tools
+from tests.bench.harness.measure import Progress
+from tests.bench.harness.report import format_number, goal_line, table
+from tests.bench.lab.replace import new_lab
+from tests.e2e.support.lab import Lab, remove_volumes
+from tests.e2e.support.postgres import CLIENT, DB, SECONDS, WORKERS, Postgres, Writer
+from tests.e2e.support.postgres_faults import processes
+
+_CLOUD_WORKERS = ("w1", "m2", "w2")
+_WORKLOADS = {"read, 1 client": "-S -c 1", "write, 1 client": "-N -c 1", "write, 8 clients": "-N -c 8"}
+_PROGRAMS = {"postgres": "PostgreSQL", "patroni": "Patroni", "etcd": "etcd", "python3": "supervisor", "haproxy": "proxy"}
+_NOTES = """
+- Each worker that stays up has a client that commits ten rows per second through `db:5432`. A *pause* is the longest time
+  for which one of them got no acknowledgement, until all members were ready again. Goals apply to the slowest run.
+- A lost host is powered off, which in the lab keeps its page cache. The lost standby is the synchronous one.
+- pgbench runs `select-only` and `simple-update` at scale 2. The plain server has the same image, runs on the leader's host
+  and has no proxy. All hosts share one machine's cores and disk, so the standbys' work slows down the leader.
+- Memory is the proportional set size after pgbench, with PostgreSQL's default settings.
+"""
+
+
+class Event(Enum):
+    """A cause of a pause, with its goals in seconds for the flat lab and the clouds lab."""
+
+    LEADER_LOST = ("the leader's host is lost", 30, 45)
+    STANDBY_LOST = ("a standby's host is lost", 10, 10)
+    UPDATE = ("all members are updated", 5, 10)
+    REBOOT = ("the leader's host is rebooted", 5, 10)
+
+
+@dataclass(frozen=True, slots=True)
+class Pause:
+    """One run of an event, with the numbers of acknowledged and of missing rows."""
+
+    seconds: float
+    rows: int
+    missing: int
+
+
+def measure(runs: int, seconds: int, progress: Progress, *, clouds: bool, reuse: Path | None) -> tuple[list[str], bool]:
+    """Return the parts of the Markdown section, and whether all goals are met. Raises NexusError if a step fails.
+
+    Args:
+        seconds: The duration of each run of pgbench.
+        reuse: The hosts.yml of a running cluster of this benchmark or of tests/e2e/postgres. None replaces the lab.
+    """
+    try:
+        with _cluster(progress, clouds, reuse) as database:
+            throughput, memory = compare_throughput(database, runs, seconds, progress), measure_memory(database)
+            pauses = measure_pauses(database, runs, progress)
+    except AssertionError as error:
+        raise NexusError(f"bench.postgres failed: {error}") from error
+    parts, goals_met = render_pauses(pauses, clouds=clouds)
+    setup = f"{machine.size()}. PostgreSQL {DB['postgres']}. Rounds: {runs}, with {seconds} s for each run of pgbench.\n"
+    return [setup, *parts, throughput, memory, _NOTES], goals_met
+
+
+def render_pauses(pauses: Mapping[Event, Sequence[Pause]], *, clouds: bool) -> tuple[list[str], bool]:
+    """Return the table and the list of goals, and whether all goals are met."""
+    every = [run for runs in pauses.values() for run in runs]
+    total, missing = sum(run.rows for run in every), sum(run.missing for run in every)
+    goals: list[tuple[str, float, float]] = [(f"none of {total} acknowledged rows is missing", 0, missing)]
+    rows = []
+    for event, runs in pauses.items():
+        title, flat_limit, clouds_limit = event.value
+        limit, times = clouds_limit if clouds else flat_limit, [run.seconds for run in runs]
+        rows.append([title, f"{limit} s", *(format_number(summary(times)) for summary in (median, min, max))])
+        goals.append((f"a pause of at most {limit} s when {title}", limit, max(times)))
+    lines = "".join(goal_line(*goal, more_is_better=False) for goal in goals)
+    goals_met = all(value <= limit for _, limit, value in goals)
+    return [table(("pause in writes when", "goal", "median s", "min", "max"), rows), lines], goals_met
+
+
+@contextmanager
+def _cluster(progress: Progress, clouds: bool, reuse: Path | None) -> Iterator[Postgres]:
+    workers = _CLOUD_WORKERS if clouds else WORKERS
+    if reuse:
+        yield Postgres(Lab(reuse, verbose=False), workers)
+        return
+    with new_lab(tools.WORK / "postgres", progress, clouds=clouds) as lab:
+        if clouds:
+            lab.inventory.write_text(with_one_worker_per_cloud(lab.inventory.read_text()))
+        database = Postgres(lab, workers)
+        database.provide_images()
+        database.configure()
+        progress(f"bench.postgres: deploying {lab.inventory}")
+        lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=6 * SECONDS)
+        yield database
+
+
+def with_one_worker_per_cloud(text: str) -> str:
+    """Adapt the text of the lab's hosts.yml to the clouds lab."""
+    inventory = yaml.safe_load(text)
+    hosts = inventory["hosts"]
+    hosts["m1"]["roles"].remove("worker")
+    hosts["m2"]["roles"].append("worker")
+    hosts[ORACLE_NODE]["firewall_coexist"] = True
+    return yaml.safe_dump(inventory, sort_keys=False)
+
+
+def measure_pauses(database: Postgres, runs: int, progress: Progress) -> dict[Event, list[Pause]]:
+    """Cause each event `runs` times."""
+    pauses: dict[Event, list[Pause]] = {event: [] for event in Event}
+    try:
+        for number in range(runs):
+            for event in Event:
+                pauses[event].append(_measure_pause(database, event, number))
+                progress(f"bench.postgres: {event.value[0]}: {pauses[event][-1].seconds:.1f} s")
+    finally:
+        database.deploy()
+    return pauses
+
+
+def _measure_pause(database: Postgres, event: Event, number: int) -> Pause:
+    database.wait_converged()
+    leader, standby, _ = database.nodes_by_role()
+    target = {Event.STANDBY_LOST: standby, Event.UPDATE: ""}.get(event, leader)
+    with ExitStack() as stack:
+        writers = [stack.enter_context(Writer(database, [node])) for node in database.workers if node != target]
+
+        def await_writes() -> None:
+            for writer in writers:
+                writer.wait_for_rows()
+
+        started = time.monotonic()
+        if event is Event.UPDATE:
+            settings = {"version": DB["postgres"], "parameters": {"work_mem": f"{5 + number}MB"}}
+            database.deploy(db={**DB, "postgres": settings})
+        elif event is Event.REBOOT:
+            database.lab.inv_ok("host.reboot", target, "--yes", timeout=2 * SECONDS)
+        else:
+            with database.powered_off(target):
+                await_writes()
+        database.wait_ready()
+        await_writes()
+    pause = max(writer.longest_pause(started) for writer in writers)
+    return Pause(pause, sum(len(w.acknowledged) for w in writers), sum(len(w.missing()) for w in writers))
+
+
+def compare_throughput(database: Postgres, runs: int, seconds: int, progress: Progress) -> str:
+    """Return a table of pgbench's transactions per second, alternating between a plain server and the three members."""
+    leader, standby, _ = database.nodes_by_role()
+    rows = []
+    with _pgbench_databases(database, leader) as clients:
+        for place, node in (("the leader's host", leader), ("the synchronous standby's host", standby)):
+            for workload, options in _WORKLOADS.items():
+                progress(f"bench.postgres: pgbench on {node}: {workload}")
+                rounds = [[_rate(database, node, c, f"{options} -T {seconds}") for c in clients] for _ in range(runs)]
+                columns = (*zip(*rounds, strict=True), [replicated / plain for plain, replicated in rounds])
+                rows.append([workload, place, *(format_number(median(column)) for column in columns)])
+    assert database.leader() == leader, "the leader changed during pgbench"
+    return table(("pgbench", "from", "plain, per s", "three members, per s", "ratio"), rows)
+
+
+@contextmanager
+def _pgbench_databases(database: Postgres, node: str) -> Iterator[tuple[str, str]]:
+    """Add a plain server on the node, and fill both databases. Yields the client service of the plain one, and of `db`."""
+    volume = {"source": "plain-data", "target": "/var/lib/postgresql/data", "backup": False}
+    plain = {"postgres": DB["postgres"], "labels": {"host": node}, "volumes": [volume]}
+    try:
+        database.deploy(plain=plain, baseline={**CLIENT, "database": "plain"})
+        for client in ("baseline", "client"):
+            _pgbench(database, node, client, "--initialize --init-steps dtGvp --scale 2")
+        database.wait_ready()
+        yield "baseline", "client"
+        _pgbench(database, node, "client", "--initialize --init-steps d")
+    finally:
+        database.configure()
+        database.lab.deploy_accepting_risks()
+    remove_volumes(database.lab, "plain-data")
+
+
+def _pgbench(database: Postgres, node: str, client: str, options: str) -> str:
+    command = shlex.quote(f'pgbench {options} "$DATABASE_URL"')
+    return database.lab.run(node, f"docker exec $(docker ps --quiet --filter name=^nexus-svc-{client}) sh -c {command}")
+
+
+def _rate(database: Postgres, node: str, client: str, options: str) -> float:
+    [rate] = re.findall(r"^tps = ([\d.]+)", _pgbench(database, node, client, options), re.M)
+    return float(rate)
+
+
+def measure_memory(database: Postgres) -> str:
+    """Return a table of the MB that each program of a member, and the proxy on its host, use."""
+    rows = []
+    for role, node in zip(("leader", "standby", "standby"), database.nodes_by_role(), strict=True):
+        pids = processes(database, node)
+        sizes = [_megabytes(database.lab, node, pids[program]) for program in _PROGRAMS]
+        rows.append([role, node, *(f"{size:.0f}" for size in (*sizes, sum(sizes)))])
+    return table(("memory in MB", "host", *_PROGRAMS.values(), "total"), rows)
+
+
+def _megabytes(lab: Lab, node: str, pids: Sequence[str]) -> float:
+    files = " ".join(f"/proc/{pid}/smaps_rollup" for pid in pids)
+    return sum(int(line.split()[1]) for line in lab.run(node, f"cat {files} | grep ^Pss:").splitlines()) / 1024
