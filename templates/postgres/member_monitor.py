@@ -29,9 +29,11 @@ INTERVAL = 1.0  # seconds between observations, and between test commits
 MAX_AGE = 5.0  # seconds for which either counts
 MAX_LAG = 16 << 20  # bytes that a ready standby may have yet to replay
 STUCK_AFTER = 15.0  # seconds without streaming or progress
-RECOVERY_STUCK_AFTER = 180.0  # seconds of recovery in which the control file does not advance
+RECOVERY_STUCK_AFTER = 180.0  # seconds of recovery, if it started before the leader's oldest log
 REPAIR_INTERVAL = 60.0  # seconds between restarts or new copies
 
+_RECOVERING = "PostgreSQL is starting or recovering"
+_COPYING_AGAIN = "copying the data again: the leader no longer has the log that this copy lacks"
 _STANDBYS = """SELECT application_name, sync_state = 'sync', greatest(0, pg_current_wal_lsn() - replay_lsn)::bigint
     FROM pg_stat_replication WHERE state = 'streaming' AND replay_lsn IS NOT NULL"""
 _OLDEST_SEGMENT = """SELECT min(substr(name, 9)), pg_size_bytes(current_setting('wal_segment_size'))
@@ -82,20 +84,22 @@ def _copied_bytes() -> int:
     return 0
 
 
+def _control_position(*keys: str) -> int:
+    """Return the highest of these locations in the control file, in bytes, or 0 if it cannot be read."""
+    result = subprocess.run(["pg_controldata", DATA], env={**os.environ, "LC_ALL": "C"}, capture_output=True, check=False)
+    lines = (line.partition(":") for line in result.stdout.decode().splitlines())
+    locations = (value.split("/") for key, _, value in lines if key in keys)
+    return max(((int(high, 16) << 32) + int(low, 16) for high, low in locations), default=0)
+
+
 def stopped_status(note: str) -> Status:
     """Describe a member whose PostgreSQL does not respond. Only a complete copy has a position."""
     if not has_joined() or (DATA / "backup_label").exists():
         return Status(note=note)
-    result = subprocess.run(
-        ["pg_controldata", DATA], env={**os.environ, "LC_ALL": "C"}, capture_output=True, text=True, check=False
-    )
-    if result.returncode:
-        return Status(note=note)
-    values = dict(line.partition(":")[::2] for line in result.stdout.splitlines())
-    locations = (values[key].split("/") for key in ("Latest checkpoint location", "Minimum recovery ending location"))
-    timeline = max((int(path.name[:8], 16) for path in DATA.glob("pg_wal/" + "[0-9A-F]" * 24)), default=0)
     return Status(
-        note=note, timeline=timeline, position=max((int(high, 16) << 32) + int(low, 16) for high, low in locations)
+        note=note,
+        timeline=max((int(path.name[:8], 16) for path in DATA.glob("pg_wal/" + "[0-9A-F]" * 24)), default=0),
+        position=_control_position("Latest checkpoint location", "Minimum recovery ending location"),
     )
 
 
@@ -121,7 +125,7 @@ class Monitor:
         self._observed_at = time.monotonic()
         if status.is_ready:
             self.ready_at = self._observed_at
-        if status.is_ready or status.position != self._status.position:
+        if status.is_ready or (status.position, status.note) != (self._status.position, self._status.note):
             self._progress_at = self._observed_at
         self._status = status
 
@@ -158,7 +162,7 @@ class Monitor:
         except OSError:
             return stopped_status("Patroni does not respond")
         if own["state"] != "running" or "xlog" not in own:
-            return self._observe_stopped(own)
+            return replace(self._observe_stopped(own["state"]), is_paused=own.get("pause", False))
         status = Status(
             is_paused=own.get("pause", False),
             timeline=own.get("timeline") or stopped_status("").timeline,
@@ -184,20 +188,20 @@ class Monitor:
         except (OSError, psycopg2.Error):
             return replace(status, note="the leader does not respond")
 
-    def _observe_stopped(self, own: dict) -> Status:
-        state = own["state"]
+    def _observe_stopped(self, state: str) -> Status:
         if state == "creating replica":
-            self._progress_at = time.monotonic()
             return Status(note=f"it is copying the leader's data ({_copied_bytes() / 1e9:.0f} GB)")
         if not (DATA / "PG_VERSION").exists():
             return Status(note="it is waiting for a leader to copy from")
-        # After pg_rewind, recovery waits forever for log that the leader no longer has.
-        if state == "starting" and time.monotonic() - self._progress_at > RECOVERY_STUCK_AFTER:
+        if state != "starting":
+            return stopped_status(f"PostgreSQL: {state}")
+        # After pg_rewind, recovery would wait forever for log that the leader no longer has.
+        is_stuck = self._status.note == _RECOVERING and time.monotonic() - self._progress_at > RECOVERY_STUCK_AFTER
+        for name in PEERS if is_stuck else ():
             with suppress(OSError):
-                if all(_peer_status(name).is_ready for name in PEERS):
-                    self._repair("/reinitialize", "copying the data again: its recovery makes no progress")
-        note = "PostgreSQL is starting or recovering" if state == "starting" else f"PostgreSQL: {state}"
-        return replace(stopped_status(note), is_paused=own.get("pause", False))
+                if _peer_status(name).oldest_position > _control_position("Latest checkpoint's REDO location"):
+                    self._repair("/reinitialize", _COPYING_AGAIN)
+        return Status(note=_RECOVERING)
 
     def _observe_leader(self, status: Status) -> Status:
         self._query(_DROP_LOST_SLOTS)  # Patroni creates them again
@@ -220,9 +224,7 @@ class Monitor:
         if lag is None:
             note = "it is not streaming from the leader"
             if status.position < leader.oldest_position and time.monotonic() - self._progress_at > STUCK_AFTER:
-                self._repair(
-                    "/reinitialize", "copying the data again: the leader no longer has the log that this copy lacks"
-                )
+                self._repair("/reinitialize", _COPYING_AGAIN)
         elif lag > MAX_LAG:
             note = "it is catching up"
         else:

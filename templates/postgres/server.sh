@@ -133,11 +133,14 @@ prepare_data() {
 
 # Turn a member's copy into plain data.
 leave_generation() {
+  local generation name
   [ -e "$volume/member" ] || return 0
   [[ -e $PGDATA/global/pg_control && ! -e $PGDATA/backup_label ]] || fail "this member's copy is incomplete"
-  write_file "$volume/left" "$(cut -d ' ' -f 1 "$volume/member")"
+  read -r generation name <"$volume/member"
+  name=${name%-*}
+  write_file "$volume/left" "$generation"
   [ ! -e "$PGDATA/postgresql.base.conf" ] || mv "$PGDATA/postgresql.base.conf" "$PGDATA/postgresql.conf"
-  rm -rf "$PGDATA"/{patroni.dynamic.json,*.conf.backup} "$PGDATA"/pg_replslot/*_[123] "$volume"/{etcd,founder}
+  rm -rf "$PGDATA"/{patroni.dynamic.json,*.conf.backup} "$PGDATA"/pg_replslot/"${name//-/_}"_[123] "$volume"/{etcd,founder}
   # Crash recovery would stop at the last failover. Archive recovery replays all that a standby has received.
   [ ! -e "$PGDATA/standby.signal" ] || mv "$PGDATA/standby.signal" "$PGDATA/recovery.signal"
   offline_sql "$PGDATA" -c restore_command=false -c hot_standby=off </dev/null >/dev/null
@@ -261,7 +264,7 @@ main() {
   case $1 in
     serve | member | dump) "$1" ;;
     check) query -d postgres -c "SELECT pg_catalog.pg_logical_emit_message(true, 'nexus', '')" >/dev/null ;;
-    load) psql --no-psqlrc --set ON_ERROR_STOP=1 >/dev/null && vacuumdb --all --analyze-only --quiet ;;
+    load) psql --no-psqlrc --set ON_ERROR_STOP=1 >/dev/null && PGOPTIONS='-c statement_timeout=0' vacuumdb --all --analyze-only --quiet ;;
     psql) PGUSER=$owner PGPASSWORD=$password exec psql "${@:2}" ;;
     admin) exec psql "${@:2}" ;;
     *) exit 64 ;;
