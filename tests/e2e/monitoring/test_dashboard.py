@@ -4,40 +4,17 @@ from __future__ import annotations
 
 import os
 import re
-import signal
-import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
 
 import pytest
 
-from tests.e2e.support.lab import ROOT, Lab, eventually
+from tests.e2e.support.dashboard import dashboard
+from tests.e2e.support.lab import Lab, eventually
 from tests.support import browser
 from tests.support.dashboard_client import DashboardClient
 
 LIMIT = 180  # seconds to wait for a change on the page
-
-
-@contextmanager
-def dashboard(cluster: Lab) -> Iterator[str]:
-    """Start the dashboard and yield its URL. Ctrl-C must stop it cleanly."""
-    argv = cluster.argv("dashboard", "--no-open")
-    with subprocess.Popen(
-        argv,
-        cwd=ROOT,
-        env=cluster.env(),
-        stdout=subprocess.PIPE,
-        text=True,
-        preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
-    ) as process:
-        try:
-            assert process.stdout
-            yield process.stdout.readline().strip()
-            process.send_signal(signal.SIGINT)
-            assert process.wait(30) == 0
-        finally:
-            process.kill()  # otherwise, `with` would wait forever after a failure
 
 
 @pytest.fixture(scope="module")
