@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from ..common.formatting import format_local_time, join_truncated, sanitize_line
 from ..config.model.application import ApplicationState
 from ..config.model.record import ApplicationRecord
+from ..health.databases import replicated_databases
 from ..health.services import ServicesHealth
 
 COLUMNS = ("application", "services", "domains", "commit", "deployed")
@@ -18,12 +19,15 @@ class ApplicationSummary:
     """An application, with the names of its services that are not ready."""
 
     state: ApplicationState
+    services: tuple[str, ...]  # without the members of databases
     not_ready: tuple[str, ...]
 
     @classmethod
     def of(cls, state: ApplicationState, health: ServicesHealth) -> ApplicationSummary:
         ready = {service.name for service in health.services if service.is_converged}
-        return cls(state, tuple(sorted(state.service_names - ready)))
+        ready -= {name for name, database in replicated_databases(health).items() if any(database.problems())}
+        names = state.service_names - {name for name, spec in state.specs.items() if spec.is_member}
+        return cls(state, tuple(sorted(names)), tuple(sorted(names - ready)))
 
     @property
     def domains(self) -> list[str]:
@@ -31,7 +35,7 @@ class ApplicationSummary:
 
     def row(self) -> list[str]:
         """Return the cells for `COLUMNS`."""
-        record, total = self.state.record or ApplicationRecord(), len(self.state.service_names)
+        record, total = self.state.record or ApplicationRecord(), len(self.services)
         cells = (
             self.state.name,
             f"{total - len(self.not_ready)}/{total}" if total else "removed",
@@ -47,7 +51,7 @@ class ApplicationSummary:
         return {
             "name": self.state.name,
             "environment": record.environment or None,
-            "services": sorted(self.state.service_names),
+            "services": list(self.services),
             "not_ready": list(self.not_ready),
             "domains": self.domains,
             "volumes": list(self.state.volumes),

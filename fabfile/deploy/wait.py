@@ -249,7 +249,7 @@ def _report_not_ready(fleet: Fleet, observer: _Observer, desired: set[str]) -> N
         print_message(f"hint: {problem.text}")
     if "all" in health.paused:
         return
-    for service in (service for service in pending if service.name not in grouped):
+    for service in pending:
         # If all instances pass, the service only lacks hosts, and its version is not the cause.
         if not (service.instances and all(i.current and i.passing for i in service.instances)):
             _print_rollback_hint(fleet, service.name)

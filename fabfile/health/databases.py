@@ -118,8 +118,7 @@ class DatabaseHealth:
         values = {"name": self.name, "ready": str(self.ready), "total": str(len(self.members))}
         if not self.is_writable:
             why = "; ".join(member.reason for member in self.missing) or "no proxy reaches a leader"
-            logs = ",".join(service.name for service in self.services)
-            yield Problem(ProblemKind.DATABASE_DOWN, values | {"why": why, "services": logs})
+            yield Problem(ProblemKind.DATABASE_DOWN, values | {"why": why})
         for member in self.missing:
             if member.state is MemberState.VACANT:
                 yield Problem(ProblemKind.DATABASE_VACANCY, values | {"why": member.reason})

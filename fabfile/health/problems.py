@@ -97,7 +97,7 @@ class ProblemKind(Enum):
         "each replicated database takes writes and has its standbys",
         Severity.DOWN,
         "database {name} cannot take writes: {why}",
-        "inv logs {services}\ndocs/guides/operate-postgres.md",
+        "inv service.logs {name}\ndocs/guides/operate-postgres.md",
     )
     STANDBY_MISSING = ProblemSpec(
         "standby",

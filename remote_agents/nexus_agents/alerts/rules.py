@@ -328,6 +328,8 @@ def _crash_conditions(cluster: ClusterState, min_duration: float) -> Iterator[Co
     for host, report in current_reports(cluster.values, cluster.alive).items():
         for name, instance in sorted(report.services.items()):
             if condition := _crash_condition(name, host, instance, min_duration):
+                if (spec := cluster.desired.services.get(keys.service_of(name))) and spec.group:  # it has no rollback
+                    condition = replace(condition, next_command=f"nexus service.logs {spec.name}")
                 yield replace(condition, app=cluster.app_of(keys.service_of(name)))
 
 

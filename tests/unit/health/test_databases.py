@@ -6,6 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from fabfile.apps.model import ApplicationSummary
+from fabfile.config.model.application import ApplicationState
 from fabfile.dashboard.model.page import build_page
 from fabfile.dashboard.model.services import ServiceState
 from fabfile.health.databases import services_json
@@ -62,3 +64,10 @@ def test_status_shows_the_roles_and_a_sanitized_note(capsys: pytest.CaptureFixtu
     out = capsys.readouterr().out
     assert all(text in out for text in ("2/3", "leader", "sync standby", "recovering", "service.logs db-3"))
     assert "\x1b[2J" not in out
+
+
+@pytest.mark.parametrize(("third", "not_ready"), [("ready", ()), ("vacant", ("db",))])
+def test_application_counts_a_database_once(third: str, not_ready: tuple[str, ...]) -> None:
+    health = database_health(f"ready ready {third}")
+    summary = ApplicationSummary.of(ApplicationState(name="default", specs=health.workload.specs), health)
+    assert (summary.services, summary.not_ready) == (("db",), not_ready)
