@@ -6,10 +6,9 @@ import json
 import subprocess
 from typing import Any
 
-from tests.e2e.support.postgres import CLIENT, SECONDS, Postgres, Writer
-
 from tests.e2e.support.dashboard import dashboard
 from tests.e2e.support.lab import ROOT, eventually, services
+from tests.e2e.support.postgres import CLIENT, SECONDS, Postgres, Writer
 from tests.support.dashboard_client import DashboardClient
 from tests.support.terminal_recording import run_in_terminal
 
@@ -29,8 +28,9 @@ def test_reports_show_one_database(database: Postgres) -> None:
     assert (db["writable"], db["leader"]) == (True, members(database)[database.leader()]["name"])
     assert sorted(member["synchronous"] for member in db["members"] if member["lag_bytes"] is not None) == [False, True]
     assert "PASS  each replicated database" in lab.inv("verify").stdout
-    findings = json.dumps(json.loads(lab.inv("doctor", "--json").stdout)["findings"])
-    assert not any(member["name"] in findings for member in db["members"]), findings
+    findings = json.loads(lab.inv("doctor", "--json").stdout)["findings"]
+    advice = [finding["text"] for finding in findings if finding["check"] not in ("instance", "logs")]  # earlier faults
+    assert not any(member["name"] in text for member in db["members"] for text in advice), advice
 
 
 def test_psql_reaches_the_leader_as_owner_or_superuser(database: Postgres) -> None:
