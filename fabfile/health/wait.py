@@ -129,7 +129,13 @@ def awaited_services(health: ServicesHealth, names: set[str] | None) -> list[Ser
             for name in blocked & awaited.keys():
                 if not (awaited[name].is_converged or _is_stuck(awaited[name])):
                     awaited[name] = replace(awaited[name], waiting_reason=f"is waiting for {obstacles}")
-    return [awaited[name] for name in sorted(awaited)]
+    return [_on_live_hosts(awaited[name]) for name in sorted(awaited)]
+
+
+def _on_live_hosts(service: ServiceHealth) -> ServiceHealth:
+    """With `replicas: all`, omit the instances of dead hosts, which stay assigned and are never replaced."""
+    live = tuple(instance for instance in service.instances if not instance.host_down)
+    return replace(service, instances=live) if live and service.desired is None else service
 
 
 def _obstacles(database: DatabaseHealth) -> list[str]:

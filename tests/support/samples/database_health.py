@@ -31,6 +31,7 @@ LEADER = MemberStatus(
 _READY = InstanceReport(state=InstanceState.RUNNING, revision="r1", passing=True)
 _REPORTS = {
     "ready": _READY,
+    "dead": _READY,  # its assignments and last report remain
     "old": replace(_READY, revision="r0"),
     "waiting": replace(_READY, passing=False, check_output="GET /ready: 503 copying the data"),
     "looping": replace(_READY, passing=False, state=InstanceState.CRASH_LOOP, note="exit code 1"),
