@@ -279,12 +279,14 @@ def _container_settings(spec: ServiceSpec, image: str, host: str) -> list[str]:
         run += ["--mount", f"type=bind,source={source},target={target},readonly"]
     run += docker_mount_flags(spec)
     run += [image, *docker_flags.entrypoint_arguments(options), *(spec.command or ())]
+    # A member hands over before it stops its daemons. The script would signal them first, and keep init from reaping them.
+    stop = "/usr/bin/docker stop -t" if spec.is_member else f"/bin/sh {STOP_SCRIPT} container"
     return [
         f"ExecStartPre=-/usr/bin/docker rm --force {container}",
         # On failure the files stay readable inside the container, and the error is in the service's log.
         *([f"ExecStartPre=-:{quote_argv(owner)}"] if (owner := secret_owner_argv(spec)) else []),
         f"ExecStart=:{quote_argv(run)}",
-        f"ExecStop=-/bin/sh {STOP_SCRIPT} container {math.ceil(spec.stop_timeout)} {container}",
+        f"ExecStop=-{stop} {math.ceil(spec.stop_timeout)} {container}",
         f"ExecStopPost=-/usr/bin/docker rm --force {container}",
         *network.service_lines(spec),
         "",
