@@ -48,6 +48,14 @@ _SAFE_VALUES = {
     "wal_level": ("replica|logical", "replica or logical"),
     "max_slot_wal_keep_size": (r"[0-9].*", "a limit such as 10GB"),
 }
+# Patroni silently uses its default instead of a lower value.
+_MINIMUMS = {
+    "max_connections": 25,
+    "max_locks_per_transaction": 32,
+    "max_replication_slots": 4,
+    "max_wal_senders": 3,
+    "max_worker_processes": 2,
+}
 
 
 def as_server(service: Service, settings: PostgresSettings) -> Service:
@@ -100,6 +108,8 @@ def _parameter_problems(settings: PostgresSettings) -> Iterator[tuple[KeyPath, s
             yield key, "is managed by Nexus Ops; remove it"
         elif is_replicated and not re.fullmatch(pattern, value.lower()):
             yield key, f"this value is unsafe for a database with three members; use {advice}"
+        elif is_replicated and name in _MINIMUMS and not (value.isdecimal() and float(value) >= _MINIMUMS[name]):
+            yield key, f"must be at least {_MINIMUMS[name]} with three members"
 
 
 def _conflicts(service: Service, database: Service) -> Iterator[tuple[KeyPath, str]]:

@@ -101,6 +101,7 @@ def test_both_ways_of_adopting_keep_the_volume_the_owner_and_the_password() -> N
             for k, v in (
                 *(("FSync", "of"), ("synchronous_commit", "local"), ("full_page_writes", 0), ("port", 1), ("a", "[b]")),
                 *(("synchronous_standby_names", "''"), ("max_slot_wal_keep_size", -1), ("wal_level", "minimal")),
+                *(("max_connections", 24), ("max_wal_senders", "none")),
             )
         ),
         ("db: {postgres: 17}, db-2: {image: x}", "db-2"),
