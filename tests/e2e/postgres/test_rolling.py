@@ -23,8 +23,9 @@ def taking_turns(database: Postgres) -> Iterator[None]:
     print(f"longest pause: {writer.longest_pause():.1f} s")
     assert not writer.missing()
     logs = database.lab.inv(
-        "service.logs", "db", "--json", "--since", since, "--grep", "^Stopping |^Started |: ready$"
+        "service.logs", "db", "--json", "--since", since, "--grep", "^Stopping |^Started |: ready$|status=137"
     ).stdout
+    assert "status=137" not in logs, "a member was killed after its stop timeout"
     stopped, awaited = list[str](), list[str]()
     for line in map(json.loads, logs.splitlines()):
         member = next((name for name in MEMBERS if name in line["unit"]), None)
@@ -51,7 +52,7 @@ def wait_for_limit(database: Postgres, limit: int) -> None:
 def test_parameter_goes_up_and_down(database: Postgres) -> None:
     try:
         with taking_turns(database):
-            print(database.deploy(db=DB | {"postgres": {"version": 17, "parameters": {"max_connections": 150}}}))
+            database.deploy(db=DB | {"postgres": {"version": 17, "parameters": {"max_connections": 150}}})
             wait_for_limit(database, 150)
         with taking_turns(database):
             database.deploy()
