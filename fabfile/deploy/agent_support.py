@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from nexus_agents.protocol.spec import ServiceSpec
+
 from ..common.errors import RefusedError
 from ..common.refusals import Refusal
-from ..facts.paths import AGENT_ZIPAPP
+from ..facts.paths import AGENT_ZIPAPP, STORE_DIRECTORY
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
 from .plan.model import ApplicationPlan, ClusterPlan
@@ -29,3 +31,13 @@ def require_group_support(fleet: Fleet, application: ApplicationPlan, hosts: Clu
     if groups and application.publishes:
         unchanged = application.facts.keys() - (hosts.host_plans if hosts else ())
         require_current_agents([fleet[name] for name in unchanged], GROUPS_MODULE, f"the members of {min(groups)}")
+
+
+def refuse_rollback_without_groups(fleet: Fleet, rollback: ClusterPlan, specs: Iterable[ServiceSpec]) -> None:
+    """Raise RefusedError if the published `specs` have members, and a host would return to agents that predate them."""
+    groups = {spec.member_of for spec in specs if spec.is_member}
+    for host, plan in rollback.host_plans.items() if groups else ():
+        agents = next((change.desired for change in plan.files if change.path == AGENT_ZIPAPP), None)
+        if agents and fleet[host].run(["grep", "-qF", GROUPS_MODULE, STORE_DIRECTORY + agents.sha256]).code == 1:
+            message = f"the previous agents of {host} are too old for the members of {min(groups)}; nothing was changed"
+            raise RefusedError(Refusal.ROLLBACK_UNSUPPORTED, message, "deploy that service with `replicas: 1` first")

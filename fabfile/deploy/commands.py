@@ -16,13 +16,16 @@ from ..console.output import confirm, print_errors, print_json, print_message, p
 from ..consul_client.application_lock import destroy_session, fetch_application_holders
 from ..consul_client.lock import revoke_cluster_lock
 from ..consul_client.lock_holders import describe_cluster_lock
+from ..consul_client.published_services import read_deployed_services
 from ..facts.diagnostics import ClockOffset
+from ..facts.managers import running_managers
 from ..facts.model import Facts
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.queries import measure_clock_offset
 from ..state.cache import read_cached_state
 from ..state.inventory import find_undeployed_edits
 from . import plan_file
+from .agent_support import refuse_rollback_without_groups
 from .data_risks import accept_risks, describe_accepted, host_rollback_risks
 from .operations import DeployRequest, apply_deploy, confirm_deploy, prepare_deploy, refuse_dropped_hosts, run_deploy
 from .plan.model import DeployPlan, Observation
@@ -223,6 +226,8 @@ def rollback(
             if host.name not in deploy_plan.host_plans:
                 print_message(f"{host.name}: no previous generation")
         refuse_unlisted_primary(fleet, deploy_plan)
+        deployed = read_deployed_services(fleet.select(running_managers(cluster, facts)))
+        refuse_rollback_without_groups(fleet, deploy_plan, deployed)
         risks = tuple(host_rollback_risks(deploy_plan.host_plans.values()))
         progress.plan(DeployPlan(cluster, Observation(facts, errors), deploy_plan, data_risks=risks), diffs=True)
         accept_risks(risks, parse_comma_list("--accept-risk", accept_risk), yes=yes)

@@ -19,8 +19,9 @@ from fabfile.config.model.application import application_in
 from fabfile.config.model.service import Published
 from fabfile.config.model.versions import find_rollback_blocker
 from fabfile.consul_client.kv import Put
-from fabfile.deploy.agent_support import require_group_support
+from fabfile.deploy.agent_support import refuse_rollback_without_groups, require_group_support
 from fabfile.deploy.publish import ApplicationChange, plan_writes
+from fabfile.facts.paths import AGENT_ZIPAPP
 from fabfile.health.services import maintenance_lines
 from fabfile.hosts.maintenance.checks import healthy_revisions
 from fabfile.services.changes import whole_service, with_replicas
@@ -119,6 +120,10 @@ def test_old_agents_are_refused_unless_the_deploy_upgrades_them(tmp_path: Path) 
     with refused(Refusal.NOT_DEPLOYED, naming="m2"):
         require_group_support(fleet, plan, None)
     require_group_support(fleet, plan, Mock(host_plans={"m2": None}))
+    rollback = Mock(host_plans={"m2": Mock(files=[Mock(path=AGENT_ZIPAPP, desired=Mock(sha256="0"))])})
+    refuse_rollback_without_groups(fleet, rollback, [SINGLE])
+    with refused(Refusal.ROLLBACK_UNSUPPORTED, naming="m2"):
+        refuse_rollback_without_groups(fleet, rollback, MEMBERS)
     with zipfile.ZipFile(path, "a") as archive:
         archive.write(members.__file__)
     require_group_support(fleet, plan, None)
