@@ -63,7 +63,9 @@ class BackupRun:
         """Return the result for each destination. Raises BackupError if this host does not hold the volume."""
         volume, host = self._source.volume, self._settings.host
         placement = try_from_data(VolumePlacement, self._consul.read(keys.volume_key(volume), consistent=True)[1])
-        if not holds_volume(placement, host):
+        # Every member dumps the same data, and the primary may have moved the placement since the operator read it.
+        is_manual_dump = request.policy.dump_only and request.credentials
+        if not holds_volume(placement, placement.host if placement and is_manual_dump else host):
             raise BackupError(FailureReason.OTHER, f"{volume} is not on {host}, or a move or restore has not finished")
         started = wall_time()
         self._report = replace(self._report, running_since=started)
