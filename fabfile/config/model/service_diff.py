@@ -59,7 +59,9 @@ def diff_services(published: Published, services: Services) -> tuple[str, ...]:
         if name not in before
     ]
     for name, spec in after.items():
-        if name in before and before[name] != spec:
+        if name in before and bool(before[name].group) != bool(spec.group):  # a proxy and a server differ in most keys
+            lines.append(f"~ {name} (number of members){_describe_exposure(before[name], spec)}")
+        elif name in before and before[name] != spec:
             old = before[name]
             details = _describe_exposure(old, spec) + _describe_waits(spec, changed) + _describe_changed_keys(old, spec)
             lines.append(f"~ {name} ({_describe_change(old, spec, services.service(name))}){details}")
