@@ -8,5 +8,6 @@ RUN command -v apt-get >/dev/null || { echo "a replicated database needs an imag
         patroni python3-etcd python3-psycopg2 etcd-server haproxy \
     && rm -rf /var/lib/apt/lists/* /var/cache/apt/archives/*.deb
 COPY *.py server.sh haproxy.cfg /usr/local/lib/nexus-postgres/
-RUN chmod -R a+rX /usr/local/lib/nexus-postgres
+RUN chmod -R a+rX /usr/local/lib/nexus-postgres \
+    && install /usr/local/lib/nexus-postgres/member_patroni.py /usr/local/bin/patroni
 ENV PATRONICTL_CONFIG_FILE=/run/postgresql/patroni.json

@@ -136,7 +136,7 @@ def _supervise(children: list[subprocess.Popen]) -> None:
     _retry(_share_parameters, "it is waiting for a quorum", children)
     config = Path(os.environ["PATRONICTL_CONFIG_FILE"])
     config.write_text(json.dumps(patroni_config()))
-    children.append(subprocess.Popen(["patroni", config]))
+    children.append(subprocess.Popen(["/usr/local/bin/patroni", config]))  # member_patroni.py
     threads = [_start_thread(monitor.observe_forever), _start_thread(monitor.commit_forever)]
     while all(thread.is_alive() for thread in threads):
         _pause(children)
