@@ -103,8 +103,8 @@ class Postgres:
     def wait_converged(self) -> None:
         """Wait until the members are ready, and the cluster reports every proxy and client as passing."""
         self.wait_ready()
-        for name in ("db", "client"):
-            eventually(lambda name=name: set(service_hosts(self.lab, name)) == set(self.workers), SECONDS, self.lab.status)
+        names, workers = ("db", "client"), set(self.workers)
+        eventually(lambda: all(set(service_hosts(self.lab, name)) == workers for name in names), SECONDS, self.lab.status)
 
     def nodes_by_role(self) -> list[str]:
         """Return the nodes of the leader, the synchronous standby and the other standby."""

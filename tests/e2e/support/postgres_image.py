@@ -6,9 +6,10 @@ import shutil
 import tempfile
 from pathlib import Path
 
+from fabfile.artifacts.debian import mirror_sites
 from fabfile.lab import apt, compose, os_releases
 from fabfile.lab.engine import Engine
-from fabfile.lab.node_image import bootstrap_image, mirror_sites
+from fabfile.lab.node_image import bootstrap_image
 from fabfile.lab.nodes import STATE_DIRECTORY
 from tests.e2e.support.base_images import image_exists, recipe_tag
 from tests.e2e.support.baseline import log

@@ -14,7 +14,7 @@ def test_image_tag_changes_with_the_recipe(monkeypatch: pytest.MonkeyPatch, tmp_
     before = database_image.image_tag()
     assert before == database_image.image_tag()
     assert before.startswith("nexus-lab-postgres:")
-    monkeypatch.setattr(database_image, "_EXCLUDED_PATHS", ())
+    monkeypatch.setattr(database_image, "EXCLUDED_PATHS", ())
     assert database_image.image_tag() != before
     monkeypatch.undo()
     for name in database_image._RECIPE_FILES:
