@@ -76,7 +76,8 @@ def test_scheduled_backups_and_drills(database: Postgres) -> None:
         assert (drill["verdict"], drill["own_host"]) == ("PASS", False), drill
         eventually(lambda: volume(database)["backup"]["last_backup"] > started + 1, SECONDS, lambda: volume(database))
     finally:
-        database.deploy()
+        database.configure()
+        database.lab.deploy_accepting_risks()
 
 
 def test_dump_loads_into_the_single_server_of_an_environment(database: Postgres, tmp_path: Path) -> None:
