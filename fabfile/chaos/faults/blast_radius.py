@@ -62,8 +62,8 @@ def takes_down(fault: Fault, target: Target, member: Member) -> bool:
 
 
 def _check_databases(fault: Fault, target: Target, members: Sequence[Member]) -> Iterator[str]:
-    for name in sorted({m.spec.group.name for m in members if m.spec.group and takes_down(fault, target, m)}):
-        own = [m for m in members if m.spec.group and m.spec.group.name == name]
+    for name in sorted({m.spec.member_of for m in members if takes_down(fault, target, m)}):
+        own = [m for m in members if m.spec.member_of == name]
         count, needed = sum(m.is_ready and not takes_down(fault, target, m) for m in own), len(own) // 2 + 1
         if count < needed:
             yield f"Writes to {name} would stop: {count} of {len(own)} members would remain, and {needed} are required."

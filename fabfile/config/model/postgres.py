@@ -107,7 +107,5 @@ def find_databases(specs: Iterable[ServiceSpec]) -> Mapping[str, Database]:
     """Return the databases among expanded specs, by qualified name."""
     own = sorted((spec for spec in specs if spec.engine == ENGINE), key=lambda spec: spec.name)
     return {
-        spec.name: Database(spec, tuple(m for m in own if m.group and m.is_member and m.group.name == spec.name))
-        for spec in own
-        if not spec.is_member
+        spec.name: Database(spec, tuple(m for m in own if m.member_of == spec.name)) for spec in own if not spec.is_member
     }
