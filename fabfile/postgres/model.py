@@ -37,7 +37,7 @@ class MemberStatus:
         is_ready: It leads and commits, or it streams and has caught up.
         is_writable: It leads, and has just committed a transaction.
         is_paused: Automatic failover is off.
-        timeline: With `position`, in bytes, how far its copy reaches. Both are 0 while PostgreSQL does not respond.
+        timeline: With `position`, in bytes, how far its copy reaches. An incomplete or recovering copy is at 0.
         standbys: Only the leader lists them.
         note: Why it is not ready, for display.
     """

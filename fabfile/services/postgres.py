@@ -70,7 +70,7 @@ def switchover(
 
 
 def select_database(health: ServicesHealth, name: str, app: str) -> Database:
-    """Return the named database, or the application's only one. Raises InputError if there is none, or it is stopped."""
+    """Return the named database, or the application's only one. Raises InputError if it is missing or stopped."""
     databases = find_databases(health.workload.specs.values())
     own = [database.name for database in databases.values() if database.service.app == app]
     hint = f"specify one of: {', '.join(own)}" if own else "add `db: {postgres: 17}` to services.yml, then run inv deploy"
