@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+import traceback
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, nullcontext
+from dataclasses import dataclass, field
 from enum import Enum
+from itertools import product
 from pathlib import Path
 from statistics import median
 
 import yaml
 
-from fabfile.common.errors import NexusError
+from fabfile.common.errors import InputError, NexusError
+from fabfile.lab import engine, nodes
 from fabfile.lab.compose import ORACLE_NODE
 from tests.bench.harness import machine, tools
 from tests.bench.harness.measure import Progress
@@ -25,7 +29,8 @@ from tests.e2e.support.postgres import CLIENT, DB, SECONDS, WORKERS, Postgres, W
 from tests.e2e.support.postgres_faults import processes
 
 _CLOUD_WORKERS = ("w1", "m2", "w2")
-_WORKLOADS = {"read, 1 client": "-S -c 1", "write, 1 client": "-N -c 1", "write, 8 clients": "-N -c 8"}
+# One thread would connect its clients in turn, which takes most of a run between clouds.
+_WORKLOADS = {"read, 1 client": "-S -c 1", "write, 1 client": "-N -c 1", "write, 8 clients": "-N -c 8 -j 8"}
 _PROGRAMS = {"postgres": "PostgreSQL", "patroni": "Patroni", "etcd": "etcd", "python3": "supervisor", "haproxy": "proxy"}
 _NOTES = """
 - Each worker that stays up has a client that commits ten rows per second through `db:5432`. A *pause* is the longest time
@@ -55,22 +60,64 @@ class Pause:
     missing: int
 
 
-def measure(runs: int, seconds: int, progress: Progress, *, clouds: bool, reuse: Path | None) -> tuple[list[str], bool]:
-    """Return the parts of the Markdown section, and whether all goals are met. Raises NexusError if a step fails.
+@dataclass
+class Results:
+    """What has been measured so far. `save` gets the parts of the Markdown section after every step."""
+
+    setup: str
+    clouds: bool
+    progress: Progress
+    save: Callable[[list[str]], None]
+    pauses: dict[Event, list[Pause]] = field(default_factory=dict)
+    throughput: list[list[str]] = field(default_factory=list)
+    memory: list[list[str]] = field(default_factory=list)
+    failures: list[str] = field(default_factory=list)
+    is_finished: bool = False
+
+    @contextmanager
+    def step(self, name: str) -> Iterator[None]:
+        """Record a failure of the block instead of raising it, so that the other steps still run."""
+        self.progress(f"bench.postgres: {name}")
+        try:
+            yield
+        except Exception:
+            self.failures.append(name)
+            self.progress(traceback.format_exc())
+        self.save(self.render()[0])
+
+    def render(self) -> tuple[list[str], bool]:
+        """Return the parts of the Markdown section, and whether every step succeeded and all goals are met."""
+        pauses, goals_met = render_pauses(self.pauses, clouds=self.clouds) if self.pauses else ([], False)
+        gaps = "".join(f"- FAILED: {name}\n" for name in self.failures)
+        gaps += "" if self.is_finished else "- INCOMPLETE: the run has not finished\n"
+        throughput = table(("pgbench", "from", "plain, per s", "three members, per s", "ratio"), self.throughput)
+        memory = table(("memory in MB", "host", *_PROGRAMS.values(), "total"), self.memory)
+        return list(filter(None, (self.setup, gaps, *pauses, throughput, memory, _NOTES))), goals_met and not gaps
+
+
+def measure(
+    runs: int, seconds: int, progress: Progress, *, clouds: bool, reuse: Path | None, save: Callable[[list[str]], None]
+) -> tuple[list[str], bool]:
+    """Return the result of `Results.render`. Raises NexusError if the cluster cannot be deployed.
 
     Args:
         seconds: The duration of each run of pgbench.
         reuse: The hosts.yml of a running cluster of this benchmark or of tests/e2e/postgres. None replaces the lab.
     """
+    setup = f"{machine.size()}. PostgreSQL {DB['postgres']}. Rounds: {runs}, with {seconds} s for each run of pgbench.\n"
+    results = Results(setup, clouds, progress, save)
     try:
         with _cluster(progress, clouds, reuse) as database:
-            throughput, memory = compare_throughput(database, runs, seconds, progress), measure_memory(database)
-            pauses = measure_pauses(database, runs, progress)
+            with results.step("comparing with a plain server"):
+                compare_throughput(database, runs, seconds, results)
+            with results.step("measuring memory"):
+                results.memory = measure_memory(database)
+            with results.step("measuring pauses"):
+                measure_pauses(database, runs, results)
+                results.is_finished = True
     except AssertionError as error:
         raise NexusError(f"bench.postgres failed: {error}") from error
-    parts, goals_met = render_pauses(pauses, clouds=clouds)
-    setup = f"{machine.size()}. PostgreSQL {DB['postgres']}. Rounds: {runs}, with {seconds} s for each run of pgbench.\n"
-    return [setup, *parts, throughput, memory, _NOTES], goals_met
+    return results.render()
 
 
 def render_pauses(pauses: Mapping[Event, Sequence[Pause]], *, clouds: bool) -> tuple[list[str], bool]:
@@ -92,11 +139,12 @@ def render_pauses(pauses: Mapping[Event, Sequence[Pause]], *, clouds: bool) -> t
 @contextmanager
 def _cluster(progress: Progress, clouds: bool, reuse: Path | None) -> Iterator[Postgres]:
     workers = _CLOUD_WORKERS if clouds else WORKERS
-    if reuse:
-        yield Postgres(Lab(reuse, verbose=False), workers)
-        return
-    with new_lab(tools.WORK / "postgres", progress, clouds=clouds) as lab:
-        if clouds:
+    if reuse and clouds != nodes.has_clouds():
+        raise InputError(["--clouds: does not match the running lab"], "omit --inventory to replace the lab")
+    os.environ.update(engine.docker_environment(nodes.STATE_DIRECTORY) if reuse else {})
+    work = tools.WORK / "postgres"
+    with nullcontext(Lab(reuse, verbose=False)) if reuse else new_lab(work, progress, clouds=clouds) as lab:
+        if clouds and not reuse:
             lab.inventory.write_text(with_one_worker_per_cloud(lab.inventory.read_text()))
         database = Postgres(lab, workers)
         database.provide_images()
@@ -116,21 +164,17 @@ def with_one_worker_per_cloud(text: str) -> str:
     return yaml.safe_dump(inventory, sort_keys=False)
 
 
-def measure_pauses(database: Postgres, runs: int, progress: Progress) -> dict[Event, list[Pause]]:
-    """Cause each event `runs` times."""
-    pauses: dict[Event, list[Pause]] = {event: [] for event in Event}
-    try:
-        for number in range(runs):
-            for event in Event:
-                pauses[event].append(_measure_pause(database, event, number))
-                progress(f"bench.postgres: {event.value[0]}: {pauses[event][-1].seconds:.1f} s")
-    finally:
-        database.deploy()
-    return pauses
+def measure_pauses(database: Postgres, runs: int, results: Results) -> None:
+    """Cause each event `runs` times. Raises AssertionError if the database does not recover from one."""
+    for number, event in product(range(runs), Event):
+        database.wait_converged()
+        with results.step(f"round {number + 1}: {event.value[0]}"):
+            pause = _measure_pause(database, event, number)
+            results.pauses.setdefault(event, []).append(pause)
+            results.progress(f"  a pause of {pause.seconds:.1f} s; {pause.missing} of {pause.rows} rows are missing")
 
 
 def _measure_pause(database: Postgres, event: Event, number: int) -> Pause:
-    database.wait_converged()
     leader, standby, _ = database.nodes_by_role()
     target = {Event.STANDBY_LOST: standby, Event.UPDATE: ""}.get(event, leader)
     with ExitStack() as stack:
@@ -145,29 +189,31 @@ def _measure_pause(database: Postgres, event: Event, number: int) -> Pause:
             settings = {"version": DB["postgres"], "parameters": {"work_mem": f"{5 + number}MB"}}
             database.deploy(db={**DB, "postgres": settings})
         elif event is Event.REBOOT:
+            stack.callback(database.lab.inv, "host.undrain", target)  # a failed reboot leaves it drained
             database.lab.inv_ok("host.reboot", target, "--yes", timeout=2 * SECONDS)
         else:
-            with database.powered_off(target):
+            try:
+                database.power.power_off(target)
                 await_writes()
+            finally:
+                database.power.start(target)  # `power_on` allows a busy machine too little time for the boot
         database.wait_ready()
         await_writes()
     pause = max(writer.longest_pause(started) for writer in writers)
     return Pause(pause, sum(len(w.acknowledged) for w in writers), sum(len(w.missing()) for w in writers))
 
 
-def compare_throughput(database: Postgres, runs: int, seconds: int, progress: Progress) -> str:
-    """Return a table of pgbench's transactions per second, alternating between a plain server and the three members."""
-    leader, standby, _ = database.nodes_by_role()
-    rows = []
+def compare_throughput(database: Postgres, runs: int, seconds: int, results: Results) -> None:
+    """Measure pgbench's transactions per second, alternating between a plain server and the three members."""
+    leader = database.leader()
     with _pgbench_databases(database, leader) as clients:
-        for place, node in (("the leader's host", leader), ("the synchronous standby's host", standby)):
-            for workload, options in _WORKLOADS.items():
-                progress(f"bench.postgres: pgbench on {node}: {workload}")
+        places = {"the leader's host": leader, "the synchronous standby's host": database.nodes_by_role()[1]}
+        for (place, node), (workload, options) in product(places.items(), _WORKLOADS.items()):
+            with results.step(f"pgbench from {place}: {workload}"):
                 rounds = [[_rate(database, node, c, f"{options} -T {seconds}") for c in clients] for _ in range(runs)]
+                assert database.leader() == leader, "the leader changed during pgbench"
                 columns = (*zip(*rounds, strict=True), [replicated / plain for plain, replicated in rounds])
-                rows.append([workload, place, *(format_number(median(column)) for column in columns)])
-    assert database.leader() == leader, "the leader changed during pgbench"
-    return table(("pgbench", "from", "plain, per s", "three members, per s", "ratio"), rows)
+                results.throughput.append([workload, place, *(format_number(median(column)) for column in columns)])
 
 
 @contextmanager
@@ -198,14 +244,14 @@ def _rate(database: Postgres, node: str, client: str, options: str) -> float:
     return float(rate)
 
 
-def measure_memory(database: Postgres) -> str:
-    """Return a table of the MB that each program of a member, and the proxy on its host, use."""
+def measure_memory(database: Postgres) -> list[list[str]]:
+    """Return rows with the MB that each program of a member, and the proxy on its host, use."""
     rows = []
     for role, node in zip(("leader", "standby", "standby"), database.nodes_by_role(), strict=True):
         pids = processes(database, node)
         sizes = [_megabytes(database.lab, node, pids[program]) for program in _PROGRAMS]
         rows.append([role, node, *(f"{size:.0f}" for size in (*sizes, sum(sizes)))])
-    return table(("memory in MB", "host", *_PROGRAMS.values(), "total"), rows)
+    return rows
 
 
 def _megabytes(lab: Lab, node: str, pids: Sequence[str]) -> float:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 from invoke.context import Context
@@ -198,6 +199,7 @@ def postgres(
 ) -> None:
     """Time the failovers and updates of three PostgreSQL members, and run pgbench. Replaces the lab, then removes it."""
     from tests.bench import postgres as bench_postgres
+    from tests.bench.harness import document
 
     require_linux(_ALTERNATIVE)
     if seconds < 1:
@@ -205,8 +207,10 @@ def postgres(
     count = _validate_runs(runs)
     reuse = _load_lab(inventory_, runs)[0].source.resolve() if inventory_ else None
     confirm(f"Overwrite {reuse.with_name('services.yml')}, and power off hosts?" if reuse else "Replace the lab?", yes)
-    parts, goals_met = bench_postgres.measure(count, seconds, print_message, clouds=clouds, reuse=reuse)
-    _publish({f"bench.postgres, {'clouds' if clouds else 'flat'} lab": parts}, report)
+    section = f"bench.postgres, {'clouds' if clouds else 'flat'} lab"
+    save = partial(document.write_section, section, path=Path(report) if report else document.BENCHMARKS)
+    parts, goals_met = bench_postgres.measure(count, seconds, print_message, clouds=clouds, reuse=reuse, save=save)
+    _publish({section: parts}, report)
     if not goals_met:
         raise Exit(code=1)
 

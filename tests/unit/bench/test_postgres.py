@@ -1,10 +1,10 @@
-"""The goals of bench.postgres."""
+"""The goals and the partial results of bench.postgres."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.bench.postgres import Event, Pause, render_pauses
+from tests.bench.postgres import Event, Pause, Results, render_pauses
 
 
 @pytest.mark.parametrize(
@@ -15,3 +15,16 @@ def test_one_slow_run_or_one_lost_row_misses_a_goal(seconds: int, missing: int, 
     runs = [Pause(20, 100, 0), Pause(20, 100, 0), Pause(seconds, 100, missing)]
     (_, goals), goals_met = render_pauses({Event.LEADER_LOST: runs}, clouds=clouds)
     assert (goals_met, "MISSED" not in goals) == (is_met, is_met)
+
+
+def test_results_are_saved_after_each_step_and_survive_a_failure() -> None:
+    saved: list[list[str]] = []
+    results = Results("setup", clouds=False, progress=print, save=saved.append)
+    with results.step("first"):
+        results.pauses[Event.LEADER_LOST] = [Pause(21.5, 100, 0)]
+    with results.step("second"):
+        results.is_finished = True
+        raise KeyError("etcd")
+    marks = [[mark in "".join(parts) for mark in ("21.5", "INCOMPLETE", "FAILED: second")] for parts in saved]
+    assert marks == [[True, True, False], [True, False, True]]
+    assert not results.render()[1]
