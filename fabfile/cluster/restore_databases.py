@@ -32,7 +32,7 @@ def with_present_layouts(current: KeyValues, old: KeyValues) -> KeyValues:
     present, saved, kept = parse_published(current), parse_published(old), unrestorable_databases(current, old)
 
     def is_kept(spec: ServiceSpec) -> bool:
-        return (spec.group.name if spec.group else spec.name) in kept
+        return spec.entry_name in kept
 
     specs = {name: spec for name, spec in saved.services.items() if not is_kept(spec)}
     running = find_databases(present.services.values())

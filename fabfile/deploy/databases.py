@@ -87,7 +87,7 @@ def _observe(
     state = DatabaseState(placed=published.volume_hosts.get(volume, ""), unreachable=frozenset(workers) - {*reachable})
     deployed = find_databases(published.services.values()).get(service.name, Database(spec)) if spec else None
     if deployed and volume in deployed.specs[-1].pinned_volumes:
-        down = {member.labels.get("host", "") for member in deployed.members} - {*reachable}
+        down = {member.member_host for member in deployed.members} - {*reachable}
         state = replace(state, deployed=deployed, members=fetch_members(fleet, deployed, skip=down))
         shape = (len(deployed.members) or 1, deployed.specs[-1].env.get(VERSION_VARIABLE))
         if service.postgres and shape == (service.postgres.members, str(service.postgres.version)):

@@ -72,7 +72,7 @@ class Member:
     @property
     def host(self) -> str:
         """Empty for a vacancy."""
-        return self.spec.labels.get("host", "")
+        return self.spec.member_host
 
     @property
     def is_ready(self) -> bool:

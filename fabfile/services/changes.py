@@ -49,7 +49,7 @@ def whole_service(application: ApplicationState, name: str, verb: str) -> list[s
 def with_replicas(spec: ServiceSpec, count: int) -> ServiceSpec:
     """Return the spec with a fixed number of instances. Raises InputError if the service cannot have that many."""
     if spec.engine:
-        database = spec.member_of or spec.name
+        database = spec.entry_name
         problem = (
             f"is a member of the database {database}" if spec.is_member else "is a database, which only a deploy scales"
         )

@@ -134,9 +134,9 @@ def select_dump_loader(
         RefusedError: There is no such service, or there are several.
     """
     commands = {policy.service: policy.load} if policy and policy.load else {}
-    commands |= {s.group.name if s.group else s.name: s.restore for s in services if s.restore}
+    commands |= {s.entry_name: s.restore for s in services if s.restore}
     mounting = [spec for spec in deployed.values() if any(m.source == name and not m.read_only for m in spec.volumes)]
-    writers = {spec.group.name if spec.group else spec.name: spec for spec in mounting}
+    writers = {spec.entry_name: spec for spec in mounting}
     loaders = [service for service in writers if service in commands]
     if (owner := services.dump_service(name)) and owner.name in loaders:
         loaders = [owner.name]

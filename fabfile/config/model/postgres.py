@@ -80,8 +80,7 @@ class Database:
     @property
     def layout(self) -> Layout | None:
         """None for a single server."""
-        hosts = tuple(member.labels.get("host", "") for member in self.members)
-        return Layout(self.service.generation, hosts) if self.members else None
+        return Layout(self.service.generation, tuple(m.member_host for m in self.members)) if self.members else None
 
     def with_layout(self, layout: Layout) -> Database:
         """Return the published database with another layout. Only a new generation restarts the members that stay."""

@@ -140,7 +140,7 @@ class Service(ServiceSpec):
 
     def error_at(self, key: KeyPath, message: str) -> ValidationError:
         """Return an error at the line of one of the service's keys, or of its nearest ancestor that is in the file."""
-        path = ("services", short_name(self.app, self.group.name if self.group else self.name), *key)
+        path = ("services", short_name(self.app, self.entry_name), *key)
         lines = (self.key_lines.get(path[:length]) for length in range(len(path), 2, -1))
         return ValidationError(path, message, next(filter(None, lines), self.line))
 

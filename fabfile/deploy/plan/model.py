@@ -228,7 +228,7 @@ class ApplicationPlan:
 
     def with_members(self, names: Collection[str]) -> set[str]:
         """Return these services, and the members of the databases among them."""
-        return {*names, *(name for name, spec in self.after.specs.items() if spec.group and spec.group.name in names)}
+        return {*names, *(name for name, spec in self.after.specs.items() if spec.entry_name in names)}
 
 
 @dataclass(frozen=True, slots=True)

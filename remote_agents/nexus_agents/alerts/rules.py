@@ -235,7 +235,7 @@ def _group_condition(spec: ServiceSpec, group: str, duration: float, *, is_writa
     )
     if not spec.is_member:
         return replace(outage, level=1, urgent=True)
-    host = spec.labels.get("host", "")
+    host = spec.member_host
     return replace(
         outage,
         text=f"database {group} is missing a standby: {spec.name} {f'on {host} is not ready' if host else 'has no worker'}",

@@ -69,7 +69,6 @@ class Source:
     def dump_argv(self, service: str, command: Sequence[str]) -> list[str] | None:
         """Return the host command that prints a dump (see `dump`), or None if the service is stopped or is a job."""
         for spec in self.instances():
-            is_member = spec.group is not None and spec.group.name == service
-            if (spec.name == service or is_member) and not spec.is_job_run:
+            if service in (spec.name, spec.entry_name) and not spec.is_job_run:
                 return [*self.agents_command, "dump", spec.instance, "image" if spec.image else "command", *command]
         return None

@@ -303,7 +303,17 @@ class ServiceSpec(Extensible):
     @property
     def member_of(self) -> str:
         """The name of the group of which it is a member, or an empty string."""
-        return self.group.name if self.group and self.is_member else ""
+        return self.entry_name if self.is_member else ""
+
+    @property
+    def entry_name(self) -> str:
+        """The qualified name of its entry in services.yml, which the services of a group share."""
+        return self.group.name if self.group else self.name
+
+    @property
+    def member_host(self) -> str:
+        """The host of a member. Empty for a vacancy, and for any other service."""
+        return self.labels.get("host", "") if self.is_member else ""
 
     @property
     def generation(self) -> int:

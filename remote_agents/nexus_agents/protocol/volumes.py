@@ -21,8 +21,7 @@ RENAMING = "volume.rename has not finished"  # the reason of its holds
 
 def members_by_host(specs: Iterable[ServiceSpec], volume: str) -> dict[str, ServiceSpec]:
     """Return the members that replicate a volume, without the vacant ones. Empty for any other volume."""
-    members = (spec for spec in specs if spec.is_member and volume in spec.pinned_volumes)
-    return {spec.labels["host"]: spec for spec in members if "host" in spec.labels}
+    return {spec.member_host: spec for spec in specs if spec.member_host and volume in spec.pinned_volumes}
 
 
 def _safe_name(value: Any) -> str:

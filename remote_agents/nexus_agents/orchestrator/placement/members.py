@@ -27,7 +27,7 @@ def other_generations(assignments: AssignedSpecs, published: Mapping[str, Servic
     """Yield the removal of each instance whose data has been superseded, even on a dead or paused host."""
     for host, assigned in sorted(assignments.items()):
         for _, spec in sorted(assigned.items()):
-            current = published.get(spec.name) or (published.get(spec.group.name) if spec.group else None)
+            current = published.get(spec.name) or published.get(spec.entry_name)
             if current and current.generation != spec.generation and not spec.is_job_run:
                 yield Action("remove", spec.name, host, spec.revision, "its data has a new generation", spec.slot)
 
