@@ -26,7 +26,7 @@ from ..facts.managers import running_managers
 from ..facts.model import Facts
 from ..health.capacity import Workload
 from ..health.queries import fetch_services_health
-from ..postgres.members import fetch_members, query_members, run_in_member
+from ..postgres.members import query_members, run_in_member
 from ..postgres.model import find_leader
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
@@ -88,7 +88,7 @@ def _observe(
     deployed = find_databases(published.services.values()).get(service.name, Database(spec)) if spec else None
     if deployed and volume in deployed.specs[-1].pinned_volumes:
         down = {member.member_host for member in deployed.members} - {*reachable}
-        state = replace(state, deployed=deployed, members=fetch_members(fleet, deployed, skip=down))
+        state = replace(state, deployed=deployed, members=query_members(fleet, deployed.members, skip=down))
         shape = (len(deployed.members) or 1, deployed.specs[-1].env.get(VERSION_VARIABLE))
         if service.postgres and shape == (service.postgres.members, str(service.postgres.version)):
             return state

@@ -17,7 +17,7 @@ from ..console.activity import Activity
 from ..console.output import print_message
 from ..consul_client.application_lock import application_lock
 from ..facts.managers import running_managers
-from ..postgres.members import fetch_members
+from ..postgres.members import query_members
 from ..ssh.fleet import Fleet
 from ..volumes.seeds import retire_copies
 from .databases import fetch_workers
@@ -35,7 +35,7 @@ def require_spare_members(fleet: Fleet, databases: Collection[Database], hosts: 
     """Raise RefusedError if a database cannot do without its members on these live hosts."""
     for database in databases:
         if database.layout and set(hosts) & set(database.layout.hosts):
-            check_members_can_leave(database.name, fetch_members(fleet, database), hosts)
+            check_members_can_leave(database.name, query_members(fleet, database.members), hosts)
 
 
 def plan_moves(fleet: Fleet, hosts: ClusterPlan, published: Published, except_app: str | None) -> tuple[DatabasePlan, ...]:
@@ -90,7 +90,7 @@ def apply_moves(
 def _wait_until_joined(fleet: Fleet, database: Database) -> None:
     with Activity(f"waiting for the new member of {database.name}"):
         for _ in Attempts(_JOIN_TIMEOUT, 1.0):
-            members = fetch_members(fleet, database)
+            members = query_members(fleet, database.members)
             if (ready := sum(member.is_ready for member in members)) == MEMBERS or not ready:
                 break
     print_message(f"{database.name}: {ready} of {MEMBERS} members are ready{'' if ready == MEMBERS else '; see inv status'}")

@@ -12,7 +12,7 @@ from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ..common.errors import NexusError
-from ..config.model.postgres import MEMBER, Database
+from ..config.model.postgres import MEMBER
 from ..ssh.errors import command_error
 from ..ssh.execute import CommandLimits
 from ..ssh.fleet import Fleet
@@ -21,21 +21,14 @@ from .model import Member, MemberStatus
 STATUS_TIMEOUT = 8.0  # seconds, including the SSH login
 
 
-def fetch_members(
-    fleet: Fleet, database: Database, *, skip: Collection[str] = (), timeout: float = STATUS_TIMEOUT
+def query_members(
+    fleet: Fleet, specs: Sequence[ServiceSpec], *, skip: Collection[str] = (), timeout: float = STATUS_TIMEOUT
 ) -> tuple[Member, ...]:
-    """Return all members in order, with the status of those that report one of this generation within `timeout` seconds.
+    """Return the members in order, with the status of those that report one of this generation within `timeout` seconds.
 
     Args:
         skip: Hosts that are known to be down, and are not worth the wait.
     """
-    return query_members(fleet, database.members, skip=skip, timeout=timeout)
-
-
-def query_members(
-    fleet: Fleet, specs: Sequence[ServiceSpec], *, skip: Collection[str] = (), timeout: float = STATUS_TIMEOUT
-) -> tuple[Member, ...]:
-    """Like `fetch_members`, for the members of any number of databases at once."""
     statuses: dict[str, MemberStatus] = {}
 
     def query(member: Member) -> None:

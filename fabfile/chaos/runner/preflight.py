@@ -21,7 +21,7 @@ from ...facts.addresses import resolve_addresses
 from ...facts.identity import read_identities
 from ...health.queries import fetch_consul_status, manager_remotes
 from ...network.timing import deployed_profile
-from ...postgres.members import fetch_members
+from ...postgres.members import query_members
 from ...ssh.fleet import Fleet
 from ...ssh.remote import Remote
 from ...workspace.state import StateDirectory
@@ -62,7 +62,7 @@ def read_cluster_state(fleet: Fleet) -> ClusterState:
         services,
         _consul_version(fleet, str(status.server)),
         deployed_profile(read_identities(facts).values()) or LAN,
-        {name: fetch_members(fleet, database) for name, database in find_databases(services).items()},
+        {name: query_members(fleet, database.members) for name, database in find_databases(services).items()},
     )
 
 
