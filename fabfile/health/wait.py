@@ -191,7 +191,8 @@ def wait_until_converged(
         if text and text != reported:
             (progress or report)(text)
             reported = text
-        explained = {name for name, database in replicated_databases(health).items() if database.missing}  # by its members
+        # An unready member explains why its proxy fails its check.
+        explained = {spec.member_of for s in services if not s.passing and (spec := health.workload.specs.get(s.name))}
         for line in notices.update([s for s in services if s.name not in explained], time.monotonic()):
             report(line)
         if converged:
