@@ -72,4 +72,6 @@ def _resolve_local_images(
 
 def _summarize(service: Service, name: str, architectures: Collection[str]) -> str:
     suffix = f" for {' and '.join(sorted(architectures))}" if len(architectures) > 1 else ""
+    if service.group and service.image_build:
+        return f"{service.name}: {service.image_build.args['BASE']} with Patroni, built on a worker{suffix}"
     return f"{service.name}: local image {service.image} is {name}{suffix}"

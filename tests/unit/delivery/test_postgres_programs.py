@@ -36,6 +36,7 @@ def test_proxy_and_members_share_one_build_on_a_worker() -> None:
     assert isinstance(origin, WorkerBuild)
     assert origin.settings.args == {"BASE": "pgvector/pgvector:pg17"}
     assert [service.image for service in built.services] == [name] * 4
+    assert built.images.summary_lines == ("db: pgvector/pgvector:pg17 with Patroni, built on a worker",)
 
 
 @pytest.mark.parametrize("members", [1, 3])
