@@ -148,12 +148,8 @@ def _service_warnings(service: Service, cluster: Cluster) -> KeyWarnings:
     if service.command and not service.options.entrypoint and (item := find_shell_only_argument(service.command)):
         key = "args" if service.image else "command"
         yield (key,), f"{item} is passed to the program literally; to run a shell, use [sh, -c, '…']"
-    if (
-        service.image
-        and service.schedule is None
-        and not service.volumes
-        and (directory := database_data_directory(service.image))
-    ):
+    directory = database_data_directory(service.image or "")
+    if directory and directory not in service.mount_targets and not (service.schedule or service.volumes):
         yield (
             ("image",),
             f"its data is stored in the container and lost on every restart; "

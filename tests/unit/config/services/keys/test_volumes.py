@@ -184,6 +184,8 @@ def test_database_without_volume_produces_warning() -> None:
     assert warning.startswith("services.yml:1: services.db.image: its data is stored in the container")
     assert warning.endswith("volumes: [db:/var/lib/postgresql/data]")
     assert warnings_for(db={"image": "postgres:16", "volumes": ["db:/var/lib/postgresql/data"]}) == ()
+    assert warnings_for(db={"image": "postgres:16", "tmpfs": ["/var/lib/postgresql/data:size=1m"]}) == ()
+    assert warnings_for(db={"image": "postgres:16", "tmpfs": ["/tmp"]}) == (warning,)
     assert warnings_for(dump={"image": "postgres:16", "schedule": "0 3 * * *", "command": "pg_dumpall"}) == ()
 
 
