@@ -108,7 +108,8 @@ class DatabaseHealth:
     @property
     def is_writable(self) -> bool:
         """Whether a proxy's check finds a leader that commits, and the members, which know sooner, do not contradict it."""
-        may_commit = (m.is_writable if m.status else m.state is MemberState.READY for m in self.members)
+        has_leader = any(m.is_ready for m in self.members)  # a ready standby reaches it, even if Consul does not
+        may_commit = (m.is_writable if m.status else has_leader or m.state is MemberState.READY for m in self.members)
         return self.proxy.passing > 0 and (self.leader.is_writable if self.leader else any(may_commit))
 
     def problems(self) -> Iterator[Problem]:

@@ -28,6 +28,8 @@ from tests.support.samples.diagnostics import NOW, make_diagnostics
         ("ready ready drained", [LEADER], [], ServiceState.HEALTHY),
         ("stopped stopped vacant", [], [], ServiceState.STOPPED),
         ("ready ready dead", [LEADER], [ProblemKind.STANDBY_MISSING], ServiceState.DEGRADED),
+        ("ready ready dead", [STANDBY, STANDBY], [ProblemKind.STANDBY_MISSING], ServiceState.DEGRADED),
+        ("ready ready dead", [MemberStatus()] * 2, [ProblemKind.DATABASE_DOWN], ServiceState.DOWN),
         ("ready ready looping", [LEADER], [ProblemKind.STANDBY_MISSING], ServiceState.DEGRADED),
         ("ready ready vacant", [LEADER], [ProblemKind.DATABASE_VACANCY], ServiceState.DEGRADED),
         ("ready ready ready", [replace(LEADER, is_paused=True)], [ProblemKind.FAILOVER_PAUSED], ServiceState.DEGRADED),
