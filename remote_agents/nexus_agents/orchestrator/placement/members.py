@@ -96,6 +96,8 @@ class MemberPlanner:
             self._stopping.add(member.name)
             return MemberPlan((step,))
         delay, cause = max(obstacles)
+        if not observed.instances[step.instance, step.host].passing:  # its protection is about to end
+            delay = _Delay.BRIEF
         reason = f"it stops only while the other members are ready, and {cause}"
         blocker = RemainingService(code=RemainingReason.MEMBER_NOT_READY, reason=reason, stuck=delay > _Delay.BRIEF)
         blockers = {step.host: blocker} if observed.workers[step.host].drained else {}

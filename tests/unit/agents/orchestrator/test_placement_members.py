@@ -133,3 +133,14 @@ def test_drain_does_not_wait_forever_for_an_unready_member() -> None:
     assert not cluster.plan().drain_blockers["w1"]["db-1"].stuck
     cluster.recent.remove("w3")
     assert cluster.plan().drain_blockers["w1"]["db-1"].stuck
+
+
+def test_restart_of_a_newly_unready_member_is_delayed_but_not_blocked() -> None:
+    cluster = Cluster()
+    cluster.apply("alive", "w3")
+    cluster.reported["w1"], cluster.restarting = Instance("r1", False), {"w1"}
+    plan = cluster.plan()
+    assert not plan.actions
+    assert not plan.waiting
+    cluster.recent.remove("w1")
+    assert [(action.kind, action.host) for action in cluster.plan().actions] == [("remove", "w1")]
