@@ -23,6 +23,7 @@ from member_settings import (
     SHARED_PARAMETERS,
     SOCKETS,
     STATUS_PORT,
+    VOLUME,
 )
 
 INTERVAL = 1.0  # seconds between observations, and between test commits
@@ -92,6 +93,13 @@ def _control_position(*keys: str) -> int:
     return max(((int(high, 16) << 32) + int(low, 16) for high, low in locations), default=0)
 
 
+def _revoke_shrink() -> None:
+    """Delete the seed of an abandoned shrink. This copy can become stale again, so it must not run as a single server."""
+    with suppress(OSError):
+        if (seed := VOLUME / ".nexus-seed").read_bytes() == b"single\n":
+            seed.unlink()
+
+
 def stopped_status(note: str) -> Status:
     """Describe a member whose PostgreSQL does not respond. Only a complete copy has a position."""
     if not has_joined() or (DATA / "backup_label").exists():
@@ -125,6 +133,8 @@ class Monitor:
         self._observed_at = time.monotonic()
         if status.is_ready:
             self.ready_at = self._observed_at
+        if status.is_ready and not (status.is_paused and status.role == "leader"):
+            _revoke_shrink()
         if status.is_ready or (status.position, status.note) != (self._status.position, self._status.note):
             self._progress_at = self._observed_at
         self._status = status
