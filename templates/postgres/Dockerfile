@@ -7,10 +7,11 @@ RUN command -v apt-get >/dev/null || { echo "a replicated database needs an imag
     && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
         patroni python3-etcd python3-psycopg2 etcd-server haproxy \
     && rm -rf /var/lib/apt/lists/* /var/cache/apt/archives/*.deb
-# Debian 12's own Patroni overwrites the leader key unconditionally, which member_patroni.py does not prevent.
-RUN dpkg --compare-versions "$(dpkg-query --show patroni | cut -f 2)" ge 4 \
-    || { echo "a replicated database needs Patroni 4: use an image that is based on Debian 13" >&2; exit 1; }
 COPY *.py server.sh haproxy.cfg /usr/local/lib/nexus-postgres/
 RUN chmod -R a+rX /usr/local/lib/nexus-postgres \
     && install /usr/local/lib/nexus-postgres/member_patroni.py /usr/local/bin/patroni
+# member_patroni.py relies on Patroni's internals. It has no effect on Debian 12's Patroni 3, for example.
+RUN ETCD_UNSUPPORTED_ARCH=arm64 etcd --data-dir=/tmp/etcd --logger=zap --log-level=error & \
+    timeout 300 /usr/bin/python3 -B /usr/local/lib/nexus-postgres/check_patroni.py && kill -KILL $! && rm -rf /tmp/etcd \
+    || { echo "this Patroni failed the check against stale leaders: use an image that is based on Debian 13" >&2; exit 1; }
 ENV PATRONICTL_CONFIG_FILE=/run/postgresql/patroni.json

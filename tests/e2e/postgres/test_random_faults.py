@@ -5,7 +5,6 @@ NEXUS_TEST_FAULTS is the number of random faults, and NEXUS_TEST_SEED selects th
 
 from __future__ import annotations
 
-import json
 import os
 import random
 import time
@@ -15,8 +14,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from fabfile.config.model.postgres import PROGRAMS
-from tests.e2e.support.lab import ROOT, eventually
+from tests.e2e.support.lab import eventually
 from tests.e2e.support.postgres import SECONDS, Postgres, Writer
 from tests.e2e.support.postgres_faults import HOST_FAULTS, PROCESS_FAULTS, frozen
 
@@ -79,19 +77,6 @@ def test_random_faults_lose_no_acknowledged_row(database: Postgres, writer: Writ
     for steps in plan_rounds(SEED, COUNT):
         run_round(database, steps)
         assert_recovers(database, writer)
-
-
-def test_replaced_leader_cannot_take_a_free_leader_key(database: Postgres) -> None:
-    """The tests with frozen hosts reach this state only if the old leader wins a race."""
-    program = "import member_patroni\n" + (ROOT / "tests/e2e/support/database/stale_leader.py").read_text()
-    argv = ("env", f"PYTHONPATH={PROGRAMS}", "python3", "-B", "-", "127.0.0.1:2379")
-    assert json.loads(database.in_member(database.leader(), *argv, stdin=program)) == {
-        "renews before a failover": True,
-        "renews after a failover": False,
-        "is elected after a failover": False,
-        "the standby is elected": True,
-        "is chosen by an operator": True,
-    }
 
 
 def test_old_leader_that_thaws_alone_never_leads(database: Postgres, writer: Writer) -> None:
