@@ -136,6 +136,8 @@ def _settings_of(service: Service) -> ServiceSettings:
 def diff_settings(before: ApplicationState, after: ApplicationState) -> Iterator[str]:
     """Yield a line for each existing service whose `ServiceSettings` change: `~ db (settings); changed: restore`."""
     for name in (name for name in after.specs if name in before.specs):
+        if bool(before.specs[name].group) != bool(after.specs[name].group):  # they move to or from a database's members
+            continue
         old, new = (application.settings.get(name, ServiceSettings()) for application in (before, after))
         changed = (item.name for item in fields(old) if getattr(old, item.name) != getattr(new, item.name))
         if keys := dict.fromkeys(_SETTING_LABELS.get(key, key) for key in changed):
