@@ -41,6 +41,8 @@ _ALTERNATIVES = {
     "build": "push the image to a registry, and set image",
 }
 _MANAGED_VARIABLE = re.compile(r"(NEXUS|PATRONI|ETCD|POSTGRES)_.*|PG(HOST|HOSTADDR|PORT|OPTIONS|SERVICE)")
+# As in postgres:17.7 and pgvector:0.8.1-pg17. A number in any other tag may be the image's own version.
+_TAGGED_VERSION = re.compile(r"(?:^(?:docker\.io/)?(?:library/)?postgres:|:(?:[\w.-]+-)?pg)([0-9]{2})\b")
 _ACCOUNT_VARIABLES = ("POSTGRES_USER", "POSTGRES_DB")
 _PASSWORD_VARIABLES = (PASSWORD_VARIABLE, ADMIN_PASSWORD_VARIABLE)
 
@@ -136,9 +138,14 @@ def _merged(service: Mapping[str, Any], key: str, defaults: Mapping[str, str]) -
     return {**defaults, **_entries(service, key)} if isinstance(service.get(key, {}), (dict, list)) else service[key]
 
 
-def _with_defaults(name: str, service: Mapping[str, Any], refused: set[str]) -> dict[str, Any]:
+def _version(service: Mapping[str, Any]) -> str:
+    """Return the major version as written, which may be invalid."""
     settings = service["postgres"]
-    version = str(settings.get("version") if isinstance(settings, dict) else settings)
+    return str(settings.get("version") if isinstance(settings, dict) else settings)
+
+
+def _with_defaults(name: str, service: Mapping[str, Any], refused: set[str]) -> dict[str, Any]:
+    version = _version(service)
     image = f"postgres:{version}-trixie" if re.fullmatch("[0-9]{2}", version) else "postgres"
     prefix = re.sub(r"[^A-Z0-9]|^(?=[0-9])", "_", name.upper())
     passwords = {PASSWORD_VARIABLE: f"{prefix}_PASSWORD", ADMIN_PASSWORD_VARIABLE: f"{prefix}_ADMIN_PASSWORD"}
@@ -167,6 +174,9 @@ def _key_problems(service: Mapping[str, Any], refused: set[str]) -> _Problems:
     if "alpine" in str(service.get("image")).rpartition("/")[2]:
         advice = "use a Debian-based one. Alpine sorts text differently, so move existing data by dump and restore"
         yield ("image",), f"cannot be an Alpine image; {advice}"
+    elif (tagged := _TAGGED_VERSION.search(str(service.get("image")))) and tagged[1] != _version(service):
+        advice = "use the same major version in both. An upgrade is a dump and a restore: docs/guides/maintain-postgres.md"
+        yield ("image",), f"has PostgreSQL {tagged[1]}, but postgres is {_version(service)}; {advice}"
 
 
 def _variable_problems(service: Mapping[str, Any]) -> _Problems:

@@ -8,9 +8,11 @@ from pathlib import Path
 import pytest
 
 from fabfile.common.errors import InputError
+from fabfile.config.model.application import desired_application, diff_settings
 from fabfile.config.model.backups import backup_policies
 from fabfile.config.model.cluster import BackupDestination
 from fabfile.config.model.postgres import Layout, PostgresSettings, find_databases
+from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Services
 from fabfile.config.model.service_diff import diff_services
 from fabfile.config.services.parser import parse_services
@@ -90,6 +92,7 @@ def test_both_ways_of_adopting_keep_the_volume_the_owner_and_the_password() -> N
                 *("backup: [pg_dumpall]", "database: db", "image: 'postgres:17-alpine'", "pull: always, replicas: 3"),
                 *("volumes: []", "volumes: [/srv:/data]", "volumes: ['a:/a:ro']", "volumes: [a:/a, b:/b]", "env: 1"),
                 *("secrets: {POSTGRES_PASSWORD: DB_ADMIN_PASSWORD}", "secrets: 1", "memroy: 1G"),
+                *("image: 'postgres:18.1-trixie'", "image: 'pgvector/pgvector:0.8.1-pg16'"),
             )
         ),
         *(
@@ -153,3 +156,14 @@ def test_without_a_repository_there_is_one_warning(layouts: dict[str, Layout]) -
     services = with_layouts(with_default_backups(parse("db: {postgres: 17}"), CLUSTER), layouts)
     (warning,) = (*find_backup_warnings(services, CLUSTER, {}), *find_service_warnings(services, CLUSTER))
     assert "services.db.volumes" in warning
+
+
+@pytest.mark.parametrize("image", ["postgres:17.7-trixie", "pgvector/pgvector:pg17", "example.org/me/postgres:42"])
+def test_image_may_have_any_tag_that_names_no_other_version(image: str) -> None:
+    assert parse(f"db: {{postgres: 17, image: '{image}'}}").service("db").image == image
+
+
+def test_changing_the_number_of_members_reports_no_changed_settings() -> None:
+    shapes = parse("db: {postgres: 17}"), with_layouts(parse("db: {postgres: 17, replicas: 3}"), {"db": LAYOUT})
+    one, three = (desired_application(CLUSTER, services, ApplicationRecord()) for services in shapes)
+    assert [*diff_settings(one, three), *diff_settings(three, one)] == []
