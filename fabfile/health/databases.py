@@ -112,6 +112,10 @@ class DatabaseHealth:
         may_commit = (m.is_writable if m.status else has_leader or m.state is MemberState.READY for m in self.members)
         return self.proxy.passing > 0 and (self.leader.is_writable if self.leader else any(may_commit))
 
+    @property
+    def is_down_for_lack_of_members(self) -> bool:
+        return not (self.is_stopped or self.is_writable) and len(self.missing) > self.ready
+
     def problems(self) -> Iterator[Problem]:
         """Yield what makes it unhealthy. A member on a drained host is missing on purpose, like any other instance."""
         if self.is_stopped:

@@ -329,8 +329,11 @@ def _listed_problems(health: ServicesHealth) -> Iterator[Problem]:
 
 def _database_problems(database: DatabaseHealth) -> Iterator[Problem]:
     yield from database.problems()
+    implied = {ProblemKind.SERVICE_DOWN}
+    if database.is_down_for_lack_of_members:  # every proxy then fails its check
+        implied |= {ProblemKind.SERVICE_DEGRADED, ProblemKind.INSTANCE}
     for service in database.services if database.is_stopped else (database.proxy,):
-        yield from (problem for problem in _service_problems(service) if problem.kind is not ProblemKind.SERVICE_DOWN)
+        yield from (problem for problem in _service_problems(service) if problem.kind not in implied)
     if held := next((service for service in database.services if service.held_volume and service.waiting_reason), None):
         yield _waiting_problem(held)
 

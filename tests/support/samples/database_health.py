@@ -29,6 +29,7 @@ LEADER = MemberStatus(
     standbys=(Standby(name="db-2", is_synchronous=True), Standby(name="db-3", lag=2048)),
 )
 _READY = InstanceReport(state=InstanceState.RUNNING, revision="r1", passing=True)
+_FAILING_PROXY = replace(_READY, passing=False, check_output="GET /ready: 503", note="check output: GET /ready: 503")
 _REPORTS = {
     "ready": _READY,
     "dead": _READY,  # its assignments and last report remain
@@ -49,7 +50,7 @@ def _consul(states: str) -> tuple[dict[str, object], dict[str, bool]]:
         keys.DESIRED_SERVICES: DesiredServices(services={spec.name: spec for spec in (proxy, *members)}),
         keys.DESIRED_HOSTS: DesiredHosts(range="198.18.0.0/16", hosts=hosts),
     }
-    proxy_report = _REPORTS["ready" if states.count("ready") + states.count("old") >= 2 else "waiting"]
+    proxy_report = _READY if states.count("ready") + states.count("old") >= 2 else _FAILING_PROXY
     for (host, state), member in zip(by_host.items(), members, strict=True):
         if state in _REPORTS:
             values[keys.assignment_key(host)] = Assignment(epoch=1, services={"db": proxy, member.name: member})
