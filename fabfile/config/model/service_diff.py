@@ -86,6 +86,8 @@ def _describe_waits(spec: ServiceSpec, changed: set[str]) -> str:
 
 
 def _describe_order(spec: ServiceSpec, service: Service) -> str:
+    if spec.is_member:
+        return "one member at a time"
     if spec.in_place:
         is_default = service.stop_first_reason and not service.update
         return f"stop-first because of {service.stop_first_reason}" if is_default else "stop-first"

@@ -60,6 +60,11 @@ def test_plan_names_a_changed_parameter_as_it_is_written() -> None:
     assert line.endswith("changed: postgres.parameters.hnsw.ef_search")
 
 
+def test_plan_says_that_members_restart_in_turn() -> None:
+    old, new = (with_layouts(parse(f"db: {{postgres: 17, replicas: 3, memory: {n}G}}"), {"db": LAYOUT}) for n in (1, 2))
+    assert ["one member at a time" in line for line in diff_services(as_published(old), new)] == [True] * 3
+
+
 def test_version_and_members_can_be_variables() -> None:
     (db,) = parse("db: {postgres: '${VERSION}', replicas: '${MEMBERS}'}")
     assert (db.postgres, db.volumes[0].target) == (PostgresSettings(18, 3, {}), "/var/lib/postgresql")
