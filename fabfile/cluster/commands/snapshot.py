@@ -222,6 +222,8 @@ def restore(
         _wait_for_recovery(fleet, managers, services=not has_further_steps)
     StateDirectory(cluster.state).save_verified_at(time.time())  # `verify` should ignore errors logged during the restore
     push_history(cluster)
+    if missing and needs_deploy:
+        print_message("next: inv deploy for each application named above (restoring a dump needs its service's image)")
     for volume in missing:
         print_message(f"next: inv volume.restore {volume} (no host has its data, so its services are waiting)")
     print_message("next: inv plan shows differences from services.yml, and inv deploy --hosts all applies them")

@@ -82,6 +82,16 @@ def test_snapshot_is_saved_listed_and_restored(hosts: VolumeHosts, run_cli: RunC
     assert consul.call("GET", "/v1/kv/mine?raw")[2] == 2
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("hosts")
+def test_missing_images_come_before_missing_volumes(run_cli: RunCli, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("fabfile.cluster.commands.snapshot._supply_restored_versions", lambda *_: True)
+    monkeypatch.setattr("fabfile.cluster.commands.snapshot.volumes_to_restore", lambda *_: ["db-data"])
+    run_cli("snapshot.save", "now.snap")
+    err = run_cli("snapshot.restore", "now.snap", "--yes")[2]
+    assert err.index("next: inv deploy") < err.index("next: inv volume.restore db-data")
+
+
 @pytest.mark.usefixtures("hosts")
 @pytest.mark.parametrize(
     ("argument", "message"),
