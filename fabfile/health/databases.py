@@ -90,6 +90,12 @@ class DatabaseHealth:
         return next((member for member in self.members if member.is_leader), None)
 
     @property
+    def unknown_roles_note(self) -> str:
+        """Why no leader is shown although the members were queried, if a ready one did not respond. Otherwise empty."""
+        names = ", ".join(m.short_name for m in self.members if m.state is MemberState.READY and not m.status)
+        return f"roles unknown: the query of {names} failed or timed out" if names and not self.leader else ""
+
+    @property
     def missing(self) -> list[MemberHealth]:
         return [member for member in self.members if member.state is not MemberState.READY]
 

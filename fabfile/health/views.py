@@ -46,7 +46,8 @@ def describe_placement(service: ServiceHealth, database: DatabaseHealth | None =
     if service.is_stopped and not service.active_hosts:
         return "suspended" if service.job else "stopped"
     if database:
-        return "\n".join(f"{member.host or '-'} ({member.short_name}): {member.label}" for member in database.members)
+        lines = (f"{member.host or '-'} ({member.short_name}): {member.label}" for member in database.members)
+        return "\n".join(filter(None, (*lines, database.unknown_roles_note)))
     if service.job:
         return describe_job_schedule(service.job)
     if service.is_static:

@@ -73,3 +73,10 @@ def test_application_counts_a_database_once(third: str, not_ready: tuple[str, ..
     health = database_health(f"ready ready {third}")
     summary = ApplicationSummary.of(ApplicationState(name="default", specs=health.workload.specs), health)
     assert (summary.services, summary.not_ready) == (("db",), not_ready)
+
+
+@pytest.mark.parametrize(("statuses", "names"), [([], "db-1, db-2, db-3"), ([STANDBY] * 2, "db-3"), ([LEADER], "")])
+def test_status_explains_unknown_roles(capsys: pytest.CaptureFixture[str], statuses: list[MemberStatus], names: str) -> None:
+    health = database_health("ready ready ready", *statuses)
+    show_status(make_diagnostics(SIX_HOSTS, with_services(health, NOW).status).health, {}, verbose=False)
+    assert (f"roles unknown: the query of {names}" in capsys.readouterr().out) == bool(names)
