@@ -232,9 +232,10 @@ def _group_condition(spec: ServiceSpec, group: str, duration: float, *, is_writa
         action="writes resume when two members are ready",
         next_command="nexus status; nexus help docs/guides/operate-postgres.md",
         min_duration=duration,
+        urgent=True,
     )
     if not spec.is_member:
-        return replace(outage, level=1, urgent=True)
+        return replace(outage, level=1)
     host = spec.member_host
     return replace(
         outage,

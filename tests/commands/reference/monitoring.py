@@ -19,7 +19,10 @@ _ALERT_RESPONSES = {
     "failover": ("no", "find the cause with `nexus events`"),
     "host_dead": ("yes", "see [A host is down](../runbook/host-down.md)"),
     "quorum": ("yes", "[recover the failed manager](../runbook/host-down.md)"),
-    "service_short": ("if no instance is healthy", "see [A service does not start](../runbook/service-not-starting.md)"),
+    "service_short": (
+        "if no instance is healthy, or a database is missing a standby",
+        "see [A service does not start](../runbook/service-not-starting.md)",
+    ),
     "loop": ("no", "see [Crash loop](../runbook/crash-loop.md)"),
     "release": ("no", "read `nexus service.logs NAME`, fix the [release command](../guides/migrations.md) and deploy again"),
     "rollout": ("no", "see [Failed rollout](../runbook/failed-rollout.md)"),

@@ -120,10 +120,10 @@ def test_notification_names_the_application_of_a_service(app: str) -> None:
 @pytest.mark.parametrize(
     ("steps", "expected"),
     [
-        (["ready ready dead"] * 3, [("db-3", False)]),
-        (["ready ready vacant"] * 3, [("db-3", False)]),
+        (["ready ready dead"] * 3, [("db-3", True)]),
+        (["ready ready vacant"] * 3, [("db-3", True)]),
         (["waiting dead dead"] * 3, [("db", True)]),
-        (["ready ready dead"] * 3 + ["waiting dead dead"] * 9, [("db-3", False), ("db", True)]),
+        (["ready ready dead"] * 3 + ["waiting dead dead"] * 9, [("db-3", True), ("db", True)]),
         (["waiting old old"] * 2 + ["ready waiting old"] * 2 + ["ready ready waiting"] * 2, []),
         (["ready ready drained"] * 3, []),
         (["stopped stopped vacant"] * 3, []),
