@@ -135,13 +135,25 @@ def _settings_of(service: Service) -> ServiceSettings:
 
 def diff_settings(before: ApplicationState, after: ApplicationState) -> Iterator[str]:
     """Yield a line for each existing service whose `ServiceSettings` change: `~ db (settings); changed: restore`."""
-    for name in (name for name in after.specs if name in before.specs):
-        if bool(before.specs[name].group) != bool(after.specs[name].group):  # they move to or from a database's members
-            continue
-        old, new = (application.settings.get(name, ServiceSettings()) for application in (before, after))
+    old_entries, new_entries = _settings_by_entry(before), _settings_by_entry(after)
+    for name in (name for name in new_entries if name in old_entries):
+        old, new = old_entries[name], new_entries[name]
+        if bool(before.specs[name].group) != bool(after.specs[name].group):  # a single server's labels are in its spec
+            old = replace(old, labels=old.labels or before.specs[name].labels)
+            new = replace(new, labels=new.labels or after.specs[name].labels)
         changed = (item.name for item in fields(old) if getattr(old, item.name) != getattr(new, item.name))
         if keys := dict.fromkeys(_SETTING_LABELS.get(key, key) for key in changed):
             yield f"~ {name} (settings); changed: {', '.join(keys)}"
+
+
+def _settings_by_entry(application: ApplicationState) -> dict[str, ServiceSettings]:
+    """Return the settings of each entry of services.yml. A replicated database's are in its members, except `labels`."""
+    own = {name: application.settings.get(name, ServiceSettings()) for name in application.specs}
+    entries = {name: own[name] for name, spec in application.specs.items() if not spec.is_member}
+    for name, spec in application.specs.items():
+        if spec.member_of in entries:
+            entries[spec.entry_name] = replace(own[name], labels=own[spec.entry_name].labels)
+    return entries
 
 
 def deployed_services(published: Published) -> Services:

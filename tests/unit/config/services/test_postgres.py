@@ -172,3 +172,15 @@ def test_changing_the_number_of_members_reports_no_changed_settings() -> None:
     shapes = parse("db: {postgres: 17}"), with_layouts(parse("db: {postgres: 17, replicas: 3}"), {"db": LAYOUT})
     one, three = (desired_application(CLUSTER, services, ApplicationRecord()) for services in shapes)
     assert [*diff_settings(one, three), *diff_settings(three, one)] == []
+
+
+@pytest.mark.parametrize("members", [(1, 3), (3, 1), (3, 3)])
+@pytest.mark.parametrize(("disk", "changed"), [("ssd", "volumes"), ("hdd", "volumes, labels")])
+def test_changed_settings_of_a_database_are_reported_once(members: tuple[int, int], disk: str, changed: str) -> None:
+    disposable = "volumes: [{source: db-data, target: /var/lib/postgresql/data, backup: false}]"
+    entries = "db: {postgres: 17, labels: {disk: ssd}}", f"db: {{postgres: 17, labels: {{disk: {disk}}}, {disposable}}}"
+    before, after = (
+        desired_application(CLUSTER, with_layouts(parse(entry), {"db": LAYOUT} if count == 3 else {}), ApplicationRecord())
+        for entry, count in zip(entries, members, strict=True)
+    )
+    assert list(diff_settings(before, after)) == [f"~ db (settings); changed: {changed}"]
