@@ -139,10 +139,8 @@ def _describe(task: Task[Any], entry: Entry, topic: Topic, program: str) -> Comm
         value = _value_name(optional, entry)
         arguments.append(Parameter(f"[{value}]", f"{parameter(value, optional).help}; same as {option} {value}"))
     usage = [program, entry.name, *(argument.label for argument in arguments), "[OPTIONS]" * bool(declared), entry.remainder]
-    if "ARGUMENT" in entry.remainder:
-        arguments.append(Parameter("ARGUMENT...", "the program's own arguments, after --"))
-    elif entry.remainder:
-        arguments.append(Parameter("COMMAND...", "the command to run and its arguments, after --"))
+    if entry.remainder:
+        arguments.append(Parameter(*entry.remainder_help))
     own = [argument for name, argument in declared.items() if not argument.positional and name not in _TRAILING_OPTIONS]
     options = [*own, *(declared[name] for name in _TRAILING_OPTIONS if name in declared)]
     paragraphs = (inspect.getdoc(task) or "").split("\n\n")

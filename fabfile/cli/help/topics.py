@@ -19,6 +19,7 @@ class Entry:
         exit_codes: The codes that have a specific meaning for this command.
         values: The names of option values or positional arguments, where the defaults in `describe` do not fit.
         remainder: How the usage line shows the words after `--`, for a command that passes them to another program.
+        remainder_help: The label and the description of those words in the list of arguments.
     """
 
     name: str
@@ -27,6 +28,7 @@ class Entry:
     exit_codes: Mapping[int, str] = field(default_factory=dict)
     values: Mapping[str, str] = field(default_factory=dict)
     remainder: str = ""
+    remainder_help: tuple[str, str] = ("COMMAND...", "the command to run and its arguments, after --")
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +110,7 @@ _POSTGRES = (
         "Open psql on a database",
         ["", "db -- -c 'select now()'", "--admin -- -c 'create extension vector'"],
         remainder="[-- ARGUMENT...]",
+        remainder_help=("ARGUMENT...", "the program's own arguments, after --"),
     ),
     Entry("postgres.switchover", "Make a standby the database's leader", ["", "db --to w2"], values={"to": "MEMBER"}),
 )

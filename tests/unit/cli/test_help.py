@@ -133,3 +133,8 @@ def test_other_ways_to_request_help(nexus: Nexus, line: str) -> None:
 @pytest.mark.parametrize("line", ["--help", "--list", "--list -F nested", "chaos.list", "host.keys", "service.keys"])
 def test_installed_program_never_mentions_inv(nexus: Nexus, line: str) -> None:
     assert re.findall(r".*\binv\b.*", nexus(*line.split())) == []
+
+
+def test_remainder_is_described_under_its_label_in_the_usage_line() -> None:
+    entries = [entry for topic in TOPICS for entry in topic.entries if entry.remainder]
+    assert [entry.name for entry in entries if entry.remainder_help[0] not in entry.remainder] == []
