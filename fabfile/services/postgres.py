@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
+
 from invoke.context import Context
 
 from nexus_agents.protocol import keys
 
 from ..common.errors import InputError, NexusError, RefusedError
-from ..common.formatting import quote_value
+from ..common.formatting import quote_value, sanitize_line
 from ..common.polling import Attempts
 from ..common.refusals import Refusal
 from ..config.model.postgres import SERVER, Database, find_databases
@@ -26,6 +28,8 @@ from ..ssh.fleet import Fleet
 from .stops import require_not_stopped
 
 _SWITCHOVER_TIMEOUT = 120.0  # seconds, which include the old leader's shutdown checkpoint
+# patronictl reports the HTTP status only as text. After "503, Switchover status unknown", the leader may still move.
+_DECLINED = re.compile(r"Switchover failed, details: (4\d\d, .*|503, Switchover failed)")
 _NAME_HELP = {"name": "database (default: the application's only one)"}
 
 
@@ -110,6 +114,12 @@ def plan_switchover(database: DatabaseHealth, to: str) -> tuple[MemberHealth, Me
     return leader, requested or synchronous
 
 
+def check_not_declined(name: str, output: str) -> None:
+    """Raise NexusError if the output of `patronictl switchover` shows that Patroni rejected or abandoned the request."""
+    if declined := _DECLINED.search(output):
+        raise NexusError(f"Patroni declined to move the leader of {name}: {sanitize_line(declined[1])}", f"inv logs {name}")
+
+
 def _fetch_database(fleet: Fleet, name: str) -> DatabaseHealth:
     databases = replicated_databases(with_member_statuses(fleet, fetch_services_health(manager_remotes(fleet))))
     if name not in databases:
@@ -121,6 +131,7 @@ def _switch_leader(fleet: Fleet, name: str, leader: MemberHealth, target: Member
     """Request the switchover, and wait for its effect, because patronictl exits with 0 even if Patroni declines."""
     argv = ["patronictl", "switchover", "--force", "--leader", leader.short_name, "--candidate", target.short_name]
     output = run_in_member(fleet, target, argv, timeout=_SWITCHOVER_TIMEOUT)
+    check_not_declined(name, output)
     print_message(f"waiting for {target.name} to take writes, and for {leader.name} to follow it")
     for _ in Attempts(_SWITCHOVER_TIMEOUT, 1.0):
         database = _fetch_database(fleet, name)

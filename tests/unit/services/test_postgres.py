@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from fabfile.common.errors import InputError
+from fabfile.common.errors import InputError, NexusError
 from fabfile.common.refusals import Refusal
 from fabfile.health.databases import replicated_databases
 from fabfile.postgres.model import MemberStatus
-from fabfile.services.postgres import plan_switchover, select_database
+from fabfile.services.postgres import check_not_declined, plan_switchover, select_database
 from nexus_agents.protocol.applications import DEFAULT_APP
 from tests.support.messages import make_spec
 from tests.support.refusals import refused
@@ -46,3 +46,11 @@ def test_name_is_optional_only_for_the_applications_one_database() -> None:
     for health, name, app in ((two, "", DEFAULT_APP), (one, "", "shop-staging"), (one, "db-1", DEFAULT_APP)):
         with pytest.raises(InputError):
             select_database(health, name, app)
+
+
+def test_only_a_declined_switchover_fails_without_a_wait() -> None:
+    for details in ("412, candidate name does not match with sync_standby", "503, Switchover failed"):
+        with pytest.raises(NexusError, match=details):
+            check_not_declined("db", f"Current cluster topology\nSwitchover failed, details: {details}\n")
+    check_not_declined("db", "Switchover failed, details: 503, Switchover status unknown")
+    check_not_declined("db", 'Successfully switched over to "db-2"')
