@@ -48,6 +48,7 @@ from .database_passwords import plan_passwords, store_passwords, with_passwords
 from .databases import plan_databases, prepare_volumes, retire_former_members
 from .handover import finish_handover
 from .plan.application import application_warnings, check_application, plan_application, with_completed_release
+from .plan.databases import check_members_can_update
 from .plan.model import ApplicationPlan, DeployPlan, Supply
 from .plan.observe import read_under_lock
 from .previous_versions import HISTORY_PREFIXES, retry_rollouts, save_previous_versions
@@ -90,6 +91,8 @@ def prepare_application(
     )
     record, ancestry = describe_checkout(release.services, published.records.get(services.app, ApplicationRecord()))
     plan = plan_application(cluster, release, published, facts=facts, secrets=secrets, record=record, supply=supply)
+    for database in databases:
+        check_members_can_update(database, plan.after.specs, published.versions.active if published.versions else ())
     plan = replace(plan, databases=databases, changes=(*plan.changes, *(line for d in databases for line in d.lines())))
     active = [service for service in services if service.name not in published.stops]
     failed = find_failed_releases(fleet.select(running_managers(cluster, facts)), active)

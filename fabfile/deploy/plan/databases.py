@@ -193,6 +193,25 @@ def fill_vacancies(layout: Layout, spec: ServiceSpec, workers: Workers) -> Layou
     return replace(layout, hosts=tuple(host if host in workers.hosts else next(spares, "") for host in layout.hosts))
 
 
+def check_members_can_update(plan: DatabasePlan, specs: Mapping[str, ServiceSpec], active: Sequence[ServiceSpec]) -> None:
+    """Raise RefusedError if `specs` give two ready members a new version while the third stays vacant.
+
+    The primary would stop neither, so this deploy and all later ones would fail. Unready members may be repaired, and
+    a pending change may be undone by returning to one of the `active` versions.
+    """
+    ready = [member for member in plan.state.members if member.is_ready]
+    stays_vacant = plan.layout is not None and not all(plan.layout.hosts)
+    if not stays_vacant or len(ready) < MEMBERS - 1:
+        return
+    known = {(spec.name, spec.revision) for spec in (*active, *(member.spec for member in ready))}
+    if any((member.name, specs[member.name].revision) not in known for member in ready):
+        raise RefusedError(
+            Refusal.QUORUM_AT_RISK,
+            f"{plan.name} cannot change while a member is vacant: restarting one of the other two would stop writes",
+            f"first run inv add-worker ADDRESS; to deploy only the other services, undo the change to {plan.name}",
+        )
+
+
 def check_members_can_leave(name: str, members: Sequence[Member], hosts: Collection[str]) -> None:
     """Raise RefusedError unless two ready members remain without these live hosts.
 

@@ -19,6 +19,7 @@ from fabfile.deploy.plan.databases import (
     Transition,
     Workers,
     check_members_can_leave,
+    check_members_can_update,
     check_version,
     plan_database,
 )
@@ -32,6 +33,7 @@ from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.delivery import ArtifactKind, list_needs
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.volumes import VolumePlacement
+from tests.support.refusals import refused
 from tests.unit.config.test_backups import BOTH, services
 from tests.unit.volumes.test_risks import risks, stored
 
@@ -243,3 +245,16 @@ ONE, THREE = (database(layout, volumes=["db-data:/var/lib/postgresql/data"]) for
 def test_data_risks_see_one_database(before: Services, after: Services, expected: list[str]) -> None:
     values = {**stored(before), keys.volume_key("db-data"): encode(VolumePlacement(host="w1"))}
     assert list(risks(values, after)) == expected
+
+
+def test_ready_members_get_no_new_version_during_a_vacancy() -> None:
+    vacancy, two = Layout(50, ("w1", "w2", "")), workers("w1 w2")
+    same, changed = (desired_services(database(vacancy, env=env)).services for env in ({}, {"TZ": "UTC"}))
+    state = deployed(vacancy, LEADER, STANDBY, None)
+    with refused(Refusal.QUORUM_AT_RISK, naming="db"):
+        check_members_can_update(plan(3, state, two), changed, ())
+    check_members_can_update(plan(3, state, two), same, ())
+    check_members_can_update(plan(3, state, two), changed, list(changed.values()))  # undoes a pending change
+    check_members_can_update(plan(3, state), changed, ())  # fills the vacancy
+    check_members_can_update(plan(1, state, two), {}, ())  # shrinks
+    check_members_can_update(plan(3, deployed(vacancy, None, None, None), two), changed, ())  # repairs
