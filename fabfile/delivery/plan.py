@@ -164,12 +164,19 @@ def decide_transfers(
 
 
 def unavailable_warnings(entries: Collection[Unavailable]) -> Iterator[str]:
-    """Yield a warning for each service and reason, and then one that names the applications to deploy again."""
-    hosts: dict[tuple[str, Reason, bool], dict[str, None]] = {}
+    """Yield a warning for each service and reason, and then one that names the applications to deploy again.
+
+    Services that lack the same build, such as a database's proxy and members, share a warning.
+    """
+    builds = {(entry.need.service, entry.reason, entry.need.is_current): entry.need.artifact.build for entry in entries}
+    groups: dict[tuple[str, Reason, bool], list[Need]] = {}
     for entry in entries:
-        hosts.setdefault((entry.need.service, entry.reason, entry.need.is_current), {})[entry.need.host] = None
-    for (service, reason, is_current), names in hosts.items():
+        need = entry.need
+        subject = builds[need.service, entry.reason, need.is_current] or need.service
+        groups.setdefault((subject, entry.reason, need.is_current), []).append(need)
+    for (_, reason, is_current), needs in groups.items():
+        hosts, services = dict.fromkeys(need.host for need in needs), sorted({need.service for need in needs})
         version = "the current version" if is_current else "an earlier version, for a revert or a rollback,"
-        yield f"{', '.join(names)} cannot get {version} of {service}: {reason.value}"
+        yield f"{', '.join(hosts)} cannot get {version} of {', '.join(services)}: {reason.value}"
     if apps := sorted({entry.need.artifact.app for entry in entries if entry.need.is_current}):
         yield f"deploy {'this application' if len(apps) == 1 else 'these applications'} again: {', '.join(apps)}"
