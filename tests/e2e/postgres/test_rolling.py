@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from tests.e2e.support.lab import eventually
+from tests.e2e.support.package_update import OFFER_UPDATE, RESTORE_SOURCES
 from tests.e2e.support.postgres import DB, SECONDS, Postgres, Writer
 
 MEMBERS = ["db-1", "db-2", "db-3"]
@@ -104,4 +105,18 @@ def test_reboots_need_no_downtime(database: Postgres) -> None:
         for host in hosts:
             database.lab.inv("host.undrain", host)
     print(f"longest pause: {writer.longest_pause():.1f} s")
+    assert not writer.missing()
+
+
+def test_package_update_of_the_leaders_host_needs_no_downtime(database: Postgres) -> None:
+    lab, host = database.lab, database.leader()
+    lab.run(host, OFFER_UPDATE)
+    try:
+        with Writer(database) as writer:
+            assert "1 package update" in lab.inv_ok("host.update", host, "--yes", timeout=2 * SECONDS)
+            assert [status["is_ready"] for status in database.members().values()] == [True] * 3
+            writer.wait_for_rows()
+    finally:
+        lab.run(host, RESTORE_SOURCES)
+        lab.inv("host.undrain", host)
     assert not writer.missing()
