@@ -212,7 +212,7 @@ def test_first_run_creates_the_venv_and_later_runs_are_quiet(checkout: Path, min
     assert (second.stdout, second.stderr) == (first.stdout, "")
 
 
-@pytest.mark.parametrize("command", ["test", "docs"])
+@pytest.mark.parametrize("command", ["test", "docs", "bench.postgres"])
 def test_development_tools_are_installed_only_when_needed(checkout: Path, minimal_path: Path, command: str) -> None:
     write_program(minimal_path / "python3", FAKE_PYTHON.replace("PIP", 'echo "$*" >>pip.log'))
 
