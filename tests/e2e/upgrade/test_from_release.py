@@ -12,18 +12,19 @@ from tests.e2e.support.backups import REPOSITORIES, write_project
 from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.cluster_state import running_instances
 from tests.e2e.support.lab import Lab, eventually
+from tests.e2e.support.postgres import DB
 from tests.e2e.upgrade.store import STORE, WRITE, served_note
 from tests.support.toolkit_releases import RELEASE_COMMITS, checked_out
 
-_ROLES = {"m1": ["manager", "worker"], "w1": ["worker"], "lb1": ["loadbalancer"]}
+_ROLES = {"m1": ["manager", "worker"], "w1": ["worker"], "w2": ["worker"], "lb1": ["loadbalancer"]}
 _SITE = LoadTarget("127.0.7.6", "web.lab.test")
 
 
-def write_version(lab: Lab, version: str) -> None:
-    """Write a project whose site responds with `version` and its secret."""
+def write_version(lab: Lab, version: str, **others: object) -> None:
+    """Write a project whose site responds with `version` and its secret, and that has these other services."""
     script = 'cd /tmp && echo "$VERSION $(cat /run/secrets/WORD)" >index.html && exec busybox httpd -f -p 8080'
     web = {"command": ["sh", "-c", script], "port": 8080, "check": "/", "replicas": 2, "domain": _SITE.domain}
-    services = {"web": web | {"env": {"VERSION": version}, "secret_files": ["WORD"]}, "store": STORE}
+    services = {"web": web | {"env": {"VERSION": version}, "secret_files": ["WORD"]}, "store": STORE, **others}
     write_project(lab, roles=_ROLES, backups={"nearby": {"host": "lb1", "path": REPOSITORIES}}, services=services)
 
 
@@ -52,6 +53,10 @@ def test_upgrade_restarts_no_instance_and_keeps_the_stored_data(baseline: Baseli
         lab.inv_from(old, "snapshot.save", snapshot)
 
     before = processes(lab)
+    if release == "0.3.0":  # its agents would restart all members at once
+        write_version(lab, "two", db=DB)
+        assert "too old for the members of db" in lab.inv("service.deploy", "--yes").stderr
+        write_version(lab, "two")
     with LoadGenerator(_SITE, rate=20) as load:
         eventually(lambda: len(load.samples) >= 5)
         lab.deploy()
