@@ -20,10 +20,10 @@ from tests.e2e.support.backups import (
     stored_backups,
     write_project,
 )
+from tests.e2e.support.inbox import OPERATOR
 from tests.e2e.support.lab import Lab, eventually
 from tests.support.alert_receivers import ReceivedRequests, http_receiver
 
-OPERATOR = "198.18.7.1"  # this machine's address on the lab network
 ROLES = {"m1": ["manager"], "w1": ["worker"]}
 DATA, FAIL_FILE = f"{VOLUMES}/data", f"{VOLUMES}/notes/fail"
 CHECKSUMS = f"cd {DATA} && sha256sum *"

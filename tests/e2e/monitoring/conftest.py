@@ -8,12 +8,11 @@ import pytest
 
 from fabfile.lab import demo_services
 from tests.e2e.support.baseline import Baseline
-from tests.e2e.support.inbox import Inbox
+from tests.e2e.support.inbox import OPERATOR, Inbox
 from tests.e2e.support.lab import Lab, plain_services, service_lines
 from tests.e2e.support.security_checks import ADDRESS
 from tests.support.alert_receivers import http_receiver, mail_receiver
 
-OPERATOR = "198.18.7.1"  # this machine's address on the lab network
 # The hosts share this machine's disk, so the threshold is lowered instead of filling it. w2 acts as the Prometheus server.
 SETTINGS = """
 metrics_from: [{scraper}]

@@ -11,12 +11,11 @@ from fabfile.lab import demo_services
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.alerts import Notification
 from nexus_agents.protocol.codec import decode
-from tests.e2e.monitoring.conftest import OPERATOR
 from tests.e2e.monitoring.test_alert_rules import publish_host_facts
 from tests.e2e.monitoring.test_doctor import finding, run_doctor
 from tests.e2e.support.drills import power_off
 from tests.e2e.support.footprint import AGENTS, footprints
-from tests.e2e.support.inbox import Inbox
+from tests.e2e.support.inbox import OPERATOR, Inbox
 from tests.e2e.support.lab import MANAGERS, Lab, eventually
 
 NO_LEADER = "the cluster has no leader"

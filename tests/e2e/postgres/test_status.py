@@ -1,4 +1,4 @@
-"""The health reports of a replicated database, `postgres.psql` and `postgres.switchover`."""
+"""The health reports and alerts of a replicated database, `postgres.psql` and `postgres.switchover`."""
 
 from __future__ import annotations
 
@@ -7,8 +7,10 @@ import subprocess
 from typing import Any
 
 from tests.e2e.support.dashboard import dashboard
+from tests.e2e.support.inbox import OPERATOR, Inbox
 from tests.e2e.support.lab import ROOT, eventually, services
 from tests.e2e.support.postgres import CLIENT, SECONDS, Postgres, Writer
+from tests.support.alert_receivers import http_receiver
 from tests.support.dashboard_client import DashboardClient
 from tests.support.terminal_recording import run_in_terminal
 
@@ -82,3 +84,26 @@ def test_other_services_deploy_while_a_standby_is_missing(database: Postgres) ->
     finally:
         database.wait_ready()
         database.deploy()
+
+
+def test_alerts_report_a_missing_standby_and_then_the_outage(database: Postgres) -> None:
+    lab, inventory = database.lab, database.lab.inventory.read_text()
+    standby, other = ("w1", "w2") if database.leader() == "w2" else ("w2", "w1")
+    with http_receiver(OPERATOR) as posted:
+        inbox = Inbox(lab, posted, [])
+        alerts = {"webhook": {"url": f"{posted.address}/hook"}, "rules": {"service_short": "20s"}}
+        try:
+            lab.inventory.write_text(f"{inventory}alerts: {json.dumps(alerts)}\n")
+            lab.deploy()
+            database.wait_converged()
+            with database.powered_off(standby):
+                inbox.wait_for("database db is missing a standby")
+                assert not inbox.matching("has no leader")
+                with database.powered_off(other):
+                    inbox.wait_for("database db has no leader that takes writes")
+            database.wait_ready()
+            inbox.wait_for("database db takes writes again", "database db is no longer missing")
+        finally:
+            lab.inventory.write_text(inventory)
+            database.wait_converged()
+            lab.deploy()

@@ -12,6 +12,8 @@ from tests.e2e.support.cluster_state import consul_request
 from tests.e2e.support.lab import Lab, eventually
 from tests.support.alert_receivers import ReceivedRequests
 
+OPERATOR = "198.18.7.1"  # this machine's address on the lab network
+
 
 @dataclass(frozen=True)
 class Inbox:
