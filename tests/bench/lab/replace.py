@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import os
 import shutil
-import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from fabfile.lab import compose, engine, nodes
+from fabfile.lab import engine, nodes
 from tests.bench.harness.measure import Progress
-from tests.e2e.support.baseline import Baseline, program_settings
+from tests.e2e.support.baseline import Baseline, program_settings, remove_nodes
 from tests.e2e.support.lab import KEEP, Lab
 
 
@@ -23,8 +22,7 @@ def new_lab(work: Path, progress: Progress, *, clouds: bool = False) -> Iterator
     nodes.STATE_DIRECTORY.mkdir(parents=True, exist_ok=True, mode=0o700)
     engine.ensure_engine(nodes.STATE_DIRECTORY, progress)
     os.environ.update(engine.docker_environment(nodes.STATE_DIRECTORY))
-    if compose.compose_file(nodes.STATE_DIRECTORY).exists():
-        subprocess.run([*nodes.compose_command(), "down", "--volumes", "--timeout", "0"], check=True, capture_output=True)
+    remove_nodes()
     shutil.rmtree(nodes.STATE_DIRECTORY.parent / "lab", ignore_errors=True)  # the state of the removed cluster
     try:
         yield Baseline(lab, program_settings(work, current_caddy=False)).new_nodes(clouds=clouds)

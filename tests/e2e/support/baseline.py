@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from fabfile.artifacts.binaries import load_pins
-from fabfile.lab import demo_services, nodes
+from fabfile.lab import compose, demo_services, nodes
 from fabfile.lab.keys import key_file, known_hosts_file
 from tests.e2e.support.lab import RELEASES, ROOT, Lab, plain_services
 from tests.support.caddy.binaries import caddy_binary
@@ -24,6 +24,12 @@ _SHORT_TIMEOUTS = "timeout: 1s, restart_after: 10s}\n    timeout: 10s\n"
 
 def log(text: str) -> None:
     print(f"lab: {text}", file=sys.stderr, flush=True)
+
+
+def remove_nodes() -> None:
+    """Remove the lab's nodes, if there are any. The engine keeps running."""
+    if compose.compose_file(nodes.STATE_DIRECTORY).exists():
+        subprocess.run([*nodes.compose_command(), "down", "--volumes", "--timeout", "0"], check=True, capture_output=True)
 
 
 def program_settings(directory: Path, *, current_caddy: bool) -> str:
@@ -79,8 +85,7 @@ class Baseline:
         """Replace all nodes and the operator's files. Nothing is deployed. `clouds` is the option of `lab.up`."""
         self.discard()
         if self._used or clouds:
-            down = [*nodes.compose_command(), "down", "--volumes", "--timeout", "0"]
-            subprocess.run(down, check=True, capture_output=True)
+            remove_nodes()
         self._used, self.destroyed = True, False
         shutil.rmtree(self.lab.inventory.parent)
         self.lab.inventory.parent.mkdir(mode=0o700)
