@@ -37,14 +37,14 @@ def connect(database: str) -> Any:
 
 
 def query(database: str, statement: str, timeout: float = 0) -> set[Any]:
-    """Return the values of the first column. Retries for `timeout` seconds if the connection fails."""
+    """Return the values of the first column. Retries for `timeout` seconds if there is no writable leader."""
     deadline = time.monotonic() + timeout
     while True:
         try:
             with closing(connect(database)) as connection, connection.cursor() as cursor:
                 cursor.execute(statement)
                 return {row[0] for row in cursor} if cursor.description else set()
-        except psycopg2.OperationalError:
+        except (psycopg2.OperationalError, psycopg2.errors.ReadOnlySqlTransaction):
             if time.monotonic() > deadline:
                 raise
             time.sleep(INTERVAL)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from tests.e2e.support.dashboard import dashboard
@@ -60,6 +61,26 @@ def test_switchover_keeps_every_row_and_the_dashboard_follows(database: Postgres
         eventually(lambda: f"on {standbys[True]}: leader" in client.page(), 60, client.page)
     assert not writer.missing()
     assert "postgres.switchover" in lab.inv_ok("audit", "--json")
+
+
+def test_proxy_waits_until_the_new_leader_is_promoted(database: Postgres) -> None:
+    lab, (leader, standby, _) = database.lab, database.nodes_by_role()
+    signal_recovery = "pkill -{} -f '^postgres: .*[s]tartup'"
+    has_leader_key = "import urllib.request; print(urllib.request.urlopen('http://127.0.0.1:8008/primary').status)"
+    psql = "PGPASSWORD=$POSTGRES_PASSWORD psql -XAt -h db -U app -c 'SELECT pg_is_in_recovery()'"
+    candidate = database.in_member(standby, "printenv", "NEXUS_SERVICE").strip()
+    lab.run(standby, signal_recovery.format("STOP"))
+    with ThreadPoolExecutor() as pool:
+        try:
+            pool.submit(database.in_member, leader, "patronictl", "switchover", "--force", "--candidate", candidate)
+            eventually(lambda: bool(database.in_member(standby, "python3", "-c", has_leader_key)), SECONDS)
+            # The attempts span several of the proxy's checks.
+            answers = database.in_member(standby, "sh", "-c", f"for _ in 1 2 3 4 5; do {psql}; sleep 0.5; done")
+        finally:
+            lab.run(standby, signal_recovery.format("CONT"))
+    assert answers == ""
+    assert database.leader() == standby
+    assert database.sql("SELECT pg_is_in_recovery()") == "f"
 
 
 def test_paused_failover_is_a_problem_until_the_next_deploy(database: Postgres) -> None:
