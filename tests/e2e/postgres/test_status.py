@@ -65,7 +65,7 @@ def test_switchover_keeps_every_row_and_the_dashboard_follows(database: Postgres
 
 def test_proxy_waits_until_the_new_leader_is_promoted(database: Postgres) -> None:
     lab, (leader, standby, _) = database.lab, database.nodes_by_role()
-    signal_recovery = "pkill -{} -f '^postgres: .*[s]tartup'"
+    signal_recovery = "pkill -{} -f '^postgres: .*startup'"
     has_leader_key = "import urllib.request; print(urllib.request.urlopen('http://127.0.0.1:8008/primary').status)"
     psql = "PGPASSWORD=$POSTGRES_PASSWORD psql -XAt -h db -U app -c 'SELECT pg_is_in_recovery()'"
     candidate = database.in_member(standby, "printenv", "NEXUS_SERVICE").strip()
