@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from nexus_agents.orchestrator.placement.forecast import Forecast, forecast
 from nexus_agents.protocol.capacity import Shortage, ShortageReason, can_run_on, request_mb
 from nexus_agents.protocol.network import ClusterHost
+from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ..common.errors import RefusedError
@@ -27,6 +28,10 @@ class Workload:
         volume_hosts: Volume -> the host that has its data.
         counts: The autoscaler's replica counts, by service.
         environments: The applications that are environments, and are placed last.
+        unready: The (service, host) where no assigned instance is passing. Like the fields after it, it matters only to
+            `outages`, because a forecast is about the settled state.
+        paused: The hosts on which placement is paused.
+        stopped: The services and jobs that an operator has stopped.
     """
 
     hosts: Mapping[str, ClusterHost] = field(default_factory=dict)
@@ -37,6 +42,10 @@ class Workload:
     dead: frozenset[str] = frozenset()
     drained: frozenset[str] = frozenset()
     environments: frozenset[str] = frozenset()
+    unready: frozenset[tuple[str, str]] = frozenset()
+    paused: frozenset[str] = frozenset()
+    stopped: frozenset[str] = frozenset()
+    routes: Sequence[Route] = ()
 
     def forecast(self) -> Forecast:
         """Return the state in which placement settles if every instance starts."""
@@ -64,6 +73,10 @@ class Workload:
         """Return the workload after the volumes have moved to a host."""
         return replace(self, volume_hosts={**self.volume_hosts, **dict.fromkeys(volumes, host)})
 
+    def hosts_of(self, service: str) -> set[str]:
+        """Return the hosts that are assigned an instance of the service."""
+        return {host for host, specs in self.assignments.items() if any(spec.name == service for spec in specs.values())}
+
     def requested_mb(self, host: str) -> int:
         """Return the total request of the instances that are assigned to a host."""
         return sum(map(request_mb, self.assignments.get(host, {}).values()))
@@ -87,10 +100,10 @@ def added_shortages(before: Shortages, after: Shortages) -> dict[str, Shortage]:
     }
 
 
-def shortages_without(workload: Workload, host: str) -> dict[str, Shortage]:
-    """Return what fits only with this host, even if it is already dead or drained."""
-    before = replace(workload, dead=workload.dead - {host}, drained=workload.drained - {host})
-    return added_shortages(before.forecast().shortages, replace(before, dead=before.dead | {host}).forecast().shortages)
+def shortages_without(workload: Workload, *hosts: str) -> dict[str, Shortage]:
+    """Return what fits only with these hosts, even if they are already dead or drained."""
+    before = replace(workload, dead=workload.dead - {*hosts}, drained=workload.drained - {*hosts})
+    return added_shortages(before.forecast().shortages, replace(before, dead=before.dead | {*hosts}).forecast().shortages)
 
 
 def failover_shortages(workload: Workload) -> dict[str, Shortages]:

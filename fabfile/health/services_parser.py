@@ -155,6 +155,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
     epoch = as_count(try_from_data(int, values.get(keys.EPOCH)))
     drill_hold = parse_drill_hold(values)
     hosts = network.hosts.hosts if network.hosts else {}
+    passing = {(service.name, i.host) for service in services for i in service.instances if i.passing}
     return ServicesHealth(
         tuple(services),
         _parse_primary(entries),
@@ -176,6 +177,10 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
             dead=frozenset(hosts.keys() - live),
             drained=frozenset(state.host for state in drained),
             environments=environment_names(values),
+            unready=frozenset((s.name, i.host) for s in services for i in s.instances) - passing,
+            paused=frozenset(hosts if keys.ALL_HOSTS in paused else paused),
+            stopped=frozenset(idle),
+            routes=routes.routes if routes else (),
         ),
     )
 

@@ -41,7 +41,8 @@ OTHER_PURE_MODULES = {
     "deploy/plan": "compatibility diff hosts network placement saved waves",
     "delivery": "file_contents file_plan plan variants",
     "doctor": "diagnose outdated",
-    "health": "capacity databases drift guarantees history jobs log_errors maintenance problems reachability services "
+    "health": "capacity databases dependencies drift guarantees history jobs log_errors maintenance outages problems "
+    "reachability services "
     "services_parser",
     "importers": "builds convert mounts ports secrets values writer",
     "monitoring": "prometheus",

@@ -7,7 +7,7 @@ from typing import Any
 
 from fabfile.health.capacity import Workload
 from nexus_agents.protocol.network import ClusterHost
-from nexus_agents.protocol.spec import NetworkMode, Replicas, ServiceSpec
+from nexus_agents.protocol.spec import Group, NetworkMode, Replicas, ServiceSpec, VolumeMount
 
 HOSTS = {
     name: ClusterHost(address=f"198.19.{number}.1", roles=("worker",), architecture=architecture, allocatable_mb=size)
@@ -25,3 +25,20 @@ def running(*specs: ServiceSpec, **fields: Any) -> Workload:
     """Return the workload once the services are placed."""
     workload = replace(Workload(hosts=HOSTS, specs={spec.name: spec for spec in specs}), **fields)
     return replace(workload, assignments=workload.forecast().assignments)
+
+
+SERVERS = {name: replace(host, roles=("manager", "worker", "loadbalancer")) for name, host in HOSTS.items()}
+DATABASE = (
+    sized("db", 10, replicas=Replicas(all=True), group=Group(name="db"), engine="postgres"),
+    *(
+        sized(
+            f"db-{number}",
+            10,
+            group=Group(name="db", member=number),
+            engine="postgres",
+            labels={"host": host},
+            volumes=(VolumeMount(source=f"db-{number}", target="/data"),),
+        )
+        for number, host in enumerate(HOSTS, 1)
+    ),
+)
