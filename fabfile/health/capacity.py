@@ -65,6 +65,11 @@ class Workload:
         """Return the workload with no host dead or drained."""
         return replace(self, dead=frozenset(), drained=frozenset())
 
+    def settled(self) -> Workload:
+        """Return the workload once every host is available, and every instance is placed and passing."""
+        healthy = replace(self.recovered(), unready=frozenset(), paused=frozenset())
+        return replace(healthy, assignments=healthy.forecast().assignments)
+
     def with_spec(self, spec: ServiceSpec) -> Workload:
         """Return the workload with another version of a service."""
         return replace(self, specs={**self.specs, spec.name: spec})

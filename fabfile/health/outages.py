@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from enum import Enum, IntEnum
 from typing import Any
 
+from nexus_agents.protocol.applications import short_name
 from nexus_agents.protocol.capacity import Shortage, can_run_on, request_mb
 from nexus_agents.protocol.delivery import is_eligible
 from nexus_agents.protocol.delivery_health import Gap
@@ -17,7 +18,7 @@ from ..common.formatting import join_truncated, sanitize_line
 from .capacity import Shortages, Workload, failover_shortages, shortage_hint, shortages_without
 from .dependencies import find_dependencies
 
-_MAX_NAMED = 6  # services per sentence
+_MAX_NAMED = 6  # services per sentence, and hosts per row
 
 
 class Effect(IntEnum):
@@ -42,11 +43,14 @@ class Cause(Enum):
     PAUSED = "placement is paused", "inv resume"
     CAPACITY = "{}", ""
     VERSION = "the current version is missing on {}", "inv deploy"
-    ONE_INSTANCE = "there is no second instance", "unless it is a cache or a queue, set replicas: 2 in services.yml"
+    ONE_INSTANCE = "there is no second instance", "set replicas: 2 in services.yml, unless it has state, like a cache"
     ONE_HOST = "no ready instance is on another host", "start, undrain or add a worker with enough memory"
     EXCLUSIVE = "the only instance must start on another host", ""
     ELECTION = "another member must take over", ""
     DEPENDENCY = "{} is unavailable", ""
+
+    def __init__(self, reason: str, remedy: str) -> None:
+        self.reason, self.remedy = reason, remedy
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,12 +66,12 @@ class Impact:
 
     @property
     def reason(self) -> str:
-        return sanitize_line(self.cause.value[0].format(self.shortage.describe() if self.shortage else self.subject))
+        return sanitize_line(self.cause.reason.format(self.shortage.describe() if self.shortage else self.subject))
 
     @property
     def remedy(self) -> str:
         """Empty if the impact is unavoidable, or follows from another one."""
-        return shortage_hint({self.service: self.shortage}) if self.shortage else str(self.cause.value[1])
+        return shortage_hint({self.service: self.shortage}) if self.shortage else self.cause.remedy
 
     def json(self) -> dict[str, Any]:
         """Return the stable `--json` representation."""
@@ -87,6 +91,7 @@ class Outage:
 
     impacts: tuple[Impact, ...] = ()
     loses_quorum: bool = False
+    is_worker: bool = False  # a failed host is a worker, and not the only host
 
     def effect_on(self, service: str) -> Effect:
         """Return the most severe effect on a service, given its qualified name."""
@@ -141,7 +146,7 @@ class _Failure:
             routed = {route.service for route in self.workload.routes}
             public = (spec for spec in specs if spec.name in routed or any(port.on_balancers for port in spec.ports))
             impacts += (_impact(spec, Effect.DOWN, Cause.BALANCER) for spec in public)
-        return Outage(tuple(impacts), self._loses_quorum())
+        return Outage(tuple(impacts), self._loses_quorum(), is_worker=bool(self._with_role("worker") & self.failed))
 
     def _is_active(self, spec: ServiceSpec) -> bool:
         is_scaled_to_zero = spec.replicas.is_zero and not (spec.is_job or spec.is_static_site)
@@ -179,7 +184,7 @@ class _Failure:
         if spec.is_job:
             return self._find_obstacle(spec) if self._loses_quorum() or self._eligible(spec) & self.failed else None
         if not is_displaced or self._is_served_elsewhere(spec.name):
-            return shortage and replace(_impact(spec, Effect.DEGRADED, Cause.CAPACITY), shortage=shortage)
+            return replace(_impact(spec, Effect.DEGRADED, Cause.CAPACITY), shortage=shortage) if shortage else None
         if obstacle := self._find_obstacle(spec):
             return obstacle
         if self._count(spec) > 1 or spec.replicas.all:
@@ -240,6 +245,31 @@ def _impact(spec: ServiceSpec, effect: Effect, cause: Cause, subject: str = "") 
     return Impact(service=spec.name, app=spec.app, effect=effect, cause=cause, subject=subject)
 
 
+def worsened_impacts(
+    before: Mapping[str, Outage], after: Mapping[str, Outage], existing: Collection[str]
+) -> dict[str, list[Impact]]:
+    """Return the impacts that a change adds or makes more severe, by host. One that only moves to another host is not new.
+
+    Args:
+        existing: The services before the change. A new service counts only if it would stop.
+    """
+    known = [impact for outage in before.values() for impact in outage.impacts]
+
+    def is_worse(host: str, new: Impact) -> bool:
+        if new.service not in existing:
+            is_cluster_wide = new.cause in (Cause.BALANCER, Cause.QUORUM)
+            return new.effect is Effect.DOWN and not (is_cluster_wide and any(old.cause is new.cause for old in known))
+        if new.effect is Effect.FAILOVER and not new.remedy:  # such as the election of a database that is now replicated
+            return False
+        same = [
+            old.effect for old in known if (old.service, old.cause, old.subject) == (new.service, new.cause, new.subject)
+        ]
+        had_one_host = len(before) == 1
+        return not had_one_host and new.effect > max([before.get(host, Outage()).effect_on(new.service), *same])
+
+    return {host: [impact for impact in outage.impacts if is_worse(host, impact)] for host, outage in after.items()}
+
+
 _VERBS = {Effect.DEGRADED: "would lose an instance", Effect.FAILOVER: "would pause", Effect.DOWN: "would stop"}
 
 
@@ -251,3 +281,19 @@ def describe_impacts(impacts: Iterable[Impact]) -> Iterator[tuple[str, Impact]]:
     for (effect, reason), group in groups.items():
         names = join_truncated((impact.service for impact in group), _MAX_NAMED)
         yield sanitize_line(f"{names} {_VERBS[effect]}: {reason}"), group[0]
+
+
+def outage_table(outages: Mapping[str, Outage]) -> list[tuple[str, ...]]:
+    """Return a header and a row for each host and affected application, or nothing. Equal rows of hosts are merged."""
+    hosts: dict[tuple[str, ...], list[str]] = {}
+    for host, outage in outages.items():
+        apps = {impact.service: impact.app for impact in outage.impacts if impact.effect >= Effect.FAILOVER}
+        rows = [("all", "deploys, rescheduling", "-")] if outage.loses_quorum else []
+        for app in sorted(set(apps.values())):
+            effects = {short_name(app, name): outage.effect_on(name) for name in sorted(apps) if apps[name] == app}
+            stops, pauses = ([n for n in effects if effects[n] is effect] for effect in (Effect.DOWN, Effect.FAILOVER))
+            rows.append((app, ", ".join(stops) or "-", ", ".join(pauses) or "-"))
+        for row in rows or [("-", "-", "-")]:
+            hosts.setdefault(row, []).append(host)
+    header = ("if this host fails", "application", "stops", "pauses for a failover")
+    return [header, *((join_truncated(names, _MAX_NAMED), *row) for row, names in hosts.items())] if hosts else []

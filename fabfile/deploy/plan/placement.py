@@ -1,19 +1,18 @@
-"""Check that a plan's services fit on its hosts, and describe how memory and architectures restrict them."""
+"""Check that a plan's services fit on its hosts, and describe what restricts them or their failover."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import replace
 
-from nexus_agents.protocol.capacity import Shortage, ShortageReason, can_run_on, request_mb
-from nexus_agents.protocol.network import ClusterHost
-from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.capacity import Shortage, ShortageReason, request_mb
 
 from ...common.errors import InputError, ValidationError
 from ...config.model.application import with_application
 from ...config.model.service import Published, Service, Services
 from ...health.capacity import Workload, added_shortages, describe_memory_owners, shortage_hint
+from ...health.outages import Cause, describe_impacts, predict_outages, worsened_impacts
 from .hosts import desired_hosts
 from .model import ApplicationPlan, DeployPlan
 
@@ -36,12 +35,13 @@ def check_placement(plan: DeployPlan, after: Published, current: Workload | None
     # A deploy of only one application is no place for notes on the others.
     shown = specs if plan.hosts or not plan.application else plan.application.after.specs
     retries = plan.application.retries if plan.application else {}
-    notes = [note for spec in shown.values() for note in _failover_notes(spec, published.services.get(spec.name), hosts)]
+    notes: list[str] = []
     if current is not None and specs:
-        planned = replace(current, hosts=hosts, specs=specs)
+        planned = replace(current, hosts=hosts, specs=specs, routes=after.routes)
         forecast = planned.forecast()
         if plan.application and (forecast.shortages or planned != planned.recovered()):
             _refuse_added_shortages(plan, plan.application.services, planned)
+        notes += _outage_notes(current, planned)
         notes += (
             f"{name} is updated stop-first: an extra instance ({request_mb(specs[name])} MiB) does not fit"
             for name in sorted(forecast.stop_first)
@@ -119,17 +119,19 @@ def _limit_notes(published: Published, planned: Workload) -> Iterator[str]:
             )
 
 
-def _failover_notes(spec: ServiceSpec, previous: ServiceSpec | None, hosts: Mapping[str, ClusterHost]) -> Iterator[str]:
-    """Yield a note if only its architecture, or a new or higher memory request, ties the service to one worker."""
-    if spec.pinned_volumes or (spec.replicas.is_zero and not spec.is_job):
+def _outage_notes(current: Workload, planned: Workload) -> Iterator[str]:
+    """Yield what the plan makes worse about the failure of a host, in a cluster whose other hosts are available."""
+    if len(planned.hosts) < 2:
         return
-    eligible = [
-        name for name, host in hosts.items() if "worker" in host.roles and spec.labels.items() <= host.labels.items()
-    ]
-    usable = [name for name in eligible if can_run_on(spec.architectures, hosts[name].architecture)]
-    if len(usable) == 1 < len(eligible):
-        yield f"{spec.name} has no failover: it needs {' or '.join(spec.architectures)}, which only {usable[0]} has"
-    request = request_mb(spec)
-    large = [name for name in usable if (offered := hosts[name].allocatable_mb) is None or offered >= request]
-    if len(large) == 1 < len(usable) and (previous is None or request_mb(previous) < request):
-        yield f"{spec.name} has no failover: it needs {request} MiB of memory, which only {large[0]} offers"
+    before, after = (predict_outages(workload.settled()) for workload in (current, planned))
+    hosts_by_text: dict[str, list[str]] = {}
+    for host, impacts in worsened_impacts(before, after, current.specs).items():
+        for text, impact in describe_impacts(impacts):
+            # The primary chooses the host of a new volume only when its service starts.
+            is_undecided = impact.cause in (Cause.VOLUME, Cause.POSTGRES) and impact.subject not in current.volume_hosts
+            hosts_by_text.setdefault(text, []).append(
+                "one host" if is_undecided or impact.cause is Cause.DEPENDENCY else host
+            )
+        if after[host].loses_quorum and before and not any(outage.loses_quorum for outage in before.values()):
+            hosts_by_text.setdefault(Cause.QUORUM.reason, []).append(host)
+    yield from (f"if {' or '.join(dict.fromkeys(hosts))} fails, {text}" for text, hosts in hosts_by_text.items())

@@ -120,7 +120,7 @@ def test_stop_first_is_shown_in_every_form_of_the_plan() -> None:
 def test_outage_does_not_block_a_deploy() -> None:
     published, workload = deployed(make_plan())
     failover, note = check(make_plan("memory: 2G"), published, replace(workload, dead=frozenset({"w1"})))
-    assert "no failover" in failover
+    assert "if w1 fails, web would stop" in failover
     assert "will wait" in note
     assert check(make_plan("memory: 200G"), Published(), None) == ()
 
@@ -149,7 +149,7 @@ def test_overcommitted_host_is_reported_but_not_refused(has_file: bool) -> None:
 def test_architecture_can_remove_failover_or_every_worker() -> None:
     assert check(with_architectures(make_plan(), "amd64"), Published(), Workload()) == ()
     [note] = check(with_architectures(make_plan(), "arm64"), Published(), Workload())
-    assert "no failover" in note
+    assert "if w1 fails, web would stop" in note
     with pytest.raises(InputError, match="armv7"):
         check(with_architectures(make_plan(), "armv7"), Published(), Workload())
 
@@ -158,8 +158,24 @@ def test_memory_that_removes_failover_is_pointed_out_once() -> None:
     plan = make_plan("memory: 1G", "replicas: 3")
     for before in (deployed(make_plan("memory: 128M", "replicas: 3")), (Published(), Workload())):
         [note] = check(plan, *before)
-        assert all(part in note for part in ("no failover", "1024 MiB", "w1"))
+        assert all(part in note for part in ("if w1 fails, web would stop", "1024 MiB", "w1"))
     assert check(plan, *deployed(plan)) == ()
+
+
+@pytest.mark.parametrize(
+    ("keys", "expected"),
+    [
+        (("replicas: 1",), "web would pause"),
+        (("volumes: [data:/data]",), "the volume data"),
+        (("replicas: 2", "labels: {host: w1}"), "if w1 fails, web would stop"),
+    ],
+)
+def test_plan_mentions_only_what_it_makes_worse(keys: tuple[str, ...], expected: str) -> None:
+    safe, worse = make_plan("replicas: 2"), make_plan(*keys)
+    [note] = check(worse, *deployed(safe))
+    assert expected in note
+    assert check(make_plan(*keys, version=2), *deployed(worse)) == ()
+    assert check(safe, *deployed(worse)) == ()
 
 
 def test_outage_of_an_architecture_does_not_block_a_new_build() -> None:
