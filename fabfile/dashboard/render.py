@@ -23,7 +23,7 @@ from .model.page import Page
 from .model.timeline import LANES
 
 TEMPLATE_DIRECTORY = Path(__file__).parent
-PARTS = ("headline", "figures", "findings", "hosts", "services", "backups", "history", "drills")
+PARTS = ("headline", "figures", "findings", "hosts", "services", "outages", "backups", "history", "drills")
 LEVEL_SYMBOLS = {"ok": "✓", "warn": "!", "bad": "✕", "off": "–"}  # so that status does not depend on color alone
 
 

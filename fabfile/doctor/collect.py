@@ -36,8 +36,8 @@ from ..facts.identity import read_identities
 from ..facts.managers import running_managers
 from ..facts.model import Facts
 from ..facts.paths import CONSUL_TLS_DIRECTORY, MESH_UNIT, PROBED_UNITS
-from ..health.capacity import failover_shortages
 from ..health.model import ClusterHealth
+from ..health.outages import predict_outages
 from ..health.queries import cluster_health_from_facts
 from ..health.verify import run_probes
 from ..monitoring.alerts import read_notifications
@@ -51,6 +51,7 @@ from ..workspace.maintenance_history import try_read_maintenance_history
 from ..workspace.state import StateDirectory
 from ..workspace.vault.pki import read_certificate
 from ..workspace.vault.store import Vault
+from .checks.outages import MAX_DATABASE_ROUND_TRIP
 from .model import Certificate, CertificateKind, ConsulMember, Diagnostics
 
 T = TypeVar("T")
@@ -113,7 +114,7 @@ def collect_diagnostics(fleet: Fleet, files: OperatorFiles) -> Diagnostics:
         mesh_keys=_current_mesh_keys(secrets, facts),
         links=tuple(links),
         link_errors={error.host: error.short_reason for error in link_errors},
-        failovers=failover_shortages(health.consul.services_health.workload),
+        outages=predict_outages(health.consul.services_health.workload, health.gaps),
         disposable_volumes={name for s in services for name, policy in s.volume_backups.items() if policy is None},
     )
 
@@ -127,7 +128,7 @@ def _test_links(
     names = [host.name for host in cluster.hosts if host.name in installed and host.name in nodes]
     targets = sample_links(names, [host.name for host in cluster.hosts_with_role("manager")])
     addresses = {name: host_address(cluster.network, nodes[name].subnet) for name in names}
-    return measure_links(fleet, targets, addresses, _LINK_TIMEOUT)
+    return measure_links(fleet, targets, addresses, _LINK_TIMEOUT, near=MAX_DATABASE_ROUND_TRIP)
 
 
 def _current_mesh_keys(secrets: Secrets | None, facts: Mapping[str, Facts]) -> dict[str, str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ..health.problems import ProblemKind, ProblemSpec
-from .checks import addresses, capacity, certificates, cluster, hosts, mesh, risks, status
+from .checks import addresses, capacity, certificates, cluster, hosts, mesh, outages, risks, status
 from .model import Diagnosis, Diagnostics, Issue, group_findings
 
 _CAUSE_CHECKS = (*hosts.HOST_CHECKS, *mesh.MESH_CHECKS)
@@ -13,6 +13,7 @@ _OTHER_CHECKS = (
     *cluster.CLUSTER_CHECKS,
     *addresses.ADDRESS_CHECKS,
     *certificates.CERTIFICATE_CHECKS,
+    *outages.OUTAGE_CHECKS,
     *capacity.CAPACITY_CHECKS,
     *risks.RISK_CHECKS,
 )
@@ -29,7 +30,7 @@ def diagnose(diagnostics: Diagnostics) -> Diagnosis:
     findings = group_findings(pair for pair in results if _is_relevant(pair, undeployed))
     health = diagnostics.health
     return Diagnosis(
-        health.cluster.name, findings, diagnostics.links, failovers=diagnostics.failovers, backups=health.consul.backups
+        health.cluster.name, findings, diagnostics.links, outages=diagnostics.outages, backups=health.consul.backups
     )
 
 

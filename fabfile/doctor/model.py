@@ -18,8 +18,8 @@ from ..consul_client.unknown_credentials import UnknownCredential
 from ..facts.diagnostics import ClockOffset, HostDiagnostics, MaintenanceHistory
 from ..facts.model import Facts
 from ..health.backups import backups_json
-from ..health.capacity import Shortages
 from ..health.model import ClusterHealth
+from ..health.outages import Outage
 from ..health.problems import Problem, ProblemSpec, Severity
 from ..monitoring.model import Notification
 from ..network.links import Link
@@ -83,7 +83,7 @@ class Diagnostics:
         mesh_keys: The hosts' public WireGuard keys in the vault. Empty if the vault is unreadable or outdated.
         links: The tested links of the mesh.
         link_errors: Why a reachable host could not test its links, by host name.
-        failovers: What would not fit if a worker failed, by worker. Empty if that was not evaluated.
+        outages: What would stop if a live host failed, by host name. Empty without a quorum.
         altered_service_files: The secrets, files and certificates of services that are missing or altered, by host name.
         disposable_volumes: The volumes with `backup: false` in services.yml.
     """
@@ -110,7 +110,7 @@ class Diagnostics:
     mesh_keys: Mapping[str, str] = field(default_factory=dict)
     links: tuple[Link, ...] = ()
     link_errors: Mapping[str, str] = field(default_factory=dict)
-    failovers: Mapping[str, Shortages] = field(default_factory=dict)
+    outages: Mapping[str, Outage] = field(default_factory=dict)
     disposable_volumes: Collection[str] = ()
     altered_service_files: Mapping[str, Collection[str]] = field(default_factory=dict)
 
@@ -238,7 +238,7 @@ class Diagnosis:
     cluster: str
     findings: tuple[Finding, ...]
     links: tuple[Link, ...] = ()
-    failovers: Mapping[str, Shortages] = field(default_factory=dict)  # see `Diagnostics`
+    outages: Mapping[str, Outage] = field(default_factory=dict)  # see `Diagnostics`
     backups: BackupHealth | None = None
 
     @property
@@ -264,6 +264,7 @@ class Diagnosis:
     def json(self) -> dict[str, Any]:
         """Return the stable `--json` representation."""
         worst = self.findings[0].severity.label if self.findings else None
+        failovers = {host: to_data(outage.shortages) for host, outage in self.outages.items() if outage.is_worker}
         return {
             "cluster": self.cluster,
             "healthy": not self.problems,
@@ -271,7 +272,8 @@ class Diagnosis:
             "headline": self.headline(),
             "findings": [finding.json() for finding in self.findings],
             "links": [_link_json(link) for link in self.links],
-            **({"failovers": to_data(self.failovers)} if self.failovers else {}),
+            **({"outages": {host: outage.json() for host, outage in self.outages.items()}} if self.outages else {}),
+            **({"failovers": failovers} if failovers else {}),
             **({"backups": backups_json(self.backups)} if self.backups else {}),
         }
 

@@ -12,6 +12,7 @@ from ..common.formatting import format_local_time
 from ..console.output import print_message, print_table, substitute_program_name
 from ..console.terminal import create_console
 from ..health.backups import BACKUP_COLUMNS, backup_rows
+from ..health.outages import outage_table
 from ..health.problems import Severity
 from ..network.links import Link, LinkState
 from .model import Diagnosis, Finding
@@ -30,8 +31,9 @@ def show_diagnosis(diagnosis: Diagnosis) -> None:
     print(substitute_program_name(diagnosis.headline(width)), end="\n\n" if diagnosis.findings else "\n")
     for finding in diagnosis.findings:
         _show_finding(finding, width)
-    if diagnosis.failovers and not any(diagnosis.failovers.values()):
-        print("\ncapacity: if any one worker fails, the instances that can move still fit")
+    if table := outage_table(diagnosis.outages):
+        print()
+        print_table(table[0], table[1:])
     if diagnosis.backups:
         print()
         print_table(BACKUP_COLUMNS, backup_rows(diagnosis.backups))

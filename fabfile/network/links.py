@@ -52,7 +52,11 @@ class Link:
 
 
 def measure_links(
-    fleet: Fleet, targets: Mapping[str, Collection[str]], addresses: Mapping[str, str], timeout: float
+    fleet: Fleet,
+    targets: Mapping[str, Collection[str]],
+    addresses: Mapping[str, str],
+    timeout: float,
+    near: float = LAN.max_round_trip,
 ) -> tuple[list[Link], list[HostError]]:
     """Test links in parallel. Returns them, and the errors of the hosts on which the test could not run.
 
@@ -60,11 +64,12 @@ def measure_links(
         targets: The peers to test, by the name of the host that tests them.
         addresses: The mesh address of each host, by name.
         timeout: Seconds to wait for a link to come up.
+        near: Round trips of more seconds are measured again, because a busy host delays some packets.
     """
 
     def measure(remote: Remote) -> list[Link]:
         source, names = remote.host.name, sorted(targets[remote.host.name])
-        call = f"main({MESH_DEVICE!r}, {[addresses[name] for name in names]!r}, {timeout!r}, {LAN.max_round_trip!r})"
+        call = f"main({MESH_DEVICE!r}, {[addresses[name] for name in names]!r}, {timeout!r}, {near!r})"
         script = f"{load_python_script('check_mesh')}\n{call}\n"
         result = remote.run(["python3", "-I", "-S", "-"], [script.encode()], timeout=timeout + 30, repeat=True)
         with parsing_host_data(source, "the result of the mesh test"):

@@ -10,6 +10,7 @@ from nexus_agents.protocol.backup_health import BackupHealth
 from ...common.formatting import pluralize
 from ...doctor.diagnose import diagnose
 from ...doctor.model import Finding
+from ...health.outages import outage_table
 from ...health.problems import Severity
 from .hosts import HostCard, HostState, Level, build_host_cards
 from .services import ServiceRow, ServiceState, build_service_rows
@@ -46,6 +47,7 @@ class Page:
         measured: Whether traffic data from the load balancers is available.
         empty: Whether the only problem is that hosts are not deployed yet.
         backups: None if backups are not enabled, or without a quorum.
+        outages: The result of `outage_table`, as of the last full check.
     """
 
     cluster: str
@@ -63,6 +65,7 @@ class Page:
     measured: bool
     empty: bool = False
     backups: BackupHealth | None = None
+    outages: tuple[tuple[str, ...], ...] = ()
 
 
 def build_page(state: DashboardState, now: float) -> Page:
@@ -90,6 +93,7 @@ def build_page(state: DashboardState, now: float) -> Page:
         state.traffic is not None,
         empty,
         backups=evaluated.status.backups,
+        outages=tuple(outage_table(diagnosis.outages)) if diagnosis else (),
     )
 
 

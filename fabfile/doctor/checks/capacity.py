@@ -1,4 +1,4 @@
-"""Check that the services fit on the workers, now and after any one of them fails."""
+"""Check that the services fit on the workers, and that environments leave the memory for a failover."""
 
 from __future__ import annotations
 
@@ -6,20 +6,14 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from ...common.formatting import sanitize_line
-from ...health.capacity import blocking_environments, describe_shortages, shortage_hint
+from ...health.capacity import blocking_environments
 from ...health.problems import Severity
 from ..model import Check, Diagnostics, Issue
 
 
-def _check_failover(diagnostics: Diagnostics) -> Iterator[Issue]:
-    for host, shortages in diagnostics.failovers.items():
-        if shortages:
-            yield Issue((host,), {"what": "; ".join(describe_shortages(shortages))}, hint=shortage_hint(shortages))
-
-
 def _check_environments(diagnostics: Diagnostics) -> Iterator[Issue]:
     workload = diagnostics.health.consul.services_health.workload
-    failures = [(host,) for host, shortages in diagnostics.failovers.items() if shortages]
+    failures = [(host,) for host, outage in diagnostics.outages.items() if outage.shortages]
     for hosts in filter(None, (tuple(sorted(workload.dead)), *failures)):
         services, held = blocking_environments(replace(workload, dead=workload.dead.union(hosts)))
         if held:
@@ -33,14 +27,6 @@ def _check_overcommitment(diagnostics: Diagnostics) -> Iterator[Issue]:
 
 
 CAPACITY_CHECKS: tuple[Check[Diagnostics], ...] = (
-    Check(
-        "failover capacity",
-        "if any one worker fails, the others have the memory and the architecture for its instances",
-        Severity.RISK,
-        "if it fails, {what}",
-        "docs/concepts/placement.md",
-        _check_failover,
-    ),
     Check(
         "environment memory",
         "no environment holds memory that another application needs when a worker fails",

@@ -1,11 +1,11 @@
-"""Check for single points of failure, missing backups and configuration warnings."""
+"""Check for shared failure domains, missing backups and configuration warnings."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
 from nexus_agents.protocol.dns import managed_domains
-from nexus_agents.protocol.spec import CheckKind, ServiceSpec
+from nexus_agents.protocol.spec import CheckKind
 
 from ...config.model.cluster import Host
 from ...health.databases import listed_services
@@ -17,39 +17,18 @@ FAILURE_DOMAIN_LABELS = ("rack", "zone", "az", "room", "site", "datacenter", "dc
 _MAX_BACKUP_AGE = 30 * 86_400  # seconds
 
 
-def _check_single_instances(diagnostics: Diagnostics) -> Iterator[Issue]:
-    """Report services that have one instance but could have more."""
-    yield from _issue_for_names(
-        name
-        for name, spec in _long_running_services(diagnostics)
-        if spec.replicas.max == 1 and not spec.replicas.all and not spec.in_place
-    )
-
-
 def _issue_for_names(names: Iterable[str], since: float | None = None, **values: str) -> Iterator[Issue]:
     """Yield one issue for all `names`, if there are any. The suggested command uses the first name."""
     if names := list(names):
         yield Issue((), {"names": ", ".join(names), "name": names[0], **values}, since=since)
 
 
-def _long_running_services(diagnostics: Diagnostics) -> Iterator[tuple[str, ServiceSpec]]:
-    return ((name, spec) for name, spec in sorted(diagnostics.specs.items()) if not spec.is_job)
-
-
 def _check_missing_health_checks(diagnostics: Diagnostics) -> Iterator[Issue]:
     yield from _issue_for_names(
-        name for name, spec in _long_running_services(diagnostics) if spec.port and spec.check.kind == CheckKind.TTL
+        name
+        for name, spec in sorted(diagnostics.specs.items())
+        if not spec.is_job and spec.port and spec.check.kind == CheckKind.TTL
     )
-
-
-def _check_shared_hosts(diagnostics: Diagnostics) -> Iterator[Issue]:
-    """Report services whose replicas are all on one host."""
-    names: dict[str, list[str]] = {}
-    for service in diagnostics.health.consul.services_health.services:
-        if len(service.instances) > 1 and len({i.host for i in service.instances}) == 1:
-            names.setdefault(service.instances[0].host, []).append(service.name)
-    for host, on_host in sorted(names.items()):
-        yield from _issue_for_names(on_host, host=host)
 
 
 def _check_failure_domains(diagnostics: Diagnostics) -> Iterator[Issue]:
@@ -78,24 +57,12 @@ def _shared_failure_domains(hosts: Iterable[Host], others: Iterable[Host]) -> It
             yield f"{label} {value}"
 
 
-def _check_single_balancer(diagnostics: Diagnostics) -> Iterator[Issue]:
-    balancers = diagnostics.health.cluster.hosts_with_role("loadbalancer")
-    if len(balancers) == 1:
-        yield Issue((balancers[0].name,))
-
-
 def _check_dns_failover(diagnostics: Diagnostics) -> Iterator[Issue]:
     """Report domains that do not fail over. A proxy in front of the load balancers is assumed to check their health."""
     cluster = diagnostics.health.cluster
     if len(cluster.hosts_with_role("loadbalancer")) > 1 and not cluster.trusted_proxies:
         managed = managed_domains(diagnostics.domains, cluster.dns.zones) if cluster.dns else ()
         yield from _issue_for_names(name for name in managed_domains(diagnostics.domains, ()) if name not in managed)
-
-
-def _check_single_manager(diagnostics: Diagnostics) -> Iterator[Issue]:
-    managers = diagnostics.health.cluster.hosts_with_role("manager")
-    if len(managers) == 1:
-        yield Issue((managers[0].name,))
 
 
 def _check_anonymous_volumes(diagnostics: Diagnostics) -> Iterator[Issue]:
@@ -201,44 +168,12 @@ RISK_CHECKS: tuple[Check[Diagnostics], ...] = (
         _check_anonymous_volumes,
     ),
     Check(
-        "one balancer",
-        "there are at least two load balancers",
-        Severity.RISK,
-        "the only load balancer: if it fails, no requests are served",
-        "docs/guides/high-availability.md",
-        _check_single_balancer,
-    ),
-    Check(
         "DNS failover",
         "with several load balancers, a failed one is removed from DNS",
         Severity.RISK,
         "DNS keeps sending users to a load balancer that fails: {names}",
         "docs/guides/dns-failover.md",
         _check_dns_failover,
-    ),
-    Check(
-        "one manager",
-        "there are at least three managers",
-        Severity.RISK,
-        "the only manager: if it fails, services are not rescheduled",
-        "docs/guides/high-availability.md",
-        _check_single_manager,
-    ),
-    Check(
-        "one instance",
-        "each service has at least two instances",
-        Severity.RISK,
-        "services with one instance: {names}",
-        "inv service.scale {name} 2",
-        _check_single_instances,
-    ),
-    Check(
-        "one host",
-        "the replicas of each service are on more than one host",
-        Severity.RISK,
-        "all replicas of {names} are on {host}",
-        "start, undrain or add a worker with matching labels and enough memory",
-        _check_shared_hosts,
     ),
     Check(
         "failure domains",

@@ -12,19 +12,24 @@ from fabfile.config.model.cluster import Cluster
 from fabfile.dashboard.model.state import DashboardState, DrillSummary, HostReading, Traffic
 from fabfile.doctor.model import Certificate
 from fabfile.facts.diagnostics import ClockOffset, Disk, HostDiagnostics
+from fabfile.health.capacity import Workload
 from fabfile.health.history import LoggedEvent
 from fabfile.health.jobs import JobHealth
+from fabfile.health.outages import Outage, predict_outages
 from fabfile.health.services import InstanceHealth, RecentRestarts, ServiceHealth, ServicesHealth
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.jobs import JobResult, PastRun
 from nexus_agents.protocol.leadership import Event, EventKind
+from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.reports import InstanceState
+from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, Replicas
 from tests.support.messages import make_spec
 from tests.support.samples.backup_health import backup_health, failing_values
 from tests.support.samples.cluster import make_cluster
 from tests.support.samples.database_health import LEADER, STANDBY, database_health
 from tests.support.samples.diagnostics import FACTS, GB, make_diagnostics, status
+from tests.support.samples.workloads import sized
 
 DAY = 86_400.0
 SIX_HOSTS = make_cluster(m1="manager", m2="manager", m3="manager", w1="worker", w2="worker", lb1="loadbalancer")
@@ -50,6 +55,16 @@ def host_diagnostics(number: int) -> HostDiagnostics:
     return HostDiagnostics((disk,), 4 * GB, int((2.9 - 0.25 * (number % 7)) * GB), load=0.2 + 0.17 * (number % 8))
 
 
+def outages_of(cluster: Cluster, services: tuple[ServiceHealth, ...]) -> dict[str, Outage]:
+    """Predict the failure of each host that runs these services. Those with several instances have a route."""
+    specs = {s.name: sized(s.name, 64, len(s.instances), app=s.app) for s in services}
+    hosts = {host.name: ClusterHost(address="", roles=host.roles) for host in cluster.hosts}
+    assigned = {host: {s.name: specs[s.name] for s in services for i in s.instances if i.host == host} for host in hosts}
+    routes = [Route(service=s.name, domain="example.org") for s in services if len(s.instances) > 1]
+    dead = frozenset(i.host for s in services for i in s.instances if i.host_down)
+    return predict_outages(Workload(hosts=hosts, specs=specs, assignments=assigned, routes=routes, dead=dead))
+
+
 def healthy_state(cluster: Cluster, services: tuple[ServiceHealth, ...], now: float, **changes: Any) -> DashboardState:
     """Return the state of a healthy cluster with these services."""
     health = ServicesHealth(services, "m1", 7)
@@ -60,6 +75,7 @@ def healthy_state(cluster: Cluster, services: tuple[ServiceHealth, ...], now: fl
         cluster,
         consul,
         vitals=by_host,
+        outages=outages_of(cluster, services),
         now=now - 8,
         specs=SPECS,
         certificates=(Certificate("lb1", "users", ("shop.example.org",), now - 20 * DAY, now + 62 * DAY),),

@@ -32,7 +32,7 @@ from tests.support.messages import make_spec
 from tests.support.samples import drill_records
 from tests.support.samples.backup_health import backup_health, failing_values
 from tests.support.samples.cluster import CLUSTER, CONTEXT, desired_manifest, facts_for
-from tests.support.samples.dashboard import applications, one_dead, six_hosts
+from tests.support.samples.dashboard import applications, one_dead, outages_of, six_hosts
 from tests.support.samples.diagnostics import GB, NOW, make_diagnostics
 from tests.support.samples.plans import cluster_plan, deploy_plan
 
@@ -108,7 +108,8 @@ def sample_diagnostics() -> dict[str, Diagnostics]:
     def diagnostics(state: DashboardState) -> Diagnostics:
         assert state.diagnostics
         errors = {name: reading.error for name, reading in state.host_readings.items() if reading.error}
-        return make_diagnostics(state.cluster, state.status, dict.fromkeys(errors), errors, specs=state.diagnostics.specs)
+        found = make_diagnostics(state.cluster, state.status, dict.fromkeys(errors), errors, specs=state.diagnostics.specs)
+        return replace(found, outages=outages_of(state.cluster, found.health.consul.services_health.services))
 
     return {"healthy": diagnostics(six_hosts(NOW)), "w2 is down": diagnostics(one_dead(NOW))}
 

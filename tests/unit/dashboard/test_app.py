@@ -108,7 +108,7 @@ def test_a_change_is_pushed_without_polling(run_dashboard: Start, monkeypatch: p
     dashboard.log_in()
     stream = dashboard.events()
     name, parts = next(stream)
-    assert (name, len(parts)) == ("parts", 8)
+    assert (name, len(parts)) == ("parts", 9)
     assert next(stream)[0] == "now"
     dashboard.state.update(lambda _: one_dead(time.time()))
     changed = next(value for name, value in stream if name == "parts")

@@ -33,10 +33,10 @@ from nexus_agents.protocol.keys import BACKUP_POLICIES, drill_record_key
 from nexus_agents.protocol.network import AddressLedger, NetworkTable, TableVersion
 from nexus_agents.protocol.reports import InstanceState
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
-from nexus_agents.protocol.spec import CheckKind, HealthCheck, Replicas, VolumeMount
+from nexus_agents.protocol.spec import CheckKind, HealthCheck, VolumeMount
 from tests.support.messages import make_spec
 from tests.support.samples.backup_health import backup_health, backup_values, damaged_values, failing_values, policies
-from tests.support.samples.cluster import active, bare_facts, desired_manifest, facts_for, make_cluster
+from tests.support.samples.cluster import active, bare_facts, desired_manifest, facts_for
 from tests.support.samples.diagnostics import (
     CLUSTER,
     FACTS,
@@ -340,12 +340,6 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
     (withdrawn(15, 240), "free addresses", "soon", "240 of 254 service"),
     (withdrawn(1, 1), "held addresses", "risk", "w2: has not confirmed"),
     (
-        services(replace(WEB, instances=(WEB.instances[0], replace(WEB.instances[0], slot=2)))),
-        "one host",
-        "risk",
-        "all replicas of web are on w1",
-    ),
-    (
         {"clocks": {"m1": ClockOffset(0, 0.1), "m2": ClockOffset(0, 0.1), "w1": ClockOffset(12, 0.1)}},
         "clock",
         "soon",
@@ -458,7 +452,6 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "risk",
         "volumes without a proven restore in the last month: data",
     ),
-    (spec(replicas=Replicas()), "one instance", "risk", "services with one instance: web"),
     (
         services(replace(WEB, anonymous_volumes=("/data", "/logs"))),
         "data in containers",
@@ -473,13 +466,6 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "all instances of web are in zone a",
     ),
     ({"cluster": labeled(m1="a", m2="a", m3="a", w1="b")}, "failure domains", "risk", "all managers are in zone a"),
-    ({"cluster": make_cluster(m1="manager", w1="worker", w2="worker")}, "one manager", "risk", "m1: the only manager"),
-    (
-        {"cluster": make_cluster(m1="manager worker", m2="manager", m3="manager", lb1="loadbalancer")},
-        "one balancer",
-        "risk",
-        "lb1: the only load balancer",
-    ),
     (
         {"unknown_credentials": (UnknownCredential(CredentialKind.TOKEN, "a1", "ci", False),)},
         "unknown tokens",
@@ -532,7 +518,8 @@ def test_every_check_has_a_test_case() -> None:
     """A new check of doctor's own needs an entry in CASES."""
     covered = {case[1] for case in CASES} | {kind.value.name for kind in ProblemKind}
     covered |= {"any host"}  # it has its own test below
-    covered |= {"failover capacity", "environment memory", "overcommitted"}  # in tests/unit/health/test_capacity.py
+    covered |= {"host failure", "database distance"}  # in test_outages.py
+    covered |= {"environment memory", "overcommitted"}  # in tests/unit/health/test_capacity.py
     assert {check.name for check in ALL_CHECKS} == covered
 
 

@@ -14,6 +14,7 @@ from fabfile.common.refusals import Refusal
 from fabfile.config.model.record import ApplicationRecord
 from fabfile.doctor.diagnose import diagnose
 from fabfile.health.capacity import check_change_fits, failover_shortages, shortages_without
+from fabfile.health.outages import predict_outages
 from fabfile.health.problems import Severity
 from fabfile.health.services import ServicesHealth, maintenance_lines
 from fabfile.hosts.checks import Removal, check_remaining_capacity
@@ -32,9 +33,9 @@ def test_small_services_survive_any_failure() -> None:
 
 
 def test_doctor_names_the_host_whose_instances_fit_nowhere_else() -> None:
-    diagnosis = diagnose(make_diagnostics(failovers=failover_shortages(running(sized("web", 300, 3)))))
+    diagnosis = diagnose(make_diagnostics(outages=predict_outages(running(sized("web", 300, 3)))))
     [finding] = diagnosis.findings
-    assert (finding.check, finding.hosts, finding.severity) == ("failover capacity", ("big",), Severity.RISK)
+    assert (finding.check, finding.hosts, finding.severity) == ("host failure", ("big",), Severity.RISK)
     shortage = diagnosis.json()["failovers"]["big"]["web"]
     assert (shortage["instances"], shortage["request_mb"], shortage["free_mb"]) == (1, 300, 200)
 
@@ -47,7 +48,7 @@ def test_doctor_names_the_environments_that_block_a_failover(size: int, is_block
     workload = running(sized("web", size), *previews, environments=frozenset(spec.app for spec in previews))
     workload = replace(workload, dead=frozenset(dead))
     consul = status(services_health=ServicesHealth((WEB,), "m1", 3, workload=workload))
-    diagnosis = diagnose(make_diagnostics(consul=consul, failovers=failover_shortages(workload)))
+    diagnosis = diagnose(make_diagnostics(consul=consul, outages=predict_outages(workload)))
     findings = [
         finding for finding in diagnosis.findings if finding.check == "environment memory" and "big" in finding.hosts
     ]
