@@ -17,6 +17,7 @@ from .model import MemoryClaim, ObservedState
 from .replicas import is_up
 
 Claims = dict[tuple[str, str], MemoryClaim]  # by instance and host
+RELEASE_PREFIX = "release of "
 
 
 class ClaimTracker:
@@ -75,4 +76,4 @@ def _returns_to(spec: ServiceSpec, host: str, observed: ObservedState) -> bool:
 
 def release_claims(running: Iterable[ReleaseRecord]) -> Claims:
     """Return the claims of release commands, under names that no instance can have."""
-    return {(f"release of {r.spec.name}", r.host): MemoryClaim(request_mb(r.spec), 0) for r in running if r.spec}
+    return {(RELEASE_PREFIX + r.spec.name, r.host): MemoryClaim(request_mb(r.spec), 0) for r in running if r.spec}

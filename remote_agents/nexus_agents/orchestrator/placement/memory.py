@@ -58,6 +58,10 @@ class MemoryBudget:
         """Return a sort key for how full the worker would be, relative to its size."""
         return (self._settled[host] + added_mb) / self.weights[host] if self.is_limited else 0.0
 
+    def unreserved(self, services: Iterable[DesiredService], host: str) -> int:
+        """Return the settled memory that a worker still needs to run one instance of each service."""
+        return sum(max(0, s.request_mb - self._staying.get(s.name, Counter())[host]) for s in services)
+
     def claims(self, service: DesiredService, host: str) -> dict[int, MemoryClaim]:
         """Return the service's claims on a worker, by slot."""
         return {keys.slot_of(name): claim for (name, on), claim in self._claims.get(service.name, {}).items() if on == host}

@@ -2,7 +2,7 @@
 
 Such a service runs on that host or waits for it. Services that share a volume, directly or through another service,
 form a group, and their first placement is a single choice for the whole group. After that, labels, load and backoffs
-never move them.
+never move them. An application's groups prefer one host, because each further host is another single point of failure.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 
 from ...protocol import keys
 from ...protocol.capacity import Shortage, can_run_on
+from .claims import RELEASE_PREFIX
 from .memory import MemoryBudget
 from .model import Action, DesiredService, ObservedState
 from .replicas import Replica, ServicePlacement, current_replicas, draining_slots, free_slot
@@ -225,17 +226,31 @@ class VolumePlanner:
         usable = [worker for worker in observed.workers.values() if worker.is_usable]
         needed_mb = sum(service.request_mb for service in group if service.count)
         candidates = [w for w in usable if all(s.labels.items() <= w.labels.items() for s in group if s.count)]
+        peers = [s for s in self._desired.values() if s.volumes and s.app == group[0].app and s not in group]
+        peer_hosts = {peer.name: self._expected_hosts(peer) for peer in peers}
+        unplaced = [peer for peer in peers if peer.count and not peer_hosts[peer.name]]
+        # These services have no other host for a replica, so volumes must not fill one up.
+        movable = (s for s in self._desired.values() if not s.volumes)
+        everywhere = [s for s in movable if s.count is None or s.count >= sum(map(s.matches, usable))]
 
         def rank(host: str) -> tuple[float, ...]:
             """Prefer the host that already runs most of the group, so that adding a volume does not move a service."""
             worker, memory = observed.workers[host], self._memory
             own_mb = sum(claim.lasting_mb for service in group for claim in memory.claims(service, host).values())
+            replicas_mb = memory.unreserved((s for s in everywhere if s.matches(worker)), host)
+            spare_mb = memory.free(host) + own_mb - needed_mb - replicas_mb
+            followers = [peer for peer in unplaced if peer.matches(worker)]
+            followers_mb = memory.unreserved(followers, host)
             return (
                 not all(can_run_on(service.architectures, worker.architecture) for service in group),
                 max(0, needed_mb - own_mb - max(0, memory.free(host))),
                 -self._count_assigned(group, host),
                 worker.flapping,
-                memory.pressure(host, needed_mb),
+                spare_mb < 0,
+                -sum(host in hosts for hosts in peer_hosts.values()),
+                max(0, followers_mb - spare_mb),
+                -len(followers),
+                memory.pressure(host, needed_mb + followers_mb),
                 self._load.get(host, 0),
             )
 
@@ -243,6 +258,15 @@ class VolumePlanner:
         # start the service without its data, so the operator decides.
         chosen = min(sorted(worker.name for worker in candidates), key=rank, default=best)
         return chosen if not claimants or chosen in claimants else None
+
+    def _expected_hosts(self, service: DesiredService) -> set[str]:
+        """Return where a service's volumes are or will be. A worker's own claim does not count, because it is untrusted."""
+        observed, placements = self._observed, self._observed.volume_placements
+        recorded = {placements[volume].host for volume in service.volumes if volume in placements}
+        chosen = {host for group, host in self._chosen.items() if host and service.count and service.name in group}
+        # A release command that starts in this cycle has chosen a host, which is not recorded yet.
+        releasing = {host for host in observed.workers if (RELEASE_PREFIX + service.name, host) in observed.claims}
+        return recorded or releasing or chosen or {h for h in observed.workers if observed.assigned(service.name, h)}
 
     def _claimants(self, group: list[DesiredService]) -> set[str]:
         """Return the workers that report data of the group's volumes, and qualify by their labels or assignments."""
