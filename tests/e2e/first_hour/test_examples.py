@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import html
 import json
 import re
 import shutil
@@ -11,10 +12,11 @@ from pathlib import Path
 import pytest
 
 from fabfile.lab.compose import CLOUD_NODES, SPARE
+from tests.e2e.support.backups import s3_server
 from tests.e2e.support.base_images import POSTGRES, REDIS
 from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.lab import ROOT, eventually
-from tests.e2e.support.new_user import BALANCER_ADDRESS, DOMAIN, NewUser, new_user
+from tests.e2e.support.new_user import BALANCER, BALANCER_ADDRESS, DOMAIN, NewUser, new_user
 from tests.e2e.support.public_dns import ZONE, dns_server
 from tests.support.walkthrough import Command, read_steps
 
@@ -87,6 +89,30 @@ def test_django_stores_migrates_and_restores_its_data(user: NewUser) -> None:
     assert re.findall(r"<p>(\w+) <small>", page) == ["EARLIER"]
     assert stylesheet not in page
     assert "color-scheme" in curl(user, stylesheet), "an open page still needs the previous version's files"
+
+
+def test_uploads_in_s3_outlive_the_instances(user: NewUser) -> None:
+    def containers() -> set[str]:
+        return set(user.lab.run(BALANCER, "docker ps --quiet --filter name=nexus-svc-web").split())
+
+    with s3_server() as s3:
+        endpoint, _, bucket = s3.url.rpartition("/")
+        user.variables |= {"S3_KEY_ID": s3.access_key, "S3_SECRET": s3.secret_key, "PASSWORD": "correct-horse"}
+        follow_readme(user, "django-uploads", [("https://s3.example.org", endpoint), ("my-uploads", bucket)])
+        assert curl(user, "/", "--write-out '%{http_code}'").endswith("401")
+        login = '--fail --user "admin:$PASSWORD"'
+        (user.home / "photo.png").write_bytes(bytes(range(256)) * 4096)
+        [token] = re.findall(r'name="csrfmiddlewaretoken" value="(\w+)"', curl(user, "/", login))
+        curl(user, "/", f'{login} -H "Origin: https://$DOMAIN" -F csrfmiddlewaretoken={token} -F "file=@$HOME/photo.png"')
+
+        before = containers()
+        assert len(before) == 2
+        assert "would lose" not in user.run("nexus service.restart web")
+        eventually(lambda: containers().isdisjoint(before))
+
+        curl(user, "/", f"{login} --output ~/page")  # the terminal would wrap the long link
+        [link] = re.findall(r'href="([^"]+)"', (user.home / "page").read_text())
+        user.run(f"curl -sS --fail '{html.unescape(link)}' | cmp - ~/photo.png")
 
 
 def test_compose_stack_processes_its_queue_and_keeps_its_data(user: NewUser) -> None:
