@@ -1,9 +1,10 @@
-"""Find the databases that a change would delete, because they are inside a container and outside every volume."""
+"""Find the databases and uploads that a change would delete, because they are in a container and outside every volume."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.spec import ServiceSpec
@@ -11,6 +12,7 @@ from nexus_agents.protocol.spec import ServiceSpec
 from ..common.errors import HostError, parsing_host_data
 from ..common.formatting import join_truncated, sanitize_line
 from ..common.scripts import load_python_script
+from ..console.output import print_warnings
 from ..facts.model import Facts
 from ..health.capacity import Workload
 from ..ssh.errors import command_error
@@ -21,6 +23,17 @@ from .plan.model import ApplicationPlan
 
 _MAX_NAMES = 3
 _MAX_PATH_LENGTH = 200
+
+
+@dataclass(frozen=True, slots=True)
+class ContainerData:
+    """The printable paths of the data that a container has outside its volumes. The lists may be truncated."""
+
+    databases: tuple[str, ...] = ()
+    uploads: tuple[str, ...] = ()
+
+
+Findings = Mapping[str, Mapping[str, ContainerData]]  # by worker and container
 
 
 def replaced_specs(plan: ApplicationPlan, assigned: Iterable[ServiceSpec] = ()) -> Iterator[ServiceSpec]:
@@ -42,19 +55,20 @@ def scales_down(old: ServiceSpec, new: ServiceSpec) -> bool:
 
 
 def fetch_container_risks(fleet: Fleet, facts: Mapping[str, Facts], specs: Collection[ServiceSpec]) -> tuple[DataRisk, ...]:
-    """Inspect the running containers of these services on the reachable workers, and return a risk per affected service."""
+    """Inspect these services' containers on the reachable workers. Warn of uploads, and return the risks to databases."""
     services = {keys.instance_id(spec.name): spec.name for spec in specs if spec.image and not spec.is_job}
     if not services:
         return ()
     workers = [host for host in fleet.cluster.hosts_with_role("worker") if host.name in facts]
-    found, errors = for_each_host(fleet.select(workers), lambda remote: _find_databases(remote, list(services)))
+    found, errors = for_each_host(fleet.select(workers), lambda remote: _find_data(remote, list(services)))
+    print_warnings(upload_warnings(services, found))
     return container_risks(services, found, errors)
 
 
 def fetch_instance_risks(
     fleet: Fleet, workload: Workload, *, service: str = "", hosts: Collection[str] | None = None
 ) -> tuple[DataRisk, ...]:
-    """Return the risks of stopping the assigned instances of one service or all, on some hosts or all.
+    """Return the risks of stopping the assigned instances of one service or all, on some hosts or all. Warn of uploads.
 
     Dead hosts are skipped. A live one that cannot be inspected, even because hosts.yml lacks it, is a risk.
     """
@@ -69,27 +83,25 @@ def fetch_instance_risks(
         return ()
     services, workers = {keys.instance_id(name): name for _, name in instances}, {host for host, _ in instances}
     remotes = [remote for remote in fleet if remote.host.name in workers]
-    found, errors = for_each_host(remotes, lambda remote: _find_databases(remote, list(services)))
+    found, errors = for_each_host(remotes, lambda remote: _find_data(remote, list(services)))
+    print_warnings(upload_warnings(services, found))
     errors += [HostError(host, f"not in {fleet.cluster.source.name}") for host in sorted(workers - fleet.remotes.keys())]
     return container_risks(services, found, errors)
 
 
-def container_risks(
-    services: Mapping[str, str], found: Mapping[str, Mapping[str, list[str]]], errors: Collection[HostError]
-) -> tuple[DataRisk, ...]:
+def container_risks(services: Mapping[str, str], found: Findings, errors: Collection[HostError]) -> tuple[DataRisk, ...]:
     """Return a risk for each service that has a database in a container, or may have one on a worker that failed the check.
 
     Args:
         services: The service names by container name, without a slot.
-        found: The paths of the databases, by worker and container.
     """
     risks = []
     for prefix, service in sorted(services.items()):
         places = {
-            f"{container} on {host}": paths
+            f"{container} on {host}": data.databases
             for host, containers in found.items()
-            for container, paths in sorted(containers.items())
-            if paths and container.partition(".")[0] == prefix
+            for container, data in sorted(containers.items())
+            if data.databases and container.partition(".")[0] == prefix
         }
         if places:
             # A saved plan compares the message, so only the hint names the containers, which can move.
@@ -104,14 +116,32 @@ def container_risks(
     return tuple(risks)
 
 
-def _find_databases(remote: Remote, containers: list[str]) -> dict[str, list[str]]:
-    """Return the printable paths by container. Raises HostError."""
+def upload_warnings(services: Mapping[str, str], found: Findings) -> Iterator[str]:
+    """Yield a warning per service with uploads in a container. They are no risk, because an extension is weak evidence."""
+    for prefix, service in sorted(services.items()):
+        examples = [
+            f"{path} in {container} on {host}"
+            for host, containers in found.items()
+            for container, data in containers.items()
+            if container.partition(".")[0] == prefix
+            for path in data.uploads
+        ]
+        if examples:
+            loss = f"{service} would lose new pictures or documents that are outside every volume"
+            yield f"{loss}, such as {min(examples)}; to keep them, see docs/guides/uploads.md"
+
+
+def _find_data(remote: Remote, containers: list[str]) -> dict[str, ContainerData]:
+    """Return the data by container. Raises HostError."""
     script = f"{load_python_script('find_databases')}\nmain({containers!r})\n"
     result = remote.run(["python3", "-I", "-"], [script.encode()], repeat=True)
     if result.code:
         raise command_error(remote.host, result)
     with parsing_host_data(remote.host.name, "the list of databases"):
-        return {_printable(name): list(map(_printable, paths)) for name, paths in json.loads(result.stdout).items()}
+        return {
+            _printable(name): ContainerData(**{kind: tuple(map(_printable, paths)) for kind, paths in data.items()})
+            for name, data in json.loads(result.stdout).items()
+        }
 
 
 def _printable(name: str) -> str:

@@ -1,7 +1,7 @@
-"""Find the databases that services have written inside their containers, where they are lost with the container.
+"""Find the databases and uploads that services have written inside their containers, and that are lost with them.
 
 Sent on stdin, followed by a line `main(["nexus-svc-web", …])` with the container names, without a slot. Prints a JSON object
-with the paths by container. Nothing is written to the host.
+with the `databases` and `uploads` of each container. Nothing is written to the host.
 
 A container is untrusted: its symlinks are not followed, only regular files are opened, and only their headers are read.
 """
@@ -17,6 +17,7 @@ import subprocess
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
+from itertools import islice
 from typing import Any
 
 from nexus_agents.common.unix_http import request
@@ -40,6 +41,15 @@ MARKER = re.compile(
 DISPOSABLE = re.compile(
     r"^/(dev|proc|sys|run|var/run|var/lib/(rpm|dnf))/|/([._]?caches?|\w+_cache|te?mp|\.npm|\.pki|\.mozilla|chromium)/", re.I
 )
+UPLOAD = re.compile(r"\.(jpe?g|png|gif|webp|avif|hei[cf]|tiff?|bmp|svg|pdf|docx?|xlsx?|pptx?|od[tsp]|rtf|epub)$", re.I)
+# A container may collect assets or install packages at its start. Some applications also store uploads among their assets.
+ASSETS = re.compile(
+    r"/((\w+[_-])?static[_-]?(files|root)?|assets|packs|bundles|dist|build|\.next|\.nuxt|\.output|themes|plugins"
+    r"|node_modules|vendor|gems|(site|dist)-packages|usr/share)/(?!(.*/)?(uploads|attachments)/)",
+    re.I,
+)
+STARTUP_SECONDS = 300  # a file that appears among the assets after this time is an upload
+ADDED = 1  # Docker's kind of change for a path that the image does not have
 
 
 def read_header(root: str, path: str, since: float) -> bytes | None:
@@ -71,6 +81,15 @@ def find_databases(root: str, paths: Iterable[str], since: float, target: str = 
                 yield target + re.sub("-wal$", "", path)
 
 
+def find_uploads(root: str, paths: Iterable[str], since: float, target: str = "") -> Iterator[str]:
+    """Yield the pictures and documents among `paths`. The container has `root` at `target`."""
+    for path in paths:
+        if UPLOAD.search(path) and not DISPOSABLE.search(target + path):
+            earliest = since + STARTUP_SECONDS if ASSETS.search(target + path) else since
+            if read_header(root, path, earliest) is not None:
+                yield target + path
+
+
 def query(url: str) -> Any:
     """Return Docker's response, or None if the container has been removed."""
     status, body = request(SOCKET, "GET", url, timeout=TIMEOUT)
@@ -79,20 +98,24 @@ def query(url: str) -> Any:
     return json.loads(body) if status == 200 else None
 
 
-def inspect(container: Any) -> list[str]:
-    """Return the databases of a running container. Files from the image are older than the container."""
+def inspect(container: Any) -> dict[str, list[str]]:
+    """Return the databases and some uploads of a running container. Files from the image are older than the container."""
     url, since = f"/containers/{container['Id']}", container["Created"]
     if not (details := query(f"{url}/json")):
-        return []
-    changed = (change["Path"] for change in query(f"{url}/changes") or ())
-    found = set(find_databases(f"/proc/{details['State']['Pid']}/root", changed, since))
+        return {"databases": [], "uploads": []}
+    root, changes = f"/proc/{details['State']['Pid']}/root", query(f"{url}/changes") or ()
+    databases = set(find_databases(root, (change["Path"] for change in changes), since))
+    added = (change["Path"] for change in changes if change["Kind"] == ADDED)
+    uploads = set(islice(find_uploads(root, added, since), MAX_PATHS))
     for mount in details["Mounts"]:
         # An image's VOLUME is not among the changes, but Docker removes it with the container.
         if mount["Type"] == "volume" and not mount["Name"].startswith("nexus-"):
             root = mount["Source"]
-            files = (f"{directory[len(root) :]}/{name}" for directory, _, names in os.walk(root) for name in names)
-            found.update(find_databases(root, files, since, mount["Destination"]))
-    return [path[:MAX_PATH_LENGTH] for path in sorted(found)[:MAX_PATHS]]
+            files = [f"{directory[len(root) :]}/{name}" for directory, _, names in os.walk(root) for name in names]
+            databases.update(find_databases(root, files, since, mount["Destination"]))
+            uploads.update(islice(find_uploads(root, files, since, mount["Destination"]), MAX_PATHS))
+    found = {"databases": databases, "uploads": uploads}
+    return {kind: [path[:MAX_PATH_LENGTH] for path in sorted(paths)[:MAX_PATHS]] for kind, paths in found.items()}
 
 
 def main(names: list[str]) -> None:

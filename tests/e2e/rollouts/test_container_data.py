@@ -51,7 +51,9 @@ def cluster(fresh_lab: Lab) -> Lab:
 def test_database_in_a_container_is_a_risk_and_can_be_kept(cluster: Lab, tmp_path: Path) -> None:
     in_container(cluster, "busybox mkdir /data /tmp; busybox cp /www/seed /tmp/a; busybox chown 7 /www/seed")
     configure(cluster, env={"VERSION": "2"})
-    assert "no-volume" not in cluster.deploy()
+    in_container(cluster, "busybox mkdir /assets; busybox touch /assets/logo.png /data/photo.jpg")
+    output = cluster.deploy()
+    assert ("no-volume" in output, "logo.png" in output, "/data/photo.jpg" in output) == (False, False, True)
     in_container(cluster, "busybox mkdir /data; busybox cp /www/seed /data/users; busybox cp /www/seed /anonymous/other")
     in_container(cluster, "busybox chown -R 7:7 /data; busybox mkfifo /data/fifo; busybox ln -s /etc /data/link")
     assert cluster.inv("plan").returncode == 0

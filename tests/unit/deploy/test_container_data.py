@@ -1,4 +1,4 @@
-"""Databases inside a container are recognized, and the container cannot mislead the search."""
+"""Databases and uploads inside a container are recognized, and the container cannot mislead the search."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ import pytest
 
 from fabfile.common.errors import HostError
 from fabfile.common.scripts import PROGRAMS
-from fabfile.deploy.container_data import container_risks
+from fabfile.deploy.container_data import ContainerData, container_risks, upload_warnings
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the program runs only on hosts")
 
 
-def find(root: Path, *paths: str, since: float = 0) -> set[str]:
+def find(root: Path, *paths: str, since: float = 0, kind: str = "databases") -> set[str]:
     program: dict[str, Any] = {}
     exec((PROGRAMS / "find_databases.py").read_text(), program)  # noqa: S102
-    return set(program["find_databases"](str(root), paths, since))
+    return set(program[f"find_{kind}"](str(root), paths, since))
 
 
 def create_database(file: Path) -> None:
@@ -59,8 +59,41 @@ def test_links_and_fifos_are_not_opened(tmp_path: Path) -> None:
     assert not find(root, "/file", "/directory/secret", "/ibdata1")
 
 
+@pytest.mark.parametrize(
+    ("path", "seconds_after_start", "is_upload"),
+    [
+        ("/app/media/IMG_1.JPG", 1, True),
+        ("/data/contract.docx", 1, True),
+        ("/app/static/uploads/a.pdf", 1, True),
+        ("/app/static/profiles/a.png", 3600, True),
+        ("/app/media/from-the-image.png", -1, False),
+        ("/app/media/cache/thumbnail.png", 3600, False),
+        ("/tmp/report.pdf", 3600, False),
+        ("/app/staticfiles/admin/img/search.svg", 20, False),
+        ("/app/collected_static/logo.png", 20, False),
+        ("/app/.next/static/media/logo.png", 20, False),
+        ("/rails/public/assets/logo.png", 20, False),
+        ("/app/node_modules/a/logo.png", 20, False),
+        ("/app/png.log", 1, False),
+    ],
+)
+def test_uploads_are_recognized(tmp_path: Path, path: str, seconds_after_start: int, is_upload: bool) -> None:
+    (file := tmp_path / path[1:]).parent.mkdir(parents=True)
+    file.touch()
+    os.utime(file, (0, 100 + seconds_after_start))
+    assert find(tmp_path, path, "/deleted.png", since=100, kind="uploads") == ({path} if is_upload else set())
+
+
+def test_uploads_are_one_warning_per_service_and_no_risk() -> None:
+    services = {"nexus-svc-web": "web", "nexus-svc-we": "we"}
+    found = {host: {"nexus-svc-web.2": ContainerData(uploads=("/a.png", "/b.pdf"))} for host in ("w1", "w2")}
+    [warning] = upload_warnings(services, found)
+    assert "/a.png in nexus-svc-web.2 on w1" in warning
+    assert container_risks(services, found, ()) == ()
+
+
 def test_failed_check_is_a_risk() -> None:
     services = {"nexus-svc-web": "web"}
-    assert container_risks(services, {"w1": {"nexus-svc-web": []}}, ()) == ()
+    assert container_risks(services, {"w1": {"nexus-svc-web": ContainerData()}}, ()) == ()
     [risk] = container_risks(services, {"w1": {}}, [HostError("w2", "timed out after 30 s")])
     assert (risk.id, "w2: timed out" in risk.hint) == ("no-volume:web", True)
