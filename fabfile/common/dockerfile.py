@@ -1,11 +1,18 @@
-"""Split a Dockerfile into instructions."""
+"""Split a Dockerfile into instructions, and read what they declare about the image."""
 
 from __future__ import annotations
 
+import posixpath
 import re
+from dataclasses import dataclass, replace
 
 _BACKTICK_ESCAPE = re.compile(r"(?i)(\s*#[^=\n]*=.*\n)*\s*#\s*escape\s*=\s*`")
 _HERE_DOCUMENT = re.compile(r"""<<-?["']?(\w+)""")
+# Files that a development image copies to install packages, while the code itself is mounted.
+_SETUP_FILE = re.compile(
+    r"(.*/)?(requirements.*|(Gem|Pip)file.*|package.*|go\.\*|.*\.(txt|json|toml|lock|ya?ml|mod|sum|sh)\*?)"
+)
+_WEB_SERVER_IMAGE = re.compile(r"(.*/)?((nginx|httpd|caddy)([:@].*)?|(php|wordpress):.*apache.*)")
 
 
 def logical_lines(dockerfile: str | bytes) -> list[str]:
@@ -33,3 +40,87 @@ def instructions(dockerfile: str) -> list[str]:
         else:
             found.append(line)
     return found
+
+
+@dataclass(frozen=True, slots=True)
+class Stage:
+    """What a Dockerfile declares for a build stage. A string is empty if the stage does not set it.
+
+    Attributes:
+        ports: The exposed TCP ports.
+        command: The text of ENTRYPOINT and CMD, joined.
+        entrypoint: The text after ENTRYPOINT, which is a JSON list or a command line.
+        healthcheck: The text after HEALTHCHECK, without substituted variables.
+        code_paths: The absolute destinations of COPY and ADD, except for those of package lists and shell scripts.
+    """
+
+    base: str = ""
+    ports: tuple[int, ...] = ()
+    volumes: tuple[str, ...] = ()
+    command: str = ""
+    workdir: str = ""
+    user: str = ""
+    entrypoint: str = ""
+    healthcheck: str = ""
+    code_paths: tuple[str, ...] = ()
+
+    @property
+    def http_port(self) -> int | None:
+        """The port that most likely serves HTTP, or None if nothing indicates one."""
+        if self.ports:
+            return min(self.ports, key=lambda port: not is_http_port(port))
+        if match := re.search(r"""(?:--port[=\s"',]+|0\.0\.0\.0:)([1-9][0-9]{1,3})\b""", self.command):
+            return int(match[1])
+        return 80 if _WEB_SERVER_IMAGE.fullmatch(self.base) else None
+
+
+def is_http_port(port: int) -> bool:
+    """Return whether web applications commonly use the port."""
+    return port in (80, 2368, 4200, 4321, 5173, 5678, 8501, 8888) or any(
+        first <= port < first + count for first, count in ((3000, 10), (4000, 10), (5000, 10), (8000, 100))
+    )
+
+
+def copied_paths(text: str) -> list[str]:
+    """Return the paths that a Dockerfile's COPY and ADD instructions take from the build context."""
+    copies = (line for line in instructions(text) if re.match(r"(?i)\s*(COPY|ADD)\s(?!.*--from)", line))
+    return [word.rstrip("*") for line in copies for word in re.findall(r'[^\s",\[\]]+', line)[1:-1] if word[:2] != "--"]
+
+
+def parse_dockerfile(text: str, target: str = "") -> Stage:
+    """Return the stage `target` or the last one, including what it inherits. The base image is not inspected."""
+    stages: dict[str, Stage] = {}
+    variables: dict[str, str] = {}
+    name, stage = "", Stage()
+    for original in instructions(text):
+        line = re.sub(r"\$\{?(\w+)(?::-([^}]*))?\}?", lambda match: variables.get(match[1], match[2] or match[0]), original)
+        instruction, *words = line.split() or [""]
+        rest = " ".join(words)
+        match instruction.upper():
+            case "FROM" if words := [word.lower() for word in words if not word.startswith("--")]:
+                if name and name == target.lower():
+                    break
+                stages[name] = stage
+                name, stage = words[-1] if len(words) > 1 else "", stages.get(words[0], Stage(words[0]))
+            case "ARG" | "ENV":
+                variables.update(re.findall(r"""(\w+)[= ]["']?([^\s"']+)""", rest))
+            case "EXPOSE":
+                ports = [int(port[1]) for word in words if (port := re.fullmatch(r'"?([0-9]{1,5})(/tcp)?"?', word))]
+                stage = replace(stage, ports=(*stage.ports, *ports))
+            case "VOLUME":
+                stage = replace(stage, volumes=(*stage.volumes, *re.findall(r'(?<![^\s"])/[^\s",\]]+', rest)))
+            case "CMD":
+                stage = replace(stage, command=f"{stage.command} {rest}")
+            case "ENTRYPOINT":
+                stage = replace(stage, command=f"{stage.command} {rest}", entrypoint="" if rest == "[]" else rest)
+            case "WORKDIR":
+                stage = replace(stage, workdir=posixpath.normpath(posixpath.join(stage.workdir or "/", rest.strip("\"'"))))
+            case "HEALTHCHECK" if words:
+                stage = replace(stage, healthcheck=original.split(None, 1)[-1].strip())
+            case "COPY" | "ADD" if paths := [word for word in re.findall(r'[^\s",\[\]]+', rest) if word[:2] != "--"]:
+                if not all(map(_SETUP_FILE.fullmatch, paths[:-1])):
+                    path = posixpath.normpath(posixpath.join(stage.workdir or "/", paths[-1]))
+                    stage = replace(stage, code_paths=(*stage.code_paths, path))
+            case "USER":
+                stage = replace(stage, user=rest.strip("\"'"))
+    return stage

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from pathlib import PurePosixPath
 from typing import Any
 
+from ..common.dockerfile import Stage, parse_dockerfile
 from .checks import set_image_check
-from .dockerfile import Stage, parse_dockerfile
 from .model import SUPPORTS_IMAGE_BUILDS, ProjectFiles, ServiceDraft, as_mapping
 from .secrets import is_secret
 

@@ -14,13 +14,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from ..common.dockerfile import copied_paths, parse_dockerfile
 from ..common.errors import InputError
 from ..config.services.keys.secrets import all_secret_names
 from ..config.services.parser import parse_services
 from ..config.yaml.document import parse_yaml
 from ..config.yaml.variables import DOTENV_FILE
 from ..importers.convert import convert_drafts
-from ..importers.dockerfile import copied_paths, parse_dockerfile
 from ..importers.formats.compose_merge import BASE_FILE_NAMES
 from ..importers.model import LOOPBACK_ONLY, ProjectDraft, ServiceDraft, as_mapping
 from ..importers.writer import list_required_variables, list_service_steps, render_services_file, render_value

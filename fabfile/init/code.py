@@ -7,10 +7,10 @@ from dataclasses import dataclass, replace
 from itertools import islice
 from typing import NoReturn
 
+from ..common.dockerfile import Stage, parse_dockerfile
 from ..common.errors import InputError
 from ..common.templates import render_template
 from ..config.yaml.file_reader import null_reader
-from ..importers.dockerfile import Stage, parse_dockerfile
 from ..importers.formats.procfile import read_procfile
 from ..importers.model import ProjectDraft, ServiceDraft
 from ..workspace.services_file import SERVICES_FILE

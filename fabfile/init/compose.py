@@ -8,11 +8,11 @@ from contextlib import suppress
 
 from nexus_agents.protocol.spec import PortProtocol
 
+from ..common.dockerfile import is_http_port, parse_dockerfile
 from ..common.errors import InputError
 from ..config.services.private_names import looks_private
 from ..config.yaml.document import parse_yaml
 from ..importers.convert import read_drafts
-from ..importers.dockerfile import is_http_port, parse_dockerfile
 from ..importers.formats.compose_merge import encode_merge_tags
 from ..importers.model import ProjectDraft, ServiceDraft, as_mapping
 from ..importers.ports import read_nginx_domains

@@ -9,9 +9,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from ..common.dockerfile import copied_paths
 from ..common.errors import InputError
 from ..config.yaml.variables import DOTENV_FILE
-from ..importers.dockerfile import copied_paths
 from ..importers.model import ProjectDraft, ServiceDraft, as_mapping
 from ..workspace.services_file import SERVICES_FILE
 from .model import Application

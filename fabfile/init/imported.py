@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from contextlib import suppress
 
+from ..common.dockerfile import parse_dockerfile
 from ..common.formatting import join_truncated
 from ..importers.convert import read_drafts
-from ..importers.dockerfile import parse_dockerfile
 from ..importers.model import ProjectDraft, ServiceDraft
 from ..importers.safety import is_signing_key
 from . import production, stacks

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from itertools import islice
 
-from ..importers.dockerfile import Stage, copied_paths
+from ..common.dockerfile import Stage, copied_paths
 from ..importers.formats.processes import MIGRATION_COMMAND
 from ..importers.model import ServiceDraft
 from . import databases, storage

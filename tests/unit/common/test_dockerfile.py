@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from fabfile.artifacts.build_context import check_isolation
+from fabfile.common.dockerfile import Stage, parse_dockerfile
 from fabfile.common.errors import NexusError
-from fabfile.importers.dockerfile import Stage, parse_dockerfile
 
 
 @pytest.mark.parametrize(

@@ -11,8 +11,8 @@ import pytest
 import yaml
 
 from fabfile.artifacts.dockerignore import is_excluded
+from fabfile.common.dockerfile import parse_dockerfile
 from fabfile.common.errors import InputError
-from fabfile.importers.dockerfile import parse_dockerfile
 from fabfile.importers.model import LOOPBACK_ONLY
 from fabfile.init.application import describe_application
 from fabfile.init.files import plan_ignore_files, writing

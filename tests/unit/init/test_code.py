@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
+from fabfile.common.dockerfile import parse_dockerfile
 from fabfile.common.errors import InputError
-from fabfile.importers.dockerfile import parse_dockerfile
 from tests.unit.init.test_application import describe, image_lacks
 
 PLAIN = {"Dockerfile": 'FROM python:3.13-slim\nWORKDIR /app\nCOPY . .\nEXPOSE 8000\nCMD ["python", "server.py"]\n'}
