@@ -5,6 +5,7 @@ from __future__ import annotations
 import posixpath
 import re
 from dataclasses import dataclass, replace
+from fnmatch import fnmatchcase
 
 _BACKTICK_ESCAPE = re.compile(r"(?i)(\s*#[^=\n]*=.*\n)*\s*#\s*escape\s*=\s*`")
 _HERE_DOCUMENT = re.compile(r"""<<-?["']?(\w+)""")
@@ -43,6 +44,34 @@ def instructions(dockerfile: str) -> list[str]:
 
 
 @dataclass(frozen=True, slots=True)
+class Copy:
+    """One source of a COPY or ADD instruction.
+
+    Attributes:
+        source: The components of its path, which can have wildcards.
+        destination: An absolute path. If `is_directory`, a single file is copied into it.
+        stage: The stage that `--from` names, or None for the build context.
+    """
+
+    source: tuple[str, ...]
+    destination: str
+    is_directory: bool
+    stage: Stage | None
+
+    def locate(self, file: str) -> str:
+        """Return the path to which a file is copied, or an empty string."""
+        parts = _components(file)
+        if len(parts) < len(self.source) or not all(map(fnmatchcase, parts, self.source)):
+            return ""
+        below = parts[len(self.source) :] or (parts[-1:] if self.is_directory else ())
+        return posixpath.join(self.destination, *below)
+
+
+def _components(path: str) -> tuple[str, ...]:
+    return tuple(part for part in path.split("/") if part not in ("", "."))
+
+
+@dataclass(frozen=True, slots=True)
 class Stage:
     """What a Dockerfile declares for a build stage. A string is empty if the stage does not set it.
 
@@ -63,6 +92,13 @@ class Stage:
     entrypoint: str = ""
     healthcheck: str = ""
     code_paths: tuple[str, ...] = ()
+    copies: tuple[Copy, ...] = ()
+
+    def locate(self, file: str) -> set[str]:
+        """Return the paths in the image of a file in the build context. What RUN moves or compiles is not followed."""
+        stages = {id(copy.stage): copy.stage for copy in self.copies}  # search each once, however often it is named
+        paths = {key: stage.locate(file) if stage else {file} for key, stage in stages.items()}
+        return {copy.locate(path) for copy in self.copies for path in paths[id(copy.stage)]} - {""}
 
     @property
     def http_port(self) -> int | None:
@@ -91,7 +127,7 @@ def parse_dockerfile(text: str, target: str = "") -> Stage:
     """Return the stage `target` or the last one, including what it inherits. The base image is not inspected."""
     stages: dict[str, Stage] = {}
     variables: dict[str, str] = {}
-    name, stage = "", Stage()
+    name, number, stage = "", -1, Stage()
     for original in instructions(text):
         line = re.sub(r"\$\{?(\w+)(?::-([^}]*))?\}?", lambda match: variables.get(match[1], match[2] or match[0]), original)
         instruction, *words = line.split() or [""]
@@ -100,7 +136,8 @@ def parse_dockerfile(text: str, target: str = "") -> Stage:
             case "FROM" if words := [word.lower() for word in words if not word.startswith("--")]:
                 if name and name == target.lower():
                     break
-                stages[name] = stage
+                stages[name] = stages[str(number)] = stage
+                number += 1
                 name, stage = words[-1] if len(words) > 1 else "", stages.get(words[0], Stage(words[0]))
             case "ARG" | "ENV":
                 variables.update(re.findall(r"""(\w+)[= ]["']?([^\s"']+)""", rest))
@@ -118,9 +155,16 @@ def parse_dockerfile(text: str, target: str = "") -> Stage:
             case "HEALTHCHECK" if words:
                 stage = replace(stage, healthcheck=original.split(None, 1)[-1].strip())
             case "COPY" | "ADD" if paths := [word for word in re.findall(r'[^\s",\[\]]+', rest) if word[:2] != "--"]:
-                if not all(map(_SETUP_FILE.fullmatch, paths[:-1])):
-                    path = posixpath.normpath(posixpath.join(stage.workdir or "/", paths[-1]))
-                    stage = replace(stage, code_paths=(*stage.code_paths, path))
+                origin = re.search(r"--from=(\S+)", rest.lower())
+                stage = _with_copy(stage, paths[:-1], paths[-1], stages.get(origin[1], Stage()) if origin else None)
             case "USER":
                 stage = replace(stage, user=rest.strip("\"'"))
     return stage
+
+
+def _with_copy(stage: Stage, sources: list[str], destination: str, origin: Stage | None) -> Stage:
+    path = posixpath.normpath(posixpath.join(stage.workdir or "/", destination))
+    is_directory = destination.endswith(("/", ".")) or path == stage.workdir
+    copies = (Copy(_components(source), path, is_directory, origin) for source in sources)
+    code_paths = () if all(map(_SETUP_FILE.fullmatch, sources)) else (path,)
+    return replace(stage, copies=(*stage.copies, *copies), code_paths=(*stage.code_paths, *code_paths))

@@ -6,7 +6,7 @@ ID is therefore a digest of its inputs, whereas the ID of an image in the operat
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cache
 from pathlib import Path
@@ -16,12 +16,15 @@ from nexus_agents.protocol.spec import content_hash
 
 from ..artifacts import docker
 from ..artifacts.build_context import check_context, check_isolation, needs_buildkit, read_context
+from ..artifacts.image_files import locate_files
+from ..artifacts.project_paths import ProjectPaths
 from ..common.errors import NexusError
-from ..common.formatting import Reporter
+from ..common.formatting import Reporter, join_truncated, sanitize_line
 from ..common.resources import TEMPLATES_DIR
 from ..config.model.image import ImageBuild, LocalImage, WorkerBuild
-from ..config.model.service import Service
+from ..config.model.service import Service, Services
 from ..console.activity import collapsed_output
+from ..workspace.git import list_tracked_files
 from . import model
 from .variants import Builds, name_version
 
@@ -162,6 +165,25 @@ class ImageBuilder:
             raise NexusError(f"cannot parse the output of docker image inspect {reference}: {error!r}") from error
         self.local[image.name] = image
         return image
+
+
+def hidden_file_warnings(services: Services) -> Iterator[str]:
+    """Yield a warning for each volume that hides tracked files of a built image. Only the first image fills a volume."""
+    builds = {_reference(service): service.image_build for service in services if service.image_build}
+    for service in services:
+        build = service.image_build or builds.get(_reference(service))
+        if not (build and service.volumes and services.source) or build.recipe:
+            continue
+        directory = services.source.parent
+        tracked = list_tracked_files(directory / build.context)
+        copied = list(locate_files(build, tracked, ProjectPaths(directory).read))
+        mounted = {file.target for file in service.files}  # on top of the volume, and updated by each deploy
+        for target in (volume.target.rstrip("/") for volume in service.volumes):
+            if hidden := [name for name, path in copied if f"{path}/".startswith(f"{target}/") and path not in mounted]:
+                yield (
+                    f"{service.name}: the volume at {target} hides {sanitize_line(join_truncated(hidden, 2))} in the "
+                    "image, so deploys do not update those files; mount only data, or add them to .dockerignore"
+                )
 
 
 def _reference(service: Service) -> str:

@@ -24,6 +24,7 @@ from ..config.services.postgres import with_default_backups, with_layouts
 from ..console.output import print_message, print_warnings
 from ..consul_client.application_lock import ApplicationLock, application_lock
 from ..consul_client.kv import KvStore
+from ..delivery.build_images import hidden_file_warnings
 from ..delivery.file_contents import with_secret_digests
 from ..delivery.file_plan import list_needed_files, plan_service_files
 from ..delivery.images import extract_assets
@@ -98,7 +99,7 @@ def prepare_application(
     failed = find_failed_releases(fleet.select(running_managers(cluster, facts)), active)
     plan = replace(plan, ancestry=ancestry, failed_releases=tuple(f.service for f in failed), passwords=passwords)
     print_warnings(application_warnings(cluster, plan, published, time.time()))
-    print_warnings(unavailable_warnings(supply.artifacts.unavailable))
+    print_warnings(unavailable_warnings(supply.artifacts.unavailable), hidden_file_warnings(services))
     return plan
 
 

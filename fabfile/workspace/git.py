@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import os
 import re
 import subprocess
 from itertools import pairwise
@@ -49,6 +50,14 @@ def read_commit(directory: Path) -> Commit | None:
         tree=tree[:_ID_LENGTH],
         has_edited_services=is_dirty and not _matches(directory, "HEAD", _SERVICES),
     )
+
+
+def list_tracked_files(directory: Path) -> list[str]:
+    """Return the files below a directory that Git tracks, relative to it. Outside a repository, return all files."""
+    if read_head(directory) and _run_git(directory, "check-ignore", "--quiet", ".") is None:
+        return _output(directory, "ls-files", "-z", "--recurse-submodules").split("\0")[:-1]
+    paths = (Path(parent, name) for parent, _, names in os.walk(directory) for name in names)
+    return sorted(path.relative_to(directory).as_posix() for path in paths)
 
 
 def checkout_id(directory: Path) -> str:
