@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import PurePosixPath
 from typing import Any
 
 from ..common.dockerfile import Stage, parse_dockerfile
+from ..config.model.image import ImageBuild
 from .checks import set_image_check
 from .model import SUPPORTS_IMAGE_BUILDS, ProjectFiles, ServiceDraft, as_mapping
 from .secrets import is_secret
@@ -47,15 +48,28 @@ def is_build_context(draft: ServiceDraft, path: str) -> bool:
     return bool(build) and posixpath.normpath(str(context)) == posixpath.normpath(path)
 
 
+def find_build(service: Mapping[str, Any], services: Iterable[Mapping[str, Any]]) -> Any:
+    """Return the `build` value of a service, or of the one that builds its image. None if the image is not built."""
+    builds = {str(s["image"]).removesuffix(":latest"): s["build"] for s in services if s.get("image") and s.get("build")}
+    return service.get("build") or builds.get(str(service.get("image")).removesuffix(":latest"))
+
+
+def to_image_build(build: Any) -> ImageBuild:
+    """Return the paths and the stage that a `build` value selects."""
+    settings = {"context": build} if isinstance(build, str) else as_mapping(build)
+    context, dockerfile = (str(settings.get(key) or default) for key, default in _BUILD_DEFAULTS)
+    return ImageBuild(context, dockerfile, target=str(settings.get("target") or ""))
+
+
 def read_stage(build: Any, project_files: ProjectFiles) -> Stage:
     """Return the stage that a `build` value selects. It is empty if there is no build or no readable Dockerfile."""
-    settings = {"context": build} if isinstance(build, str) else as_mapping(build)
-    path = posixpath.join(str(settings.get("context") or "."), str(settings.get("dockerfile") or "Dockerfile"))
+    settings = to_image_build(build)
+    path = posixpath.join(settings.context, settings.dockerfile)
     try:
-        text = project_files.read(posixpath.normpath(path)).decode("utf-8-sig", "replace") if settings else ""
+        text = project_files.read(posixpath.normpath(path)).decode("utf-8-sig", "replace") if build else ""
     except OSError:
         return Stage()
-    return parse_dockerfile(text, str(settings.get("target") or ""))
+    return parse_dockerfile(text, settings.target)
 
 
 def apply_dockerfile(draft: ServiceDraft, project_files: ProjectFiles) -> None:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+from functools import cache
 from itertools import islice
 from pathlib import Path
 
 from ..artifacts.project_paths import ProjectPaths
 from ..common.errors import InputError
 from ..workspace.editing import read_config_text
+from ..workspace.git import list_tracked_files
 from ..workspace.services_file import with_git_commit
 from .convert import ImportResult, convert_files
 from .model import ProjectFiles
@@ -50,4 +52,4 @@ def open_project_files(directory: Path) -> ProjectFiles:
     def is_executable(name: str) -> bool:
         return bool(paths.resolve(name).stat().st_mode & 0o111)
 
-    return ProjectFiles(paths.read, list_files, check_path, is_executable)
+    return ProjectFiles(paths.read, list_files, check_path, is_executable, cache(lambda: list_tracked_files(directory)))

@@ -39,12 +39,14 @@ class ProjectFiles:
         list_files: Returns the first 100 files below a directory, relative to that directory.
         check_path: Raises PathRefusedError for a path that must not be used, without reading it.
         is_executable: Returns whether a file that was read has an execute permission.
+        list_tracked: Returns the files of the project that Git tracks, or all of them without Git.
     """
 
     read: FileReader = null_reader
     list_files: Callable[[str], Sequence[str]] = _no_files
     check_path: Callable[[str], object] = _no_files
     is_executable: Callable[[str], bool] = lambda _: False
+    list_tracked: Callable[[], Sequence[str]] = tuple
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,8 @@
 """Convert mounts to `volumes` and `files`.
 
 The project directory does not exist on the hosts, so it cannot be bind-mounted. A project file becomes an entry in
-`files`. A project directory becomes a volume if a service writes to it, and `files` or `source` otherwise.
+`files`. A project directory becomes a volume if a service writes to it, and `files` or `source` otherwise. Code that
+the image already has is not mounted, because a volume would retain its first version.
 """
 
 from __future__ import annotations
@@ -9,15 +10,18 @@ from __future__ import annotations
 import posixpath
 import re
 from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Any
 
+from ..artifacts.image_files import locate_files
 from ..config.model.service import Services, host_path, writes_data
 from ..config.services.keys.files import MAX_FILE_BYTES, MAX_FILES
 from ..config.services.keys.image import database_data_directory
 from ..config.services.keys.source import is_reserved_mount_path
 from ..config.yaml.file_reader import PathRefusedError
-from .builds import is_build_context
+from .builds import is_build_context, to_image_build
 from .model import ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
 from .tracking import ignore_keys
 from .values import as_list, is_true, unique_names
@@ -38,6 +42,12 @@ _IGNORED_MOUNT_OPTIONS = (
 _GENERATED_DIRECTORY = re.compile(r".*/(node_modules|\.next|\.venv|venv|vendor|__pycache__|\.cache|tmp)")
 _CONFIG_TARGET = re.compile(r"^/etc/|initdb\.d|conf\.d|provisioning|./config$")  # paths that programs rarely write to
 _CODE_DIRECTORIES = ("src", "app", "code", "backend", "frontend", "server", "client", "web", "api")
+_PROGRAM_FILE = re.compile(r".*\.(py|rb|php|[cm]?[jt]s|[jt]sx|go|rs|exs?|java|kt|scala|clj|cs|c|cpp|p[lm]|lua|R|sh)")
+_TEMPLATE_OR_ASSET = re.compile(
+    r".*\.(html?|s?css|less|vue|svelte|erb|ejs|hbs|pug|twig|j2|jinja2?|tm?pl|h?eex|po|sql|prisma)"
+)
+_DATA_DIRECTORY = re.compile(r"(?i)(.*[/_.-])?(data|db|database|media|uploads?|storage|files|instance|logs?|backups?|var)")
+_WRITTEN_FILE = re.compile(r"(.*/)?(uploads?|media)/.*|.*\.(db|sqlite3?)")
 _TOO_LARGE_REASON = f"files is limited to {MAX_FILE_BYTES >> 10} KiB per file; put larger files in the image or a volume"
 _READ_ONLY_NOTE = "project files are now read-only; use a volume for any that the program changes"
 _FILE_NAME = re.compile(r"[^/]+\.(?!d$)[A-Za-z0-9]{1,6}|\.env")
@@ -53,6 +63,45 @@ _NO_DOCKER_LOGS_REASON = (
 )
 
 
+@dataclass(frozen=True, slots=True)
+class CodeMount:
+    """A mount of the project's code in a built image. `is_copied` is whether the build puts it in the same place."""
+
+    service: str
+    path: str
+    target: str
+    is_copied: bool
+
+
+def find_code_mount(service: str, entry: Any, build: Any, project_files: ProjectFiles) -> CodeMount | None:
+    """Return the mount if it has code. `build` is the result of `find_build`."""
+    source, target, read_only = _parse_mount(ServiceDraft(service), entry, "")
+    if not (build and source.startswith(".")):
+        return None
+    path, settings = posixpath.normpath(source), to_image_build(build)
+    files = [name for name in project_files.list_tracked() if f"{name}/".startswith(f"{path}/")]
+    mounted = {posixpath.relpath(f, settings.context): posixpath.normpath(target + f[len(path) :]) for f in files}
+    copied = {name for name, place in locate_files(settings, mounted, project_files.read) if place == mounted[name]}
+    is_configuration = read_only or files == [path] or _CONFIG_TARGET.search(target)
+    if is_configuration and len(copied) < max(1, len(_config_files(path, project_files))):
+        return None  # `files` also supplies what the image lacks
+    programs = [name for name in files if _PROGRAM_FILE.fullmatch(name)]
+    if _DATA_DIRECTORY.fullmatch(path):
+        # It may have a seed script, or an index that prevents listings. In doubt it stays a volume, and the plan warns.
+        is_code = programs == files and any("/index." not in name for name in copied)
+    else:
+        is_code = bool(programs) or any(map(_TEMPLATE_OR_ASSET.fullmatch, copied))
+    return CodeMount(service, path, target, bool(copied)) if is_code else None
+
+
+def _drop_code_mount(draft: ServiceDraft, mount: CodeMount, project_files: ProjectFiles, key: str) -> None:
+    reason = "the image has this code, and writes do not persist" if mount.is_copied else "include this code in the image"
+    draft.note_unsupported(key, f"{mount.path} is not mounted at {mount.target}: {reason}")
+    with suppress(PathRefusedError):
+        if written := next(filter(_WRITTEN_FILE.fullmatch, project_files.list_files(mount.path)), ""):
+            draft.steps.append(f"Check that data such as {mount.path}/{written} is in a volume, apart from the code")
+
+
 def add_mount(
     draft: ServiceDraft,
     entry: Any,
@@ -61,6 +110,7 @@ def add_mount(
     shared: Collection[str] = (),
     key: str = "volumes",
     writable_directories: Mapping[str, str] = MappingProxyType({}),
+    code: Collection[CodeMount] = (),
 ) -> None:
     """Add one mount, given as `data:/srv/data:ro` or in Compose's long syntax.
 
@@ -69,11 +119,18 @@ def add_mount(
         shared: The names of network volumes, which all hosts can access.
         key: The input key that notes refer to.
         writable_directories: The result of `find_writable_directories`.
+        code: The code mounts of all services.
     """
     source, target, read_only = _parse_mount(draft, entry, key)
     if not target:
         return
-    if not source:
+    same_code = [mount for mount in code if mount.path == posixpath.normpath(source) and source.startswith(".")]
+    if same_code and not is_build_context(draft, source):
+        if own := [mount for mount in same_code if (mount.service, mount.target) == (draft.name, target)]:
+            _drop_code_mount(draft, own[0], project_files, key)
+        else:  # such as a web server for the application's assets, whose volume nothing would fill
+            _add_project_mount(draft, source, target, True, project_files, volume_prefix, key, is_written=False)
+    elif not source:
         if _GENERATED_DIRECTORY.fullmatch(target):
             draft.note_ignored(f"{key} ({target})")
         else:
@@ -239,7 +296,8 @@ def _add_project_mount(
             draft.note_decision(key, _READ_ONLY_NOTE)
         return
     _add_named_volume(draft, name, target, read_only)
-    draft.note_decision(key, f"{source} was a project directory; it is now the volume {name}, which starts empty")
+    content = "deploys do not update" if files and draft.builds_image else "starts empty"
+    draft.note_decision(key, f"{source} was a project directory; it is now the volume {name}, which {content}")
 
 
 def _add_directory_files(

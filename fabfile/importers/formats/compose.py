@@ -13,9 +13,9 @@ from typing import Any
 from ...config.services.suggestions import suggested_name
 from ...config.yaml.document import YamlDocument
 from ...config.yaml.interpolation import VariableLookup
-from ..builds import read_stage
+from ..builds import find_build, read_stage
 from ..model import ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
-from ..mounts import add_database_volume, find_writable_directories
+from ..mounts import add_database_volume, find_code_mount, find_writable_directories
 from ..networks import add_aliases
 from ..ports import parse_port_entry
 from ..tracking import TrackedMapping, consume, report_unread_keys, track
@@ -59,18 +59,18 @@ def read_compose(trees: Sequence[YamlDocument], project_files: ProjectFiles, loo
     tracked = track({key: value for key, value in top.items() if key != "services"})
     read_top_level_keys(tracked, project, project_files)
     names = unique_names(services, _service_name)
-    writable_directories = find_writable_directories(
-        [
-            (names[name], interpolate_mount(entry, lookup))
-            for name, service in services.items()
-            for entry in as_list(as_mapping(service).get("volumes"))
-        ],
-        project_files,
-    )
+    mounts = [
+        (names[name], interpolate_mount(entry, lookup))
+        for name, service in services.items()
+        for entry in as_list(as_mapping(service).get("volumes"))
+    ]
+    writable_directories = find_writable_directories(mounts, project_files)
+    builds = {names[name]: find_build(as_mapping(s), map(as_mapping, services.values())) for name, s in services.items()}
+    code = tuple(filter(None, (find_code_mount(name, entry, builds[name], project_files) for name, entry in mounts)))
     skipped = {name: reason for name in services if (reason := _skip_reason(name, services, project_files))}
     drafts = {name: ServiceDraft(names[name]) for name in services if name not in skipped}
     for name, draft in drafts.items():
-        context = ComposeContext(lookup, project_files, tracked, draft.name, writable_directories)
+        context = ComposeContext(lookup, project_files, tracked, draft.name, writable_directories, code)
         _read_service(draft, track(as_mapping(services[name])), context)
         if draft.name != name:
             add_aliases(draft, [name])

@@ -20,7 +20,7 @@ from ...config.yaml.variables import DOTENV_FILE
 from ..builds import BUILD_KEYS, read_build, read_stage
 from ..checks import DOCKER_CHECK_DEFAULTS, set_docker_check, set_image_check
 from ..model import ExposedPort, ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
-from ..mounts import add_mount
+from ..mounts import CodeMount, add_mount
 from ..networks import add_aliases, set_hostname
 from ..ports import parse_port_entry
 from ..safety import is_database_password, is_signing_key
@@ -140,6 +140,7 @@ class ComposeContext:
     top: Mapping[str, Any]
     project: str
     writable_directories: Mapping[str, str] = field(default_factory=dict)
+    code: tuple[CodeMount, ...] = ()
 
     def interpolate(self, value: Any) -> Any:
         return try_interpolate(value, self.lookup)
@@ -244,7 +245,15 @@ def _read_volumes(draft: ServiceDraft, value: Any, context: ComposeContext) -> N
         shared = [name] if _is_network_volume(definition) else []
         if shared:
             consume(definition)  # the operator is asked to mount it
-        add_mount(draft, mount, context.files, context.project, shared, writable_directories=context.writable_directories)
+        add_mount(
+            draft,
+            mount,
+            context.files,
+            context.project,
+            shared,
+            writable_directories=context.writable_directories,
+            code=context.code,
+        )
 
 
 def _is_network_volume(settings: Mapping[str, Any]) -> bool:

@@ -1,0 +1,44 @@
+"""What `init` changes in an imported project that builds its own image."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.unit.delivery.test_hidden_files import COPIES, commit
+from tests.unit.init.test_application import describe
+from tests.unit.init.test_code import PLAIN
+
+
+def project(web: str = "", dockerfile: str = "", others: str = "", build: str = ".") -> dict[str, str]:
+    compose = f"services: {{web: {{build: {build}, image: shop, ports: ['8000:8000'], {web}}}, {others}}}"
+    return {"Dockerfile": PLAIN["Dockerfile"] + dockerfile, "compose.yml": compose}
+
+
+@pytest.mark.parametrize("dockerfile", COPIES)
+@pytest.mark.parametrize(
+    "mount",
+    ["'./shop/:/app/shop/:ro'", "{type: bind, source: ./shop, target: /app/shop}", "'./shop/views.py:/app/shop/views.py'"],
+)
+def test_copied_code_is_not_mounted(tmp_path: Path, dockerfile: str, mount: str) -> None:
+    files = project(f"volumes: [{mount}]", others=f"worker: {{image: shop, volumes: [{mount}]}}")
+    app, services = describe(tmp_path, files | {"shop/views.py": "", "Dockerfile": f"FROM a AS first\n{dockerfile}"})
+    assert not {"volumes", "files"} & {*services["web"], *services["worker"]}
+    assert any("/app/shop" in note for note in app.notes)
+
+
+@pytest.mark.parametrize(
+    "file", ["media/.gitkeep", "photos/a.jpg", "state/a.json", "uploads/index.php", "data/schema.sql", "out/ignored.js"]
+)
+def test_data_directory_stays_a_volume(tmp_path: Path, file: str) -> None:
+    name = file.partition("/")[0]
+    commit(tmp_path, project(f"volumes: ['./{name}:/app/{name}']") | {file: "", ".gitignore": "ignored.js"})
+    assert describe(tmp_path, {})[1]["web"]["volumes"] == [f"web-{name}:/app/{name}"]
+
+
+def test_dropped_mount_leaves_no_empty_volume_and_names_its_data(tmp_path: Path) -> None:
+    files = project("volumes: ['./static:/app/static']", others="cdn: {image: nginx, volumes: ['./static:/srv']}")
+    app, services = describe(tmp_path, files | {"static/a.css": "", "static/uploads/.gitkeep": ""})
+    assert services["cdn"]["files"] == ["static/a.css:/srv/a.css"]
+    assert any("static/uploads" in step for step in app.steps)
