@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 
 _BACKTICK_ESCAPE = re.compile(r"(?i)(\s*#[^=\n]*=.*\n)*\s*#\s*escape\s*=\s*`")
+_ASSIGNMENT = re.compile(r"""(\w+)[= ]("[^"]*"|'[^']*'|\S*)""")
 _HERE_DOCUMENT = re.compile(r"""<<-?["']?(\w+)""")
 # Files that a development image copies to install packages, while the code itself is mounted.
 _SETUP_FILE = re.compile(
@@ -93,6 +94,7 @@ class Stage:
     healthcheck: str = ""
     code_paths: tuple[str, ...] = ()
     copies: tuple[Copy, ...] = ()
+    env: tuple[tuple[str, str], ...] = ()
 
     def locate(self, file: str) -> set[str]:
         """Return the paths in the image of a file in the build context. What RUN moves or compiles is not followed."""
@@ -140,7 +142,9 @@ def parse_dockerfile(text: str, target: str = "") -> Stage:
                 number += 1
                 name, stage = words[-1] if len(words) > 1 else "", stages.get(words[0], Stage(words[0]))
             case "ARG" | "ENV":
-                variables.update(re.findall(r"""(\w+)[= ]["']?([^\s"']+)""", rest))
+                values = [(key, value.strip("\"'")) for key, value in _ASSIGNMENT.findall(rest)]
+                variables.update(pair for pair in values if pair[1])
+                stage = replace(stage, env=(*stage.env, *values)) if instruction.upper() == "ENV" else stage
             case "EXPOSE":
                 ports = [int(port[1]) for word in words if (port := re.fullmatch(r'"?([0-9]{1,5})(/tcp)?"?', word))]
                 stage = replace(stage, ports=(*stage.ports, *ports))

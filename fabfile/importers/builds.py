@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 import posixpath
+import re
 from collections.abc import Iterable, Mapping
 from pathlib import PurePosixPath
 from typing import Any
 
 from ..common.dockerfile import Stage, parse_dockerfile
 from ..config.model.image import ImageBuild
+from ..config.yaml.interpolation import VariableLookup
 from .checks import set_image_check
-from .model import SUPPORTS_IMAGE_BUILDS, ProjectFiles, ServiceDraft, as_mapping
+from .model import SUPPORTS_IMAGE_BUILDS, ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
 from .secrets import is_secret
+from .values import try_interpolate
 
 _BUILD_DEFAULTS = (("context", "."), ("dockerfile", "Dockerfile"))
+_DEVELOPMENT_VALUE = re.compile(r"(?<![a-zA-Z])(?i:dev(elop(ment)?)?|local(host)?|debug|test(ing)?)(?![a-z/])")
+_ADDRESS_VARIABLE = re.compile("URL|URI|HOST|DOMAIN|ORIGIN|MAIL")
+_CONNECTION_VARIABLE = re.compile("URL|URI|DSN|HOST|ADDR|SERVER|ENDPOINT|USER|NAME|DB|DATABASE")
 BUILD_KEYS = ("context", "dockerfile", "args", "target", "secrets")
 
 
@@ -88,6 +94,29 @@ def apply_dockerfile(draft: ServiceDraft, project_files: ProjectFiles) -> None:
             draft.steps.append(
                 f"Add `COPY . {target}` to the Dockerfile: the code was mounted there, and is not in the image"
             )
+
+
+def prefer_image_variables(draft: ServiceDraft, project: ProjectDraft, files: ProjectFiles, lookup: VariableLookup) -> None:
+    """Remove the development values that would override those of the Dockerfile's ENV."""
+    build = find_build(draft.keys, (other.keys for other in project.services))
+    # A value that leads to another service or to a volume must stay, such as the database `shop_dev`.
+    names = {other.name for other in project.services}
+    names |= {
+        try_interpolate(v, lookup) for other in project.services if other.is_database for v in other.variables.values()
+    }
+    volumes = [entry.split(":")[1] for entry in map(str, draft.keys.get("volumes", ())) if ":" in entry]
+    for name, default in dict(read_stage(build, files).env).items():
+        value = try_interpolate(draft.variables.get(name, ""), lookup)
+        is_production = default and "$" not in default and not _DEVELOPMENT_VALUE.search(default)
+        may_be_public = _ADDRESS_VARIABLE.search(name) and "local" not in value and "prod" not in default  # shop.dev
+        is_connection = _CONNECTION_VARIABLE.search(name) and not names.isdisjoint(re.split("[/:@]", value))
+        is_in_volume = any(f"{posixpath.basename(path.rstrip('/'))}/" in value for path in volumes)
+        is_needed = may_be_public or is_connection or is_in_volume or is_secret(name, value) or is_secret(name, default)
+        if is_production and _DEVELOPMENT_VALUE.search(value) and not is_needed:
+            draft.env.pop(name, None)
+            if name in draft.env_from_files or as_mapping(build).get("args"):  # either could override it again
+                draft.env[name] = default
+            draft.note_unsupported("environment", f"{name} had a development value; the image's {default} is used")
 
 
 def _build_args_without_secrets(draft: ServiceDraft, args: Mapping[str, Any], key: str) -> dict[str, str]:

@@ -27,7 +27,7 @@ from ..config.yaml.document import YamlDocument, parse_yaml
 from ..config.yaml.file_reader import PathRefusedError
 from ..config.yaml.variables import VariableResolver
 from . import networks, ports, safety, secrets
-from .builds import apply_dockerfile
+from .builds import apply_dockerfile, prefer_image_variables
 from .formats.compose import read_compose
 from .formats.compose_merge import encode_merge_tags, find_base_file
 from .formats.kamal import read_kamal, replace_erb
@@ -98,6 +98,7 @@ def convert_drafts(
     for draft in project.services:
         safety.close_development_access(draft)
         apply_dockerfile(draft, project_files)
+        prefer_image_variables(draft, project, project_files, lookup)
     networks.declare_networks(project)
     ports.convert_ports(project, project_files.read, lookup)
     _resolve_wildcard_domains(project.services)

@@ -47,7 +47,8 @@ _CONSOLE_IMAGE = re.compile(
 _DEBUG_VARIABLE = re.compile(r"(\w+_)?DEBUG(_MODE)?", re.IGNORECASE)
 _NEGATED_VARIABLE = re.compile(r"(^|_)(NO|DISABLE|HIDE)_", re.IGNORECASE)
 _DEBUG_OFF = {"1": "0", "true": "false", "True": "False", "TRUE": "FALSE", "yes": "no", "on": "off"}
-_MODE_VARIABLE = re.compile(r"(\w+_)?ENV(IRONMENT)?")
+_MODE_VARIABLE = re.compile(r"(\w+_)?(ENV(IRONMENT)?|SETTINGS_MODULE)")
+_DEVELOPMENT_MODE = re.compile(r"(.*[._])?(dev|development|local)", re.IGNORECASE)
 
 
 def is_placeholder(value: str) -> bool:
@@ -137,7 +138,7 @@ def review_variables(draft: ServiceDraft, lookup: VariableLookup) -> None:
         if is_debug or (name, value) == ("FLASK_ENV", "development"):
             draft.env[name] = _DEBUG_OFF.get(value, "production")
             draft.note_decision("environment", f"{name} was {value}; debug mode can show code and settings to visitors")
-        elif _MODE_VARIABLE.fullmatch(name) and value.lower() in ("dev", "development", "local") and not draft.is_database:
+        elif _MODE_VARIABLE.fullmatch(name) and _DEVELOPMENT_MODE.fullmatch(value) and not draft.is_database:
             draft.steps.append(f"Set {name} for production: {value} can show code and settings to visitors")
         elif requests_replacement(value):
             placeholders.append(name)

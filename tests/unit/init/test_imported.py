@@ -42,3 +42,28 @@ def test_dropped_mount_leaves_no_empty_volume_and_names_its_data(tmp_path: Path)
     app, services = describe(tmp_path, files | {"static/a.css": "", "static/uploads/.gitkeep": ""})
     assert services["cdn"]["files"] == ["static/a.css:/srv/a.css"]
     assert any("static/uploads" in step for step in app.steps)
+
+
+@pytest.mark.parametrize(
+    ("name", "image", "value", "is_kept"),
+    [
+        ("DJANGO_SETTINGS_MODULE", "shop.settings.production", "shop.settings.dev", False),
+        ("MODE", "prod", "${MODE:-dev}", False),
+        ("CONFIG", "config.Config", "config.DevelopmentConfig", False),
+        ("DB_NAME", "prod", "dev", True),
+        ("STORE", "/app/prod.db", "/data/dev.db", True),
+        ("SITE_URL", "https://example.org", "https://shop.dev", True),
+        ("LOG", "app.log", "/dev/stdout", True),
+    ],
+)
+def test_image_overrides_development_values(tmp_path: Path, name: str, image: str, value: str, is_kept: bool) -> None:
+    keys = f"environment: {{{name}: '{value}'}}, volumes: ['data:/data']"
+    others = f"worker: {{image: shop, {keys}}}, db: {{image: mysql, environment: [MYSQL_DATABASE=dev]}}"
+    app, services = describe(tmp_path, project(keys, f'ENV A="b c" {name}={image}', others))
+    assert [name in services[service].get("env", {}) for service in ("web", "worker")] == [is_kept] * 2
+    assert any(name in note for note in app.notes) != is_kept
+
+
+def test_image_overrides_an_environment_file(tmp_path: Path) -> None:
+    _, services = describe(tmp_path, project("env_file: a.env", "ENV MODE prod") | {"a.env": "MODE=dev"})
+    assert services["web"]["env"] == {"MODE": "prod"}
