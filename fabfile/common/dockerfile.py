@@ -151,7 +151,7 @@ def parse_dockerfile(text: str, target: str = "") -> Stage:
             case "VOLUME":
                 stage = replace(stage, volumes=(*stage.volumes, *re.findall(r'(?<![^\s"])/[^\s",\]]+', rest)))
             case "CMD":
-                stage = replace(stage, command=f"{stage.command} {rest}")
+                stage = replace(stage, command=f"{stage.entrypoint} {rest}")
             case "ENTRYPOINT":
                 stage = replace(stage, command=f"{stage.command} {rest}", entrypoint="" if rest == "[]" else rest)
             case "WORKDIR":

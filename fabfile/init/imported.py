@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
+import posixpath
 import re
 from contextlib import suppress
+from dataclasses import replace
 
-from ..common.dockerfile import parse_dockerfile
+from ..common.dockerfile import copied_paths
 from ..common.formatting import join_truncated
+from ..importers.builds import read_stage
 from ..importers.convert import read_drafts
 from ..importers.model import ProjectDraft, ServiceDraft
 from ..importers.safety import is_signing_key
+from ..importers.values import as_list
 from . import production, stacks
 from .code import RAILS_MASTER_KEY
 from .compose import replace_domain
+from .databases import SQL_DATABASES, database_of_image
 from .ignore import build_paths
 from .model import Application, Settings
 from .packages import PYTHON_MANIFESTS, read_dependencies
 from .production import Code
 from .repository import Repository
+from .stacks import Recipe
 from .variables import find_fixed_signing_keys, own_address, read_variables
 
 KAMAL_FILE = "config/deploy.yml"
@@ -40,15 +46,20 @@ def read_kamal_project(repository: Repository, domain: str) -> ProjectDraft:
 def complete_imported(top: Repository, project: ProjectDraft, domain: str, app: Application) -> ProjectDraft:
     """Add what the code of an imported project needs behind a load balancer, and volumes for its files."""
     has_database = any(draft.is_database and "redis" not in draft.keys["image"] for draft in project.services)
-    for draft in project.services:
-        is_behind_proxy = draft.exposed_ports and not any(port.public for port in draft.exposed_ports)
-        if not (paths := build_paths(draft)) or not ("domain" in draft.keys or is_behind_proxy):
+    inspected = set()  # services that share a build need one migration
+    for draft in sorted(project.services, key=lambda draft: not _is_served(draft)):
+        if not (paths := build_paths(draft)):
             continue
         with suppress(OSError):  # the conversion reports a missing or refused context
             top.files.check_path(paths[0])
             repository = Repository(top.directory / paths[0], {})
-            stage = parse_dockerfile(repository.read(paths[1]))
+            stage = read_stage(draft.keys["build"], top.files)
             code = Code(repository=repository, dependencies=frozenset(), stack=None, dockerfile=paths[1], stage=stage)
+            if paths not in inspected and not draft.is_disabled and "schedule" not in draft.keys:
+                inspected.add(paths)
+                _complete_release(code, draft, project, app)
+            if not _is_served(draft):
+                continue
             if any(map(repository.has, PYTHON_MANIFESTS)):
                 draft.env |= {name: value for name, value in stacks.TRUST_BALANCER.items() if name not in draft.variables}
             _allow_domain(draft, domain)
@@ -59,11 +70,17 @@ def complete_imported(top: Repository, project: ProjectDraft, domain: str, app: 
             production.keep_files(code, settings, app, with_sqlite=not (has_database or is_configured))
             production.add_volumes(draft, settings.volumes[len(mounted) :], draft.name)
             _complete_variables(code, draft, project, domain, app)
-            _complete_release(code, draft, project, app)
             if not any("SECRET" in name for name in (*draft.variables, *draft.keys.get("secrets", ()))):
                 files = find_fixed_signing_keys(repository)
                 app.steps += [f"Replace the signing key in {name} with a secret" for name in files]
+    if any("release" in draft.keys for draft in project.services):  # such as a back end, after its front end
+        app.notes = [note for note in app.notes if note != production.NO_MIGRATION]
     return project
+
+
+def _is_served(draft: ServiceDraft) -> bool:
+    is_behind_proxy = bool(draft.exposed_ports) and not any(port.public for port in draft.exposed_ports)
+    return "domain" in draft.keys or is_behind_proxy
 
 
 def _allow_domain(draft: ServiceDraft, domain: str) -> None:
@@ -92,8 +109,30 @@ def _complete_variables(code: Code, web: ServiceDraft, project: ProjectDraft, do
 
 def _complete_release(code: Code, web: ServiceDraft, project: ProjectDraft, app: Application) -> None:
     """Migrate the database unless a service does that. In development, it is often done by hand."""
-    commands = [str(d.keys.get(key, "")) for d in project.services for key in ("args", "entrypoint", "release")]
-    dependencies = read_dependencies(code.repository)
-    stack = stacks.find_framework(code.repository, dependencies)
-    if stack and "entrypoint" not in web.keys and not re.search(r"migrat|upgrade|db:|\.sh\b", " ".join(commands)):
-        production.add_release(code, stack.inspect(code.repository, dependencies), web, app)
+    lists = (as_list(draft.keys.get(key)) for draft in project.services for key in ("args", "entrypoint", "release"))
+    commands = " ".join(word for words in lists for word in words)
+    if production.migrates(commands) or "release" in web.keys:
+        return
+    code, recipe = _find_recipe(code)
+    script = next((word for word in re.findall(r"[\w./-]+", commands) if word.endswith(".sh")), "")
+    production.add_release(code, recipe, web, app, script)
+    has_sql = any(database_of_image(draft.image_name) in SQL_DATABASES for draft in project.services)
+    if has_sql and not (recipe.release or production.migrates(code.stage.command) or production.NO_MIGRATION in app.notes):
+        app.notes.append(production.NO_MIGRATION)
+
+
+def _find_recipe(code: Code) -> tuple[Code, Recipe]:
+    """Inspect the subdirectory that becomes the image's working directory, or else the build context."""
+    top, in_workdir = code.repository, posixpath.join(code.stage.workdir or "/", "file")
+    names = (posixpath.dirname(code.dockerfile), *copied_paths(top.read(code.dockerfile)))
+    for name in (*(name for name in names if in_workdir in code.stage.locate(f"{name}/file")), "."):
+        with suppress(OSError):
+            top.files.check_path(name)
+            repository = top if name in ("", ".") else Repository(top.directory / name, {})
+            dependencies = read_dependencies(repository)
+            fallback = stacks.DJANGO if repository.has("manage.py") else None  # its requirements can be anywhere
+            if stack := stacks.find_framework(repository, dependencies) or fallback:
+                dockerfile = posixpath.relpath(code.dockerfile, name or ".")
+                inner = code if dockerfile.startswith("..") else replace(code, repository=repository, dockerfile=dockerfile)
+                return inner, stack.inspect(repository, dependencies)
+    return code, Recipe()

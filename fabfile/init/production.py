@@ -12,6 +12,8 @@ from itertools import islice
 from ..common.dockerfile import Stage, copied_paths
 from ..importers.formats.processes import MIGRATION_COMMAND
 from ..importers.model import ServiceDraft
+from ..importers.values import as_list
+from ..importers.writer import render_value
 from . import databases, storage
 from .databases import Database
 from .model import Application, Settings, to_name
@@ -22,6 +24,8 @@ from .variables import Variables, choose_values, find_fixed_signing_keys, read_v
 
 _SQLITE_URL = f"sqlite:///{DATA_DIRECTORY}/db.sqlite3"
 _COMMENT_LINE = re.compile(r"(?m)^[ \t]*#.*")
+_RUNNER = re.compile(r"\b(poetry|uv|pipenv|pdm)\W+run\b")  # the programs are only in its virtual environment
+NO_MIGRATION = "no migration command was found; unless the application creates its own tables, set release"
 _RUNS_ARGUMENTS = re.compile(r'(?m)^exec "?\$\{?@')
 
 
@@ -158,8 +162,12 @@ def add_volumes(draft: ServiceDraft, paths: Iterable[str], owner: str) -> None:
         draft.keys.setdefault("volumes", []).extend(f"{name}:{path}" for name, path in volumes.items())
 
 
-def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application) -> None:
-    """Run the migration before each new version. An entrypoint would get it as arguments, and may ignore them."""
+def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application, other_script: str = "") -> None:
+    """Run the migration before each new version. An entrypoint would get it as arguments, and may ignore them.
+
+    Args:
+        other_script: A script that one of the project's services runs, and that may migrate.
+    """
     if "release" in web.keys:
         return
     if not recipe.release:
@@ -167,28 +175,37 @@ def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application)
         if (code.is_generated or has_server) and _lacks_tables(code.repository):
             app.steps.append("Set release in services.yml to a command that creates the tables: the server does not do that")
         elif databases.POSTGRES.service in web.keys.get("depends_on", ()):
-            app.notes.append("no migration command was found; unless the application creates its own tables, set release")
+            app.notes.append(NO_MIGRATION)
         return
     if "prisma" in recipe.release and not code.is_generated and not _may_have_prisma(code):
         app.steps.append(
             f"Add Prisma and its schema to the image, and set release in services.yml: {shlex.join(recipe.release)}"
         )
         return
-    if not code.stage.entrypoint:
-        web.keys["release"] = list(recipe.release)
-        return
-    paths = [word.split("/") for word in re.findall(r"[\w./-]+", code.stage.command)]
+    entrypoint, arguments = (" ".join(as_list(web.keys.get(key))) for key in ("entrypoint", "args"))
+    command = f"{entrypoint or code.stage.entrypoint} {arguments}" if entrypoint or arguments else code.stage.command
+    paths = [word.split("/") for word in re.findall(r"[\w./-]+", command)]
     copied_from = ("/".join(parts[n:]) for parts in paths for n in range(len(parts)) if parts[n].strip("."))
     scripts = {name: _COMMENT_LINE.sub("", code.repository.read(name)) for name in filter(code.repository.has, copied_from)}
-    if any(MIGRATION_COMMAND.search(text) or "db upgrade" in text for text in (code.stage.command, *scripts.values())):
-        return
-    is_exec_form = code.stage.entrypoint.startswith("[")  # otherwise it gets no arguments
-    if is_exec_form and any(_RUNS_ARGUMENTS.search(text) for name, text in scripts.items() if name in code.stage.entrypoint):
-        web.keys["release"] = list(recipe.release)
+    runner = _RUNNER.search(" ".join((command, *scripts.values(), code.stage.command)))
+    entrypoint = entrypoint or code.stage.entrypoint
+    is_runner = _RUNNER.fullmatch(entrypoint.strip('[]" '))
+    release = [runner[1], "run", *recipe.release] if runner and not is_runner else list(recipe.release)
+    setting = f"release: {render_value(release)} in services.yml"
+    is_exec_form = entrypoint.startswith("[")  # otherwise it gets no arguments
+    runs_arguments = is_runner or any(_RUNS_ARGUMENTS.search(text) for name, text in scripts.items() if name in entrypoint)
+    migrating = [name for name, text in scripts.items() if migrates(text) and (entrypoint or name.endswith(".sh"))]
+    if owner := "its command" if migrates(command) else next(iter(migrating), other_script):
+        app.notes.append(f"{web.name}: migrations are left to {owner}; if it does not run them, set {setting}")
+    elif not entrypoint or (is_exec_form and runs_arguments):
+        web.keys["release"] = release
     else:
-        app.steps.append(
-            f"Make the image migrate its database, or set release in services.yml: {shlex.join(recipe.release)}"
-        )
+        app.steps.append(f"Make the image migrate its database, or set {setting}")
+
+
+def migrates(text: str) -> bool:
+    """Return whether a command or a script mentions a migration. It may run only under some condition."""
+    return bool(MIGRATION_COMMAND.search(text) or re.search(r"\b(db|alembic) upgrade|\bdb[ :]push", text))
 
 
 def _may_have_prisma(code: Code) -> bool:

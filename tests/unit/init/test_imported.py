@@ -10,6 +10,8 @@ from tests.unit.delivery.test_hidden_files import COPIES, commit
 from tests.unit.init.test_application import describe
 from tests.unit.init.test_code import PLAIN
 
+ALEMBIC = {"alembic.ini": "", "requirements.txt": "fastapi\nalembic"}
+
 
 def project(web: str = "", dockerfile: str = "", others: str = "", build: str = ".") -> dict[str, str]:
     compose = f"services: {{web: {{build: {build}, image: shop, ports: ['8000:8000'], {web}}}, {others}}}"
@@ -67,3 +69,35 @@ def test_image_overrides_development_values(tmp_path: Path, name: str, image: st
 def test_image_overrides_an_environment_file(tmp_path: Path) -> None:
     _, services = describe(tmp_path, project("env_file: a.env", "ENV MODE prod") | {"a.env": "MODE=dev"})
     assert services["web"]["env"] == {"MODE": "prod"}
+
+
+@pytest.mark.parametrize(("copy", "is_found"), [("api .", True), (". .\nWORKDIR api", True), (". .", False)])
+def test_migration_next_to_the_dockerfile(tmp_path: Path, copy: str, is_found: bool) -> None:
+    files = project(build="{dockerfile: api/Dockerfile}", others="store: {image: postgres}")
+    api = ALEMBIC | {"Dockerfile": f"FROM a\nWORKDIR /app\nCOPY {copy}"}
+    app, services = describe(tmp_path, files | {f"api/{name}": text for name, text in api.items()})
+    assert services["web"].get("release") == (["alembic", "upgrade", "head"] if is_found else None)
+    assert any("release" in note for note in app.notes) != is_found
+
+
+@pytest.mark.parametrize(
+    ("dockerfile", "web", "release"),
+    [
+        ("CMD poetry run alembic upgrade head && poetry run serve", "", ""),
+        ("CMD alembic upgrade head && serve", "command: pipenv run serve", "pipenv run alembic upgrade head"),
+        ('CMD alembic upgrade head\nCMD ["uv", "run", "serve"]', "", "uv run alembic upgrade head"),
+        ('ENTRYPOINT ["poetry", "run"]', "", "alembic upgrade head"),
+    ],
+)
+def test_release_runs_like_the_command(tmp_path: Path, dockerfile: str, web: str, release: str) -> None:
+    assert describe(tmp_path, project(web, dockerfile) | ALEMBIC)[1]["web"].get("release", []) == release.split()
+
+
+@pytest.mark.parametrize(
+    ("web", "dockerfile"),
+    [("", 'ENTRYPOINT ["/app/start.sh"]'), ("entrypoint: ./start.sh", ""), ("command: ./start.sh", "")],
+)
+def test_migration_that_is_left_to_a_script_is_noted(tmp_path: Path, web: str, dockerfile: str) -> None:
+    files = {"manage.py": "", "start.sh": '[ "$1" = /bin/uwsgi ] && python manage.py migrate\nexec "$@"'}
+    app, _ = describe(tmp_path, project(web, dockerfile) | files)
+    assert any("start.sh" in note and "release: [python, manage.py, migrate" in note for note in app.notes)
