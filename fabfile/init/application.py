@@ -36,6 +36,9 @@ from .secrets import collect_secrets
 
 _HELLO_PORT = 8080
 _UNREAD_FILES = ("fly.toml", "render.yaml", "heroku.yml", "railway.json", "railway.toml", "app.yaml", "netlify.toml")
+_UNREAD_MANIFEST = re.compile(
+    r"mix\.exs|Cargo\.toml|pom\.xml|build\.(gradle(\.kts)?|sbt)|.*\.([cf]sproj|sln|cabal)|project\.clj"
+)
 _NOT_CODE = re.compile(r"\..*|README.*|LICENSE.*|hosts\.yml|hello")
 # Debug modes of Flask and Django. Their error pages show source code and settings, and Flask's has a Python console.
 _DEBUG_SETTING = r"""^DEBUG\s*=\s*True|^[^#\n]*FLASK_DEBUG[=: '"]+(1|[Tt]rue)"""
@@ -182,6 +185,12 @@ class _Detector:
                 )
         if stateless := [draft.name for draft in project.services if build_paths(draft) and "volumes" not in draft.keys]:
             app.notes.append(f"{', '.join(stateless)}: without a volume, written files are lost at each restart")
+        contexts = dict.fromkeys(paths[0] for paths in map(build_paths, project.services) if paths)
+        names = (path.name for context in contexts for path in sorted((repository.directory / context).glob("*")))
+        if manifest := next(filter(_UNREAD_MANIFEST.fullmatch, names), ""):
+            app.steps.append(
+                f"init does not read this language ({manifest}): set its variables, database and volumes yourself"
+            )
         is_dotenv_used = any(DOTENV_FILE in draft.keys.get("env_file", ()) for draft in project.services)
         if repository.has(DOTENV_FILE) and not is_dotenv_used and any(DOTENV_FILE in n for n in app.ignore.values()):
             app.notes.append(f"{DOTENV_FILE} is not deployed; to set variables, see docs/guides/configuration.md")

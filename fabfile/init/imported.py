@@ -103,7 +103,14 @@ def _complete_variables(code: Code, web: ServiceDraft, project: ProjectDraft, do
     keys = {name: name for name in unset if name in variables.generated and is_signing_key(name)}
     for draft in (draft for draft in project.services if keys and build_paths(draft) == build_paths(web)):
         draft.keys["secrets"] = {n: n for n in keys if n not in draft.variables} | draft.keys.get("secrets", {})
-    if others := [n for n in unset if n not in keys and (variables.examples.get(n) or n in variables.generated)]:
+    unset = [name for name in unset if name not in keys and name not in dict(code.stage.env)]
+    needed = {
+        *variables.required,
+        *variables.matching(r"(SQLALCHEMY_)?(DATABASE|DB|POSTGRES|MYSQL|MONGO(DB)?)_(UR[LI]|DSN)"),
+    }
+    if missing := [name for name in unset if name in needed]:
+        app.steps.append(f"Set {', '.join(missing)} for {web.name} in services.yml: its code needs a value")
+    if others := [n for n in unset if n not in needed and (variables.examples.get(n) or n in variables.generated)]:
         app.notes.append(f"{web.name} does not set {join_truncated(others, 12)}, which its code may need")
 
 

@@ -101,3 +101,14 @@ def test_migration_that_is_left_to_a_script_is_noted(tmp_path: Path, web: str, d
     files = {"manage.py": "", "start.sh": '[ "$1" = /bin/uwsgi ] && python manage.py migrate\nexec "$@"'}
     app, _ = describe(tmp_path, project(web, dockerfile) | files)
     assert any("start.sh" in note and "release: [python, manage.py, migrate" in note for note in app.notes)
+
+
+def test_unset_variables_are_a_step(tmp_path: Path) -> None:
+    code = 'os.environ["REGION"], os.getenv("DATABASE_URL"), os.environ["IN_IMAGE"], os.getenv("OPTIONAL")'
+    [step] = describe(tmp_path, project(dockerfile="ENV IN_IMAGE=1") | {"server.py": code})[0].steps
+    assert "Set REGION, DATABASE_URL for" in step
+
+
+@pytest.mark.parametrize("manifest", ["mix.exs", "Shop.csproj"])
+def test_unread_language_is_a_step(tmp_path: Path, manifest: str) -> None:
+    assert any(manifest in step for step in describe(tmp_path, PLAIN | {manifest: ""})[0].steps)
