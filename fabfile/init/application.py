@@ -185,6 +185,12 @@ class _Detector:
                 )
         if stateless := [draft.name for draft in project.services if build_paths(draft) and "volumes" not in draft.keys]:
             app.notes.append(f"{', '.join(stateless)}: without a volume, written files are lost at each restart")
+        for draft in (draft for draft in project.services if build_paths(draft) and "volumes" in draft.keys):
+            targets = (as_mapping(v).get("target") or v.removesuffix(":ro").split(":")[-1] for v in draft.keys["volumes"])
+            verb = "is" if len(draft.keys["volumes"]) == 1 else "are"
+            app.notes.append(
+                f"{draft.name}: only {', '.join(targets)} {verb} kept at a restart; other written files are lost"
+            )
         contexts = dict.fromkeys(paths[0] for paths in map(build_paths, project.services) if paths)
         names = (path.name for context in contexts for path in sorted((repository.directory / context).glob("*")))
         if manifest := next(filter(_UNREAD_MANIFEST.fullmatch, names), ""):

@@ -112,3 +112,7 @@ def test_unset_variables_are_a_step(tmp_path: Path) -> None:
 @pytest.mark.parametrize("manifest", ["mix.exs", "Shop.csproj"])
 def test_unread_language_is_a_step(tmp_path: Path, manifest: str) -> None:
     assert any(manifest in step for step in describe(tmp_path, PLAIN | {manifest: ""})[0].steps)
+
+
+def test_persistent_paths_are_named(tmp_path: Path) -> None:
+    assert any("only /app/data" in note for note in describe(tmp_path, project("volumes: ['data:/app/data']"))[0].notes)
