@@ -5,6 +5,7 @@ from __future__ import annotations
 import posixpath
 import re
 from contextlib import suppress
+from urllib.parse import unquote
 
 from nexus_agents.protocol.spec import PortProtocol
 
@@ -17,7 +18,7 @@ from ..importers.formats.compose_merge import encode_merge_tags
 from ..importers.model import ProjectDraft, ServiceDraft, as_mapping
 from ..importers.ports import read_nginx_domains
 from ..importers.safety import close_development_access, is_console
-from ..importers.values import as_list, single_variable_name
+from ..importers.values import as_list, single_variable_name, try_interpolate
 from .ignore import build_paths
 from .model import ANY_DOMAIN, Application
 from .packages import package_scripts
@@ -86,7 +87,12 @@ def read_compose_project(repository: Repository, name: str, domain: str, app: Ap
             re.match(r"postgres(:|$)", str(draft.keys.get("image"))) and not {"args", "entrypoint"} & draft.keys.keys()
         )
         if is_postgres and not re.search("POSTGRES_(PASSWORD|HOST_AUTH_METHOD)", f"{draft.variables} {draft.keys}"):
-            app.steps.append(f"Add POSTGRES_PASSWORD to the secrets of {draft.name} and its clients: it needs one to start")
+            if account := _account_of_clients(repository, draft, project):
+                draft.env |= {name: value for name, value in account.items() if name not in draft.variables}
+            else:
+                app.steps.append(
+                    f"Give {draft.name} and its clients the same secret POSTGRES_PASSWORD: it needs one to start"
+                )
     if routed := [
         draft for draft in project.services if "domain" in draft.keys and not _is_local_tool(repository, draft, project)
     ]:
@@ -99,6 +105,25 @@ def read_compose_project(repository: Repository, name: str, domain: str, app: Ap
         if with_tls and port != 443:
             app.steps.append(f"Remove TLS and redirects to HTTPS from {', '.join(with_tls)}: the load balancer does both")
     return project
+
+
+def _account_of_clients(repository: Repository, database: ServiceDraft, project: ProjectDraft) -> dict[str, str]:
+    """Return the variables that create the account which PostgreSQL's clients use. Equal passwords share a secret."""
+    url = re.compile(rf"://([\w.-]+):([^\s@]+)@{re.escape(database.name)}(?::\d+)?(?:/([\w-]*)|$)")
+    for variables in (draft.variables for draft in project.services):
+        for name, text in variables.items():
+            if match := url.search(text) or url.search(try_interpolate(text, repository.lookup)):
+                user, password, schema = match[1], unquote(match[2]), match[3]
+            elif text == database.name and name.endswith("HOST"):
+                values = {key.removeprefix(name.removesuffix("HOST")): value for key, value in variables.items()}
+                user, password = values.get("USER") or values.get("USERNAME"), values.get("PASSWORD", values.get("PASS", ""))
+                schema = values.get("NAME") or values.get("DATABASE") or values.get("DB")
+            else:
+                continue
+            if password:
+                account = {"POSTGRES_USER": user, "POSTGRES_DB": schema}
+                return {key: v for key, v in account.items() if v and v != "postgres"} | {"POSTGRES_PASSWORD": password}
+    return {}
 
 
 def _choose_files(repository: Repository, base: str, app: Application) -> list[str]:

@@ -116,3 +116,11 @@ def test_unread_language_is_a_step(tmp_path: Path, manifest: str) -> None:
 
 def test_persistent_paths_are_named(tmp_path: Path) -> None:
     assert any("only /app/data" in note for note in describe(tmp_path, project("volumes: ['data:/app/data']"))[0].notes)
+
+
+@pytest.mark.parametrize("client", ["'DATABASE_URL=postgresql://me:dev@db/me'", "DB_HOST=db, DB_USER=me, DB_PASSWORD=dev"])
+def test_database_without_a_password_gets_that_of_its_client(tmp_path: Path, client: str) -> None:
+    app, services = describe(tmp_path, project(f"environment: [{client}]", others="db: {image: 'postgres:17'}"))
+    assert (app.random_secrets, app.missing_secrets, app.steps) == (["POSTGRES_PASSWORD"], [], [])
+    assert "POSTGRES_PASSWORD" in str(services["web"])
+    assert services["db"]["env"]["POSTGRES_USER"] == "me"
