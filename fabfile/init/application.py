@@ -142,7 +142,7 @@ class _Detector:
             project = read_compose_project(repository, compose, self._domain, self._app)
             return compose, complete_imported(repository, project, self._domain, self._app)
         if re.search(r"(?m)^service:", repository.read(KAMAL_FILE)):
-            project = read_kamal_project(repository, self._domain)
+            project = read_kamal_project(repository, self._domain, self._app)
             return KAMAL_FILE, complete_imported(repository, project, self._domain, self._app)
         if found := self._read_code(CodeReader(repository, self._domain, self._workers, self._app, imported)):
             return found

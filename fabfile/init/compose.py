@@ -5,6 +5,7 @@ from __future__ import annotations
 import posixpath
 import re
 from contextlib import suppress
+from itertools import product
 from urllib.parse import unquote
 
 from nexus_agents.protocol.spec import PortProtocol
@@ -18,7 +19,8 @@ from ..importers.formats.compose_merge import encode_merge_tags
 from ..importers.model import ProjectDraft, ServiceDraft, as_mapping
 from ..importers.ports import read_nginx_domains
 from ..importers.safety import close_development_access, is_console
-from ..importers.values import as_list, single_variable_name, try_interpolate
+from ..importers.secrets import is_secret
+from ..importers.values import as_list, escape_interpolation, single_variable_name, try_interpolate
 from .ignore import build_paths
 from .model import ANY_DOMAIN, Application
 from .packages import package_scripts
@@ -96,7 +98,7 @@ def read_compose_project(repository: Repository, name: str, domain: str, app: Ap
     if routed := [
         draft for draft in project.services if "domain" in draft.keys and not _is_local_tool(repository, draft, project)
     ]:
-        replace_domain(repository, routed, domain)
+        replace_domain(repository, project, routed, domain, app)
     elif web := _find_web_service(project, include_private=domain != ANY_DOMAIN):
         draft, port = web
         draft.listen_port = port
@@ -174,7 +176,9 @@ def _is_local_tool(repository: Repository, draft: ServiceDraft, project: Project
     return not draft.builds_image or any(_web_rank(site) <= _web_rank(draft) for site in sites)
 
 
-def replace_domain(repository: Repository, routed: list[ServiceDraft], domain: str) -> None:
+def replace_domain(
+    repository: Repository, project: ProjectDraft, routed: list[ServiceDraft], domain: str, app: Application
+) -> None:
     """Replace the main domain of a proxy's configuration if --domain names another, or if it works only locally."""
     names = [name for draft in routed for name in repository.domains_of(draft.keys)]
     if domain in names or (domain == ANY_DOMAIN and not all(n.endswith("localhost") for n in names)):
@@ -186,6 +190,27 @@ def replace_domain(repository: Repository, routed: list[ServiceDraft], domain: s
     if domain != ANY_DOMAIN and (variable := single_variable_name(str(as_list(old)[0]))):
         for draft in routed:
             _set_variable(draft, variable, domain)
+    removed = set(names) - {name for draft in routed for name in repository.domains_of(draft.keys)}
+    if domain != ANY_DOMAIN:
+        for draft, name in product(project.services, sorted(removed - {ANY_DOMAIN, "localhost"})):
+            _replace_host(repository, draft, name, domain, app)
+
+
+def _replace_host(repository: Repository, draft: ServiceDraft, old: str, new: str, app: Application) -> None:
+    """Replace a host in web URLs. Otherwise the owner of the old name could supply the application's scripts."""
+    host = rf"(?<![\w.-]){re.escape(old)}(?![\w.@-])"
+    args = as_mapping(draft.keys.get("build")).get("args", {})
+    for values, changed in ((draft.variables, draft.env), (dict(args), args)):
+        for name, text in values.items():
+            value = try_interpolate(text, repository.lookup)
+            can_substitute = value != text and old not in text and not (is_secret(name, text) or is_secret(name, value))
+            source = escape_interpolation(value) if can_substitute else text
+            result, count = re.subn(rf"(?i)((?:https?:|wss?:|^)//){host}", rf"\g<1>{new}", source)
+            if count:
+                changed[name] = result
+                app.notes.append(f"{draft.name}: {name} now has {new} instead of {old}")
+            elif re.search(host, value):
+                app.notes.append(f"{draft.name}: {name} still has {old}; check whether it should be {new}")
 
 
 def _set_variable(draft: ServiceDraft, variable: str, value: str) -> None:

@@ -30,11 +30,11 @@ KAMAL_FILE = "config/deploy.yml"
 _ONLY_LOCAL_HOSTS = re.compile(r"(\.?localhost|127\.0\.0\.1|0\.0\.0\.0|\[::1\]|[, ])*")
 
 
-def read_kamal_project(repository: Repository, domain: str) -> ProjectDraft:
+def read_kamal_project(repository: Repository, domain: str, app: Application) -> ProjectDraft:
     """Read Kamal's file, and give the domain to its web service."""
     project = read_drafts({"deploy.yml": repository.read(KAMAL_FILE)}, repository.files, repository.lookup)
     if routed := [draft for draft in project.services if "domain" in draft.keys]:
-        replace_domain(repository, routed, domain)
+        replace_domain(repository, project, routed, domain, app)
         if repository.domains_of(routed[0].keys) == ["app.example.com"]:  # from `kamal init`
             routed[0].keys["domain"] = domain
     for draft in project.services:

@@ -124,3 +124,13 @@ def test_database_without_a_password_gets_that_of_its_client(tmp_path: Path, cli
     assert (app.random_secrets, app.missing_secrets, app.steps) == (["POSTGRES_PASSWORD"], [], [])
     assert "POSTGRES_PASSWORD" in str(services["web"])
     assert services["db"]["env"]["POSTGRES_USER"] == "me"
+
+
+def test_replaced_domain_is_replaced_in_urls(tmp_path: Path) -> None:
+    others = {"CDN": "https://cdn.old.net", "LONGER": "https://old.net.au", "SMTP_HOST": "old.net"}
+    env = others | {"ASSET_URL": "https://old.net/a,wss://old.net"}
+    kamal = f"service: shop\nimage: a/shop\nservers: [192.0.2.1]\nproxy: {{host: old.net}}\nenv: {{clear: {env}}}"
+    app, services = describe(tmp_path, PLAIN | {"config/deploy.yml": kamal}, domain="new.org")
+    [web] = services.values()
+    assert web["env"] == others | {"ASSET_URL": "https://new.org/a,wss://new.org"}
+    assert [name for name in env if name in str(app.notes)] == ["SMTP_HOST", "ASSET_URL"]
