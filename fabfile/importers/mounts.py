@@ -86,7 +86,7 @@ def find_code_mount(service: str, entry: Any, build: Any, project_files: Project
     if is_configuration and len(copied) < max(1, len(_config_files(path, project_files))):
         return None  # `files` also supplies what the image lacks
     programs = [name for name in files if _PROGRAM_FILE.fullmatch(name)]
-    if _DATA_DIRECTORY.fullmatch(path):
+    if _DATA_DIRECTORY.fullmatch(path) and f"{path}/__init__.py" not in files:
         # It may have a seed script, or an index that prevents listings. In doubt it stays a volume, and the plan warns.
         is_code = programs == files and any("/index." not in name for name in copied)
     else:
@@ -95,8 +95,7 @@ def find_code_mount(service: str, entry: Any, build: Any, project_files: Project
 
 
 def _drop_code_mount(draft: ServiceDraft, mount: CodeMount, project_files: ProjectFiles, key: str) -> None:
-    reason = "the image has this code, and writes do not persist" if mount.is_copied else "include this code in the image"
-    draft.note_unsupported(key, f"{mount.path} is not mounted at {mount.target}: {reason}")
+    draft.note_unsupported(key, f"{mount.path} is not mounted at {mount.target}: the image has this code; writes are lost")
     with suppress(PathRefusedError):
         if written := next(filter(_WRITTEN_FILE.fullmatch, project_files.list_files(mount.path)), ""):
             draft.steps.append(f"Check that data such as {mount.path}/{written} is in a volume, apart from the code")
@@ -125,9 +124,10 @@ def add_mount(
     if not target:
         return
     same_code = [mount for mount in code if mount.path == posixpath.normpath(source) and source.startswith(".")]
-    if same_code and not is_build_context(draft, source):
-        if own := [mount for mount in same_code if (mount.service, mount.target) == (draft.name, target)]:
-            _drop_code_mount(draft, own[0], project_files, key)
+    own = next((mount for mount in same_code if (mount.service, mount.target) == (draft.name, target)), None)
+    if any(mount.is_copied for mount in same_code) and not is_build_context(draft, source):
+        if own and own.is_copied:
+            _drop_code_mount(draft, own, project_files, key)
         else:  # such as a web server for the application's assets, whose volume nothing would fill
             _add_project_mount(draft, source, target, True, project_files, volume_prefix, key, is_written=False)
     elif not source:
@@ -148,6 +148,10 @@ def add_mount(
     elif source.startswith((".", "~", "$")) or "/" in source:
         owner = writable_directories.get(posixpath.normpath(source))
         _add_project_mount(draft, source, target, read_only, project_files, owner or volume_prefix, key, owner is not None)
+        if own and any(str(volume).endswith(f":{target}") for volume in draft.keys.get("volumes", ())):
+            draft.steps.append(
+                f"Build the code in {own.path} into the image, and remove the volume at {target} unless it holds data"
+            )
     elif source in shared:
         draft.keys.setdefault("volumes", []).append({"source": source, "target": target, "shared": True})
         draft.note_decision(

@@ -134,3 +134,14 @@ def test_replaced_domain_is_replaced_in_urls(tmp_path: Path) -> None:
     [web] = services.values()
     assert web["env"] == others | {"ASSET_URL": "https://new.org/a,wss://new.org"}
     assert [name for name in env if name in str(app.notes)] == ["SMTP_HOST", "ASSET_URL"]
+
+
+def test_package_is_code_whatever_its_name(tmp_path: Path) -> None:
+    files = project("volumes: ['./media:/app/media']") | {"media/__init__.py": "", "media/page.html": ""}
+    assert "volumes" not in describe(tmp_path, files)[1]["web"]
+
+
+def test_code_that_is_not_copied_stays_a_volume_with_a_step(tmp_path: Path) -> None:
+    app, services = describe(tmp_path, project("volumes: ['./plugins:/srv/plugins']") | {"plugins/a.php": ""})
+    assert services["web"]["volumes"] == ["web-plugins:/srv/plugins"]
+    assert any("/srv/plugins" in step for step in app.steps)
