@@ -194,7 +194,8 @@ def _check(target: UrlTarget, lookup: Callable[[str], list[str]]) -> list[UrlFin
     elif foreign and not target.has_proxy:
         findings.append(UrlFinding(target, UrlProblem.WRONG_RECORD, join_truncated(foreign, 2)))
     is_resolved = bool(records) and not findings
-    address = records[0] if is_resolved else target.balancer
+    # Another record may be that of a load balancer which is down.
+    address = records[0] if is_resolved and target.balancer not in records else target.balancer
     expects_certificate = is_resolved or not target.has_public_ca
     waits = {UrlProblem.SERVER_ERROR: _SETTLE_WAIT}
     if target.is_new:

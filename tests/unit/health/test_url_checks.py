@@ -78,6 +78,11 @@ def test_page_is_requested_at_the_load_balancer_without_a_correct_record(target:
     ]
 
 
+def test_record_of_a_dead_load_balancer_is_not_requested(target: UrlTarget) -> None:
+    records = ("127.0.0.2", LOCAL)
+    assert problems(replace(target, uses_dns=True, addresses=frozenset(records)), *records) == [UrlProblem.SERVER_ERROR]
+
+
 def test_certificate_is_expected_only_with_a_correct_record(target: UrlTarget) -> None:
     target = replace(target, route=SITE, uses_dns=True, has_public_ca=True)
     assert problems(target, LOCAL) == [UrlProblem.NO_CERTIFICATE]
