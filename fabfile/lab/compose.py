@@ -11,6 +11,7 @@ import yaml
 PROJECT = "nexus-lab"
 # Part of 198.18.0.0/15, which is reserved for testing (RFC 2544) and so cannot shadow a real network.
 SUBNET = "198.18.7.0/24"
+PUBLISHED_PORTS = (22, 80, 443)  # on each node's loopback address, because any node can be a load balancer
 SPARE = "spare"
 ROUTER = "router"  # the container that joins the clouds
 ORACLE_NODE = "m2"  # with clouds, it has the firewall rules of Oracle Cloud's images
@@ -26,7 +27,6 @@ class Node:
         ssh: The loopback address at which the operator reaches it.
         cluster: Its address on the network between the nodes.
         users: The users that may log in with the lab's key.
-        publish: Additional TCP ports published on `ssh`.
         trusted: Whether lab.up pins its host key. False for the spare, whose key add-worker pins.
     """
 
@@ -34,7 +34,6 @@ class Node:
     ssh: str
     cluster: str
     users: tuple[str, ...] = ("root", "ops")
-    publish: tuple[int, ...] = ()
     trusted: bool = True
 
 
@@ -44,7 +43,7 @@ NODES = (
     Node("m3", "127.0.7.3", "198.18.7.13"),
     Node("w1", "127.0.7.4", "198.18.7.14"),
     Node("w2", "127.0.7.5", "198.18.7.15", users=("ops",)),
-    Node("lb1", "127.0.7.6", "198.18.7.16", publish=(80, 443)),
+    Node("lb1", "127.0.7.6", "198.18.7.16"),
     Node(SPARE, "127.0.7.7", "198.18.7.17", trusted=False),
 )
 
@@ -158,7 +157,7 @@ def _compose_service(node: Node, image: str) -> dict[str, Any]:
         "restart": "no",
         # Docker inside the node cannot stack its overlay on the node's overlay
         "volumes": [f"{_docker_volume(node, image)}:/var/lib/docker"],
-        "ports": [f"{node.ssh}:{port}:{port}" for port in (22, *node.publish)],
+        "ports": [f"{node.ssh}:{port}:{port}" for port in PUBLISHED_PORTS],
         "networks": {"nodes": {"ipv4_address": node.cluster}},
     }
 

@@ -16,7 +16,7 @@ from ..common.file_lock import wait_for_lock
 from ..common.polling import Attempts
 from . import compose, engine, keys, node_image
 from .apt import Log
-from .compose import CLOUD_NODES, CLOUDS, NODES, PROJECT, ROUTER, Node
+from .compose import CLOUD_NODES, CLOUDS, NODES, PROJECT, PUBLISHED_PORTS, ROUTER, Node
 from .engine import Engine
 from .os_releases import OsReleases
 from .paths import lab_directory
@@ -201,7 +201,7 @@ def _check_addresses(states: dict[str, str]) -> None:
     Call this only after a failure: a starting node holds its ports before Docker reports it as running.
     """
     for node in (node for node in NODES if states.get(node.name) != "running"):
-        for port in (22, *node.publish):
+        for port in PUBLISHED_PORTS:
             with socket.socket() as probe:
                 probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 try:

@@ -27,7 +27,7 @@ from tests.support import versioned_server, websocket_service
 from tests.support.mixed_load import MixedLoad
 from tests.support.websocket_service import EchoSocket
 
-HOST, ADDRESS = "lb1", "127.0.7.6"  # the only node whose port 443 is published
+HOST, ADDRESS = "lb1", "127.0.7.6"
 _PATH = "/cgi-bin/version"  # busybox accepts a POST only for a CGI program
 _CGI = '#!/bin/busybox sh\n[ "$REQUEST_METHOD" = GET ] || read -r _\nprintf "Content-Type: text/plain\\r\\n\\r\\n$VERSION"\n'
 _SERVER = {"source": "./server", "command": ["python3", "versioned_server.py"]}
