@@ -114,7 +114,7 @@ def convert_drafts(
     for name, reason in refused.items():
         project.add_note("decide", quote_value(name), reason)
     _merge_common_notes(project)
-    accepted = _prune_until_valid(project, source, project_files, environment, lookup)
+    accepted = _prune_until_valid(project, source, project_files, environment)
     _flag_root_access(project, accepted)
     declare_writers(project, accepted)
     text = "\n".join(render_services_file(project, source).lines) + "\n"
@@ -260,22 +260,28 @@ def _deduplicate_names(project: ProjectDraft) -> None:
         seen.add(draft.name)
 
 
+def parse_drafts(
+    project: ProjectDraft, source: str, project_files: ProjectFiles, environment: Mapping[str, str]
+) -> Services:
+    """Render and parse the drafts, with stand-ins for unset variables. Raises InvalidFile."""
+    lookup = VariableResolver(environment, project_files.read)
+    text = "\n".join(render_services_file(project, source).lines) + "\n"
+    placeholders = {name: _placeholder_value(name, project) for name in list_required_variables(project) if not lookup(name)}
+    return parser.parse_services(text, Path("services.yml"), project_files.read, {**environment, **placeholders})
+
+
 def _prune_until_valid(
-    project: ProjectDraft, source: str, project_files: ProjectFiles, environment: Mapping[str, str], lookup: VariableResolver
+    project: ProjectDraft, source: str, project_files: ProjectFiles, environment: Mapping[str, str]
 ) -> Services:
     """Remove invalid settings until the rendered file is valid, and return the parsed services.
 
     The loop terminates because each pass either removes something or raises InvalidFile.
     """
     while True:
-        rendered = render_services_file(project, source)
-        text = "\n".join(rendered.lines) + "\n"
-        placeholders = {
-            name: _placeholder_value(name, project) for name in list_required_variables(project) if not lookup(name)
-        }
         try:
-            return parser.parse_services(text, Path("services.yml"), project_files.read, {**environment, **placeholders})
+            return parse_drafts(project, source, project_files, environment)
         except InvalidFile as invalid:
+            rendered = render_services_file(project, source)
             # In reverse order, so that removing a list item does not shift the indexes in the remaining errors.
             removed = [
                 _remove_invalid_setting(project, error, rendered.key_by_line)

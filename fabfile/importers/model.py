@@ -132,7 +132,7 @@ class ServiceDraft:
     @property
     def is_database(self) -> bool:
         """Whether the service runs a well-known data store."""
-        return bool(database_data_directory(str(self.keys.get("image", ""))))
+        return "postgres" in self.keys or bool(database_data_directory(str(self.keys.get("image", ""))))
 
     @property
     def image_name(self) -> str:

@@ -243,9 +243,9 @@ def _render_comment(text: str, indent: str = "", marker: str = "# ") -> list[str
 
 
 def _ordered_keys(draft: ServiceDraft) -> Iterator[tuple[str, Any]]:
-    """Yield the service's keys and values in the order of `SERVICE_KEYS`."""
+    """Yield the service's keys and values in the order of `SERVICE_KEYS`, but with `postgres` first."""
     values = {**draft.keys, **({"env": draft.env} if draft.env else {})}
-    for key in SERVICE_KEYS:
+    for key in sorted(SERVICE_KEYS, key=lambda key: key.name != "postgres"):
         if key.name in values:
             value = values[key.name]
             if key.name in ("secrets", "secret_files") and all(variable == name for variable, name in value.items()):

@@ -14,9 +14,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from nexus_agents.protocol.network import ClusterHost
+
 from ..common.dockerfile import copied_paths, parse_dockerfile
 from ..common.errors import InputError
-from ..config.services.keys.secrets import all_secret_names
+from ..config.services.keys.secrets import all_secret_names, database_secret_names
 from ..config.services.parser import parse_services
 from ..config.yaml.document import parse_yaml
 from ..config.yaml.variables import DOTENV_FILE
@@ -26,11 +28,13 @@ from ..importers.model import LOOPBACK_ONLY, ProjectDraft, ServiceDraft, as_mapp
 from ..importers.writer import list_required_variables, list_service_steps, render_services_file, render_value
 from ..workspace.services_file import SERVICES_FILE
 from . import sites
+from .availability import service_points
 from .code import DJANGO_SETTINGS, OTHER_MANIFESTS, CodeReader, require_dockerfile
 from .compose import read_compose_project, read_development_services, runs_development_server
 from .ignore import build_paths, exclude_private_files
 from .imported import KAMAL_FILE, complete_imported, read_kamal_project
 from .model import ANY_DOMAIN, Application
+from .postgres import convert_databases
 from .repository import Repository
 from .secrets import collect_secrets
 
@@ -47,7 +51,13 @@ _HELLO_PAGE = "<!doctype html>\n<title>Hello</title>\n<h1>Hello from Nexus Ops</
 
 
 def describe_application(
-    directory: Path, environment: Mapping[str, str], *, domain: str = "", workers: int = 1, can_back_up: bool = False
+    directory: Path,
+    environment: Mapping[str, str],
+    *,
+    domain: str = "",
+    workers: int = 1,
+    can_back_up: bool = False,
+    capacity: Mapping[str, ClusterHost] | None = None,
 ) -> Application:
     """Return the files and secrets that the application in `directory` needs.
 
@@ -55,12 +65,17 @@ def describe_application(
         domain: The web service's domain. Without one, it serves every domain and address over HTTP.
         workers: The number of workers in the cluster.
         can_back_up: Whether the cluster has or gets a backup repository.
+        capacity: The available workers, each with the memory that this application can use.
 
     Raises:
         InputError: The application's files are invalid or cannot be converted, or it needs a Dockerfile.
     """
     detector = _Detector(Repository(directory, environment), domain or ANY_DOMAIN, workers)
-    return detector.review() if os.path.lexists(directory / SERVICES_FILE) else detector.describe(can_back_up)
+    return (
+        detector.review(can_back_up)
+        if os.path.lexists(directory / SERVICES_FILE)
+        else detector.describe(can_back_up, capacity or {})
+    )
 
 
 class _Detector:
@@ -71,7 +86,7 @@ class _Detector:
         self._app = Application("")
         self._own: list[ServiceDraft] = []  # the services whose volumes were not imported
 
-    def review(self) -> Application:
+    def review(self, can_back_up: bool) -> Application:
         """Return what an existing services.yml still needs."""
         app, repository, text = self._app, self._repository, self._repository.read(SERVICES_FILE)
         app.found = SERVICES_FILE
@@ -83,13 +98,16 @@ class _Detector:
         except InputError as error:
             app.steps += [f"Fix {problem}" for problem in error.problems]
             return app
-        app.missing_secrets = list(dict.fromkeys(name for service in services for name in all_secret_names(service)))
+        used = dict.fromkeys(name for service in services for name in all_secret_names(service))
+        app.missing_secrets = [name for name in used if name not in database_secret_names(services)]
+        app.has_backups = can_back_up and any(service.postgres for service in services)
+        app.single_points += service_points(services, {})
         app.domains = [name for keys in entries.values() for name in repository.domains_of(as_mapping(keys))]
         if self._domain not in (ANY_DOMAIN, *app.domains):
             app.steps.append(f"Set domain: {self._domain} in {SERVICES_FILE}, which init does not change")
         return app
 
-    def describe(self, can_back_up: bool) -> Application:
+    def describe(self, can_back_up: bool, capacity: Mapping[str, ClusterHost]) -> Application:
         """Return a new services.yml and what it needs."""
         app, repository = self._app, self._repository
         app.found, project = self._detect()
@@ -104,9 +122,17 @@ class _Detector:
             raise InputError(
                 [f"{app.found}: no service can be converted", *app.notes], "fix it, then run this command again"
             )
+        convert_databases(repository, project, capacity, app)
+        self._own = [draft for draft in self._own if draft in project.services]
+        app.single_points += service_points(repository.parse(project), app.single_reasons)
         app.steps += list_service_steps(project)
+        databases = [draft.name for draft in project.services if "postgres" in draft.keys]  # a deploy schedules their dumps
+        if databases and not can_back_up:
+            app.notes.append(
+                f"{', '.join(databases)}: no backups until you add a repository: docs/guides/back-up-volumes.md"
+            )
         if can_back_up:
-            app.has_backups = sum(map(_schedule_backups, self._own)) > 0
+            app.has_backups = sum(map(_schedule_backups, self._own)) > 0 or bool(databases)
             app.notes += [
                 f"a daily backup stops {draft.name} for a few seconds; the first runs just after the deploy"
                 for draft in self._own

@@ -206,6 +206,9 @@ class CodeReader:
             has_state = settings.volumes or settings.has_unmounted_data or _KEEPS_CLIENTS_IN_MEMORY & code.dependencies
             if self.workers > 1 and is_understood and not has_state:
                 web.keys["replicas"] = 2
+            elif has_state:
+                state = "writes local files" if settings.has_unmounted_data else "may keep sessions in memory"
+                self.app.single_reasons[web.name] = f"it {state}"
         if code.is_generated and code.stack:
             self._generate_files(code.dockerfile, code.stack, recipe, settings)
         project.services += databases

@@ -17,8 +17,8 @@ from .model import parse_request
 @command(
     positional=["host"],
     help={
-        "host": "one or more servers, as [user@]host[:port] or an ssh_config alias; the first becomes the load balancer",
-        "domain": "serve the application at this domain, with HTTPS (default: plain HTTP at the first host's address)",
+        "host": "one or more servers, as [user@]host[:port] or an ssh_config alias; three can survive the loss of one",
+        "domain": "serve the application at this domain, with HTTPS (default: plain HTTP at the servers' addresses)",
         "key": "SSH private key (default: your SSH agent and ssh_config)",
         "name": "name of the new cluster, or of the application on an existing one (default: the name of this directory)",
         "fingerprint": "the expected host keys (SHA256:…), comma-separated in the order of the hosts, for scripts",

@@ -61,7 +61,7 @@ POSTGRES = Database(
     | dict.fromkeys(("pg", "pg-promise", "postgres", "lib/pq", "jackc/pgx", "driver/postgres", "dialects/postgres"), ""),
     password="DB_PASSWORD",  # noqa: S106
     prefixes="(SQLALCHEMY_)?DATABASE_|DB_?|SQL_|POSTGRES(QL)?_|PG_?",
-    keys={
+    keys={  # the commands remain only if `postgres.convert_databases` must keep the container, as for PostGIS
         "secrets": {"POSTGRES_PASSWORD": "DB_PASSWORD"},
         "check": {"exec": ["pg_isready", "-h", "127.0.0.1"]},  # the temporary server of the first start has no TCP port
         "backup": ["pg_dump", "-U", _ACCOUNT, "--clean", "--if-exists"],

@@ -6,6 +6,9 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from ipaddress import ip_address
 
+from nexus_agents.protocol.capacity import allocatable_mb, request_mb
+from nexus_agents.protocol.network import ClusterHost
+
 from ..common.errors import InputError, RefusedError
 from ..common.refusals import Refusal
 from ..config.inventory.parser import RESERVED_HOST_NAMES
@@ -15,6 +18,7 @@ from ..config.yaml.validators import normalize_ip
 from ..facts.firewalls import FIREWALLD_NAME, blocking_firewalls, firewalld_commands
 from ..facts.identity import read_identities
 from ..facts.model import Facts
+from ..health.capacity import Workload
 from ..importers.writer import render_value
 from .model import Target, to_name
 
@@ -39,26 +43,58 @@ def name_hosts(targets: Sequence[Target]) -> list[Host]:
     return [Host(name, t.ssh, ("manager",), user=t.user, port=t.port) for name, t in zip(names, targets, strict=True)]
 
 
-def propose_roles(memory_kb: Sequence[int]) -> list[tuple[Role, ...]]:
-    """Return the roles of hosts with these memory sizes.
+def visitor_addresses(facts: Mapping[str, Facts], addresses: Mapping[str, str]) -> dict[str, str]:
+    """Replace each private address of SSH, as in a VPN, with the host's public IPv4 address if it has one."""
+    chosen = dict(addresses)
+    for name in addresses.keys() & facts.keys():
+        candidates = (addresses[name], *(ip for ip in facts[name].external_addresses() if ":" not in ip))
+        if not ip_address(addresses[name]).is_loopback:
+            chosen[name] = next((ip for ip in candidates if ip_address(ip).is_global), addresses[name])
+    return chosen
 
-    Every host is a worker, and the first is the load balancer, so that one DNS record is enough. The largest hosts are the
-    managers: three if possible, or else one, because two would lose the quorum if either failed.
+
+def exclude_balancers(
+    names: Sequence[str], addresses: Mapping[str, str], listening: Mapping[str, set[int]]
+) -> dict[str, str]:
+    """Return the hosts that get no load balancer, each with the reason. At least one host gets one."""
+    public = [name for name in names if name in addresses and ip_address(addresses[name]).is_global]
+    excluded = {}
+    for name in names:
+        if name not in addresses:
+            excluded[name] = "SSH does not reach it directly"
+        elif list(addresses.values()).count(addresses[name]) > 1:
+            excluded[name] = "it shares its address with another host"
+        elif public and name not in public:
+            excluded[name] = "it has only a private address"
+    if len(excluded) == len(names):
+        del excluded[next(iter(public or addresses or names))]
+    busy = {name: f"TCP {_join(used)} is in use" for name in names if (used := listening.get(name, set()) & _WEB_PORTS)}
+    has_free_host = len(busy | excluded) < len(names)  # otherwise `host_steps` asks to free the ports
+    return busy | excluded if has_free_host else excluded
+
+
+def propose_roles(memory_kb: Sequence[int], balancers: Collection[int]) -> list[tuple[Role, ...]]:
+    """Return the roles of hosts with these memory sizes. `balancers` has the indexes of the load balancers.
+
+    Every host is a worker. The largest hosts are the managers: three if possible, or else one, because two would lose the
+    quorum if either failed.
     """
     # Servers of the same size report slightly different values, which must not change the operator's order.
     by_size = sorted(range(len(memory_kb)), key=lambda n: -round(memory_kb[n] / (1 << 20)))
     holders: dict[Role, Collection[int]] = {
         "manager": by_size[: 3 if len(by_size) >= 3 else 1],
         "worker": by_size,
-        "loadbalancer": [0],
+        "loadbalancer": balancers,
     }
     return [tuple(role for role in holders if n in holders[role]) for n in range(len(memory_kb))]
 
 
-def propose_hosts(hosts: Sequence[Host], facts: Mapping[str, Facts], addresses: Mapping[str, str]) -> list[Host]:
+def propose_hosts(
+    hosts: Sequence[Host], facts: Mapping[str, Facts], addresses: Mapping[str, str], without_balancer: Collection[str] = ()
+) -> list[Host]:
     """Complete the hosts' entries. `addresses` has the IP address that SSH connects to, for directly reachable hosts."""
-    proposed = []
-    for host, roles in zip(hosts, propose_roles([facts[host.name].memory_kb for host in hosts]), strict=True):
+    proposed, balancers = [], [n for n, host in enumerate(hosts) if host.name not in without_balancer]
+    for host, roles in zip(hosts, propose_roles([facts[host.name].memory_kb for host in hosts], balancers), strict=True):
         fact = facts[host.name]
         blocking = blocking_firewalls(fact.unmanaged_firewalls)
         proposed.append(
@@ -70,6 +106,21 @@ def propose_hosts(hosts: Sequence[Host], facts: Mapping[str, Facts], addresses: 
             )
         )
     return proposed
+
+
+def worker_capacity(
+    hosts: Sequence[Host], facts: Mapping[str, Facts], deployed: Workload, replaced_app: str = ""
+) -> dict[str, ClusterHost]:
+    """Return the available workers of known size, each with the memory that applications other than `replaced_app` leave."""
+    workers = {}
+    for host in hosts:
+        entry = deployed.hosts.get(host.name, ClusterHost(address="", roles=host.roles, labels=host.labels))
+        if fact := facts.get(host.name):
+            entry = replace(entry, architecture=fact.arch, allocatable_mb=allocatable_mb(fact.memory_kb >> 10, host.roles))
+        if host.has_role("worker") and entry.allocatable_mb and host.name not in deployed.dead | deployed.drained:
+            others = (spec for spec in deployed.assignments.get(host.name, {}).values() if spec.app != replaced_app)
+            workers[host.name] = replace(entry, allocatable_mb=max(0, entry.allocatable_mb - sum(map(request_mb, others))))
+    return workers
 
 
 def _nat_address(host: Host, facts: Facts, addresses: Mapping[str, str]) -> str | None:
@@ -137,8 +188,6 @@ def host_notes(hosts: Sequence[Host], facts: Mapping[str, Facts], listening: Map
         }
         if others and not fact.ufw:
             yield f"{host.name} listens on TCP {_join(others)}, which the deploy's firewall blocks: docs/guides/firewall.md"
-    if len(hosts) == 2:
-        yield "two hosts have one manager; tolerating the loss of a manager takes three hosts"
     if hosts:
         mesh = f", and UDP {MESH_PORT} between the hosts" if len(hosts) > 1 else ""
         yield f"if your provider has a firewall, allow TCP 80 and 443{mesh}"
@@ -153,6 +202,12 @@ def host_steps(hosts: Sequence[Host], facts: Mapping[str, Facts], listening: Map
         if FIREWALLD_NAME in blocking_firewalls(facts[host.name].unmanaged_firewalls):
             web = "firewall-cmd --permanent --add-service=http --add-service=https; " if is_balancer else ""
             yield f"On {host.name}, run: {firewalld_commands()}; {web}firewall-cmd --reload"
+
+
+def dns_step(domains: Sequence[str], addresses: Sequence[str]) -> str:
+    """Return the step that lists the records, one per line. An address is a host's name if its IP address is unknown."""
+    values = [f"AAAA  {a}" if ":" in a else f"A     {a if normalize_ip(a) else f'(the address of {a})'}" for a in addresses]
+    return "\n".join(["Create these DNS records:", *(f"{domain}  {value}" for domain in domains for value in values)])
 
 
 def _join(ports: Collection[int]) -> str:

@@ -53,6 +53,15 @@ class FileChange:
     append: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class SinglePoint:
+    """A single point of failure."""
+
+    subject: str
+    cause: str
+    remedy: str
+
+
 @dataclass(slots=True)
 class Application:
     """What is needed to deploy the application in a directory.
@@ -70,6 +79,8 @@ class Application:
         steps: What the operator must do before the first deploy.
         development_data: The database files that must not be deployed if the repository has them.
         has_backups: Whether any of its volumes has a backup policy.
+        single_reasons: Why a service got only one instance or member, by name.
+        single_points: Its services that stop with one host.
     """
 
     found: str
@@ -84,6 +95,8 @@ class Application:
     steps: list[str] = field(default_factory=list)
     development_data: list[str] = field(default_factory=list)
     has_backups: bool = False
+    single_reasons: dict[str, str] = field(default_factory=dict)
+    single_points: list[SinglePoint] = field(default_factory=list)
 
 
 @dataclass(slots=True)
@@ -125,6 +138,7 @@ class Proposal:
     urls: tuple[str, ...]
     notes: tuple[str, ...]
     steps: tuple[str, ...]
+    single_points: tuple[SinglePoint, ...]
 
 
 def parse_request(

@@ -12,6 +12,8 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 
+from nexus_agents.protocol.applications import DEFAULT_APP
+
 from ..common.errors import HostError, InputError, MultipleErrors, NexusError, RefusedError
 from ..common.paths import display_path, home_directory
 from ..common.refusals import Refusal
@@ -19,7 +21,9 @@ from ..config.model.cluster import Cluster, Host
 from ..deploy.plan.checks import check_host_requirements, require_reachable
 from ..facts.identity import read_identities, resolve_cluster_id
 from ..facts.model import Facts
+from ..health.capacity import Workload
 from ..health.endpoints import public_address, route_url
+from ..health.queries import fetch_services_health, manager_remotes
 from ..hosts.trust import trust_host
 from ..ssh.errors import login_settings
 from ..ssh.fleet import Fleet, for_each_host
@@ -32,6 +36,7 @@ from ..workspace.state import StateDirectory
 from ..workspace.vault.service_secrets import load_service_secrets, set_secret
 from . import inventory, join
 from .application import describe_application
+from .availability import cluster_points, manual_domains
 from .files import plan_ignore_files, writing
 from .model import ANY_DOMAIN, Application, FileChange, Proposal, Request
 
@@ -53,7 +58,7 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
     """
     directory = request.directory
     describe = partial(describe_application, directory, env, domain=request.domain)
-    application = describe(workers=len(request.targets), can_back_up=len(request.targets) > 1)  # fails before any prompt
+    describe()  # fails before any prompt
     is_new = not os.path.lexists(directory / HOSTS_FILE)
     cluster, hosts = _new_cluster(request, env) if is_new else _existing_cluster(request, env)
     try:
@@ -64,20 +69,29 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
         if is_new:
             _adapt_hints(error)
         raise
-    files = {}
+    files, excluded = {}, {}
     if is_new and not (members := inventory.find_members(hosts, facts)):
-        proposed = inventory.propose_hosts(hosts, facts, _ssh_addresses(cluster))
+        addresses, names = _ssh_addresses(cluster), [host.name for host in hosts]
+        excluded = inventory.exclude_balancers(names, inventory.visitor_addresses(facts, addresses), listening)
+        proposed = inventory.propose_hosts(hosts, facts, addresses, excluded)
+        capacity = inventory.worker_capacity(proposed, facts, Workload())
+        application = describe(workers=len(hosts), can_back_up=len(hosts) > 1, capacity=capacity)
         files[HOSTS_FILE], cluster = _render(request, proposed, env, with_backups=application.has_backups)
     else:
-        cluster = join.find_cluster(request, cluster, env) if is_new else cluster
-        application = describe(workers=len(cluster.hosts_with_role("worker")), can_back_up=bool(cluster.backups))
+        if is_new:
+            cluster = join.find_cluster(request, cluster, env)
+            facts = {host.name: members[host.name] for host in cluster.hosts if host.name in members}
+        else:
+            pull_state(cluster)
+            resolve_cluster_id(cluster, StateDirectory(cluster.state).cluster_id, read_identities(facts))
+        capacity = inventory.worker_capacity(
+            cluster.hosts, facts, _fetch_workload(cluster, facts), "" if is_new else DEFAULT_APP
+        )
+        workers = len(cluster.hosts_with_role("worker"))
+        application = describe(workers=workers, can_back_up=bool(cluster.backups), capacity=capacity)
     with suppress(InputError):  # the steps list the errors of an existing services.yml
         application.name = load_application(directory).name
-    if not is_new:
-        pull_state(cluster)
-        resolve_cluster_id(cluster, StateDirectory(cluster.state).cluster_id, read_identities(facts))
-    elif members:
-        facts = {host.name: members[host.name] for host in cluster.hosts if host.name in members}
+    if is_new and members:
         join.add_application(request, cluster, application)
     _drop_stored_secrets(cluster, application)
 
@@ -88,15 +102,18 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
     steps += [f"Run: inv secrets.set {name}" for name in application.missing_secrets]
     if env.get("NEXUS_HOSTS") and (directory / env["NEXUS_HOSTS"]).resolve() != cluster.source.resolve():
         steps.append("Unset NEXUS_HOSTS, which selects another inventory")
-    urls, dns_steps = _entry_points(cluster, application.domains)
+    urls, dns_steps = _entry_points(cluster, facts, application.domains)
+    notes = [f"{name} gets no load balancer: {reason}" for name, reason in excluded.items()]
+    points = (*application.single_points, *cluster_points(cluster, application.domains))
     return Proposal(
         cluster=cluster,
         facts=facts,
         application=application,
         changes=(*(FileChange(name, text) for name, text in (files | application.files).items()), *ignore_changes),
         urls=tuple(urls),
-        notes=(*application.notes, *inventory.host_notes(undeployed, facts, listening)),
+        notes=(*application.notes, *notes, *inventory.host_notes(undeployed, facts, listening)),
         steps=(*steps, *dns_steps),
+        single_points=points if len(cluster.hosts) > 1 else (),
     )
 
 
@@ -174,6 +191,14 @@ def _probe(cluster: Cluster, hosts: Sequence[Host]) -> tuple[dict[str, Facts], d
         return facts, for_each_host(fleet, list_ports)[0]  # only for advice, so a host may lack ss
 
 
+def _fetch_workload(cluster: Cluster, facts: Mapping[str, Facts]) -> Workload:
+    """Return what the cluster runs. It is empty before the first deploy, or if Consul does not respond."""
+    if read_identities(facts):
+        with suppress(HostError), Fleet(cluster) as fleet:
+            return fetch_services_health(manager_remotes(fleet)).workload
+    return Workload()
+
+
 def _ssh_addresses(cluster: Cluster) -> dict[str, str]:
     """Return the IP address of each host that SSH reaches directly. IPv4 is preferred."""
     addresses = {}
@@ -196,15 +221,17 @@ def _drop_stored_secrets(cluster: Cluster, application: Application) -> None:
     application.random_secrets = [name for name in application.random_secrets if name not in stored]
 
 
-def _entry_points(cluster: Cluster, domains: Sequence[str]) -> tuple[list[str], list[str]]:
+def _entry_points(cluster: Cluster, facts: Mapping[str, Facts], domains: Sequence[str]) -> tuple[list[str], list[str]]:
     """Return the application's URLs, and the steps that make them work."""
-    balancer = next(iter(cluster.hosts_with_role("loadbalancer")), None)
-    if balancer is None:
+    if not (balancers := cluster.hosts_with_role("loadbalancer")):
         return [], [f"Give a host the role loadbalancer in {HOSTS_FILE}"] if domains else []
-    url_host = public_address(cluster, balancer)
-    address = url_host.strip("[]")
+    url_host = public_address(cluster, balancers[0])
     names = [name for name in dict.fromkeys(domains) if name != ANY_DOMAIN]
     urls = [route_url(name, "/", url_host) for name in names]
     if ANY_DOMAIN in domains:
         urls.append(route_url(ANY_DOMAIN, "/", url_host))
-    return urls, [f"Point the DNS record of {name} at {address}" for name in names if name != address]
+    known = inventory.visitor_addresses(facts, _ssh_addresses(cluster))
+    addresses = [ip for host in balancers for ip in host.public or [known.get(host.name, host.name)]]
+    existing = [url_host.strip("[]")] if len(balancers) == 1 else []  # SSH has just used that name
+    manual = [name for name in manual_domains(cluster, names) if name not in existing]
+    return urls, [inventory.dns_step(manual, list(dict.fromkeys(addresses)))] if manual else []

@@ -10,9 +10,12 @@ from functools import cached_property
 from pathlib import Path
 
 from ..common.errors import InputError
+from ..config.model.service import Services
 from ..config.yaml.file_reader import describe_read_error
 from ..config.yaml.variables import VariableResolver
+from ..importers.convert import parse_drafts
 from ..importers.files import open_project_files
+from ..importers.model import ProjectDraft
 from ..importers.values import as_list, try_interpolate
 from ..workspace.services_file import with_git_commit
 
@@ -60,25 +63,37 @@ class Repository:
     @cached_property
     def sources(self) -> Mapping[str, str]:
         """The application's own code by path, nearest to the top first, without comment lines, tests and packages."""
+        return self._read_sources(_SOURCE_FILE)
+
+    @cached_property
+    def sql_migrations(self) -> Mapping[str, str]:
+        """The SQL files of its migrations, by path."""
+        return {name: text for name, text in self._read_sources(re.compile(r".*\.sql")).items() if "migrat" in name.lower()}
+
+    def _read_sources(self, pattern: re.Pattern[str]) -> Mapping[str, str]:
         texts: dict[str, str] = {}
-        names = filter(PLAIN_PATH.fullmatch, self._source_names())
+        names = filter(PLAIN_PATH.fullmatch, self._source_names(pattern))
         for name in sorted(names, key=lambda name: (name.count("/"), name))[:_MAX_SOURCE_FILES]:
             with suppress(InputError, OSError):  # an unreadable file is no reason to refuse the project
                 if (self.directory / name).stat().st_size <= _MAX_SOURCE_BYTES:
                     texts[name] = _IGNORED_LINE.sub("", self.read(name).replace("\r\n", "\n"))
         return texts
 
-    def _source_names(self) -> Iterator[str]:
+    def _source_names(self, pattern: re.Pattern[str]) -> Iterator[str]:
         for parent, directories, names in os.walk(self.directory):
             directories[:] = [name for name in directories if not _NOT_DEPLOYED_CODE.fullmatch(name)]
             for name in names:
-                if _SOURCE_FILE.fullmatch(name) and not _NOT_DEPLOYED_CODE.fullmatch(name):
+                if pattern.fullmatch(name) and not _NOT_DEPLOYED_CODE.fullmatch(name):
                     yield Path(parent, name).relative_to(self.directory).as_posix()
 
     def search(self, pattern: str) -> Iterator[tuple[str, re.Match[str]]]:
         """Yield each match of a multiline regular expression in `sources`, with the path of its file."""
         compiled = re.compile(pattern, re.MULTILINE)
         return ((name, match) for name, text in self.sources.items() for match in compiled.finditer(text))
+
+    def parse(self, project: ProjectDraft) -> Services:
+        """Return the services that these drafts define in this directory. Raises InvalidFile."""
+        return parse_drafts(project, "", self.files, self.environment)
 
     def domains_of(self, keys: Mapping[str, object]) -> list[str]:
         """Return the domains of a service or a route, with their variables substituted."""

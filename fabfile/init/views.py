@@ -38,6 +38,11 @@ def print_proposal(proposal: Proposal) -> None:
         print_message("All files exist already, and were not changed.")
     for note in proposal.notes:
         print_message(f"note: {note}")
+    if proposal.single_points:
+        print_message("\nRemaining single points of failure:")
+    for point in proposal.single_points:
+        print_message(f"  {point.subject}: {point.cause}")
+        print_message(f"    {point.remedy}")
 
 
 def print_next_steps(proposal: Proposal) -> None:
@@ -45,7 +50,8 @@ def print_next_steps(proposal: Proposal) -> None:
     steps = [*proposal.steps, "Run: inv deploy", *(f"Open {url}" for url in proposal.urls[:1])]
     print_message("\nNext:")
     for number, step in enumerate(steps, 1):
-        print_message(f"  {number}. {step}")
+        for line in f"  {number}. {step}".replace("\n", "\n       ").split("\n"):
+            print_message(line)
 
 
 def to_json(proposal: Proposal) -> dict[str, object]:
@@ -61,4 +67,8 @@ def to_json(proposal: Proposal) -> dict[str, object]:
         "urls": proposal.urls,
         "notes": list(map(substitute_program_name, proposal.notes)),
         "steps": list(map(substitute_program_name, proposal.steps)),
+        "single_points": [
+            {"subject": point.subject, "cause": point.cause, "remedy": substitute_program_name(point.remedy)}
+            for point in proposal.single_points
+        ],
     }

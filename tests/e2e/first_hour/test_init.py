@@ -8,9 +8,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.e2e.support.base_images import POSTGRES, PYTHON
+from tests.e2e.support.base_images import PYTHON
 from tests.e2e.support.lab import Lab
 from tests.e2e.support.new_user import BALANCER, BALANCER_ADDRESS, NewUser, new_user
+from tests.e2e.support.postgres_image import provide_substitute
 
 URL = f"http://{BALANCER_ADDRESS}"
 FIRST_HOST = f"root@{BALANCER_ADDRESS}"
@@ -118,7 +119,7 @@ def test_new_django_project_gets_a_database_and_a_working_login(user: NewUser) -
     """Its settings are those of `startproject`: debug mode, a fixed key, no allowed hosts and SQLite."""
     for name in PROJECT_FILES:
         (user.directory / name).unlink(missing_ok=True)
-    user.provide_image(POSTGRES)
+    provide_substitute(user.docker, BALANCER)
     user.run(f"{START_DJANGO_PROJECT}nexus init {FIRST_HOST} --domain $DOMAIN && nexus deploy")
     create = "python manage.py createsuperuser --no-input --username ada --email ada@example.org"
     container = "$(docker ps -lqf name=nexus-svc-web)"

@@ -139,8 +139,9 @@ def test_database_comes_with_the_application(tmp_path: Path, files: dict[str, st
     web, database = services["web"], services[service]
     assert any(str(value).startswith(expected) for value in web["env"].values())
     assert (web["depends_on"], web["replicas"], app.has_backups) == ([service], 2, True)
-    assert {"check", "backup", "restore"} <= database.keys() - {"publish", "domain"}
-    assert "backup" in database["volumes"][0]
+    if "postgres" not in database:
+        assert {"check", "backup", "restore"} <= database.keys() - {"publish", "domain"}
+        assert "backup" in database["volumes"][0]
     assert (app.secrets, app.missing_secrets, app.steps) == ({}, [], [])
     assert set(database["secrets"].values()) <= set(app.random_secrets)
 
@@ -148,7 +149,7 @@ def test_database_comes_with_the_application(tmp_path: Path, files: dict[str, st
 def test_compose_file_with_only_databases_does_not_hide_the_application(tmp_path: Path) -> None:
     compose = "services: {db: {image: 'postgres:16', environment: {POSTGRES_PASSWORD: dev}, ports: ['5432:5432']}}"
     app, services = describe(tmp_path, {**PLAIN, "compose.yml": compose})
-    assert (services["web"]["port"], services["db"]["image"], services["db"].get("publish")) == (8000, "postgres:16", None)
+    assert (services["web"]["port"], services["db"]["postgres"], services["db"].get("publish")) == (8000, 16, None)
     assert (app.secrets, "Connect the application" in app.steps[0]) == ({}, True)
 
 

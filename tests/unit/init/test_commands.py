@@ -17,7 +17,7 @@ from fabfile.cli.namespace import namespace
 from fabfile.cli.program import NexusProgram
 from fabfile.ssh.host_keys.known_hosts import fingerprint
 from fabfile.workspace.services_file import load_project
-from fabfile.workspace.vault.service_secrets import load_service_secrets, require_secrets
+from fabfile.workspace.vault.service_secrets import load_service_secrets
 from tests.support.hosts.loopback_sshd import Sshd, client_key, sshd
 
 COMPOSE = """
@@ -33,10 +33,11 @@ class Terminal(io.StringIO):
         return True
 
 
-def report_machine(server: Sshd, machine: str) -> None:
+def report_machine(server: Sshd, machine: str, boot_id: str = "") -> None:
     """Run the real probe with this architecture, and with a substitute for systemd, which a test machine may lack."""
     script = shlex.quote(f'uname() {{ echo {machine}; }}; systemctl() {{ [ "$1" != --version ] || echo systemd 252; }}')
-    server.shell = ("sh", "-c", f'case "$0" in *-Hltn*) exec sh -c "$0";; esac; (echo {script}; cat) | sh -c "$0"')
+    probe = f"sed 's/boot $boot/boot {boot_id}/'" if boot_id else "cat"
+    server.shell = ("sh", "-c", f'case "$0" in *-Hltn*) exec sh -c "$0";; esac; (echo {script}; {probe}) | sh -c "$0"')
 
 
 @dataclass
@@ -147,21 +148,38 @@ def test_secrets_reach_only_the_vault_and_survive_further_runs(project: Project)
     (project.directory / "compose.yml").write_text(COMPOSE)
     (project.directory / ".gitignore").write_text("*.pyc")
     result, files = project.init_confirmed(), project.files()
-    cluster, _, services = load_project(None, {}, project.directory)
-    require_secrets(cluster, services)
+    cluster, _, _ = load_project(None, {}, project.directory)
+    assert {*load_service_secrets(cluster).values} == {"API_TOKEN", "DB_PASSWORD"}  # a deploy adds the superuser's
     assert load_service_secrets(cluster).values["API_TOKEN"].value == "correct-horse"
     assert "correct-horse" not in str(result)
     assert {name for name in files if b"correct-horse" in files[name]} == {"compose.yml", ".nexus/my-shop/secrets.json"}
     assert files[".gitignore"] == b"*.pyc\n# Added by nexus init\n.nexus/\n.env\n"
 
-    assert project.init_confirmed()["created"] == []
+    again = project.init_confirmed()
+    assert (again["created"], "secrets.set" in str(again["steps"])) == ([], False)
     (project.directory / "services.yml").unlink()
     assert project.init_confirmed()["created"] == ["services.yml"]
     assert "host.add" in project.init("root@127.0.0.2")["hint"]
     assert project.files() == files
 
 
+@pytest.mark.slow
+def test_three_servers_behind_one_address(project: Project) -> None:
+    (project.directory / "compose.yml").write_text(COMPOSE)
+    with sshd() as second, sshd() as third:
+        servers = (project.server, second, third)
+        for server in servers:
+            report_machine(server, "x86_64", boot_id=str(server.port))
+        (project.home / ".ssh/known_hosts").write_text("".join(server.known_hosts_line for server in servers))
+        result = project.init(*(f"root@127.0.0.1:{server.port}" for server in servers), "--yes", "--domain", "example.org")
+    assert [point["subject"] for point in result["single_points"]] == ["web", "host1"]
+    assert result["steps"][-1].split()[-3:] == ["example.org", "A", "127.0.0.1"]
+    cluster, _, _ = load_project(None, {}, project.directory)
+    assert b"replicas: 3" in project.files()["services.yml"]
+    assert cluster.backups
+
+
 def test_file_that_appears_during_the_probe_is_kept(project: Project) -> None:
-    project.server.before_command = lambda _: (project.directory / "services.yml").write_text("mine")
-    assert "services.yml" in project.init_confirmed()["error"]
-    assert project.files() == {"services.yml": b"mine"}
+    project.server.before_command = lambda _: (project.directory / "hosts.yml").write_text("mine")
+    assert "hosts.yml" in project.init_confirmed()["error"]
+    assert project.files() == {"hosts.yml": b"mine"}

@@ -46,13 +46,40 @@ def test_all_invalid_arguments_are_reported_together() -> None:
 
 @pytest.mark.parametrize(("count", "managers"), [(1, 1), (2, 1), (3, 3), (4, 3), (5, 3), (20, 3)])
 def test_roles(count: int, managers: int) -> None:
-    roles = inventory.propose_roles([2_000_000 + n for n in range(count)])
+    roles = inventory.propose_roles([2_000_000 + n for n in range(count)], [0])
     assert roles[0] == ("manager", "worker", "loadbalancer")
     assert roles[1:] == [("manager", "worker")] * (managers - 1) + [("worker",)] * (count - managers)
 
 
 def test_largest_host_is_the_manager() -> None:
-    assert inventory.propose_roles([1 << 20, 8 << 20]) == [("worker", "loadbalancer"), ("manager", "worker")]
+    assert inventory.propose_roles([1 << 20, 8 << 20], [0]) == [("worker", "loadbalancer"), ("manager", "worker")]
+
+
+@pytest.mark.parametrize(
+    ("addresses", "busy", "balancers"),
+    [
+        (("127.0.7.1", "127.0.7.2", "127.0.7.3"), "", "abc"),
+        (("10.0.0.1", "10.0.0.2", ""), "", "ab"),
+        (("10.0.0.1", PUBLIC, "192.88.99.2"), "", "bc"),
+        ((PUBLIC, PUBLIC, "192.88.99.2"), "", "c"),
+        (("10.0.0.1", PUBLIC, PUBLIC), "", "b"),
+        (("", "", ""), "", "a"),
+        (("10.0.0.1", "10.0.0.2", "10.0.0.3"), "a", "bc"),
+        (("10.0.0.1", "10.0.0.2", ""), "ab", "ab"),
+    ],
+)
+def test_each_reachable_host_is_a_load_balancer(addresses: tuple[str, ...], busy: str, balancers: str) -> None:
+    direct = {name: address for name, address in zip("abc", addresses, strict=True) if address}
+    excluded = inventory.exclude_balancers("abc", direct, {name: {80} for name in busy})
+    hosts = inventory.propose_hosts(named(*"abc"), dict.fromkeys("abc", bare_facts()), direct, excluded)
+    assert [host.name for host in hosts if host.has_role("loadbalancer")] == list(balancers)
+
+
+def test_records_have_the_public_addresses() -> None:
+    facts = {"a": bare_facts(addresses=(("eth0", PUBLIC),))}
+    addresses = inventory.visitor_addresses(facts, {"a": "100.64.0.1", "b": "2001:db8::1"})
+    records = inventory.dns_step(["example.org"], list(addresses.values())).splitlines()[1:]
+    assert [line.split() for line in records] == [["example.org", "A", PUBLIC], ["example.org", "AAAA", "2001:db8::1"]]
 
 
 def test_rendered_hosts_parse_back() -> None:

@@ -1,0 +1,163 @@
+"""Turn a project's PostgreSQL containers into `postgres` entries, and replicate those that the workers can hold."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+
+from nexus_agents.protocol.capacity import request_mb
+from nexus_agents.protocol.network import ClusterHost
+
+from ..common.errors import InvalidFile
+from ..config.model.postgres import MEMBERS, PASSWORD_VARIABLE, PORT
+from ..config.model.service import Services
+from ..config.services.keys.image import database_data_directory
+from ..config.services.postgres import with_layouts
+from ..deploy.plan.databases import DatabaseState, Workers, plan_database
+from ..health.capacity import Workload
+from ..importers.model import ProjectDraft, ServiceDraft
+from ..importers.values import try_interpolate
+from .databases import POSTGRES, database_of_image
+from .model import Application
+from .repository import Repository
+
+_OFFICIAL_IMAGE = re.compile(r"(docker\.io/)?(library/)?postgres(:(?P<version>[0-9]*)[\w.-]*)?(@.*)?")
+_DATA_ROOT = "/var/lib/postgresql"
+# The entry has its own equivalents. The parser decides about all other keys.
+_REPLACED_KEYS = (
+    *("image", "pull", "args", "port", "ports", "check", "backup", "restore", "init", "user", "restart", "stop_signal"),
+    *("env_file", "secret_files", "hostname"),
+)
+# An environment file is often shared with the application, whose variables and secrets the server does not need.
+_SERVER_VARIABLE = re.compile(r"POSTGRES_(USER|DB|INITDB_\w+)(_FILE)?|PGDATA|TZ|LANG|LC_\w+")
+_PARAMETER = re.compile(r"\0(?:-c[\0 ]?|--)([\w.-]+)=([^\0]*)")  # in arguments that each follow a NUL
+# The commonly used ones of the image's extensions that only a superuser can create.
+_UNTRUSTED = "pg_stat_statements|earthdistance|dblink|postgres_fdw|file_fdw|bloom|moddatetime|pgstattuple|pg_prewarm|xml2"
+_NEEDS_SUPERUSER = (
+    rf"(?i:extension\W+(if not exists\W+)?({_UNTRUSTED})\b)|\bCREATE (ROLE|USER|DATABASE|EVENT TRIGGER|PUBLICATION)\b"
+    r"|\bmigrations_paths:"  # Rails creates a database for each
+)
+_CREATES_DATABASE = re.compile(r"\b(db:(create|setup)|createdb|createuser)\b")
+
+
+def convert_databases(
+    repository: Repository, project: ProjectDraft, workers: Mapping[str, ClusterHost], app: Application
+) -> None:
+    """Replace the drafts of a validated project, and add to `app` why a database is kept or has one member."""
+    for n, draft in enumerate(project.services):
+        image = str(try_interpolate(draft.keys.get("image", ""), repository.lookup))
+        if database_of_image(image) is not POSTGRES or draft.is_disabled:
+            continue
+        obstacles = (*_server_obstacles(draft, image, repository), *_client_obstacles(draft, project, repository))
+        if not obstacles:
+            entry = project.services[n] = _as_entry(draft, image)
+            obstacles = _parser_obstacles(project, repository)
+        if obstacles:
+            project.services[n] = draft
+            app.notes.append(f"{draft.name} stays an ordinary container: {obstacles[0]}")
+            continue
+        entry.keys["replicas"] = MEMBERS
+        invalid = next(iter(_parser_obstacles(project, repository)), "")
+        if obstacle := invalid or _placement_obstacle(repository.parse(project), workers):
+            del entry.keys["replicas"]
+            app.single_reasons[draft.name] = obstacle
+
+
+def _server_obstacles(draft: ServiceDraft, image: str, repository: Repository) -> Iterator[str]:
+    """Yield what a `postgres` entry would silently do differently."""
+    variables = {name: str(try_interpolate(text, repository.lookup)) for name, text in draft.variables.items()}
+    if not _OFFICIAL_IMAGE.fullmatch(image):
+        yield f"{image} is not the official image"
+    if "initdb.d" in f"{draft.keys} {draft.notes}":  # a note names a script that is missing or too large
+        yield "it has init scripts"
+    if variables.get("POSTGRES_HOST_AUTH_METHOD") == "trust" or not _password_secret(draft):
+        yield "its clients may have no password"
+    if any(map(_SERVER_VARIABLE.fullmatch, draft.keys.get("secrets", ()))):
+        yield "its user or database name is a secret"
+    if variables.get("PGPORT", str(PORT)) != str(PORT):
+        yield f"it does not use port {PORT}"
+    if _PARAMETER.sub("", _arguments(draft)) not in ("", "\0postgres"):
+        yield "it has its own command"
+    for target in _mount_targets(draft):
+        if not (target.startswith(_DATA_ROOT) or variables.get("PGDATA", "").startswith(target)):
+            yield f"it mounts {target}"
+
+
+def _client_obstacles(draft: ServiceDraft, project: ProjectDraft, repository: Repository) -> Iterator[str]:
+    """Yield the signs that the application relies on the official image's superuser."""
+    for path, text in {**repository.sources, **repository.sql_migrations}.items():
+        if re.search(_NEEDS_SUPERUSER, text):
+            yield f"{path} needs a superuser"
+    owner = draft.variables.get("POSTGRES_USER", "postgres")
+    own = try_interpolate(draft.variables.get("POSTGRES_DB", owner), repository.lookup)
+    hosts = "|".join(map(re.escape, (draft.name, *draft.keys.get("aliases", ()))))
+    is_named = "POSTGRES_DB" in draft.variables
+    for client in project.services:
+        values = " ".join(str(try_interpolate(text, repository.lookup)) for text in client.variables.values())
+        used = set(re.findall(rf"(?:@|//)(?:{hosts})(?::[0-9]+)?/([\w-]+)", values))
+        is_named |= own in used
+        if used - {own} or _CREATES_DATABASE.search(str(client.keys)):
+            yield f"{client.name} may create another database, which needs a superuser"
+    if repository.has("config/database.yml") and not is_named:
+        yield "Rails creates its own database, which needs a superuser"
+
+
+def _parser_obstacles(project: ProjectDraft, repository: Repository) -> tuple[str, ...]:
+    try:
+        repository.parse(project)
+    except InvalidFile as invalid:
+        return tuple(f"{'.'.join(map(str, error.path[1:]))}: {error.message}" for error in invalid.validation_errors)
+    return ()
+
+
+def _arguments(draft: ServiceDraft) -> str:
+    return "".join(f"\0{word}" for word in draft.keys.get("args", ()))
+
+
+def _mount_targets(draft: ServiceDraft) -> list[str]:
+    mounts = draft.keys.get("volumes", ())
+    return [(m["target"] if isinstance(m, dict) else m.removesuffix(":ro").rpartition(":")[2]).rstrip("/") for m in mounts]
+
+
+def _password_secret(draft: ServiceDraft) -> str:
+    file = draft.variables.get(f"{PASSWORD_VARIABLE}_FILE", "").removeprefix("/run/secrets/")
+    return str(draft.keys.get("secrets", {}).get(PASSWORD_VARIABLE) or draft.keys.get("secret_files", {}).get(file, ""))
+
+
+def _as_entry(draft: ServiceDraft, image: str) -> ServiceDraft:
+    """Return an entry with the same names, password and volume, so that its clients need no change."""
+    tagged = _OFFICIAL_IMAGE.sub(r"\g<version>", image)
+    version = int(tagged or (18 if _DATA_ROOT in _mount_targets(draft) else 17))  # version 18 moved the mount there
+    parameters = {name.replace("-", "_"): value for name, value in _PARAMETER.findall(_arguments(draft))}
+    keys = {key: value for key, value in draft.keys.items() if key not in _REPLACED_KEYS}
+    keys["postgres"] = {"version": version, "parameters": parameters} if parameters else version
+    keys["secrets"] = {PASSWORD_VARIABLE: _password_secret(draft)}
+    if (hostname := draft.keys.get("hostname", draft.name)) not in (draft.name, *keys.get("aliases", ())):
+        keys["aliases"] = [*keys.get("aliases", ()), hostname]
+    if keys.get("volumes") == [f"{draft.name}-data:{database_data_directory(f'postgres:{version}')}"]:
+        del keys["volumes"]  # the default
+    env = {"POSTGRES_USER": "postgres"} | {n: text for n, text in draft.variables.items() if _SERVER_VARIABLE.fullmatch(n)}
+    outdated = ("healthcheck", "check", "env_file", "volumes", "user", "hostname", "restart")
+    notes = [note for note in draft.notes if not note.key.startswith(outdated)]
+    entry = replace(draft, keys=keys, env=env, env_from_files={}, notes=notes)
+    entry.note_decision(
+        "postgres", "it starts empty, runs on Debian, and its user is not a superuser: docs/guides/postgres.md"
+    )
+    return entry
+
+
+def _placement_obstacle(services: Services, hosts: Mapping[str, ClusterHost]) -> str:
+    """Return why a deploy would refuse the members, or an empty string. This runs the deploy's own planners."""
+    workers, layouts = Workers(hosts=hosts, free_mb={name: host.allocatable_mb or 0 for name, host in hosts.items()}), {}
+    for database in (service for service in services if service.postgres and service.postgres.members == MEMBERS):
+        if len(workers.candidates(database.labels)) < MEMBERS:
+            return f"replication needs three available workers{' with its labels' if database.labels else ''}"
+        if layout := plan_database(database, MEMBERS, DatabaseState(), workers, now=0).layout:
+            if len(workers.architectures(layout.hosts)) > 1:
+                return "replication needs three workers of one architecture"
+            layouts[database.name], workers = layout, workers.reserving(layout.hosts, request_mb(database))
+    forecast = Workload(hosts=hosts, specs={s.name: s.spec() for s in with_layouts(services, layouts)}).forecast()
+    release_mb = max((request_mb(service) for service in services if service.release), default=0)
+    fits = not forecast.shortages and max(forecast.free_mb.values()) >= release_mb
+    return "" if fits else "replication needs more free memory on the workers"
