@@ -6,7 +6,7 @@ import os
 import shlex
 import shutil
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,7 +15,7 @@ import pytest
 from rich.text import Text
 
 from fabfile.artifacts.binaries import cache_dir
-from fabfile.lab import engine, nodes
+from fabfile.lab import compose, engine, nodes
 from fabfile.lab.keys import key_file
 from tests.e2e.support import base_images, database_image
 from tests.e2e.support.lab import ROOT, Lab
@@ -23,7 +23,7 @@ from tests.support.terminal_recording import run_in_terminal
 from tests.support.walkthrough import Command, output_matches
 
 DOMAIN, SHOWN_DOMAIN = "app.lab.test", "app.example.org"
-BALANCER, BALANCER_ADDRESS = "lb1", "127.0.7.6"  # the only node whose HTTP ports are published
+BALANCER, BALANCER_ADDRESS = "lb1", "127.0.7.6"
 
 _SHELL = shutil.which("zsh") or "sh"  # zsh is the default on macOS
 _ROOT_CERTIFICATE = "/var/lib/caddy/caddy/pki/authorities/local/root.crt"
@@ -39,13 +39,16 @@ class NewUser:
     directory: Path
     env: dict[str, str]
     variables: dict[str, str]
+    balancers: Sequence[str]
 
     def attempt(self, script: str) -> tuple[int, str]:
         """Run a script, accepting its prompts. Return the exit code and the text left on the screen."""
         if "curl" in script and not (self.home / "ca.crt").exists():
             # Caddy obtains the certificate in the background, and a deploy does not wait for it.
-            self.lab.eventually(BALANCER, f"curl -sk --resolve {DOMAIN}:443:127.0.0.1 https://{DOMAIN}/health")
-            (self.home / "ca.crt").write_text(self.lab.run(BALANCER, f"cat {_ROOT_CERTIFICATE}"))
+            for node in self.balancers:
+                self.lab.eventually(node, f"curl -sk --resolve {DOMAIN}:443:127.0.0.1 https://{DOMAIN}/health")
+            roots = (self.lab.run(node, f"cat {_ROOT_CERTIFICATE}") for node in self.balancers)
+            (self.home / "ca.crt").write_text("\n".join(roots))
         # A failed script must not leave its background job running.
         prologue = """trap 'pwd >"$HOME/cwd"; [ "${!:-0}" = 0 ] || kill $! 2>/dev/null || :' EXIT\n"""
         prologue += "".join(f"{name}={value}\n" for name, value in self.variables.items())
@@ -72,7 +75,7 @@ class NewUser:
 
 
 @contextmanager
-def new_user(lab: Lab, home: Path, **variables: str) -> Iterator[NewUser]:
+def new_user(lab: Lab, home: Path, balancers: Sequence[str] = (BALANCER,), **variables: str) -> Iterator[NewUser]:
     """Set up a home directory. Its .curlrc replaces the DNS record, and trusts Caddy's CA instead of a public one."""
     if not database_image.can_build():
         pytest.skip("building the base images requires root on Debian or Ubuntu")
@@ -82,7 +85,8 @@ def new_user(lab: Lab, home: Path, **variables: str) -> Iterator[NewUser]:
     shutil.copy(key_file(nodes.STATE_DIRECTORY), home / ".ssh/id_ed25519")
     # OpenSSH expands ~ from the password database, so it would use the real user's files.
     (home / ".ssh/config").write_text(f"IdentityFile {home}/.ssh/id_ed25519\nUserKnownHostsFile {home}/.ssh/known_hosts\n")
-    (home / ".curlrc").write_text(f'resolve = {DOMAIN}:443:{BALANCER_ADDRESS}\ncacert = "{home}/ca.crt"\nnoproxy = *\n')
+    addresses = ",".join(node.ssh for name in balancers for node in compose.NODES if node.name == name)
+    (home / ".curlrc").write_text(f'resolve = {DOMAIN}:443:{addresses}\ncacert = "{home}/ca.crt"\nnoproxy = *\n')
     start = f"import sys; sys.path.insert(0, {str(ROOT)!r}); from fabfile.cli.start import main; main()"
     program = home / "bin/nexus"
     program.parent.mkdir()
@@ -95,4 +99,4 @@ def new_user(lab: Lab, home: Path, **variables: str) -> Iterator[NewUser]:
         "NEXUS_CACHE": str(cache_dir(os.environ)),
     }
     with base_images.local_python(docker):
-        yield NewUser(lab, docker, home, home, env, {"DOMAIN": DOMAIN, **variables})
+        yield NewUser(lab, docker, home, home, env, {"DOMAIN": DOMAIN, **variables}, balancers)
