@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import pairwise
 
 from nexus_agents.protocol.applications import short_name
 from nexus_agents.protocol.network import DNS_DOMAIN
@@ -13,7 +14,7 @@ from nexus_agents.protocol.spec import ServiceSpec
 _NAME = r"[A-Za-z0-9][\w.-]*"
 # The host of a URL, `NAME:PORT`, and `host=NAME` in a connection string. A URL's user is often named like a service.
 _ADDRESS = re.compile(rf"://(?:[^/\s]*@)?({_NAME})|(?<![\w./-])({_NAME}):[0-9]+\b(?!@)|\b(?i:host|server)=({_NAME})")
-_HOST_VARIABLE = re.compile(r".*(HOST|HOSTNAME|SERVER|ADDR|ADDRESS)", re.IGNORECASE)
+_HOST_VARIABLE = re.compile(r".*(HOSTS?|HOST_?NAME|SERVERS?|ADDR|ADDRESS)", re.IGNORECASE)
 
 
 def find_dependencies(specs: Mapping[str, ServiceSpec], routes: Iterable[Route] = ()) -> dict[str, set[str]]:
@@ -42,6 +43,8 @@ def find_dependencies(specs: Mapping[str, ServiceSpec], routes: Iterable[Route] 
 
 def _named_hosts(spec: ServiceSpec) -> Iterator[str]:
     variables = {**spec.env, **{name: "".join(parts[::2]) for name, parts in spec.secret_env.items()}}
-    yield from (value for name, value in variables.items() if _HOST_VARIABLE.fullmatch(name))
+    for name, value in (*variables.items(), *pairwise(spec.command or ())):
+        if _HOST_VARIABLE.fullmatch(name):
+            yield from value.replace(",", " ").split()
     for text in (*variables.values(), *(spec.command or ())):
         yield from map("".join, _ADDRESS.findall(text))

@@ -15,6 +15,7 @@ from nexus_agents.protocol.service_health import desired_count
 from nexus_agents.protocol.spec import ServiceSpec, member_names
 
 from ..common.formatting import join_truncated, sanitize_line
+from ..config.model.service import writes_data
 from .capacity import Shortages, Workload, failover_shortages, shortage_hint, shortages_without
 from .dependencies import find_dependencies
 
@@ -45,6 +46,7 @@ class Cause(Enum):
     VERSION = "the current version is missing on {}", "inv deploy"
     ONE_INSTANCE = "there is no second instance", "set replicas: 2 in services.yml, unless it has state, like a cache"
     ONE_HOST = "no ready instance is on another host", "start, undrain or add a worker with enough memory"
+    HOST_PATH = "it restarts without its files in {}", "use a named volume: docs/guides/volumes.md"
     EXCLUSIVE = "the only instance must start on another host", ""
     ELECTION = "another member must take over", ""
     DEPENDENCY = "{} is unavailable", ""
@@ -158,9 +160,12 @@ class _Failure:
     def _surviving(self, hosts: set[str]) -> set[str]:
         return hosts - self.failed - self.workload.dead
 
-    def _loses_quorum(self) -> bool:
+    def _has_quorum(self) -> bool:
         managers = self._with_role("manager")
-        return bool(managers & self.failed) and len(self._surviving(managers)) <= len(managers) // 2
+        return not managers or len(self._surviving(managers)) > len(managers) // 2
+
+    def _loses_quorum(self) -> bool:
+        return bool(self._with_role("manager") & self.failed) and not self._has_quorum()
 
     def _is_served_elsewhere(self, service: str) -> bool:
         hosts = self._surviving(self.workload.hosts_of(service))
@@ -187,6 +192,8 @@ class _Failure:
             return replace(_impact(spec, Effect.DEGRADED, Cause.CAPACITY), shortage=shortage) if shortage else None
         if obstacle := self._find_obstacle(spec):
             return obstacle
+        if paths := [mount.source for mount in spec.volumes if writes_data(mount) and not (mount.is_named or mount.shared)]:
+            return _impact(spec, Effect.FAILOVER, Cause.HOST_PATH, paths[0])
         if self._count(spec) > 1 or spec.replicas.all:
             return _impact(spec, Effect.FAILOVER, Cause.ONE_HOST)
         return _impact(spec, Effect.FAILOVER, Cause.EXCLUSIVE if spec.in_place else Cause.ONE_INSTANCE)
@@ -202,7 +209,7 @@ class _Failure:
         """Return what prevents the service from starting on the remaining workers, if anything."""
         workload, shortage = self.workload, self.shortages.get(spec.name)
         workers = self._surviving(self._eligible(spec)) - workload.drained
-        if self._loses_quorum():
+        if not self._has_quorum():
             return _impact(spec, Effect.DOWN, Cause.QUORUM)
         if not workers:
             return _impact(spec, Effect.DOWN, Cause.WORKER)

@@ -67,6 +67,8 @@ def test_volume_stops_its_dependents_even_in_a_cycle() -> None:
         (sized("web", 10), {}, (Effect.FAILOVER, Cause.ONE_INSTANCE)),
         (sized("web", 10, 2), {}, (Effect.FAILOVER, Cause.ONE_HOST)),
         (sized("web", 10, in_place=True), {}, (Effect.FAILOVER, Cause.EXCLUSIVE)),
+        (sized("web", 10, volumes=(replace(DATA[0], source="/srv/data"),)), {}, (Effect.FAILOVER, Cause.HOST_PATH)),
+        (sized("web", 10), {"hosts": HOSTS | {"s1": SERVERS["s1"]}, "dead": frozenset({"s1"})}, (Effect.DOWN, Cause.QUORUM)),
         (sized("web", 600, 2), {}, (Effect.DOWN, Cause.CAPACITY)),
         (sized("web", 10, architectures=("arm64",)), {}, (Effect.DOWN, Cause.CAPACITY)),
         (sized("web", 10, labels={"host": "big"}), {}, (Effect.DOWN, Cause.WORKER)),
@@ -112,6 +114,8 @@ def test_failover_needs_a_worker_with_the_version() -> None:
     [
         ({"env": {"PGHOST": "db"}}, {"shop_db"}),
         ({"env": {"SERVERS": "other:1,sql:5432"}}, {"shop_db"}),
+        ({"env": {"SQL_HOSTS": "other, db"}}, {"shop_db"}),
+        ({"command": ("serve", "--sql-host", "db")}, {"shop_db"}),
         ({"env": {"DSN": "user=app host=db"}}, {"shop_db"}),
         ({"command": ("serve", "--store=redis://db/0")}, {"shop_db"}),
         ({"secret_env": {"URL": ("postgres://app:", "PASSWORD", "@db/app")}}, {"shop_db"}),
