@@ -68,6 +68,10 @@ def complete_imported(top: Repository, project: ProjectDraft, domain: str, app: 
             # A variable may already point the database at a volume.
             is_configured = any(path in value for path in mounted for value in draft.variables.values())
             production.keep_files(code, settings, app, with_sqlite=not (has_database or is_configured))
+            # Docker would mount an anonymous volume over that part of a named one.
+            parents = tuple(posixpath.join(path, "") for path in settings.volumes)
+            declared = (path.rstrip("/") for path in stage.volumes if posixpath.join(path, "") not in parents)
+            settings.volumes += [path for path in declared if path.startswith(parents)]
             production.add_volumes(draft, settings.volumes[len(mounted) :], draft.name)
             _complete_variables(code, draft, project, domain, app)
             if not any("SECRET" in name for name in (*draft.variables, *draft.keys.get("secrets", ()))):

@@ -123,7 +123,7 @@ def keep_files(code: Code, settings: Settings, app: Application, *, with_sqlite:
     """Give each database file and upload directory that is outside `settings.volumes` a volume, or else a step."""
     working_directory = code.stage.workdir or "/"
     files = storage.find_sqlite_files(code.repository, working_directory, code.stage.command) if with_sqlite else []
-    uploads = storage.find_upload_directories(code.repository, working_directory)
+    uploads = storage.find_upload_directories(code.repository, code.stage)
     app.development_data += [data.local for data in files if data.local]
     if code.has_django_settings:
         if uploads:

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import islice
 
+from ..common.dockerfile import Stage
 from .packages import python_requirements
 from .repository import Repository
 
@@ -70,9 +71,12 @@ def find_sqlite_files(repository: Repository, working_directory: str, command: s
     return list(found.values()) or [DataPath("", "", source, "") for source in islice(users, 1)]
 
 
-def find_upload_directories(repository: Repository, working_directory: str) -> list[DataPath]:
+def find_upload_directories(repository: Repository, stage: Stage) -> list[DataPath]:
     """Return the directories of uploads, or one entry without a path if the code accepts files but names no directory."""
-    names = [(source, _joined(source, match)) for p in (_UPLOADS, _NAMED_UPLOADS) for source, match in repository.search(p)]
+    working_directory, names = stage.workdir or "/", []
+    for source, match in (*repository.search(_UPLOADS), *repository.search(_NAMED_UPLOADS)):
+        in_image = min(stage.locate(source), default=source)
+        names.append((source, _joined(in_image, match, _base_directory(in_image, match))))
     if re.search(r"(?m)^\s*config\.active_storage\.service = :local", repository.read("config/environments/production.rb")):
         names.append(("config/storage.yml", "storage"))
     found: dict[str, DataPath] = {}
@@ -115,6 +119,18 @@ def _sqlite_base(repository: Repository, source: str, match: re.Match[str]) -> s
 
 def _line_before(match: re.Match[str]) -> str:
     return match.string[match.string.rfind("\n", 0, match.start(2)) + 1 : match.start(2)]
+
+
+def _base_directory(source: str, match: re.Match[str]) -> str:
+    """Return the value of the constant that a path starts with, such as BASE_DIR, if it derives from `__file__`."""
+    known = {"__file__": source}
+    for name, value in re.findall(r"(?m)^(\w+) *= *(.*)\n", match.string[: match.start()]):
+        if start := next(filter(None, map(known.get, re.findall(r"\w+", value))), ""):
+            levels = sum(int(n or 0) + 1 for n in re.findall(r"\bdirname\(|\.parent\b|\.parents\[(\d)", value))
+            known[name] = posixpath.join(start, *[".."] * levels, *(part[1:-1] for part in re.findall(_PART, value)))
+    base = next(filter(None, map(known.get, re.findall(r"\w+", _line_before(match)))), "")
+    parents = "/.." * len(re.findall(r"\bdirname\(|\.parent\b", _line_before(match)))
+    return base + parents if base.startswith(f"{source}/..") else ""
 
 
 def _joined(source: str, match: re.Match[str], base: str = "") -> str:

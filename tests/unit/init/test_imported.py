@@ -145,3 +145,10 @@ def test_code_that_is_not_copied_stays_a_volume_with_a_step(tmp_path: Path) -> N
     app, services = describe(tmp_path, project("volumes: ['./plugins:/srv/plugins']") | {"plugins/a.php": ""})
     assert services["web"]["volumes"] == ["web-plugins:/srv/plugins"]
     assert any("/srv/plugins" in step for step in app.steps)
+
+
+@pytest.mark.parametrize("base", ["dirname(dirname(__file__))", "Path(__file__).parents[2] / 'shop'"])
+def test_uploads_follow_constants_and_nested_volumes(tmp_path: Path, base: str) -> None:
+    settings = {"shop/settings/base.py": f"TOP = {base}\nMEDIA_ROOT = join(TOP, 'media')"}
+    _, services = describe(tmp_path, project(dockerfile="\nVOLUME /app/shop/media/a/") | settings)
+    assert [volume.split(":")[1] for volume in services["web"]["volumes"]] == ["/app/shop/media", "/app/shop/media/a"]
