@@ -22,6 +22,7 @@ from ..config.services.keys.secrets import all_secret_names, database_secret_nam
 from ..config.services.parser import parse_services
 from ..config.yaml.document import parse_yaml
 from ..config.yaml.variables import DOTENV_FILE
+from ..importers.builds import read_stage
 from ..importers.convert import convert_drafts
 from ..importers.formats.compose_merge import BASE_FILE_NAMES
 from ..importers.model import LOOPBACK_ONLY, ProjectDraft, ServiceDraft, as_mapping
@@ -248,6 +249,11 @@ class _Detector:
             steps.append(f"Check that Django's ALLOWED_HOSTS includes {host}")
         has_server = re.search("gunicorn|uvicorn", texts["Dockerfile"] + texts[SERVICES_FILE])  # so `run()` is not called
         pattern = re.compile(_DEBUG_SETTING if has_server else f"{_DEBUG_SETTING}|{_DEBUG_SERVER}", re.MULTILINE)
+        for draft in (draft for draft in services if draft.builds_image and "domain" in draft.keys):
+            variables = dict(read_stage(draft.keys["build"], repository.files).env) | draft.variables
+            selected = f"{variables.get('DJANGO_SETTINGS_MODULE', '').replace('.', '/')}.py"
+            if re.search(r"(?m)^DEBUG *= *False", texts.get(selected, "")):  # it overrides the modules that it imports
+                texts = {n: text for n, text in texts.items() if n == selected or Path(n).parent != Path(selected).parent}
         if files := [name for name, text in texts.items() if pattern.search(text) and not re.search("dev|local", name)]:
             steps.append(f"Turn off debug mode in {', '.join(files)}: it shows your code and settings to visitors")
         if any(runs_development_server(repository, draft) for draft in services if not draft.is_database):

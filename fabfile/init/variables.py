@@ -42,6 +42,11 @@ _READS_WITHOUT_DEFAULT = (
     rf"\b{_NAME}: (?:z\.(?!.*(?:optional|default|nullish))|Joi\..*required\()",
     rf"""(?:Error|Errorf|Fatal\w*|errors\.New|panic)\(["'`]{_NAME} [\w ]{{0,60}}(?:must be set|is required|not set)""",
 )
+# A Python block that runs only if some variable is set.
+_OPTIONAL_BLOCK = re.compile(
+    r"""(?m)^([ \t]*)(el)?if [(\s]*(?:["']\w+["'] in (os\.)?environ[^:]{0,500}|os\.(environ\.get|getenv)\(\W\w+\W\)):"""
+    r".*(?:\n\1[ \t].*)*"
+)
 _SET_BY_THE_PLATFORM = re.compile(r"PORT|PATH|HOME|HOST|(NODE|RAILS|RACK)_ENV|DJANGO_SETTINGS_MODULE|(NEXUS|HTTP)_\w+")
 _DEBUG = re.compile(r"(\w+_)?DEBUG")
 _OWN_ORIGIN = re.compile(r"(\w+_)?((SITE|BASE|APP|PUBLIC|ROOT|AUTH|NEXTAUTH)_(URL|ROOT)|CSRF_TRUSTED_ORIGINS)|ORIGIN")
@@ -102,7 +107,8 @@ def read_variables(repository: Repository, dockerfile: str) -> Variables:
     names += (match[1] for pattern in _READS for _, match in repository.search(pattern))
     for _, match in repository.search(_DESTRUCTURING):
         names += re.findall(rf"(?:^|,)\s*{_NAME}", match[1])
-    required = [match[1] for pattern in _READS_WITHOUT_DEFAULT for _, match in repository.search(pattern)]
+    texts = [_OPTIONAL_BLOCK.sub("", text) for text in repository.sources.values()]
+    required = [name for pattern in _READS_WITHOUT_DEFAULT for text in texts for name in re.findall(pattern, text)]
     for _, match in repository.search(_PYDANTIC_SETTINGS):
         prefix = "".join(re.findall(_PYDANTIC_PREFIX, match[1])[:1])
         for field, declaration in re.findall(r"(?m)^ {4}(\w+):(.*)", match[1]):

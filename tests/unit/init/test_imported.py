@@ -152,3 +152,10 @@ def test_uploads_follow_constants_and_nested_volumes(tmp_path: Path, base: str) 
     settings = {"shop/settings/base.py": f"TOP = {base}\nMEDIA_ROOT = join(TOP, 'media')"}
     _, services = describe(tmp_path, project(dockerfile="\nVOLUME /app/shop/media/a/") | settings)
     assert [volume.split(":")[1] for volume in services["web"]["volumes"]] == ["/app/shop/media", "/app/shop/media/a"]
+
+
+def test_code_without_effect_needs_no_step(tmp_path: Path) -> None:
+    code = "DEBUG = False\nif 'CDN' in os.environ:\n    a = os.environ['ZONE']\nb = os.environ['REGION']"
+    files = project(dockerfile="\nENV DJANGO_SETTINGS_MODULE=shop.live")
+    [step] = describe(tmp_path, files | {"shop/base.py": "DEBUG = True", "shop/live.py": code})[0].steps
+    assert step.startswith("Set REGION for")
