@@ -36,6 +36,7 @@ _DEVELOPMENT_SERVER = re.compile(
 )
 _START_SCRIPT = re.compile(r"\b(npm|yarn|pnpm)\W+(run\W+)?start(?![\w:-])")
 _RAILS_SERVER = re.compile(r"\b(rails\W+s(erver)?|puma)\b")  # in development mode unless RAILS_ENV says otherwise
+_REDIS_PERSISTENCE = re.compile(r"--(appendonly (?!no)|save\W+[\d{]|dir|dbfilename|include)|\.conf|-server [^-]")
 _RELOAD_OPTION = re.compile(r" --reload(?![\w-])")
 
 
@@ -74,6 +75,22 @@ def _remove_reload_option(draft: ServiceDraft) -> None:
         draft.keys["args"] = words[0] if is_text else words
 
 
+def _keep_cache_in_memory(draft: ServiceDraft) -> None:
+    """Remove the volume that the import gave to a Redis without persistence. It would tie a cache to one host."""
+    has_added_volume = draft.keys.get("volumes") == [f"{draft.name}:/data"] and not draft.new_volumes
+    args = as_list(draft.keys.get("args")) or [f"{draft.image_name}-server"]
+    is_plain = args[0].startswith(("--", "redis-server", "valkey-server")) and "entrypoint" not in draft.keys
+    may_persist = _REDIS_PERSISTENCE.search(" ".join((*args, *draft.variables.values())))
+    if draft.image_name in ("redis", "valkey") and has_added_volume and is_plain and not may_persist:
+        del draft.keys["volumes"]
+        draft.notes = [note for note in draft.notes if (note.kind, note.key) != ("decide", "volumes")]
+        # A deploy refuses to delete a dump in the container, and warns of a data directory without a mount.
+        draft.keys |= {"args": [*args, "--save", ""], "tmpfs": [*as_list(draft.keys.get("tmpfs")), "/data"]}
+        draft.note_unsupported(
+            "volumes", "a restart empties it; unless it is a cache, replace tmpfs and --save with a volume"
+        )
+
+
 def read_compose_project(repository: Repository, name: str, domain: str, app: Application) -> ProjectDraft:
     """Read a Compose file with its production override, and give the domain to the web service.
 
@@ -85,6 +102,7 @@ def read_compose_project(repository: Repository, name: str, domain: str, app: Ap
     for draft in project.services:
         close_development_access(draft)
         _remove_reload_option(draft)
+        _keep_cache_in_memory(draft)
         is_postgres = (
             re.match(r"postgres(:|$)", str(draft.keys.get("image"))) and not {"args", "entrypoint"} & draft.keys.keys()
         )

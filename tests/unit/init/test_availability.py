@@ -111,3 +111,14 @@ def test_dns_is_named_unless_the_cluster_manages_the_domain(tmp_path: Path) -> N
     assert [point.subject for point in cluster_points(cluster, ["example.org"])] == ["DNS"]
     managed = replace(cluster, dns=DnsSettings(provider=DnsProvider.HOOK, owner=""))
     assert not list(cluster_points(managed, ["example.org"]))
+
+
+@pytest.mark.parametrize(
+    ("keys", "is_cache"),
+    [("", True), ("command: --maxmemory 9m", True), ("command: --save 60 1", False), ("volumes: ['db:/data']", False)],
+)
+def test_cache_gets_no_volume_and_writes_no_dump(tmp_path: Path, keys: str, is_cache: bool) -> None:
+    app, _ = convert(tmp_path, f"image: redis, {keys}")
+    redis = parse_services(app.files["services.yml"], Path("services.yml"), null_reader, {}).service("db")
+    assert (not redis.volumes) == ((redis.command or ())[-2:] == ("--save", "")) == is_cache
+    assert "/data" in redis.mount_targets
