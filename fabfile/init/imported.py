@@ -127,8 +127,12 @@ def _complete_release(code: Code, web: ServiceDraft, project: ProjectDraft, app:
     code, recipe = _find_recipe(code)
     script = next((word for word in re.findall(r"[\w./-]+", commands) if word.endswith(".sh")), "")
     production.add_release(code, recipe, web, app, script)
-    has_sql = any(database_of_image(draft.image_name) in SQL_DATABASES for draft in project.services)
-    if has_sql and not (recipe.release or production.migrates(code.stage.command) or production.NO_MIGRATION in app.notes):
+    sql = [draft for draft in project.services if database_of_image(draft.image_name) in SQL_DATABASES]
+    # One that waits for another service may be a client, and could form a cycle.
+    servers = [d.name for d in sql if not (d.is_disabled or {"depends_on", "entrypoint", "schedule"} & d.keys.keys())]
+    if servers and "release" in web.keys:
+        web.keys["depends_on"] = list(dict.fromkeys((*web.keys.get("depends_on", ()), *servers)))
+    if sql and not (recipe.release or production.migrates(code.stage.command) or production.NO_MIGRATION in app.notes):
         app.notes.append(production.NO_MIGRATION)
 
 

@@ -24,7 +24,8 @@ from .variables import Variables, choose_values, find_fixed_signing_keys, read_v
 
 _SQLITE_URL = f"sqlite:///{DATA_DIRECTORY}/db.sqlite3"
 _COMMENT_LINE = re.compile(r"(?m)^[ \t]*#.*")
-_RUNNER = re.compile(r"\b(poetry|uv|pipenv|pdm)\W+run\b")  # the programs are only in its virtual environment
+# The programs are only in its virtual environment.
+_RUNNER = re.compile(r"\b(poetry|uv|pipenv|pdm)\W+run\b((?:\W+--(?:no-sync|no-dev|frozen|locked))*)")
 NO_MIGRATION = "no migration command was found; unless the application creates its own tables, set release"
 _RUNS_ARGUMENTS = re.compile(r'(?m)^exec "?\$\{?@')
 
@@ -190,7 +191,11 @@ def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application,
     runner = _RUNNER.search(" ".join((command, *scripts.values(), code.stage.command)))
     entrypoint = entrypoint or code.stage.entrypoint
     is_runner = _RUNNER.fullmatch(entrypoint.strip('[]" '))
-    release = [runner[1], "run", *recipe.release] if runner and not is_runner else list(recipe.release)
+    release = list(recipe.release)
+    if runner and not is_runner:
+        release[:0] = [runner[1], "run", *re.findall(r"--[\w-]+", runner[2])]
+    elif environment := re.search(r"(?<![^\s\"'])[\w./-]*venv/bin/", command):  # it may not be on PATH
+        release[0] = environment[0] + release[0]
     setting = f"release: {render_value(release)} in services.yml"
     is_exec_form = entrypoint.startswith("[")  # otherwise it gets no arguments
     runs_arguments = is_runner or any(_RUNS_ARGUMENTS.search(text) for name, text in scripts.items() if name in entrypoint)

@@ -159,3 +159,10 @@ def test_code_without_effect_needs_no_step(tmp_path: Path) -> None:
     files = project(dockerfile="\nENV DJANGO_SETTINGS_MODULE=shop.live")
     [step] = describe(tmp_path, files | {"shop/base.py": "DEBUG = True", "shop/live.py": code})[0].steps
     assert step.startswith("Set REGION for")
+
+
+@pytest.mark.parametrize("prefix", ["/app/.venv/bin/", "uv run --no-sync "])
+def test_release_waits_for_the_database_and_runs_like_the_server(tmp_path: Path, prefix: str) -> None:
+    files = project(dockerfile=f"\nCMD {prefix}uvicorn a:app", others="db: {image: postgres}")
+    web = describe(tmp_path, files | ALEMBIC)[1]["web"]
+    assert (" ".join(web["release"]), web["depends_on"]) == (f"{prefix}alembic upgrade head", ["db"])
