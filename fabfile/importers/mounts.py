@@ -44,11 +44,14 @@ _CONFIG_TARGET = re.compile(r"^/etc/|initdb\.d|conf\.d|provisioning|./config$") 
 _CODE_DIRECTORIES = ("src", "app", "code", "backend", "frontend", "server", "client", "web", "api")
 _PROGRAM_FILE = re.compile(r".*\.(py|rb|php|[cm]?[jt]s|[jt]sx|go|rs|exs?|java|kt|scala|clj|cs|c|cpp|p[lm]|lua|R|sh)")
 _TEMPLATE_OR_ASSET = re.compile(
-    r".*\.(html?|s?css|less|vue|svelte|erb|ejs|hbs|pug|twig|j2|jinja2?|tm?pl|h?eex|po|sql|prisma)"
+    r".*\.(html?|s?css|less|vue|svelte|erb|ejs|hbs|pug|twig|j2|jinja2?|tm?pl|h?eex|po|mdx?|rst|sql|prisma)"
 )
 _DATA_DIRECTORY = re.compile(r"(?i)(.*[/_.-])?(data|db|database|media|uploads?|storage|files|instance|logs?|backups?|var)")
 _WRITTEN_FILE = re.compile(r"(.*/)?(uploads?|media)/.*|.*\.(db|sqlite3?)")
+_UPLOAD = re.compile(r"(?i).*\.(jpe?g|png|gif|webp|avif|heic|pdf|docx?|xlsx?|mp[34]|zip)")
+_SHIPPED_FILE = re.compile(r"(.*/)?(fixtures/|tests?/|(static|assets)/(?!.*(upload|media|\.db|\.sqlite))).*")
 _TOO_LARGE_REASON = f"files is limited to {MAX_FILE_BYTES >> 10} KiB per file; put larger files in the image or a volume"
+DROPPED_VOLUME_STEP = "Check that no data is written in {}: it gets no volume, which would hide updated code"
 _READ_ONLY_NOTE = "project files are now read-only; use a volume for any that the program changes"
 _FILE_NAME = re.compile(r"[^/]+\.(?!d$)[A-Za-z0-9]{1,6}|\.env")
 _NON_CONFIG_FILE = re.compile(r"(.*/)?(\.(gitkeep|gitignore|keep|DS_Store)|README(\.\w+)?|Dockerfile)")
@@ -76,28 +79,37 @@ class CodeMount:
 def find_code_mount(service: str, entry: Any, build: Any, project_files: ProjectFiles) -> CodeMount | None:
     """Return the mount if it has code. `build` is the result of `find_build`."""
     source, target, read_only = _parse_mount(ServiceDraft(service), entry, "")
-    if not (build and source.startswith(".")):
+    if not (build and target) or source.startswith(("/", "~", "$")):
         return None
-    path, settings = posixpath.normpath(source), to_image_build(build)
-    files = [name for name in project_files.list_tracked() if f"{name}/".startswith(f"{path}/")]
-    mounted = {posixpath.relpath(f, settings.context): posixpath.normpath(target + f[len(path) :]) for f in files}
-    copied = {name for name, place in locate_files(settings, mounted, project_files.read) if place == mounted[name]}
-    is_configuration = read_only or files == [path] or _CONFIG_TARGET.search(target)
-    if is_configuration and len(copied) < max(1, len(_config_files(path, project_files))):
-        return None  # `files` also supplies what the image lacks
+    path, settings = posixpath.normpath(source if source.startswith(".") else target), to_image_build(build)
+    if source.startswith("."):
+        files = [name for name in project_files.list_tracked() if f"{name}/".startswith(f"{path}/")]
+        mounted = {posixpath.relpath(f, settings.context): posixpath.normpath(target + f[len(path) :]) for f in files}
+        copied = {name for name, place in locate_files(settings, mounted, project_files.read) if place == mounted[name]}
+        is_configuration = read_only or files == [path] or _CONFIG_TARGET.search(target)
+        if is_configuration and len(copied) < max(1, len(_config_files(path, project_files))):
+            return None  # `files` also supplies what the image lacks
+    else:  # a volume, which Docker fills from the image
+        names = (posixpath.relpath(name, settings.context) for name in project_files.list_tracked())
+        copied = {place for _, place in locate_files(settings, names, project_files.read) if place.startswith(f"{path}/")}
+        files = sorted(copied)
     programs = [name for name in files if _PROGRAM_FILE.fullmatch(name)]
     if _DATA_DIRECTORY.fullmatch(path) and f"{path}/__init__.py" not in files:
         # It may have a seed script, or an index that prevents listings. In doubt it stays a volume, and the plan warns.
         is_code = programs == files and any("/index." not in name for name in copied)
     else:
         is_code = bool(programs) or any(map(_TEMPLATE_OR_ASSET.fullmatch, copied))
-    return CodeMount(service, path, target, bool(copied)) if is_code else None
+    others = [name for name in files if not name.endswith(("/index.php", "/index.html", "/.htaccess"))]
+    may_be_uploads = others and all(map(_UPLOAD.fullmatch, others))  # so it stays a volume, with a step
+    return CodeMount(service, path, target, bool(copied) and not may_be_uploads) if is_code else None
 
 
 def _drop_code_mount(draft: ServiceDraft, mount: CodeMount, project_files: ProjectFiles, key: str) -> None:
     draft.note_unsupported(key, f"{mount.path} is not mounted at {mount.target}: the image has this code; writes are lost")
     with suppress(PathRefusedError):
-        if written := next(filter(_WRITTEN_FILE.fullmatch, project_files.list_files(mount.path)), ""):
+        shipped = set(filter(_SHIPPED_FILE.fullmatch, project_files.list_tracked()))
+        data = (f for f in project_files.list_files(mount.path) if _WRITTEN_FILE.fullmatch(f) or _UPLOAD.fullmatch(f))
+        if written := next((name for name in data if f"{mount.path}/{name}" not in shipped), ""):
             draft.steps.append(f"Check that data such as {mount.path}/{written} is in a volume, apart from the code")
 
 
@@ -124,7 +136,7 @@ def add_mount(
     if not target:
         return
     same_code = [mount for mount in code if mount.path == posixpath.normpath(source) and source.startswith(".")]
-    own = next((mount for mount in same_code if (mount.service, mount.target) == (draft.name, target)), None)
+    own = next((mount for mount in code if (mount.service, mount.target) == (draft.name, target)), None)
     if any(mount.is_copied for mount in same_code) and not is_build_context(draft, source):
         if own and own.is_copied:
             _drop_code_mount(draft, own, project_files, key)
@@ -133,6 +145,8 @@ def add_mount(
     elif not source:
         if _GENERATED_DIRECTORY.fullmatch(target):
             draft.note_ignored(f"{key} ({target})")
+        elif own and own.is_copied:
+            draft.steps.append(DROPPED_VOLUME_STEP.format(target))
         else:
             draft.note_decision(
                 key, f"{target} was an anonymous volume, which is recreated with each container; it is now a named volume"
@@ -160,6 +174,8 @@ def add_mount(
     else:
         _add_named_volume(draft, source, target, read_only)
         draft.new_volumes.append(source)
+        if own:
+            draft.steps.append(f"Mount the volume {source} only where data is: at {target}, it hides updated code")
 
 
 def add_database_volume(draft: ServiceDraft) -> None:

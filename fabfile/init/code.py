@@ -13,6 +13,7 @@ from ..common.templates import render_template
 from ..config.yaml.file_reader import null_reader
 from ..importers.formats.procfile import read_procfile
 from ..importers.model import ProjectDraft, ServiceDraft
+from ..importers.mounts import DROPPED_VOLUME_STEP, find_code_mount
 from ..workspace.services_file import SERVICES_FILE
 from . import production, sites, stacks
 from .compose import runs_development_server
@@ -197,7 +198,11 @@ class CodeReader:
         if code.stack is stacks.RAILS and self.repository.has(RAILS_MASTER_KEY):
             settings.secrets["RAILS_MASTER_KEY"] = "RAILS_MASTER_KEY"
             project.secret_paths["RAILS_MASTER_KEY"] = RAILS_MASTER_KEY
-        settings.volumes[:0] = code.stage.volumes
+        build = {"context": ".", "dockerfile": code.dockerfile}
+        mounts = (find_code_mount("", path, build, code.repository.files) for path in code.stage.volumes)
+        over_code = [mount.target for mount in mounts if mount and mount.is_copied]
+        self.app.steps += map(DROPPED_VOLUME_STEP.format, over_code)
+        settings.volumes[:0] = [path for path in code.stage.volumes if path not in over_code]
         _apply(settings, project, databases)
         for web in (draft for draft in project.services if "domain" in draft.keys):
             production.add_release(code, recipe, web, self.app)

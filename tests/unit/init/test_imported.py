@@ -166,3 +166,21 @@ def test_release_waits_for_the_database_and_runs_like_the_server(tmp_path: Path,
     files = project(dockerfile=f"\nCMD {prefix}uvicorn a:app", others="db: {image: postgres}")
     web = describe(tmp_path, files | ALEMBIC)[1]["web"]
     assert (" ".join(web["release"]), web["depends_on"]) == (f"{prefix}alembic upgrade head", ["db"])
+
+
+@pytest.mark.parametrize(
+    ("files", "names", "is_kept"),
+    [
+        (project("volumes: [/app/shop]"), "views.py", False),
+        ({"Dockerfile": PLAIN["Dockerfile"] + "\nVOLUME /app/shop"}, "views.py", False),
+        (project("volumes: ['code:/app/shop']"), "views.py", True),
+        (project("volumes: ['./shop:/app/shop']"), "index.php a.jpg", True),
+        (project("volumes: ['./shop:/app/shop']"), "a.md photos/a.jpg", False),
+    ],
+)
+def test_mount_with_code_and_possible_data_is_a_step(
+    tmp_path: Path, files: dict[str, str], names: str, is_kept: bool
+) -> None:
+    app, services = describe(tmp_path, files | {f"shop/{name}": "" for name in names.split()})
+    assert ("volumes" in services["web"]) == is_kept
+    assert any("shop" in step for step in app.steps)
