@@ -181,7 +181,10 @@ def add_mount(
 def add_database_volume(draft: ServiceDraft) -> None:
     """Give a well-known data store a volume if it has none."""
     directory = database_data_directory(str(draft.keys.get("image", "")))
-    if directory and not draft.keys.get("volumes"):
+    is_temporary = any(entry.partition(":")[0].rstrip("/") == directory for entry in as_list(draft.keys.get("tmpfs")))
+    program = next(iter(as_list(draft.keys.get("entrypoint") or draft.keys.get("args"))), "")
+    is_client = program in ("psql", "pg_dump", "pg_restore", "mysql", "mysqldump", "mongosh", "redis-cli")
+    if directory and not (draft.keys.get("volumes") or is_temporary or is_client):
         draft.note_decision(
             "volumes", f"its data was stored in the container and lost with it; it now uses the volume {draft.name}"
         )

@@ -11,11 +11,12 @@ from nexus_agents.protocol.network import ClusterHost
 
 from ..common.errors import InvalidFile
 from ..config.model.postgres import MEMBERS, PASSWORD_VARIABLE, PORT
-from ..config.model.service import Services
+from ..config.model.service import Service, Services
 from ..config.services.keys.image import database_data_directory
 from ..config.services.postgres import with_layouts
 from ..deploy.plan.databases import DatabaseState, Workers, plan_database
 from ..health.capacity import Workload
+from ..importers.builds import read_stage
 from ..importers.model import ProjectDraft, ServiceDraft
 from ..importers.values import try_interpolate
 from .databases import POSTGRES, database_of_image
@@ -36,9 +37,16 @@ _PARAMETER = re.compile(r"\0(?:-c[\0 ]?|--)([\w.-]+)=([^\0]*)")  # in arguments 
 _UNTRUSTED = "pg_stat_statements|earthdistance|dblink|postgres_fdw|file_fdw|bloom|moddatetime|pgstattuple|pg_prewarm|xml2"
 _NEEDS_SUPERUSER = (
     rf"(?i:extension\W+(if not exists\W+)?({_UNTRUSTED})\b)|\bCREATE (ROLE|USER|DATABASE|EVENT TRIGGER|PUBLICATION)\b"
+    r"|(?im:(^|[;\"'])[ \t]*create (role|user|database) \S+( *;| (with|(no)?login|password|owner)\b)|disable trigger all)"
+    r"|\bsession_replication_role\b|\bBloomExtension\("
     r"|\bmigrations_paths:"  # Rails creates a database for each
 )
-_CREATES_DATABASE = re.compile(r"\b(db:(create|setup)|createdb|createuser)\b")
+_CREATES_DATABASE = re.compile(
+    r"\b(db:(create|setup)|createdb|(?<!py )createuser|prisma\W+migrate\W+dev|(?i:create database))\b"
+)
+_DATABASE_NAME = re.compile(r"(?im)(?:^(?:\w+_)?(?:(?:DB|DATABASE)_(?:NAME|DATABASE)|PGDATABASE)|[;=] ?Database)=([\w-]+)")
+_MEMBER_MB = 256  # a member and its proxy were measured at 157 to 190 MB, and connections need more
+_DEFAULT_BUFFERS_MB = 128
 
 
 def convert_databases(
@@ -57,6 +65,7 @@ def convert_databases(
             project.services[n] = draft
             app.notes.append(f"{draft.name} stays an ordinary container: {obstacles[0]}")
             continue
+        app.notes.append(f"{draft.name}: unlike in the plain image, its user is not a superuser: docs/guides/postgres.md")
         entry.keys["replicas"] = MEMBERS
         invalid = next(iter(_parser_obstacles(project, repository)), "")
         if obstacle := invalid or _placement_obstacle(repository.parse(project), workers):
@@ -69,6 +78,10 @@ def _server_obstacles(draft: ServiceDraft, image: str, repository: Repository) -
     variables = {name: str(try_interpolate(text, repository.lookup)) for name, text in draft.variables.items()}
     if not _OFFICIAL_IMAGE.fullmatch(image):
         yield f"{image} is not the official image"
+    if re.search(r":\d+(beta|rc)", image):
+        yield f"{image} is a prerelease"
+    if "wal_level=logical" in _arguments(draft).replace("-", "_"):
+        yield "logical replication needs a superuser"
     if "initdb.d" in f"{draft.keys} {draft.notes}":  # a note names a script that is missing or too large
         yield "it has init scripts"
     if variables.get("POSTGRES_HOST_AUTH_METHOD") == "trust" or not _password_secret(draft):
@@ -89,15 +102,22 @@ def _client_obstacles(draft: ServiceDraft, project: ProjectDraft, repository: Re
     for path, text in {**repository.sources, **repository.sql_migrations}.items():
         if re.search(_NEEDS_SUPERUSER, text):
             yield f"{path} needs a superuser"
+    stages = (read_stage(client.keys["build"], repository.files) for client in project.services if client.builds_image)
+    commands = " ".join((*(stage.command for stage in stages), *(str(client.keys) for client in project.services)))
+    scripts = (text for path, text in repository.shell_scripts.items() if path.rpartition("/")[2] in commands)
+    if _CREATES_DATABASE.search(" ".join((commands, *scripts))):
+        yield "a command creates another database or user, which needs a superuser"
     owner = draft.variables.get("POSTGRES_USER", "postgres")
     own = try_interpolate(draft.variables.get("POSTGRES_DB", owner), repository.lookup)
     hosts = "|".join(map(re.escape, (draft.name, *draft.keys.get("aliases", ()))))
     is_named = "POSTGRES_DB" in draft.variables
     for client in project.services:
-        values = " ".join(str(try_interpolate(text, repository.lookup)) for text in client.variables.values())
+        values = "\n".join(f"{name}={try_interpolate(text, repository.lookup)}" for name, text in client.variables.items())
         used = set(re.findall(rf"(?:@|//)(?:{hosts})(?::[0-9]+)?/([\w-]+)", values))
+        if re.search(rf"(?m)=({hosts})([;:]|$)", values):
+            used.update(_DATABASE_NAME.findall(values))
         is_named |= own in used
-        if used - {own} or _CREATES_DATABASE.search(str(client.keys)):
+        if used - {own}:
             yield f"{client.name} may create another database, which needs a superuser"
     if repository.has("config/database.yml") and not is_named:
         yield "Rails creates its own database, which needs a superuser"
@@ -147,6 +167,14 @@ def _as_entry(draft: ServiceDraft, image: str) -> ServiceDraft:
     return entry
 
 
+def _member_mb(database: Service) -> int:
+    """Return the memory that one member needs. `shared_buffers` without a unit counts blocks of 8 kB."""
+    parameters = database.postgres.parameters if database.postgres else {}
+    size = re.search(r"(\d{1,12}(?:\.\d+)?) *([kMGT]?)", parameters.get("shared_buffers", ""))
+    buffers_kb = float(size[1]) * (1024 ** "kMGT".index(size[2]) if size[2] else 8) if size else 0
+    return _MEMBER_MB + max(0, int(buffers_kb / 1024) - _DEFAULT_BUFFERS_MB)
+
+
 def _placement_obstacle(services: Services, hosts: Mapping[str, ClusterHost]) -> str:
     """Return why a deploy would refuse the members, or an empty string. This runs the deploy's own planners."""
     workers, layouts = Workers(hosts=hosts, free_mb={name: host.allocatable_mb or 0 for name, host in hosts.items()}), {}
@@ -156,6 +184,9 @@ def _placement_obstacle(services: Services, hosts: Mapping[str, ClusterHost]) ->
         if layout := plan_database(database, MEMBERS, DatabaseState(), workers, now=0).layout:
             if len(workers.architectures(layout.hosts)) > 1:
                 return "replication needs three workers of one architecture"
+            needed_mb = _member_mb(database)
+            if (database.memory_mb or min(workers.free_mb[host] for host in layout.hosts if host)) < needed_mb:
+                return f"replication needs {needed_mb} MB of memory, on each worker and in any limit"
             layouts[database.name], workers = layout, workers.reserving(layout.hosts, request_mb(database))
     forecast = Workload(hosts=hosts, specs={s.name: s.spec() for s in with_layouts(services, layouts)}).forecast()
     release_mb = max((request_mb(service) for service in services if service.release), default=0)

@@ -70,6 +70,11 @@ class Repository:
         """The SQL files of its migrations, by path."""
         return {name: text for name, text in self._read_sources(re.compile(r".*\.sql")).items() if "migrat" in name.lower()}
 
+    @cached_property
+    def shell_scripts(self) -> Mapping[str, str]:
+        """Its shell scripts, by path."""
+        return self._read_sources(re.compile(r".*\.sh|.*entrypoint"))
+
     def _read_sources(self, pattern: re.Pattern[str]) -> Mapping[str, str]:
         texts: dict[str, str] = {}
         names = filter(PLAIN_PATH.fullmatch, self._source_names(pattern))

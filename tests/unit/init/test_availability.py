@@ -76,6 +76,9 @@ def test_password_file_stays_the_clients_secret(tmp_path: Path) -> None:
         ("image: postgres, environment: {POSTGRES_HOST_AUTH_METHOD: trust}", {}, "password"),
         ("image: postgres, environment: {POSTGRES_PASSWORD: dev, POSTGRES_DB: other}", {}, "another database"),
         (PLAIN, {"migrations/1.sql": 'create extension if not exists "dblink";'}, "migrations/1.sql"),
+        (PLAIN, {"migrations/1.sql": "create role anon nologin;"}, "migrations/1.sql"),
+        (f"{PLAIN}, command: -c wal_level=logical", {}, "logical"),
+        (f"image: 'postgres:19beta1', {PASSWORD}", {}, "prerelease"),
     ],
 )
 def test_other_databases_are_kept_with_the_reason(tmp_path: Path, db: str, files: dict[str, str], reason: str) -> None:
@@ -91,6 +94,8 @@ def test_other_databases_are_kept_with_the_reason(tmp_path: Path, db: str, files
         (PLAIN, Workload(hosts=WORKERS, drained=frozenset("c")), "three available"),
         (PLAIN, Workload(hosts=WORKERS | {"c": replace(WORKERS["c"], architecture="arm64")}), "architecture"),
         (PLAIN, Workload(hosts=WORKERS, assignments={"c": {"web": OTHER}}), "memory"),
+        (f"{PLAIN}, mem_limit: 128m", Workload(hosts=WORKERS), "256 MB"),
+        (f"{PLAIN}, command: -c shared_buffers=8GB", Workload(hosts=WORKERS), "8320 MB"),
         (f"{PLAIN}, mem_limit: 400m", Workload(hosts=WORKERS), "memory"),
         (f"{PLAIN}, command: -c fsync=off", Workload(hosts=WORKERS), "fsync"),
     ],
@@ -122,3 +127,17 @@ def test_cache_gets_no_volume_and_writes_no_dump(tmp_path: Path, keys: str, is_c
     redis = parse_services(app.files["services.yml"], Path("services.yml"), null_reader, {}).service("db")
     assert (not redis.volumes) == ((redis.command or ())[-2:] == ("--save", "")) == is_cache
     assert "/data" in redis.mount_targets
+
+
+@pytest.mark.parametrize(
+    "web", ["command: ./a.sh", "environment: {A: db, DB_NAME: b}", "environment: [A=Host=db;Database=b]"]
+)
+def test_client_of_another_database_keeps_the_container(tmp_path: Path, web: str) -> None:
+    assert "postgres" not in convert(tmp_path, PLAIN, {"a.sh": "createdb b"}, web=f"image: shop, {web}")[1]["db"]
+
+
+@pytest.mark.parametrize("limit", ["", "mem_limit: 32m", "mem_limit: 256m"])
+def test_hosts_of_512_mb_get_one_member(tmp_path: Path, limit: str) -> None:
+    hosts = [replace(host, roles=("worker",)) for host in HOSTS]
+    workers = worker_capacity(hosts, dict.fromkeys("abc", bare_facts(memory_kb=512 << 10)), Workload())
+    assert "replicas" not in convert(tmp_path, f"{PLAIN}, {limit}", workers=workers)[1]["db"]
