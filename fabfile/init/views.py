@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+import shutil
+import sys
+import textwrap
+
 from ..common.paths import display_path
+from ..console.activity import print_line
 from ..console.output import print_message, print_table, substitute_program_name
 from .model import Proposal
 
@@ -37,12 +42,12 @@ def print_proposal(proposal: Proposal) -> None:
     if not proposal.changes:
         print_message("All files exist already, and were not changed.")
     for note in proposal.notes:
-        print_message(f"note: {note}")
+        _print_wrapped("note: ", note, indent=6)
     if proposal.single_points:
         print_message("\nRemaining single points of failure:")
     for point in proposal.single_points:
-        print_message(f"  {point.subject}: {point.cause}")
-        print_message(f"    {point.remedy}")
+        _print_wrapped("  ", f"{point.subject}: {point.cause}", indent=6)
+        _print_wrapped("    ", point.remedy, indent=6)
 
 
 def print_next_steps(proposal: Proposal) -> None:
@@ -50,8 +55,17 @@ def print_next_steps(proposal: Proposal) -> None:
     steps = [*proposal.steps, "Run: inv deploy", *(f"Open {url}" for url in proposal.urls[:1])]
     print_message("\nNext:")
     for number, step in enumerate(steps, 1):
-        for line in f"  {number}. {step}".replace("\n", "\n       ").split("\n"):
-            print_message(line)
+        sentence, *records = step.split("\n")
+        _print_wrapped(f"  {number}. ", sentence, indent=len(f"  {number}. "))
+        for record in records:
+            print_message(f"       {record}")
+
+
+def _print_wrapped(label: str, text: str, indent: int) -> None:
+    width = shutil.get_terminal_size().columns if sys.stderr.isatty() else sys.maxsize
+    wrapper = textwrap.TextWrapper(width, label, " " * indent, break_long_words=False, break_on_hyphens=False)
+    for line in wrapper.wrap(substitute_program_name(text)):
+        print_line(line)
 
 
 def to_json(proposal: Proposal) -> dict[str, object]:
