@@ -28,6 +28,7 @@ services:
     check: {http: /health, interval: 1s, timeout: 1s}
     replicas: 2
     domain: visits.lab.test
+    depends_on: [redis]
     secret_files: [REDIS_PASSWORD]                    # set by `inv lab.up`; set your own with inv secrets.set NAME
 
   # The volume pins the service to one host. Redis reads the password from stdin, so it is not visible in `ps`.
