@@ -43,7 +43,7 @@ def preview_gameday(fleet: Fleet, schedule: Sequence[ScheduledDrill], json: bool
 def _describe_impact(plan: DrillPlan) -> str:
     """Describe the target, and the unmanaged containers, stateful services and databases that it interrupts."""
     containers = f"; also stops {', '.join(plan.unmanaged_containers)}" if plan.unmanaged_containers else ""
-    downtime = f"; down during the drill: {', '.join(plan.stopped_services)}" if plan.stopped_services else ""
+    downtime = f"; down during the drill: {', '.join(plan.down_services)}" if plan.down_services else ""
     failovers = f"; fails over: {', '.join(plan.failovers)}" if plan.failovers else ""
     return f"{plan.target.text}{containers}{downtime}{failovers}"
 
@@ -80,8 +80,8 @@ def _run_scheduled(fleet: Fleet, scheduled: ScheduledDrill, load: bool) -> Drill
         print_message(
             f"also stops {', '.join(prepared.plan.unmanaged_containers)}: not managed by Nexus Ops; restarted by the undo"
         )
-    if prepared.plan.stopped_services:
-        print_message(f"down during the drill: {', '.join(prepared.plan.stopped_services)}")
+    if prepared.plan.down_services:
+        print_message(f"down during the drill: {', '.join(prepared.plan.down_services)}")
     try:
         return operations.run_prepared_drill(fleet, prepared)[0]
     except FaultUnsupportedError as error:

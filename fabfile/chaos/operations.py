@@ -13,6 +13,7 @@ from ..common.errors import InputError, RefusedError
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
 from ..console.command import self_argv
+from ..console.output import print_message
 from ..lab.power import find_power_switch
 from ..network.timing import choose_profile
 from ..ssh.fleet import Fleet
@@ -25,6 +26,7 @@ from .runner.drivers import PowerSwitch
 from .runner.execute import run_drill
 from .runner.plan import DrillPlan, DrillRequest, plan_drill
 from .runner.preflight import list_unmanaged_containers, read_cluster_state
+from .verdict.evaluate import outage_hint
 from .verdict.record import DrillRecord
 
 
@@ -83,6 +85,8 @@ def run_prepared_drill(fleet: Fleet, drill: PreparedDrill) -> tuple[DrillRecord,
     title = f"{drill.plan.fault.name} on {drill.plan.target.text}"
     with LiveView(title, sys.stderr.isatty()) as view:
         record = run_drill(fleet, drill.plan, drill.power, view.show_event, view.show_requests, self_argv())
+    if hint := outage_hint(record.outages):
+        print_message(f"hint: {hint}")
     return record, files.save_record(records_directory(fleet.cluster), record)
 
 

@@ -16,6 +16,7 @@ from ..common.paths import validate_output_path
 from ..config.model.cluster import Cluster
 from ..console.output import print_json, print_message, substitute_program_name
 from ..console.terminal import create_console
+from ..health.outages import Effect, describe_impacts
 from . import operations
 from .faults.catalog import ALL_FAULTS
 from .faults.guarantees import guarantee_keys
@@ -23,6 +24,7 @@ from .report import files
 from .report.junit import render_junit
 from .report.scorecard import render_score_page, render_score_table
 from .report.terminal import render_summary
+from .runner.load import ROUTE_RATE
 from .runner.plan import DrillPlan
 from .verdict.record import DrillRecord
 from .verdict.score import compute_score
@@ -41,15 +43,14 @@ def plan_lines(plan: DrillPlan) -> Iterator[tuple[str, str]]:
     yield "target", plan.target.text
     if plan.unmanaged_containers:
         yield "ALSO STOPS", f"{', '.join(plan.unmanaged_containers)}: not managed by Nexus Ops; restarted by the undo"
-    if plan.stopped_services:
-        yield "DOWNTIME", f"{', '.join(plan.stopped_services)}: the data is on {', '.join(plan.target.hosts)}"
-    if plan.failovers:
-        yield "FAILOVER", f"{', '.join(plan.failovers)}: queries fail until a standby has taken over"
+    yield from _impact_lines(plan)
     if plan.ineligible_services:
         yield "ineligible", "; ".join(plan.ineligible_services)
     duration = f"{plan.hold} s" if plan.hold else "until the cluster recovers, or three times the guaranteed time"
     if plan.fault.publishes_version:
         duration = f"until shortly after the revert, at most {duration}"
+    if plan.hold and (plan.routes or plan.databases):
+        duration += ", or longer to measure an outage"
     if plan.fault.injected_by == "script":
         yield "duration", f"{duration}; the host undoes the fault automatically after {plan.ttl} s"
     yield from (("first", f"inv {_format_command(argv, plan)}") for argv in plan.fault.commands_before)
@@ -58,13 +59,30 @@ def plan_lines(plan: DrillPlan) -> Iterator[tuple[str, str]]:
         yield "NO UNDO", "only these commands recover the cluster. If the drill is interrupted, run them manually"
     yield "guarantee", plan.expectation.guarantee.text
     if load := plan.load_target:
-        yield "requests", f"{plan.load_rate} per second to https://{load.domain} at {load.address}"
+        yield "requests", f"{plan.load_rate} per second to https://{load.route.removesuffix('/')} at {load.address}"
         if load.slo:
             yield "objective", load.slo.description
-    else:
+    elif not plan.routes:
         yield "requests", f"none: {plan.no_load_reason}"
+    if plan.routes:
+        yield "routes", f"{len(plan.routes)}, with {ROUTE_RATE} request per second each"
+    if plan.databases:
+        yield "rows", f"written to a scratch database in {', '.join(plan.databases)}, and counted"
     if plan.refusal_reasons:
         yield "FORCED", f"{' '.join(plan.refusal_reasons)} Reason: {plan.force_reason}"
+
+
+def _impact_lines(plan: DrillPlan) -> Iterator[tuple[str, str]]:
+    if plan.failover_s:
+        labels = {Effect.DOWN: "DOWNTIME", Effect.FAILOVER: "FAILOVER", Effect.DEGRADED: "degraded"}
+        yield from ((labels[impact.effect], text) for text, impact in describe_impacts(plan.outage.impacts))
+        others = f"other services keep serving; a failover takes at most {plan.failover_s:g} s"
+        yield "prediction", others if plan.outage.impacts else "all services keep serving"
+        return
+    if plan.stopped_services:
+        yield "DOWNTIME", f"{', '.join(plan.stopped_services)}: the data is on {', '.join(plan.target.hosts)}"
+    if plan.failovers:
+        yield "FAILOVER", f"{', '.join(plan.failovers)}: queries fail until a standby has taken over"
 
 
 def _format_command(argv: Sequence[str], plan: DrillPlan) -> str:
@@ -90,6 +108,9 @@ def plan_json(plan: DrillPlan) -> dict[str, Any]:
         "unmanaged_containers": list(plan.unmanaged_containers),
         "stopped_services": list(plan.stopped_services),
         "failovers": list(plan.failovers),
+        "prediction": plan.outage.json() if plan.failover_s else None,
+        "routes": [target.route for target in plan.routes],
+        "databases": list(plan.databases),
         "ineligible_services": list(plan.ineligible_services),
         "refusal_reasons": list(plan.refusal_reasons),
         "force_reason": plan.force_reason,

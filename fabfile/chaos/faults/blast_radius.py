@@ -6,20 +6,41 @@ A fault with `recovers_in_place` may briefly take down the only instance, manage
 measure that outage. It is refused only if several are configured and the target is the last healthy one. A hung service
 does not recover immediately, so this exception does not apply to it.
 
-A stateful service whose data is on the target cannot start anywhere else and is down during the fault. The plan lists
-it, but it is not a reason to refuse the drill. A replicated database must keep a majority of its members.
+What the loss of a host does to services comes from `health.outages`. A failover is not a reason to refuse a drill, and
+neither is a service that waits for its volume or its dependency. A replicated database must keep a majority of its members.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import replace
+
+from nexus_agents.protocol.delivery_health import Gap
 
 from ...config.model.cluster import Cluster
 from ...config.model.service import Service, Services
+from ...health.capacity import Workload
+from ...health.outages import Cause, Effect, Outage, describe_impacts, predict_outage
 from ...health.services import ServiceHealth, ServicesHealth
 from ...postgres.model import Member
 from .model import Fault
 from .targets import Target
+
+_NO_REPLACEMENT = (Cause.WORKER, Cause.CAPACITY, Cause.VERSION, Cause.MEMBERS)
+
+
+def predict(fault: Fault, target: Target, workload: Workload, gaps: Collection[Gap]) -> Outage:
+    """Return the outage if the fault takes away hosts or a database's leader, or the majority that a database would lose."""
+    if fault.targets_leader:
+        # The rest of the leader's host keeps running, so the member fails as if it had a host of its own.
+        leader, own_host = str(target.service), ""
+        others = {host: {n: s for n, s in specs.items() if s.name != leader} for host, specs in workload.assignments.items()}
+        assignments = {**others, own_host: {leader: workload.specs[leader]}}
+        return predict_outage(replace(workload, assignments=assignments), [own_host], gaps)
+    if fault.targets_instance or "instances" not in fault.losses:
+        return Outage()
+    outage = predict_outage(workload, target.hosts, gaps)
+    return outage if fault.loses_host else Outage(tuple(i for i in outage.impacts if i.cause is Cause.MEMBERS))
 
 
 def refusal_reasons(
@@ -29,14 +50,12 @@ def refusal_reasons(
     services_health: ServicesHealth,
     alive: Mapping[str, bool],
     stopped_services: Collection[str] = (),
-    members: Sequence[Member] = (),
 ) -> tuple[str, ...]:
     """Return one sentence for each thing that the fault would take down. If there are none, the drill may run.
 
     Args:
         alive: Whether Consul lists each host as alive. Empty if unknown.
         stopped_services: The result of `stopped_stateful_services`. These services are not checked.
-        members: The members of all replicated databases.
     """
     targeted = frozenset(target.hosts)
     remaining = frozenset(h.name for h in cluster.hosts if not alive or alive.get(h.name, False)) - targeted
@@ -47,26 +66,25 @@ def refusal_reasons(
         reasons.append(f"{', '.join(target.hosts)} is the only live manager: no standby could take over.")
     if "balancer" in fault.losses:
         reasons += _check_balancers(fault, targeted, remaining, cluster)
-    if "instances" in fault.losses:
+    if "instances" in fault.losses and not fault.loses_host:
+        members = {spec.name for spec in services_health.workload.specs.values() if spec.is_member}
         for service in services_health.services:
             affected = service.name == target.service if fault.targets_instance else service.name not in stopped_services
-            if affected and not any(member.name == service.name for member in members):
+            if affected and service.name not in members:
                 reasons += _check_service(fault, target, service, cluster)
-    return (*reasons, *_check_databases(fault, target, members))
+    return tuple(reasons)
+
+
+def outage_reasons(outage: Outage, running: Collection[str]) -> tuple[str, ...]:
+    """Return a sentence for the running services that the other hosts could not take over."""
+    down = (i for i in outage.impacts if i.effect is Effect.DOWN and i.service in running)
+    return tuple(f"{text}." for text, _ in describe_impacts(i for i in down if i.cause in _NO_REPLACEMENT))
 
 
 def takes_down(fault: Fault, target: Target, member: Member) -> bool:
     """Return whether the fault stops or partitions a member of a database."""
     is_target = member.name == target.service if fault.targets_instance else member.host in target.hosts
     return is_target and "instances" in fault.losses
-
-
-def _check_databases(fault: Fault, target: Target, members: Sequence[Member]) -> Iterator[str]:
-    for name in sorted({m.spec.member_of for m in members if takes_down(fault, target, m)}):
-        own = [m for m in members if m.spec.member_of == name]
-        count, needed = sum(m.is_ready and not takes_down(fault, target, m) for m in own), len(own) // 2 + 1
-        if count < needed:
-            yield f"Writes to {name} would stop: {count} of {len(own)} members would remain, and {needed} are required."
 
 
 def _hosts_with_role(cluster: Cluster, role: str, names: frozenset[str]) -> list[str]:

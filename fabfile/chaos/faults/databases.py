@@ -34,8 +34,8 @@ KILL_DATABASE = Fault(
 )
 
 
-def resolve_leader(spec: str, databases: Mapping[str, Sequence[Member]]) -> tuple[Target, tuple[Member, ...]]:
-    """Return the leader of the database that `spec` names, or else of the first replicated one, and all its members.
+def resolve_leader(spec: str, databases: Mapping[str, Sequence[Member]]) -> Target:
+    """Return the leader of the database that `spec` names, or else of the first replicated one.
 
     Raises:
         InputError: `spec` does not name a database.
@@ -51,7 +51,7 @@ def resolve_leader(spec: str, databases: Mapping[str, Sequence[Member]]) -> tupl
         hint = f"set `replicas: {MEMBERS}`, or run inv chaos.lose-volume-host"
         raise RefusedError(Refusal.SERVICE_INELIGIBLE, f"{name} has one member, so no standby could take over", hint)
     leader = require_leader(databases[name])
-    return Target((leader.host,), leader.name, f"{leader.name} on {leader.host}, the leader of {name}"), (*databases[name],)
+    return Target((leader.host,), leader.name, f"{leader.name} on {leader.host}, the leader of {name}")
 
 
 def require_leader(members: Sequence[Member]) -> Member:

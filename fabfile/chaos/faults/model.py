@@ -234,6 +234,11 @@ class Fault:
     gameday_position: int
     gameday_runs: tuple[GamedayRun, ...] = (GamedayRun(),)
 
+    @property
+    def loses_host(self) -> bool:
+        """Whether the target hosts are lost in all their roles."""
+        return self.losses >= {"instances", "quorum", "balancer"}
+
     def guarantee_key(self, case: SpecialCase | None = None) -> str:
         """Return the key in the guarantee table, which is also the key under `guarantees:` in hosts.yml."""
         return f"{self.name}-{case.name}" if case else self.name

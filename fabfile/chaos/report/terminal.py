@@ -109,9 +109,9 @@ def _record_cells(record: DrillRecord) -> Iterator[Text]:
     yield Text(format_utc(record.started_at)[5:16])
     yield _measure_cell(format_seconds(record.recovered_s, "never"), measures.get(MeasureKind.RECOVERY))
     yield Text(format_exact_seconds(record.guarantee.recover_s, "–"))
-    yield _measure_cell(
-        format_count(record.requests.failed) if record.requests.sent else "–", measures.get(MeasureKind.FAILED_REQUESTS)
-    )
+    failed = record.requests.failed + sum(outage.failed for outage in record.outages)
+    failures = measures.get(MeasureKind.FAILED_REQUESTS) or measures.get(MeasureKind.OUTAGE)
+    yield _measure_cell(format_count(failed) if failed or record.requests.sent else "–", failures)
 
 
 def _measure_cell(text: str, row: Measure | None) -> Text:
@@ -139,7 +139,7 @@ def _summary_rows(record: DrillRecord, history: Sequence[DrillRecord], page: Pat
     rows = build_measures(record)
     measures = {row.kind: row for row in rows}
     yield from (_measure_row(row) for row in rows if row.kind in (MeasureKind.DETECTION, MeasureKind.RECOVERY))
-    yield from (_measure_row(row) for row in rows if row.kind is MeasureKind.WRITES)
+    yield from (_measure_row(row) for row in rows if row.kind in (MeasureKind.WRITES, MeasureKind.OUTAGE))
     yield from _request_rows(record, measures.get(MeasureKind.FAILED_REQUESTS))
     yield from (_measure_row(row) for row in rows if row.kind is MeasureKind.OBJECTIVE)
     yield from _primary_rows(record, measures.get(MeasureKind.PRIMARIES))
@@ -165,13 +165,16 @@ def _measure_row(row: Measure) -> Row:
 
 
 def _request_rows(record: DrillRecord, row: Measure | None) -> Iterator[Row]:
-    requests = record.requests
+    requests, failing = record.requests, sum(outage.failed > 0 for outage in record.outages)
+    if record.routes:
+        yield Row("routes", f"{len(record.routes)} requested, {failing} with errors")
     if not requests.sent:
-        yield Row("requests", "no load generated")
+        yield from () if record.routes else (Row("requests", "no load generated"),)
         return
     outcome = f", expected {row.limit_text}: {row.label}" if row is not None and row.label else ""
     style = "red" if row is not None and row.outcome == "violated" else ""
-    yield Row("requests", f"{format_count(requests.sent)} sent, {format_count(requests.failed)} failed{outcome}", 1, style)
+    sent = f"{format_count(requests.sent)} {'others ' if failing else ''}sent"
+    yield Row("requests", f"{sent}, {format_count(requests.failed)} failed{outcome}", 1, style)
     slow = (
         "" if requests.slow_ms is None else f"; {format_count(requests.slow)} over {format_milliseconds(requests.slow_ms)}"
     )

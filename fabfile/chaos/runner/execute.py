@@ -11,6 +11,7 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
+from functools import partial
 
 from ...common.errors import HostError, NexusError, RefusedError
 from ...common.refusals import Refusal
@@ -28,7 +29,7 @@ from ..limits import Verdict
 from ..verdict.evaluate import decide_verdict, measurement_errors
 from ..verdict.record import DrillRecord, RequestStats, Sample, summarize_requests
 from .drivers import AutoRevertDriver, FaultDriver, ManualRecoveryDriver, PowerSwitch
-from .load import LoadGenerator, RequestSample
+from .load import ROUTE_RATE, LoadGenerator, RequestSample
 from .operator_commands import OperatorCommands
 from .plan import DrillPlan
 from .prober import Prober
@@ -44,6 +45,7 @@ from .waits import (
     check_load,
     elapsed_seconds,
     require_not_held,
+    watch_routes,
 )
 
 UNDO_ATTEMPTS = 3
@@ -98,9 +100,11 @@ def run_drill(
             if plan.load_target
             else None
         )
+        route_loads = [stack.enter_context(LoadGenerator(route, ROUTE_RATE, run.started_at)) for route in plan.routes]
         check_load(run, load, on_requests)
-        if plan.members:
-            stack.enter_context(_writing_rows(run, fleet))
+        for database in plan.databases:
+            stack.enter_context(_writing_rows(run, fleet, database))
+        watch_routes(run, route_loads)
         commands = OperatorCommands(run, fleet, program, fleet.cluster.state / f"drill-{fault_id}.snap", held.release)
         stack.callback(commands.clean_up)
         commands.run_before_fault()
@@ -121,23 +125,24 @@ def run_drill(
                 fleet.reconnect_count > reconnects_before or any(r.is_disconnected for r in target_remotes)
             )
         await_steady_state_again(run, load, prober, on_requests, interrupts)
-        if load:
-            load.stop()
+        for generator in filter(None, (load, *route_loads)):
+            generator.stop()
     return build_record(run, fleet, began_unix, prober.error, list(load.samples) if load else [], reconnects_before)
 
 
 @contextmanager
-def _writing_rows(run: DrillRun, fleet: Fleet) -> Iterator[None]:
+def _writing_rows(run: DrillRun, fleet: Fleet, database: str) -> Iterator[None]:
     """Write rows from a member outside the target. Raises RefusedError if the database has changed since the plan."""
-    plan = run.plan
-    leader = databases.require_leader(query_members(fleet, [member.spec for member in plan.members]))
-    if leader.name != databases.require_leader(plan.members).name:
-        raise RefusedError(Refusal.CONCURRENT_CHANGE, f"{leader.name} has become the leader", "run the drill again")
-    client = next(member for member in plan.members if member.host not in plan.target.hosts)
-    run.add_event(elapsed_seconds(run), "phase", "writing rows")
-    with RowWriter(fleet, client, plan.ttl + 2 * SETTLE_TIMEOUT, run.observe_rows) as writer:
+    plan, members = run.plan, run.plan.databases[database]
+    if database in plan.failovers:
+        leader = databases.require_leader(query_members(fleet, [member.spec for member in members]))
+        if leader.name != databases.require_leader(members).name:
+            raise RefusedError(Refusal.CONCURRENT_CHANGE, f"{leader.name} has become the leader", "run the drill again")
+    client = next(member for member in members if member.is_ready and member.host not in plan.target.hosts)
+    run.add_event(elapsed_seconds(run), "phase", f"writing rows to {database}")
+    with RowWriter(fleet, client, plan.ttl + 2 * SETTLE_TIMEOUT, partial(run.observe_rows, database)) as writer:
         yield
-        run.add_event(elapsed_seconds(run), "phase", "counting rows")
+        run.add_event(elapsed_seconds(run), "phase", f"counting rows in {database}")
     if writer.error:
         run.add_event(elapsed_seconds(run), "note", f"{writer.error}; drop the database {writer.scratch} if it still exists")
 
@@ -246,6 +251,8 @@ def build_record(
         _load_objective(run),
         guarantee_key=expectation.key,
         rows=run.rows,
+        routes=tuple(target.route for target in run.route_samples),
+        outages=run.outages,
     )
 
 
@@ -260,7 +267,7 @@ def _final_verdict(
     findings: tuple[str, ...] | None,
     known_errors: Sequence[str],
 ) -> tuple[Verdict, str]:
-    """Decide the verdict. In order of precedence: lost rows, history violations, other problems, an abort, limits."""
+    """Decide the verdict. In order of precedence: lost rows, history violations, outages, problems, an abort, limits."""
     probe_times = [o.requested_at - run.started_at for o in run.observations]
     errors = measurement_errors(
         samples,
@@ -280,9 +287,11 @@ def _final_verdict(
         measurement_errors=[*known_errors, *errors],
         objective=_load_objective(run),
         rows=run.rows,
+        outages=run.outages,
     )
     problems = "; ".join([*run.problems, *run.late_request_problems(samples)])
-    if findings or (run.rows and run.rows.missing):
+    has_outage = verdict == "FAIL" and any(outage.is_violation for outage in run.outages)
+    if findings or has_outage or (run.rows and run.rows.missing):
         return verdict, f"{reason} {problems}".rstrip()
     if problems:
         return "FAIL", f"{problems[:1].upper()}{problems[1:]}."

@@ -18,9 +18,10 @@ from dataclasses import dataclass, field
 from ...common.tls import verifying_context
 from ...config.model.objective import Objective
 
-__all__ = ["DEFAULT_RATE", "MAX_RATE", "LoadGenerator", "LoadTarget", "RequestSample"]
+__all__ = ["DEFAULT_RATE", "MAX_RATE", "ROUTE_RATE", "LoadGenerator", "LoadTarget", "RequestSample"]
 
 DEFAULT_RATE = 20  # requests per second
+ROUTE_RATE = 1  # for each route in a host drill; a page can be expensive to render
 MAX_RATE = 500  # a higher rate would measure the operator's machine instead of the cluster
 REQUEST_TIMEOUT = 15.0  # seconds until a request counts as failed
 
@@ -32,6 +33,8 @@ class LoadTarget:
     Attributes:
         verify_tls: Require a certificate from a public CA. Must be false with Caddy's internal CA.
         slo: The service-level objective of the service, if it has one.
+        any_path: The path need not be a public page. If the first response is a client error, such as 401 or 404, that
+            status counts as a success. So does 429, because the drill itself can exceed a rate limit.
     """
 
     address: str
@@ -41,6 +44,12 @@ class LoadTarget:
     tls: bool = True
     verify_tls: bool = False
     slo: Objective | None = None
+    service: str = ""
+    any_path: bool = False
+
+    @property
+    def route(self) -> str:
+        return f"{self.domain}{self.path}"
 
 
 def make_tls_context(target: LoadTarget) -> ssl.SSLContext:
@@ -184,6 +193,10 @@ class RequestSample:
     ok: bool
     error: str = ""
 
+    @property
+    def ended_s(self) -> float:
+        return self.due_s + self.ms / 1000
+
 
 @dataclass
 class LoadGenerator:
@@ -202,6 +215,7 @@ class LoadGenerator:
         self._context = make_tls_context(self.target)
         self._pool = ConnectionPool(self.target, self._context)
         self._used_pool = False  # whether the last request used a keep-alive connection
+        self._first_status = 0
 
     def __enter__(self) -> LoadGenerator:
         self._next_due = time.monotonic()
@@ -215,11 +229,12 @@ class LoadGenerator:
     def __exit__(self, *_: object) -> None:
         self.stop()
 
-    def stop(self) -> None:
-        """Stop sending and wait for the requests in flight."""
+    def stop(self, timeout: float = REQUEST_TIMEOUT + 5) -> None:
+        """Stop sending, and wait up to `timeout` seconds for the requests in flight."""
         self._stopping.set()
-        for thread in self._threads:
-            thread.join(REQUEST_TIMEOUT + 5)
+        deadline = time.monotonic() + timeout
+        while self._threads:
+            self._threads.pop().join(max(0.0, deadline - time.monotonic()))
         self._pool.close()
 
     def failed(self) -> list[RequestSample]:
@@ -240,9 +255,11 @@ class LoadGenerator:
                 self.samples.append(sample)
 
     def _send(self, use_pool: bool) -> str:
-        """Send one request and return its error, or an empty string for a complete response with a status below 400."""
+        """Send one request and return its error, or an empty string for a complete, successful response."""
         try:
             status, _ = self._pool.fetch(retry=True) if use_pool else fetch(self.target, self._context)
-            return "" if status < 400 else f"status {status}"
+            self._first_status = self._first_status or status
+            is_usual = self.target.any_path and status < 500 and status in (self._first_status, 429)
+            return "" if status < 400 or is_usual else f"status {status}"
         except (OSError, http.client.HTTPException) as error:
             return f"{type(error).__name__}: {error}"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from nexus_agents.protocol.delivery_health import Gap
 from nexus_agents.protocol.network import HOST_NAMES, INSTANCE_OCTETS
 from nexus_agents.protocol.spec import DEFAULT_RESTART_AFTER
 from nexus_agents.protocol.timing import LAN, TimingProfile
@@ -15,6 +16,7 @@ from ...common.scripts import load_python_script, load_shell_script
 from ...config.model.cluster import Cluster
 from ...config.model.service import Service, Services
 from ...facts.addresses import HostAddress
+from ...health.outages import Cause, Effect, Outage
 from ...health.services import ServicesHealth
 from ...postgres.model import Member, find_leader
 from ..faults import bad_version, blast_radius, catalog, databases, targets
@@ -25,6 +27,7 @@ from ..limits import DrillGuarantee
 from .load import DEFAULT_RATE, MAX_RATE, LoadTarget
 
 UNDO_MARGIN = 10  # seconds between the end of a drill's wait and the host's automatic undo
+START_ALLOWANCE = 15.0  # seconds for a replacement to start once its database has a leader again; an estimate
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +38,7 @@ class ClusterState:
         alive: Whether Consul lists each host as alive.
         consul_version: The Consul version.
         databases: The members of each database. A single server has none.
+        gaps: The artifacts that hosts lack.
     """
 
     cluster: Cluster
@@ -46,6 +50,7 @@ class ClusterState:
     consul_version: str = ""
     timing: TimingProfile = LAN
     databases: Mapping[str, tuple[Member, ...]] = field(default_factory=dict)
+    gaps: tuple[Gap, ...] = ()
 
     @property
     def leaders(self) -> dict[str, Member]:
@@ -94,7 +99,9 @@ class DrillPlan:
         connections: The service address and port of each service that must keep accepting connections.
         client_host: The host that opens those connections, or None if there are none.
         failovers: The replicated databases that lose their leader.
-        members: The members of the database to which the drill writes rows, if it does.
+        databases: The members of each database to which the drill writes rows.
+        outage: The prediction, which the drill compares with what happens to `routes` and `databases`.
+        failover_s: Seconds for which those may be unavailable without predicted downtime. 0 if they are not measured.
     """
 
     fault: Fault
@@ -117,7 +124,21 @@ class DrillPlan:
     connections: Mapping[str, tuple[str, int]] = field(default_factory=dict)
     client_host: str | None = None
     failovers: tuple[str, ...] = ()
-    members: tuple[Member, ...] = ()
+    databases: Mapping[str, tuple[Member, ...]] = field(default_factory=dict)
+    outage: Outage = field(default_factory=Outage)
+    routes: tuple[LoadTarget, ...] = ()
+    failover_s: float = 0.0
+
+    def with_guarantee(self, note: str, guarantee: DrillGuarantee) -> DrillPlan:
+        """Return the plan with an adjusted guarantee, and append `note` to its text."""
+        guarantee = replace(guarantee, text=f"{guarantee.text} ({note})")
+        return replace(self, expectation=replace(self.expectation, guarantee=guarantee))
+
+    @property
+    def down_services(self) -> tuple[str, ...]:
+        """The services that are expected to be down until the undo."""
+        predicted = (impact.service for impact in self.outage.impacts if impact.effect is Effect.DOWN)
+        return tuple(dict.fromkeys((*self.stopped_services, *predicted)))
 
     @property
     def hold(self) -> int:
@@ -168,10 +189,11 @@ def plan_drill(
     cluster, health = state.cluster, state.services_health
     ineligible = _ineligible_services(fault, state)
     if fault.targets_leader:
-        target, members = databases.resolve_leader(request.target, state.databases)
+        target = databases.resolve_leader(request.target, state.databases)
     else:
-        target, members = _resolve_target(fault, request.target, values, state), ()
-    stopped = blast_radius.stopped_stateful_services(fault, target, state.services, health)
+        target = _resolve_target(fault, request.target, values, state)
+    drops_only_gossip = values.get("mode") == "udp"
+    stopped = () if drops_only_gossip else blast_radius.stopped_stateful_services(fault, target, state.services, health)
     if stopped and fault.injected_by == "wipe":
         raise RefusedError(
             Refusal.HOST_HAS_VOLUMES,
@@ -179,8 +201,9 @@ def plan_drill(
             "choose another target; nothing was injected",
         )
     expectation = select_expectation(fault, target, cluster, health.primary, table, values)
-    all_members = [member for own in state.databases.values() for member in own]
-    reasons = blast_radius.refusal_reasons(fault, target, cluster, health, state.alive, stopped, all_members)
+    outage = Outage() if drops_only_gossip else blast_radius.predict(fault, target, health.workload, state.gaps)
+    reasons = blast_radius.refusal_reasons(fault, target, cluster, health, state.alive, stopped)
+    reasons += blast_radius.outage_reasons(outage, state.passing)
     if reasons and not request.force:
         raise RefusedError(
             Refusal.OUTAGE_RISK,
@@ -188,12 +211,11 @@ def plan_drill(
             "choose another target, or use --force 'REASON' to run it anyway; nothing was injected",
         )
     failovers = tuple(name for name, leader in state.leaders.items() if blast_radius.takes_down(fault, target, leader))
-    # A service that is stopped or waits for its database cannot be used to check a limit on failed requests.
-    waiting = (s.name for s in state.services if set(s.depends_on) & set(failovers))
-    excluded = (*stopped, *waiting) if expectation.guarantee.failed_requests is not None else ()
+    # The main load checks the limit on failed requests and the objective, so its service must keep serving.
+    excluded = sorted({impact.service for impact in outage.impacts if impact.effect >= Effect.FAILOVER})
+    if expectation.guarantee.failed_requests is not None:
+        excluded = sorted({*excluded, *stopped})
     load_target, no_load_reason = _select_load_target(target, state, excluded) if request.load else (None, "--no-load")
-    if load_target is None:
-        expectation = _without_requests(expectation, no_load_reason)
     if not 1 <= request.rate <= MAX_RATE:
         raise InputError(
             [f"--rate: {request.rate} is out of range (1-{MAX_RATE} requests per second)"], "nothing was injected"
@@ -215,8 +237,11 @@ def plan_drill(
         stopped_services=stopped,
         ineligible_services=tuple(f"{name} {reason}" for name, reason in ineligible.items()),
         failovers=failovers,
-        members=members,
+        outage=outage,
     )
+    if fault.loses_host or fault.targets_leader:
+        plan = _with_failover_target(_with_outage_probes(plan, state, request.load), table)
+    plan = _qualify_request_limit(plan)
     if fault.awaits_restart:
         plan = _with_restart_delay(plan, state.services)
     if fault.checks_connections:
@@ -252,6 +277,46 @@ def _resolve_target(fault: Fault, spec: str, values: Mapping[str, str], state: C
     return target
 
 
+def _with_outage_probes(plan: DrillPlan, state: ClusterState, load: bool) -> DrillPlan:
+    """Add every route and replicated database. Without load, only a drill that targets a database writes rows."""
+    writable = {
+        name: members
+        for name, members in state.databases.items()
+        if load or (plan.fault.targets_leader and name in plan.failovers)
+        if any(member.is_ready and member.host not in plan.target.hosts for member in members)
+    }
+    address = _balancer_address(plan.target, state.cluster) if load else None
+    routes = tuple(
+        LoadTarget(address, route.probe_host, route.path, service=service.name, any_path=True)
+        for service in state.services
+        for route in service.all_routes
+        if address and route.probe_host and not service.maintenance
+        if service.name in state.passing or route.static_only
+    )
+    if main := plan.load_target:
+        main = replace(main, path=_cheapest_path(next(s for s in state.services if s.name == main.service)), any_path=True)
+    return replace(plan, databases=writable, routes=routes, load_target=main)
+
+
+def _cheapest_path(service: Service) -> str:
+    """Return the path of the health check if the main route exposes it. An objective applies to the route's own path."""
+    path, check = service.all_routes[0].path, service.check
+    is_exposed = path == "/" and check.path and check.port is None
+    return check.path if is_exposed and not service.slo else path
+
+
+def _with_failover_target(plan: DrillPlan, table: Mapping[str, DrillGuarantee]) -> DrillPlan:
+    """Set the time that a failover may take: that of a database if one loses a member, or else that of a replica."""
+    has_election = any(impact.cause is Cause.ELECTION for impact in plan.outage.impacts)
+    key = databases.KILL_DATABASE.name if has_election else "stop-host"
+    seconds, guarantee = table[key].recover_s or 0.0, plan.expectation.guarantee
+    allowance = seconds - (GUARANTEES[key].recover_s or 0.0) + (START_ALLOWANCE if plan.failovers else 0.0)
+    if allowance > 0 and plan.exempt_hosts and guarantee.recover_s:  # a replacement may be waiting for the database
+        limit = guarantee.recover_s + allowance
+        plan = plan.with_guarantee(f"{limit:g} s with a database failover", replace(guarantee, recover_s=limit))
+    return replace(plan, failover_s=seconds)
+
+
 def _with_connections(plan: DrillPlan, state: ClusterState) -> DrillPlan:
     """Add the services on the target. Prefers a client outside it, because a host without Consul never changes a route."""
     network, hosts = state.services_health.network, plan.target.hosts
@@ -279,8 +344,8 @@ def _with_restart_delay(plan: DrillPlan, services: Services) -> DrillPlan:
             f"{name} has a restart_after of {delay:g} s, and a fault may last at most {catalog.MAX_TTL} s",
             "choose another target; nothing was injected",
         )
-    guarantee = replace(guarantee, text=f"{guarantee.text} (restart_after: {delay:g} s)", recover_s=limit)
-    return replace(plan, expectation=replace(plan.expectation, guarantee=guarantee), restart_after=delay)
+    plan = plan.with_guarantee(f"restart_after: {delay:g} s", replace(guarantee, recover_s=limit))
+    return replace(plan, restart_after=delay)
 
 
 def _ineligible_services(fault: Fault, state: ClusterState) -> dict[str, str]:
@@ -322,13 +387,16 @@ def _default_target(fault: Fault, state: ClusterState, ineligible: Mapping[str, 
     return f"service:{max(containerized, key=lambda name: passing[name])}"
 
 
-def _without_requests(expectation: Expectation, reason: str) -> Expectation:
-    """Remove the limit on failed requests, which cannot be checked without load, and note that in the guarantee."""
-    guarantee = expectation.guarantee
-    if guarantee.failed_requests is None:
-        return expectation
-    text = f"{guarantee.text} (requests are not measured: {reason})"
-    return replace(expectation, guarantee=replace(guarantee, text=text, failed_requests=None))
+def _qualify_request_limit(plan: DrillPlan) -> DrillPlan:
+    """Note the exceptions to the limit on failed requests, and remove it if it applies to no request."""
+    guarantee = plan.expectation.guarantee
+    is_exempt = [plan.outage.effect_on(route.service) >= Effect.FAILOVER for route in plan.routes]
+    is_checked = plan.load_target is not None or not all(is_exempt)
+    if guarantee.failed_requests is None or (is_checked and not any(is_exempt)):
+        return plan
+    note = "except for predicted outages" if plan.routes else f"requests are not measured: {plan.no_load_reason}"
+    limit = guarantee.failed_requests if is_checked else None
+    return plan.with_guarantee(note, replace(guarantee, failed_requests=limit))
 
 
 def _resolve_ttl(plan: DrillPlan, requested: int | None) -> int:
@@ -337,7 +405,7 @@ def _resolve_ttl(plan: DrillPlan, requested: int | None) -> int:
         if requested is not None:
             raise InputError([f"--ttl {requested}: {plan.fault.name} has no automatic undo"], "nothing was injected")
         return 0
-    minimum = (plan.hold or int(plan.expectation.guarantee.recover_s or 0)) + UNDO_MARGIN
+    minimum = int(max(plan.hold or plan.expectation.guarantee.recover_s or 0, plan.failover_s)) + UNDO_MARGIN
     if requested is None:
         return max(plan.fault.ttl, minimum)
     if not minimum <= requested <= catalog.MAX_TTL:
@@ -350,19 +418,24 @@ def _select_load_target(target: Target, state: ClusterState, excluded: Sequence[
     """Choose where to send requests, or return None and the reason why there is no load.
 
     Prefers the target service if it is public, then the service with the most passing instances, and never one of
-    `excluded`. Prefers a load balancer outside the target.
+    `excluded`.
     """
-    balancers = sorted(state.cluster.hosts_with_role("loadbalancer"), key=lambda h: h.name in target.hosts)
-    passing = state.passing
+    address, passing = _balancer_address(target, state.cluster), state.passing
     # Restricted routes and maintenance pages do not answer with 200.
     unrestricted = [s for s in state.services if s.route and not s.route.is_restricted and not s.maintenance]
     public = [s for s in unrestricted if s.all_routes[0].probe_host and s.name in passing and s.name not in excluded]
-    if not balancers or not public:
+    if not address or not public:
         besides = f" besides {', '.join(excluded)}" if excluded else ""
-        return None, "no load balancer" if not balancers else f"no passing service{besides} has a domain"
+        return None, "no load balancer" if not address else f"no passing service{besides} has a domain"
     chosen = max(public, key=lambda s: (s.name == target.service, passing[s.name]))
-    address = next((ip for ip in balancers[0].public if ":" not in ip), balancers[0].ssh)  # many operators lack IPv6
-    return LoadTarget(address, chosen.all_routes[0].probe_host, chosen.all_routes[0].path, slo=chosen.slo), ""
+    route = chosen.all_routes[0]
+    return LoadTarget(address, route.probe_host, route.path, slo=chosen.slo, service=chosen.name), ""
+
+
+def _balancer_address(target: Target, cluster: Cluster) -> str | None:
+    """Return the address of a load balancer, preferably outside the target. Many operators lack IPv6."""
+    host = min(cluster.hosts_with_role("loadbalancer"), key=lambda h: h.name in target.hosts, default=None)
+    return next((ip for ip in host.public if ":" not in ip), host.ssh) if host else None
 
 
 def _capacity_elsewhere(target: Target, state: ClusterState) -> dict[str, int]:

@@ -63,6 +63,7 @@ def read_cluster_state(fleet: Fleet) -> ClusterState:
         _consul_version(fleet, str(status.server)),
         deployed_profile(read_identities(facts).values()) or LAN,
         {name: query_members(fleet, database.members) for name, database in find_databases(services).items()},
+        status.gaps,
     )
 
 

@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from nexus_agents.protocol.codec import try_decode
 
 from ...config.model.cluster import Cluster
 from ...health.services import ServiceHealth
 from ..faults import bad_version
-from ..verdict.record import EventKind, PrimaryChange, RowStats, Sample, TimelineEvent
-from .load import RequestSample
+from ..verdict.record import EventKind, ObservedOutage, PrimaryChange, RowStats, Sample, TimelineEvent, total_rows
+from .load import LoadTarget, RequestSample
+from .outages import STABLE_AFTER, is_serving, observed_outages
 from .plan import UNDO_MARGIN, DrillPlan
 from .prober import PROBE_INTERVAL, Observation, unhealthy_hosts, unsettled_services
 
 WAIT_FACTOR = 3.0  # a drill waits this multiple of the guaranteed recovery time, and at least MIN_WAIT seconds
 MIN_WAIT = 30.0
+OUTAGE_MARGIN = 15.0  # seconds for which a fault outlasts the failover target, because errors may start with its detection
+RECONNECT_INTERVAL = 30.0  # seconds between Consul's attempts to reach a member that has been dead for as long
 REVERTED_WAIT = 5.0  # seconds for which a bad version stays published after its revert, while the old one must keep serving
 # A drill aborts if the failed requests of the last ABORT_WINDOW seconds exceed both this fraction and this count.
 ABORT_WINDOW = 10.0
@@ -50,10 +54,50 @@ class DrillRun:
     abort_reason: str = ""
     connection_lost: bool = False  # a lost connection caused the abort
     problems: list[str] = field(default_factory=list)  # failures other than missed limits, such as a failed undo
-    rows: RowStats | None = None
+    route_samples: dict[LoadTarget, list[RequestSample]] = field(default_factory=dict)  # the generators append to them
+    database_rows: dict[str, RowStats] = field(default_factory=dict)
+    committed_at_s: dict[str, float] = field(default_factory=dict)  # each database's last commit
 
-    def observe_rows(self, rows: RowStats) -> None:
-        self.rows = rows
+    @property
+    def rows(self) -> RowStats | None:
+        return total_rows(self.database_rows.values())
+
+    @property
+    def outages(self) -> tuple[ObservedOutage, ...]:
+        return tuple(observed_outages(self.plan, self.route_samples, self.database_rows))
+
+    def observe_rows(self, database: str, rows: RowStats) -> None:
+        self.committed_at_s[database] = time.monotonic() - self.started_at
+        self.database_rows[database] = rows
+
+    def unavailable_services(self, now_s: float) -> list[str]:
+        """Return the services with a route that is failing, and the databases that are not committing."""
+        failing = {target.service for target, samples in self.route_samples.items() if not is_serving(samples, now_s)}
+        writing = (name for name, rows in self.database_rows.items() if rows.missing is None)
+        return sorted(failing.union(name for name in writing if now_s - self.committed_at_s[name] > STABLE_AFTER))
+
+    def is_undo_due(self, now_s: float) -> bool:
+        """Return whether the fault has lasted long enough.
+
+        The undo ends every outage, so an early one would make an outage that was not predicted look like a failover.
+        """
+        plan, fault_s = self.plan, now_s - (self.fault_at_s or now_s)
+        is_expiring = plan.ttl and fault_s >= plan.ttl - UNDO_MARGIN / 2
+        may_extend = fault_s < plan.failover_s + OUTAGE_MARGIN and not is_expiring
+        # At first, the recent responses and commits are those from before the fault.
+        is_too_early = (self.route_samples or self.database_rows) and fault_s < 2 * STABLE_AFTER
+        undecided = set(self.unavailable_services(now_s)) - set(plan.down_services)
+        if may_extend and (is_too_early or undecided):
+            return False
+        return fault_s >= self.max_fault_s or (not plan.hold and self.recovered_s is not None)
+
+    def allow_for_reconnect(self, now_s: float) -> None:
+        """Extend a limit that counts from the undo, if an outage kept the host away until Consul stopped gossiping to it."""
+        plan, guarantee = self.plan, self.plan.expectation.guarantee
+        was_extended = plan.fault.loses_host and plan.hold and now_s - (self.fault_at_s or now_s) > RECONNECT_INTERVAL
+        if was_extended and guarantee.recover_s:
+            limit = guarantee.recover_s + RECONNECT_INTERVAL
+            self.plan = plan.with_guarantee(f"{limit:g} s after a longer fault", replace(guarantee, recover_s=limit))
 
     def add_event(self, at_s: float, kind: EventKind, text: str) -> None:
         event = TimelineEvent(round(at_s, 2), kind, text)
@@ -214,7 +258,7 @@ class DrillRun:
     def _is_recovered(self, observation: Observation) -> bool:
         """Check for recovery. A fault that is not held must be detected first: until then the cluster only looks healthy."""
         if self.plan.expectation.recovery == "writable":
-            return bool(self.rows and self.rows.failovers)
+            return all(self.database_rows.get(name, RowStats()).failovers for name in self.plan.failovers)
         if not self.plan.hold and self.detected_s is None:
             return False
         return not self.recovery_blockers(observation)
@@ -238,12 +282,12 @@ class DrillRun:
     def _missing_replacements(self, observation: Observation) -> list[str]:
         """Return one clause per service with too few passing instances outside the target.
 
-        Replicas share the remaining hosts, unless a host can run only one. Stateful services that wait for their data are
+        Replicas share the remaining hosts, unless a host can run only one. Services that are predicted to be down are
         not expected elsewhere. The failover of a database has its own guarantee.
         """
         missing = []
         for service in observation.services_health.services:
-            if service.name in (*self.plan.stopped_services, *self.plan.failovers):
+            if service.name in (*self.plan.down_services, *self.plan.failovers):
                 continue
             capacity = self.plan.capacity_elsewhere.get(service.name, len(self.cluster.hosts_with_role("worker")))
             needed = capacity if service.desired is None else min(service.desired, capacity)
@@ -265,7 +309,7 @@ class DrillRun:
         expectation, losses = self.plan.expectation, self.plan.fault.losses
         if expectation.guarantee.failed_requests is not None or not losses & {"balancer", "instances"}:
             # By completion time: a request that the load balancer holds fails long after it was sent.
-            recent = [s for s in samples if s.due_s + s.ms / 1000 > now_s - ABORT_WINDOW]
+            recent = [s for s in samples if s.ended_s > now_s - ABORT_WINDOW]
             failed = sum(not s.ok for s in recent)
             if failed > MIN_FAILED_REQUESTS and failed > MAX_FAILED_SHARE * len(recent):
                 return f"{failed} of the last {len(recent)} requests failed"

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import signal
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
 from types import FrameType, TracebackType
 from typing import Any
 
@@ -17,7 +18,7 @@ from ...common.polling import Attempts
 from ...common.refusals import Refusal
 from ..faults import targets
 from ..verdict.record import nearest_rank
-from .load import LoadGenerator
+from .load import REQUEST_TIMEOUT, LoadGenerator
 from .prober import Prober, steady_state_problems
 from .state import DrillRun
 
@@ -94,7 +95,7 @@ def check_load(run: DrillRun, load: LoadGenerator | None, on_requests: RequestsC
         return
     run.add_event(elapsed_seconds(run), "phase", "load")
     time.sleep(LOAD_WARMUP)
-    _report_requests(load, on_requests)
+    _report_requests(run, load, on_requests)
     samples, target = list(load.samples), load.target
     if failed := [s for s in samples if not s.ok]:
         raise RefusedError(
@@ -111,6 +112,20 @@ def check_load(run: DrillRun, load: LoadGenerator | None, on_requests: RequestsC
         )
 
 
+def watch_routes(run: DrillRun, loads: Sequence[LoadGenerator]) -> None:
+    """Add the routes that work before the fault to the run. One broken application must not block every host drill."""
+    for _ in Attempts(REQUEST_TIMEOUT, POLL_INTERVAL):
+        if all(load.samples for load in loads):
+            break
+    for load in loads:
+        if load.samples and not load.failed():
+            run.route_samples[load.target] = load.samples
+            continue
+        load.stop(timeout=0)
+        cause = next((sample.error for sample in load.failed()), "no complete response")
+        run.add_event(elapsed_seconds(run), "note", f"{load.target.route} is not measured: {cause} before the fault")
+
+
 def await_recovery_or_timeout(
     run: DrillRun, load: LoadGenerator | None, prober: Prober, on_requests: RequestsCallback, interrupts: DeferredSignals
 ) -> None:
@@ -121,7 +136,8 @@ def await_recovery_or_timeout(
             run.abort_reason = reason
             run.add_event(now, "abort", reason)
             return
-        if now - (run.fault_at_s or now) >= run.max_fault_s or (not run.plan.hold and run.recovered_s is not None):
+        if run.is_undo_due(now):
+            run.allow_for_reconnect(now)
             return
 
 
@@ -140,14 +156,15 @@ def await_steady_state_again(
         ]
         steady = len(after_undo) == 2 and not any(run.recovery_blockers(o) for o in after_undo)
         unspread = run.unspread_services(run.observations[-1])
-        if steady and now - started_s > (SPREAD_TIMEOUT if unspread else min_wait):
+        if steady and not run.unavailable_services(now) and now - started_s > (SPREAD_TIMEOUT if unspread else min_wait):
             if unspread:
                 run.add_event(now, "note", f"still on fewer hosts than before the drill: {', '.join(unspread)}")
             return
         timed_out = now - started_s > SETTLE_TIMEOUT
         if healed_at_s is None or prober.error or interrupts.count > interrupts_before or timed_out:
             break
-    problems = run.recovery_blockers(run.observations[-1])
+    unavailable = (f"{name} is unavailable" for name in run.unavailable_services(elapsed_seconds(run)))
+    problems = (*run.recovery_blockers(run.observations[-1]), *unavailable)
     if run.healed_at_s is not None and problems:
         run.problems.append(f"not steady {elapsed_seconds(run) - started_s:.0f} s after the undo: {'; '.join(problems)}")
 
@@ -160,13 +177,13 @@ def elapsed_seconds(run: DrillRun) -> float:
 def _ticks(run: DrillRun, load: LoadGenerator | None, on_requests: RequestsCallback) -> Iterator[float]:
     """Yield the drill's elapsed seconds every POLL_INTERVAL, reporting the request counts each time."""
     while True:
-        _report_requests(load, on_requests)
+        _report_requests(run, load, on_requests)
         yield elapsed_seconds(run)
         time.sleep(POLL_INTERVAL)
 
 
-def _report_requests(load: LoadGenerator | None, on_requests: RequestsCallback) -> None:
-    if load:
-        samples = list(load.samples)
+def _report_requests(run: DrillRun, load: LoadGenerator | None, on_requests: RequestsCallback) -> None:
+    if load or run.route_samples:
+        samples = list(chain(load.samples if load else (), *run.route_samples.values()))
         latencies = sorted(s.ms for s in samples if s.ok)
         on_requests(len(samples), len(samples) - len(latencies), nearest_rank(latencies, 50))

@@ -19,7 +19,7 @@ from typing import TypeAlias
 from ...common.formatting import format_count, format_exact_seconds, format_milliseconds, format_seconds
 from ...config.model.objective import Objective
 from ..limits import DrillGuarantee, Verdict, compare_to_limit
-from .record import RequestStats, RowStats, Sample
+from .record import ObservedOutage, RequestStats, RowStats, Sample
 
 # (event, measured seconds, limit in seconds)
 TimeMeasurements: TypeAlias = Iterable[tuple[str, float | None, float | None]]
@@ -38,6 +38,7 @@ def decide_verdict(
     measurement_errors: Sequence[str] = (),
     objective: Objective | None = None,
     rows: RowStats | None = None,
+    outages: Sequence[ObservedOutage] = (),
 ) -> tuple[Verdict, str]:
     """Return the verdict and a sentence that explains it.
 
@@ -61,14 +62,38 @@ def decide_verdict(
     if measurement_errors:
         return "UNKNOWN", f"The measurement failed: {'; '.join(measurement_errors)}."
     times = (("detected", detected_s, guarantee.detect_s), ("recovered", recovered_s, guarantee.recover_s))
-    violations = [*_describe_missed_limits(times, error_s), *_too_many_failures(requests, guarantee)]
+    violations = [_describe_outage(outage) for outage in outages if outage.is_violation]
+    violations += [*_describe_missed_limits(times, error_s), *_too_many_failures(requests, guarantee)]
     violations += objective_violations(requests, objective)
     if violations:
         return "FAIL", f"{_join_clauses(violations)}."
-    met = [*_describe_met_limits(times, error_s), *_allowed_failures(requests, guarantee)]
+    met = [*map(_describe_outage, outages), *_describe_met_limits(times, error_s)]
+    if not any(outage.failed for outage in outages):
+        met += _allowed_failures(requests, guarantee)
     if rows:
         met.append(f"none of {format_count(rows.acknowledged)} acknowledged rows was lost")
     return "PASS", f"{_join_clauses(met or ['no violation of the guarantee was observed'])}."
+
+
+def _describe_outage(outage: ObservedOutage) -> str:
+    subject = f"requests to {outage.route} failed" if outage.route else f"writes to {outage.service} paused"
+    comparison = {
+        "none": "which was not predicted",
+        "failover": f"with a failover target of {format_exact_seconds(outage.target_s)}",
+        "down": "as predicted",
+    }
+    return f"{subject} for {format_seconds(outage.seconds)}, {comparison[outage.predicted]}"
+
+
+def outage_hint(outages: Sequence[ObservedOutage]) -> str:
+    """Return what to check after an outage that failed the drill, or an empty string."""
+    worst = max((o for o in outages if o.is_violation), key=lambda o: (not o.route, o.seconds), default=None)
+    if worst is None:
+        return ""
+    if not worst.route:
+        return f"check the lag of the standbys of {worst.service}: inv status"
+    dependency = f"if {worst.service} needs a service on the target, add that to its depends_on"
+    return f"{dependency}; otherwise check that it reconnects: inv service.logs {worst.service}"
 
 
 def measurement_errors(

@@ -11,7 +11,7 @@ from ...common.formatting import format_count, format_exact_seconds, format_mill
 from ...health.history import Trace
 from ..limits import LimitResult, compare_to_limit
 from .evaluate import evaluate_objective
-from .record import DrillRecord, RequestStats, RowStats
+from .record import DrillRecord, ObservedOutage, RequestStats, RowStats
 
 SINGLE_PRIMARY_GUARANTEE = "one primary at a time"  # checked by every drill, in addition to its own guarantee
 
@@ -26,11 +26,12 @@ OUTCOME_LABELS: Mapping[LimitResult, str] = {
 
 
 class MeasureKind(Enum):
-    """What a row measures. Only WRITES and OBJECTIVE can occur more than once in a drill."""
+    """What a row measures. Only WRITES, OUTAGE and OBJECTIVE can occur more than once in a drill."""
 
     DETECTION = auto()
     RECOVERY = auto()
     WRITES = auto()
+    OUTAGE = auto()
     FAILED_REQUESTS = auto()
     PRIMARIES = auto()
     OBJECTIVE = auto()
@@ -63,7 +64,7 @@ class Measure:
 
 
 def build_measures(record: DrillRecord) -> tuple[Measure, ...]:
-    """Return the rows for detection, recovery, writes, failed requests, primaries and the service-level objective.
+    """Return the rows for detection, recovery, writes, outages, failed requests, primaries and the service-level objective.
 
     A row with neither a measurement nor a limit is omitted. UNKNOWN and ABORTED drills prove nothing about the cluster, so
     their numbers are not evaluated.
@@ -72,7 +73,8 @@ def build_measures(record: DrillRecord) -> tuple[Measure, ...]:
     candidates = (
         _time_measure(MeasureKind.DETECTION, "detected", record.detected_s, guarantee.detect_s, record.error_s),
         _time_measure(MeasureKind.RECOVERY, "recovered", record.recovered_s, guarantee.recover_s, record.error_s, since),
-        *(_write_measures(record.rows) if record.rows else ()),
+        *(_write_measures(record.rows, record.outages) if record.rows else ()),
+        *map(_outage_measure, record.outages),
         _failed_requests_measure(record.requests, guarantee.failed_requests),
         _primaries_measure(record.leadership_violations, record.trace),
     )
@@ -98,12 +100,22 @@ def _time_measure(
     )
 
 
-def _write_measures(rows: RowStats) -> Iterator[Measure]:
+def _write_measures(rows: RowStats, outages: Sequence[ObservedOutage]) -> Iterator[Measure]:
     if rows.missing is not None:
-        pause = format_seconds(rows.pause_s)
-        yield Measure(MeasureKind.WRITES, "pause", f"{pause} without a commit", "no limit", "unlimited", has_limit=False)
+        if all(outage.route for outage in outages):  # a longer pause has its own row
+            pause = f"{format_seconds(rows.pause_s)} without a commit"
+            yield Measure(MeasureKind.WRITES, "pause", pause, "no limit", "unlimited", has_limit=False)
         lost = f"{format_count(rows.missing)} of {format_count(rows.acknowledged)} acknowledged"
         yield Measure(MeasureKind.WRITES, "lost rows", lost, "none", "violated" if rows.missing else "met")
+
+
+def _outage_measure(outage: ObservedOutage) -> Measure:
+    measured = f"{outage.route or outage.service} for {format_seconds(outage.seconds)}"
+    if outage.predicted == "down":
+        return Measure(MeasureKind.OUTAGE, "outage", measured, "as predicted", "unlimited", has_limit=False)
+    is_unpredicted = outage.is_violation and outage.predicted == "none"
+    limit = "none" if is_unpredicted else f"at most {format_exact_seconds(outage.target_s)}"
+    return Measure(MeasureKind.OUTAGE, "outage", measured, limit, "violated" if outage.is_violation else "met")
 
 
 def _failed_requests_measure(requests: RequestStats, limit: int | None) -> Measure | None:

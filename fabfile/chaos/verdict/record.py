@@ -9,7 +9,7 @@ The field names are the JSON keys, so renaming a field makes existing records un
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, TypeAlias, get_args
 
@@ -20,6 +20,7 @@ from ...health.history import Trace
 from ..limits import DrillGuarantee, Verdict
 
 EventKind: TypeAlias = Literal["phase", "fault", "detected", "recovered", "healed", "primary", "event", "abort", "note"]
+Prediction: TypeAlias = Literal["none", "failover", "down"]
 VERDICTS: tuple[Verdict, ...] = get_args(Verdict)
 
 
@@ -72,6 +73,39 @@ class RowStats:
     pause_s: float = 0.0
 
 
+def total_rows(databases: Collection[RowStats]) -> RowStats | None:
+    """Add up the rows of all databases. One that was not counted must not hide the losses of another."""
+    if not databases:
+        return None
+    missing = sum(rows.missing or 0 for rows in databases)
+    return RowStats(
+        acknowledged=sum(rows.acknowledged for rows in databases),
+        missing=missing if missing or all(rows.missing is not None for rows in databases) else None,
+        failovers=sum(rows.failovers for rows in databases),
+        pause_s=max(rows.pause_s for rows in databases),
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ObservedOutage:
+    """The time for which a route failed, or a database accepted no commit.
+
+    Attributes:
+        route: The domain and path. Empty for a database.
+        failed: The number of failed requests.
+        target_s: How long a failover may take.
+        is_violation: Whether it fails the drill.
+    """
+
+    service: str
+    route: str
+    seconds: float
+    failed: int
+    predicted: Prediction
+    target_s: float
+    is_violation: bool
+
+
 @dataclass(frozen=True, slots=True)
 class PrimaryChange:
     """The election of `host` as the primary of `epoch`. `at_s` is negative if that was before the drill started."""
@@ -108,7 +142,9 @@ class DrillRecord:
         connection_lost: A lost connection aborted the drill, not the operator or the cluster.
         objective: The service-level objective of the service that received the load.
         guarantee_key: The key of `guarantee` in the guarantee table.
-        rows: None unless the drill wrote to a database.
+        rows: The total of all databases, or None if the drill wrote to none.
+        routes: The routes that a host drill measured. Their requests are not part of `requests`.
+        outages: The outages of those routes and of the databases.
     """
 
     drill: str
@@ -139,6 +175,8 @@ class DrillRecord:
     objective: Objective | None = None
     guarantee_key: str = ""
     rows: RowStats | None = None
+    routes: tuple[str, ...] = ()
+    outages: tuple[ObservedOutage, ...] = ()
 
     @property
     def has_verdict(self) -> bool:

@@ -9,7 +9,10 @@ from fabfile.chaos.faults.catalog import ALL_FAULTS
 from fabfile.chaos.runner.plan import ClusterState, DrillPlan, DrillRequest, plan_drill
 from fabfile.config.services.parser import parse_services
 from fabfile.facts.addresses import HostAddress
+from fabfile.health.capacity import Workload
 from fabfile.health.services import InstanceHealth, ServiceHealth, ServicesHealth
+from nexus_agents.protocol.keys import instance_name
+from nexus_agents.protocol.network import ClusterHost
 from tests.support.samples.cluster import make_cluster
 
 CLUSTER = make_cluster(m1="manager worker", m2="manager", m3="manager", w1="worker", w2="worker", lb1="loadbalancer")
@@ -51,5 +54,23 @@ WITH_VOLUMES = replace(
 )
 
 
+def with_workload(state: ClusterState) -> ClusterState:
+    """Add the workload that matches the state's hosts and instances."""
+    health, hosts = state.services_health, state.cluster.hosts
+    instances = [(s.name, instance) for s in health.services for instance in s.instances]
+    specs = {s.name: s.spec() for s in state.services}
+    workload = Workload(
+        hosts={h.name: ClusterHost(address=h.ssh, roles=h.roles, labels=h.labels) for h in hosts},
+        specs=specs,
+        assignments={
+            h.name: {instance_name(name, i.slot): specs[name] for name, i in instances if i.host == h.name and name in specs}
+            for h in hosts
+        },
+        unready=frozenset((name, i.host) for name, i in instances if not i.passing),
+        routes=[route for s in state.services for route in s.route_entries()],
+    )
+    return replace(state, services_health=replace(health, workload=workload))
+
+
 def plan(name: str, target: str = "", snapshot: ClusterState = SNAPSHOT, **options: object) -> DrillPlan:
-    return plan_drill(ALL_FAULTS[name], DrillRequest(target, **options), snapshot)  # type: ignore[arg-type]
+    return plan_drill(ALL_FAULTS[name], DrillRequest(target, **options), with_workload(snapshot))  # type: ignore[arg-type]

@@ -42,7 +42,7 @@ def run_gameday(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> RunGameday:
 
     def start(*drills: Drill, unsteady: tuple[str, ...] = ()) -> list[DrillRecord]:
         pending = list(drills)
-        plan = SimpleNamespace(unmanaged_containers=(), stopped_services=())
+        plan = SimpleNamespace(unmanaged_containers=(), down_services=())
         monkeypatch.setattr(chaos_operations, "prepare_drill", lambda *_: SimpleNamespace(plan=plan))
         monkeypatch.setattr(chaos_operations, "run_prepared_drill", lambda *_: (pending.pop(0)(), tmp_path))
         monkeypatch.setattr("fabfile.chaos.gameday.wait_until_settled", lambda *_: unsteady)

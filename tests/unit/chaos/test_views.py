@@ -36,7 +36,7 @@ def test_forced_plan_shows_refusal_and_force_reason() -> None:
     lines = dict(plan_lines(forced))
     assert "quorum would be lost" in lines["FORCED"]
     assert lines["FORCED"].endswith("Reason: quorum test")
-    assert lines["duration"].startswith("20 s;")
+    assert lines["duration"].startswith("20 s,")
     data = plan_json(forced)
     assert (data["force_reason"], data["hold_s"], data["drill"]) == ("quorum test", 20, "partition")
     assert "FORCED" not in dict(plan_lines(plan("kill-service", "service:api")))

@@ -19,6 +19,7 @@ class Server(ThreadingHTTPServer):
     """Responds with `ok`, and closes each connection after `per_connection` responses, announced or not."""
 
     daemon_threads = True
+    status = 200
     per_connection, announced, drops_reused = 1_000_000, True, False
 
     def __init__(self) -> None:
@@ -53,7 +54,7 @@ class Handler(BaseHTTPRequestHandler):
             return
         self.response_count += 1
         last = self.response_count >= self.server.per_connection
-        self.send_response(200)
+        self.send_response(self.server.status)
         self.send_header("Content-Length", "2")
         if last and self.server.announced:
             self.send_header("Connection", "close")
@@ -73,6 +74,18 @@ def server() -> Iterator[Server]:
 
 def make_pool(server: Server) -> ConnectionPool:
     return ConnectionPool(server.target, make_tls_context(server.target))
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "ok"), [(401, 401, True), (404, 302, True), (200, 429, True), (200, 404, False), (503, 503, False)]
+)
+def test_client_error_is_a_failure_only_if_it_is_new(server: Server, before: int, after: int, ok: bool) -> None:
+    server.status = before
+    with LoadGenerator(replace(server.target, any_path=True), rate=40) as load:
+        wait(lambda: bool(load.samples))
+        server.status, count = after, server.requests
+        wait(lambda: len(load.samples) > count + 2)
+    assert (not load.failed()) == ok
 
 
 def test_half_of_requests_use_keep_alive_connections(server: Server) -> None:

@@ -6,9 +6,10 @@ from dataclasses import replace
 
 import pytest
 
+from fabfile.chaos.faults.catalog import ALL_FAULTS
 from fabfile.chaos.operations import cluster_guarantees
 from fabfile.chaos.runner.execute import _final_verdict
-from fabfile.chaos.runner.plan import ClusterState
+from fabfile.chaos.runner.plan import ClusterState, DrillRequest, plan_drill
 from fabfile.chaos.runner.state import DrillRun
 from fabfile.chaos.verdict.measures import build_measures
 from fabfile.chaos.verdict.record import DrillRecord, RequestStats, RowStats
@@ -19,7 +20,7 @@ from fabfile.postgres.model import Member, MemberStatus, Role
 from nexus_agents.protocol.spec import Group, Replicas
 from nexus_agents.protocol.timing import LAN, WAN
 from tests.support.refusals import refused
-from tests.support.samples.drill_cluster import CLUSTER, SERVICES, SNAPSHOT, plan, service, services_health
+from tests.support.samples.drill_cluster import CLUSTER, SERVICES, SNAPSHOT, plan, service, services_health, with_workload
 
 from .test_state import injected_run, observation
 
@@ -96,9 +97,24 @@ def test_host_drill_must_leave_two_ready_members() -> None:
         plan("partition", "w2", with_database(None, LEADER, STANDBY))
 
 
-def test_requests_may_fail_only_if_the_leader_is_lost() -> None:
-    assert plan("stop-host", "w1", READY).expectation.guarantee.failed_requests is None
-    assert plan("stop-host", "w2", READY).expectation.guarantee.failed_requests == 0
+@pytest.mark.parametrize("host", HOSTS)
+def test_host_drill_counts_rows_and_allows_errors_during_the_failover(host: str) -> None:
+    drill = plan("stop-host", host, READY)
+    assert (list(drill.databases), len(drill.routes), drill.expectation.guarantee.failed_requests) == (["db"], 1, None)
+
+
+def test_kill_database_predicts_nothing_for_other_services_on_the_host() -> None:
+    health = services_health(*READY.services_health.services, service("api", 1, "w1"))
+    state = replace(READY, services=Services((*READY.services, next(iter(SERVICES)))), services_health=health)
+    assert {impact.service for impact in plan("kill-database", "", state).outage.impacts} == {"db", "web"}
+
+
+def test_pause_of_writes_is_held_to_the_target_of_the_timing_profile() -> None:
+    for timing, limit, is_violation in ((LAN, 45, True), (WAN, 60, False)):
+        table = cluster_guarantees(CLUSTER, timing)
+        run = injected_run(plan_drill(ALL_FAULTS["stop-host"], DrillRequest("w1"), with_workload(READY), table))
+        run.observe_rows("db", RowStats(50, 0, 1, pause_s=40))
+        assert (run.plan.expectation.guarantee.recover_s, run.outages[0].is_violation) == (limit, is_violation)
 
 
 def test_lost_member_is_not_expected_elsewhere() -> None:
@@ -110,7 +126,7 @@ def failed_over(seconds: int, missing: int | None) -> DrillRun:
     """Return a run in which the cluster looks healthy throughout, and a new leader commits after `seconds`."""
     run = injected_run(plan("kill-database", "", READY, load=False))
     for second in range(1, seconds + 1):
-        run.observe_rows(RowStats(50, missing, failovers=int(second == seconds)))
+        run.observe_rows("db", RowStats(50, missing, failovers=int(second == seconds)))
         run.observe(observation(2 + second))
     return run
 

@@ -48,7 +48,7 @@ def test_load_avoids_stopped_service() -> None:
     assert drill_plan.load_target is not None
     assert drill_plan.load_target.domain == "web.test"
     only_db = replace(WITH_VOLUMES, services_health=services_health(service("db", 1, "w1")))
-    assert "no passing service besides db has a domain" in plan("stop-host", "w1", only_db).expectation.guarantee.text
+    assert plan("stop-host", "w1", only_db).expectation.guarantee.failed_requests is None
 
 
 def test_recovery_from_lost_host_ignores_stateful_service() -> None:

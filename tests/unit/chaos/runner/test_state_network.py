@@ -8,10 +8,9 @@ from pathlib import Path
 import pytest
 
 from fabfile.chaos.faults.bad_version import replaced_instances
-from fabfile.common.refusals import Refusal
 from fabfile.config.services.parser import parse_services
+from fabfile.health.outages import Effect
 from fabfile.health.services import ServicesHealth
-from tests.support.refusals import refused
 from tests.support.samples.drill_cluster import SNAPSHOT, plan, service, services_health
 from tests.unit.chaos.runner.test_state import RESTARTED, UP, injected_run, observation
 
@@ -31,8 +30,7 @@ def test_replica_on_the_same_host_covers_for_an_instance_but_not_for_the_host() 
     assert run.detected_s is None
     run.observe(observation(4, web_on("-w1", "w1", "w1")))
     assert run.detected_s == 2
-    with refused(Refusal.OUTAGE_RISK, naming="web"):
-        plan("stop-host", "w1", snapshot)
+    assert plan("stop-host", "w1", snapshot).outage.effect_on("web") is Effect.FAILOVER
 
 
 @pytest.mark.parametrize(("setting", "recovered_s"), [("", 7), (", network: host", 3)])
