@@ -144,7 +144,7 @@ def connect(target: LoadTarget, context: ssl.SSLContext) -> http.client.HTTPConn
     except OSError:
         sock.close()
         raise
-    connection = http.client.HTTPConnection(target.domain, timeout=REQUEST_TIMEOUT)
+    connection = http.client.HTTPConnection(target.domain, 80, timeout=REQUEST_TIMEOUT)
     connection.sock, connection.auto_open = sock, 0  # never reconnect to the address that the domain resolves to
     return connection
 

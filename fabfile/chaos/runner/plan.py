@@ -287,10 +287,18 @@ def _with_outage_probes(plan: DrillPlan, state: ClusterState, load: bool) -> Dri
     }
     address = _balancer_address(plan.target, state.cluster) if load else None
     routes = tuple(
-        LoadTarget(address, route.probe_host, route.path, service=service.name, any_path=True)
+        LoadTarget(
+            address,
+            route.probe_host or address,
+            route.path,
+            port=443 if route.probe_host else 80,  # the domain `*` is served over plain HTTP
+            tls=bool(route.probe_host),
+            service=service.name,
+            any_path=True,
+        )
         for service in state.services
         for route in service.all_routes
-        if address and route.probe_host and not service.maintenance
+        if address and not service.maintenance
         if service.name in state.passing or route.static_only
     )
     if main := plan.load_target:

@@ -134,3 +134,10 @@ def test_host_that_was_kept_away_gets_time_to_rejoin(now_s: int, limit: int) -> 
 @pytest.mark.parametrize(("missing", "total"), [((0, 0), 0), ((0, None), None), ((2, None), 2), ((1, 2), 3)])
 def test_rows_of_all_databases_count(missing: tuple[int | None, ...], total: int | None) -> None:
     assert total_rows([RowStats(50, count) for count in missing]) == RowStats(100, total)
+
+
+def test_route_without_a_domain_is_requested_over_http() -> None:
+    entries = tuple(replace(s, route=replace(s.route, domain="*")) if s.name == "web" else s for s in STATE.services)
+    drill = plan("stop-host", "w1", replace(STATE, services=replace(STATE.services, entries=entries)))
+    [route] = (route for route in drill.routes if route.service == "web")
+    assert (route.domain, route.port, route.tls) == (route.address, 80, False)
