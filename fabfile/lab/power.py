@@ -37,7 +37,7 @@ class LabPowerSwitch:
     def arm(self, host: str, seconds: int) -> None:
         """Schedule the node to start after `seconds`, even if this process exits."""
         timer = _timer_file(self._root, host)
-        timer.parent.mkdir(mode=0o700, exist_ok=True)
+        timer.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         keys.write_if_changed(timer, json.dumps({"host": host, "until": time.time() + seconds}))
         argv = [sys.executable, "-I", str(_RESTORE_SCRIPT), str(timer), container_name(self._nodes[host].name)]
         subprocess.Popen(
