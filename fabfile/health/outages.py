@@ -16,6 +16,7 @@ from nexus_agents.protocol.spec import ServiceSpec, member_names
 
 from ..common.formatting import join_truncated, sanitize_line
 from ..config.model.service import writes_data
+from ..config.services.keys.image import database_data_directory
 from .capacity import Shortages, Workload, failover_shortages, shortage_hint, shortages_without
 from .dependencies import find_dependencies
 
@@ -44,7 +45,7 @@ class Cause(Enum):
     PAUSED = "placement is paused", "inv resume"
     CAPACITY = "{}", ""
     VERSION = "the current version is missing on {}", "inv deploy"
-    ONE_INSTANCE = "there is no second instance", "set replicas: 2 in services.yml, unless it has state, like a cache"
+    ONE_INSTANCE = "there is no second instance", "set replicas: 2 in services.yml, if it keeps no state of its own"
     ONE_HOST = "no ready instance is on another host", "start, undrain or add a worker with enough memory"
     HOST_PATH = "it restarts without its files in {}", "use a named volume: docs/guides/volumes.md"
     EXCLUSIVE = "the only instance must start on another host", ""
@@ -196,7 +197,8 @@ class _Failure:
             return _impact(spec, Effect.FAILOVER, Cause.HOST_PATH, paths[0])
         if self._count(spec) > 1 or spec.replicas.all:
             return _impact(spec, Effect.FAILOVER, Cause.ONE_HOST)
-        return _impact(spec, Effect.FAILOVER, Cause.EXCLUSIVE if spec.in_place else Cause.ONE_INSTANCE)
+        is_singleton = spec.in_place or database_data_directory(spec.image or "")  # two caches would each have half the data
+        return _impact(spec, Effect.FAILOVER, Cause.EXCLUSIVE if is_singleton else Cause.ONE_INSTANCE)
 
     def _count(self, spec: ServiceSpec) -> int:
         return desired_count(spec, self.workload.counts.get(spec.name)) or 1

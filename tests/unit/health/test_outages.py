@@ -69,6 +69,7 @@ def test_volume_stops_its_dependents_even_in_a_cycle() -> None:
         (sized("web", 10, in_place=True), {}, (Effect.FAILOVER, Cause.EXCLUSIVE)),
         (sized("web", 10, volumes=(replace(DATA[0], source="/srv/data"),)), {}, (Effect.FAILOVER, Cause.HOST_PATH)),
         (sized("web", 10), {"hosts": HOSTS | {"s1": SERVERS["s1"]}, "dead": frozenset({"s1"})}, (Effect.DOWN, Cause.QUORUM)),
+        (sized("web", 10, image="redis:7"), {}, (Effect.FAILOVER, Cause.EXCLUSIVE)),
         (sized("web", 600, 2), {}, (Effect.DOWN, Cause.CAPACITY)),
         (sized("web", 10, architectures=("arm64",)), {}, (Effect.DOWN, Cause.CAPACITY)),
         (sized("web", 10, labels={"host": "big"}), {}, (Effect.DOWN, Cause.WORKER)),
