@@ -71,6 +71,8 @@ def convert_databases(
         if obstacle := invalid or _placement_obstacle(repository.parse(project), workers):
             del entry.keys["replicas"]
             app.single_reasons[draft.name] = obstacle
+        else:
+            app.notes.append(f"{draft.name} is replicated on three hosts; queries are slow unless they are in one region")
 
 
 def _server_obstacles(draft: ServiceDraft, image: str, repository: Repository) -> Iterator[str]:
