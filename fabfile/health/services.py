@@ -337,6 +337,7 @@ class ServicesHealth:
         stopping: The services with an instance that is draining or exiting, even if it is no longer assigned.
         fetching: The live hosts that are fetching an artifact from another host.
         member_statuses: What the members of databases report, by service. Empty unless they were queried.
+        reported_at: The time of each worker's last report, by its own clock.
     """
 
     services: tuple[ServiceHealth, ...] = ()
@@ -351,6 +352,7 @@ class ServicesHealth:
     stopping: frozenset[str] = frozenset()
     fetching: frozenset[str] = frozenset()
     member_statuses: Mapping[str, MemberStatus] = field(default_factory=dict)
+    reported_at: Mapping[str, float] = field(default_factory=dict, compare=False)
     workload: Workload = field(default_factory=Workload, compare=False, repr=False)
 
 

@@ -168,6 +168,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
         ownership=try_from_data(Ownership, values.get(keys.OWNERSHIP)) or ORIGINAL,
         stopping=stopping,
         fetching=frozenset(host for host in live if _is_fetching(values.get(keys.delivery_report_key(host)))),
+        reported_at={host: report.at for host, report in reports.items()},
         workload=Workload(
             hosts=hosts,
             specs=desired.services,

@@ -273,11 +273,21 @@ class DrillRun:
                 for h in plan.target.hosts
                 if "ActiveState=active" not in output.get(h, "").split("\n")
             ]
+        if not fault_active:
+            missing += (
+                f"{h} has not reported since its return" for h in plan.target.hosts if self._is_outdated(observation, h)
+            )
         rescheduled = fault_active and plan.exempt_hosts and "instances" in plan.fault.losses
         services = (
             self._missing_replacements(observation) if rescheduled else unsettled_services(observation.services_health)
         )
         return (*missing, *self.failed_lookups(observation), *services)
+
+    def _is_outdated(self, observation: Observation, host: str) -> bool:
+        """A host rejoins before its worker starts, so its old report briefly shows passing instances."""
+        down = next((o for o in self.observations if o.complete and not o.members.get(host)), None)
+        before = down.services_health.reported_at.get(host) if down else None
+        return before is not None and before == observation.services_health.reported_at.get(host)
 
     def _missing_replacements(self, observation: Observation) -> list[str]:
         """Return one clause per service with too few passing instances outside the target.

@@ -81,3 +81,9 @@ def test_drill_on_the_host_of_a_standby_passes(database: Postgres) -> None:
     leader = database.leader()
     run_drill(database.lab, "partition", "--target", "one")
     assert database.leader() == leader
+
+
+def test_host_drill_counts_rows_and_ends_when_all_members_are_back(database: Postgres) -> None:
+    record = run_drill(database.lab, "stop-host", "--target", database.leader())
+    assert (record["rows"]["missing"], record["rows"]["failovers"]) == (0, 1)
+    database.lab.inv_ok("status")

@@ -10,6 +10,7 @@ import pytest
 from fabfile.chaos.runner.execute import _final_verdict
 from fabfile.chaos.runner.load import RequestSample
 from fabfile.chaos.runner.outages import outage_seconds
+from fabfile.chaos.runner.prober import Observation
 from fabfile.chaos.runner.state import DrillRun
 from fabfile.chaos.verdict.evaluate import outage_hint
 from fabfile.chaos.verdict.record import RequestStats, RowStats, Sample, total_rows
@@ -141,3 +142,15 @@ def test_route_without_a_domain_is_requested_over_http() -> None:
     drill = plan("stop-host", "w1", replace(STATE, services=replace(STATE.services, entries=entries)))
     [route] = (route for route in drill.routes if route.service == "web")
     assert (route.domain, route.port, route.tls) == (route.address, 80, False)
+
+
+def test_report_from_before_the_fault_does_not_prove_a_recovery() -> None:
+    def observed(reported_at: float, *, is_alive: bool) -> Observation:
+        steady = observation(3)
+        health = replace(steady.services_health, reported_at={"w1": reported_at})
+        return replace(steady, members={**steady.members, "w1": is_alive}, services_health=health)
+
+    run = injected_run(plan("stop-host", "w1", STATE), observed(100, is_alive=False))
+    run.healed_at_s = 20
+    assert run.recovery_blockers(observed(100, is_alive=True))
+    assert not run.recovery_blockers(observed(130, is_alive=True))
