@@ -38,7 +38,7 @@ HOST_FAULTS = (
                 "on_primary",
                 "on the primary's host",
                 DrillGuarantee(
-                    "a standby takes over within 15 s; no failed requests through the load balancer; "
+                    "a standby manager takes over within 15 s; no failed requests through the load balancer; "
                     "replicas rescheduled within 30 s",
                     30,
                     15,

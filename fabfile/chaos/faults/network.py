@@ -38,7 +38,8 @@ NETWORK_FAULTS = (
                 "on_primary",
                 "on the primary's host",
                 DrillGuarantee(
-                    "the isolated side never acts; a standby takes over within 15 s; replicas rescheduled within 30 s",
+                    "the isolated side never acts; a standby manager takes over within 15 s; "
+                    "replicas rescheduled within 30 s",
                     30,
                     15,
                 ),
