@@ -260,14 +260,15 @@ def worsened_impacts(
     """Return the impacts that a change adds or makes more severe, by host. One that only moves to another host is not new.
 
     Args:
-        existing: The services before the change. A new service counts only if it would stop.
+        existing: The services before the change. A new service counts only if its own settings would stop it.
     """
     known = [impact for outage in before.values() for impact in outage.impacts]
 
     def is_worse(host: str, new: Impact) -> bool:
+        if not before:  # `init` has named the volumes of a new cluster, but cannot know the architectures of its images
+            return new.effect is Effect.DOWN and new.cause is Cause.CAPACITY
         if new.service not in existing:
-            is_cluster_wide = new.cause in (Cause.BALANCER, Cause.QUORUM)
-            return new.effect is Effect.DOWN and not (is_cluster_wide and any(old.cause is new.cause for old in known))
+            return new.effect is Effect.DOWN and new.cause not in (Cause.BALANCER, Cause.QUORUM, Cause.DEPENDENCY)
         if new.effect is Effect.FAILOVER and not new.remedy:  # such as the election of a database that is now replicated
             return False
         same = [
