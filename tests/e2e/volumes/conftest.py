@@ -30,13 +30,13 @@ _SERVICES: dict[str, Any] = {
         "volumes": ["events:/srv/data"],
         "labels": _ON_M1,
     },
-    # It writes to the database `db`.
     "counter": {
         "command": ["python3", "-I", "/etc/lab/counter.py"],
         "files": ["counter.py:/etc/lab/counter.py"],
         "port": 8096,
         "check": "/health",
         "domain": "counter.lab.test",
+        "depends_on": ["db"],
         "secret_files": ["DB_PASSWORD"],
         "labels": _ON_M1,
     },
