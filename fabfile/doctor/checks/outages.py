@@ -55,7 +55,7 @@ OUTAGE_CHECKS: tuple[Check[Diagnostics], ...] = (
         "each instance is within 5 ms of the databases that it uses",
         Severity.RISK,
         "each query from {name} to {database} on {host} takes {ms} ms longer",
-        "use hosts in one region, or `labels` that keep {name} and {database} close",
+        "use hosts in one region, or give both the `labels` of nearby hosts",
         _check_database_distances,
     ),
 )
