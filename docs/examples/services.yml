@@ -121,6 +121,7 @@ services:
     allow_from: [203.0.113.0/24] # the networks that can connect; default: any address
     basic_auth: {alice: ALICE_PASSWORD}  # each user, and the secret with the password
     tls: {certificate: api.pem, key: API_KEY}  # a custom certificate file, and the secret with its key
+    share: {/v1/pay: billing}    # a path that another application can serve
     publish: ["2222:22"]         # HOST:CONTAINER
     release: [migrate]
     release_image: flyway/flyway:11  # the image for the release command; default: the service's image

@@ -15,6 +15,7 @@ from .plan.model import ApplicationPlan, ClusterPlan
 
 # The module that came with each feature. A zip file lists its names as plain text.
 STOPS_MODULE, GROUPS_MODULE = "protocol/stops.py", "placement/members.py"
+SHARING_MODULE = "protocol/shared_paths.py"
 
 
 def require_current_agents(remotes: Iterable[Remote], module: str = STOPS_MODULE, purpose: str = "this command") -> None:
@@ -31,6 +32,14 @@ def require_group_support(fleet: Fleet, application: ApplicationPlan, hosts: Clu
     if groups and application.publishes:
         unchanged = application.facts.keys() - (hosts.host_plans if hosts else ())
         require_current_agents([fleet[name] for name in unchanged], GROUPS_MODULE, f"the members of {min(groups)}")
+
+
+def require_sharing_support(fleet: Fleet, application: ApplicationPlan, hosts: ClusterPlan | None) -> None:
+    """Raise RefusedError if a load balancer keeps agents that would omit the routes on another application's domain."""
+    if application.publishes and any(route.owner for route in application.after.routes):
+        unchanged = application.facts.keys() - (hosts.host_plans if hosts else ())
+        balancers = [fleet[host.name] for host in fleet.cluster.hosts_with_role("loadbalancer") if host.name in unchanged]
+        require_current_agents(balancers, SHARING_MODULE, "a shared domain")
 
 
 def refuse_rollback_without_groups(fleet: Fleet, rollback: ClusterPlan, specs: Iterable[ServiceSpec]) -> None:

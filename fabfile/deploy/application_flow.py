@@ -20,6 +20,7 @@ from ..config.model.application import application_in
 from ..config.model.record import ApplicationRecord
 from ..config.model.secrets import Secrets
 from ..config.model.service import Published, Services
+from ..config.services.conflicts import with_domain_owners
 from ..config.services.postgres import with_default_backups, with_layouts
 from ..console.output import print_message, print_warnings
 from ..consul_client.application_lock import ApplicationLock, application_lock
@@ -75,7 +76,7 @@ def prepare_application(
         NexusError: A precondition or a build fails.
     """
     cluster, hosts = fleet.cluster, [host for host in fleet.cluster.hosts if host.name in facts]
-    services = with_default_backups(services, cluster)
+    services = with_domain_owners(with_default_backups(services, cluster), published)
     passwords = plan_passwords(fleet, services, facts.keys(), published, secrets)
     secrets = with_passwords(secrets, passwords)
     databases = plan_databases(fleet, services, facts, published)

@@ -35,7 +35,7 @@ from ..state.inventory import check_hosts_listed
 from ..state.operations import push_inventory
 from ..workspace.vault.service_secrets import require_secrets
 from ..workspace.vault.store import Vault
-from .agent_support import require_group_support
+from .agent_support import require_group_support, require_sharing_support
 from .application_flow import apply_application, prepare_application
 from .checkouts import application_checkout_risks
 from .cluster_flow import apply_cluster, prepare_cluster
@@ -117,6 +117,7 @@ def prepare_deploy(fleet: Fleet, request: DeployRequest, *, read_only: bool = Fa
     if request.services is not None:
         application = _prepare_application(fleet, observed, request.services, hosts)
         require_group_support(fleet, application, hosts)
+        require_sharing_support(fleet, application, hosts)
         if awaited := application.with_members(request.awaited):
             application = replace(application, rollouts={n: r for n, r in application.rollouts.items() if n in awaited})
     moves = plan_moves(fleet, hosts, published_after(hosts, observed.published), app) if hosts else ()

@@ -96,12 +96,12 @@ def publish_application(
             lock.check()
         if not is_same_deploy(current, change.before):
             break
-        if change.services:
-            check_conflicts(change.services, published)
         table = try_decode(RouteTable, values.get(keys.ROUTES))
         others = without_application(published, name)
         if (table is None or table.rejected) and (others.services or others.unreadable):
             published = with_served_routes(published, _read_served_routes(fleet))
+        if change.services:
+            check_conflicts(change.services, published)
         indexes = {entry.key: entry.index for entry in entries}
         try:
             return store.transact((lock.fence, *plan_writes(published, indexes, change, round(time.time()))))

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
 
 from nexus_agents.protocol.applications import short_name
 from nexus_agents.protocol.network import DNS_DOMAIN
 from nexus_agents.protocol.routes import Route
+from nexus_agents.protocol.shared_paths import governing_routes
 from nexus_agents.protocol.spec import ServiceSpec
 
 _NAME = r"[A-Za-z0-9][\w.-]*"
@@ -17,7 +18,7 @@ _ADDRESS = re.compile(rf"://(?:[^/\s]*@)?({_NAME})|(?<![\w./-])({_NAME}):[0-9]+\
 _HOST_VARIABLE = re.compile(r".*(HOSTS?|HOST_?NAME|SERVERS?|ADDR|ADDRESS)", re.IGNORECASE)
 
 
-def find_dependencies(specs: Mapping[str, ServiceSpec], routes: Iterable[Route] = ()) -> dict[str, set[str]]:
+def find_dependencies(specs: Mapping[str, ServiceSpec], routes: Sequence[Route] = ()) -> dict[str, set[str]]:
     """Return the direct dependencies of each service, by qualified name.
 
     They are its `depends_on` and `database`, its routes' `forward_auth`, and the services whose address is in its variables
@@ -36,8 +37,8 @@ def find_dependencies(specs: Mapping[str, ServiceSpec], routes: Iterable[Route] 
             alias = host.removesuffix(f".{DNS_DOMAIN}").removesuffix(".service.consul")
             found[name].add(full_names.get(host) or local_names.get((spec.app, alias), ""))
     for route in routes:
-        if route.forward_auth and route.service in found:
-            found[route.service].add(route.forward_auth.service)
+        if route.service in found:
+            found[route.service].update(r.forward_auth.service for r in governing_routes(route, routes) if r.forward_auth)
     return {name: (others & servers.keys()) - {specs[name].entry_name} for name, others in found.items()}
 
 

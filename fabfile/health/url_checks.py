@@ -147,7 +147,8 @@ def url_targets(
 def _has_public_ca(cluster: Cluster, route: Route) -> bool:
     name = route.domain
     is_private = "." not in name or name.endswith(PRIVATE_SUFFIXES) or name.replace(".", "").isdigit()
-    return not (is_private or cluster.internal_ca or cluster.acme_authority or route.custom_certificate)
+    may_be_custom = route.custom_certificate or route.owner  # the owner's deploy verifies a shared domain's certificate
+    return not (is_private or cluster.internal_ca or cluster.acme_authority or may_be_custom)
 
 
 def resolve(name: str) -> list[str]:
@@ -248,7 +249,7 @@ def _request(target: UrlTarget, address: str, context: ssl.SSLContext) -> UrlFin
 
 def _status_problem(route: Route, status: int) -> UrlProblem | None:
     """Evaluate a status. A login prompt, a configured restriction and a maintenance page are correct responses."""
-    if status < 400 or status == 401 or (status == 403 and route.is_restricted):
+    if status < 400 or status == 401 or (status == 403 and (route.is_restricted or route.owner)):
         return None
     if status == 503 and route.maintenance_page is not None:
         return None

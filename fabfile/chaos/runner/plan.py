@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 
 from nexus_agents.protocol.delivery_health import Gap
 from nexus_agents.protocol.network import HOST_NAMES, INSTANCE_OCTETS
+from nexus_agents.protocol.shared_paths import has_access_rules
 from nexus_agents.protocol.spec import DEFAULT_RESTART_AFTER
 from nexus_agents.protocol.timing import LAN, TimingProfile
 
@@ -429,8 +430,9 @@ def _select_load_target(target: Target, state: ClusterState, excluded: Sequence[
     `excluded`.
     """
     address, passing = _balancer_address(target, state.cluster), state.passing
+    routes = [route for service in state.services for route in service.all_routes]
     # Restricted routes and maintenance pages do not answer with 200.
-    unrestricted = [s for s in state.services if s.route and not s.route.is_restricted and not s.maintenance]
+    unrestricted = [s for s in state.services if s.route and not has_access_rules(s.route, routes) and not s.maintenance]
     public = [s for s in unrestricted if s.all_routes[0].probe_host and s.name in passing and s.name not in excluded]
     if not address or not public:
         besides = f" besides {', '.join(excluded)}" if excluded else ""

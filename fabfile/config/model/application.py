@@ -115,7 +115,8 @@ def desired_application(cluster: Cluster, services: Services, record: Applicatio
         record=record,
     )
     completed = replace(record, environment=services.environment, settings=settings, volumes=application.volumes)
-    return replace(application, record=completed)
+    owners = {domain: route.owner for route in application.routes if route.owner for domain in route.domains}
+    return replace(application, record=replace(completed, domain_owners=owners))
 
 
 def _settings_of(service: Service) -> ServiceSettings:

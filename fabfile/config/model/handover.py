@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 
 from nexus_agents.protocol.applications import short_name
 from nexus_agents.protocol.routes import Route
+from nexus_agents.protocol.shared_paths import path_contains, path_prefix
 from nexus_agents.protocol.spec import PortProtocol, ServiceSpec
 
 from .application import ApplicationState
@@ -115,7 +116,7 @@ def _find_move(route: Route, published: ApplicationState, obstacles: Mapping[str
     """Return the move if other services handle the route's requests now."""
     for domain in route.domains:
         candidates = [old for old in published.routes if domain in old.domains and old.service in published.specs]
-        enclosing = [old for old in candidates if _contains(old.path, route.path)]
+        enclosing = [old for old in candidates if path_contains(old.path, route.path)]
         previous = max(enclosing, key=lambda old: len(old.path), default=None)
         # An added restriction must not wait, so a route whose only change is a new `forward_auth` does not.
         if (
@@ -133,23 +134,15 @@ def _targets(route: Route) -> set[str]:
     return {route.service, route.forward_auth.service} if route.forward_auth else {route.service}
 
 
-def _prefix(path: str) -> str:
-    return f"{path.lower().rstrip('/')}/"  # Caddy matches paths case-insensitively
-
-
-def _contains(outer: str, inner: str) -> bool:
-    return _prefix(inner).startswith(_prefix(outer))
-
-
 def _overlap(one: Route, other: Route) -> bool:
     return not set(one.domains).isdisjoint(other.domains) and (
-        _contains(one.path, other.path) or _contains(other.path, one.path)
+        path_contains(one.path, other.path) or path_contains(other.path, one.path)
     )
 
 
 def _without_claimed_domains(old: Route, routes: Sequence[Route]) -> Route | None:
     """Return the route without the domains for which `routes` have its path, or None if no domain remains."""
-    claimed = {domain for route in routes if _prefix(route.path) == _prefix(old.path) for domain in route.domains}
+    claimed = {domain for route in routes if path_prefix(route.path) == path_prefix(old.path) for domain in route.domains}
     domains = [domain for domain in old.domains if domain not in claimed]
     if not domains:
         return None

@@ -120,4 +120,5 @@ class ApplicationRecord:
     operator: str = ""
     checkout: str = field(default="", metadata=OPTIONAL)
     settings: Mapping[str, ServiceSettings] = field(default_factory=dict, metadata=OPTIONAL)
+    domain_owners: Mapping[str, str] = field(default_factory=dict, metadata=OPTIONAL)  # where it is a guest, by domain
     volumes: tuple[str, ...] = field(default=(), metadata=OPTIONAL)

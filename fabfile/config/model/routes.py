@@ -55,5 +55,5 @@ class ServiceRoute(Route):
 
 def restrictions(route: Route) -> list[str]:
     """Return the keys of services.yml that restrict access to the route."""
-    settings = {"allow_from": route.allow_from, "basic_auth": route.accounts, "forward_auth": route.forward_auth}
+    settings = {"allow_from": route.networks, "basic_auth": route.accounts, "forward_auth": route.forward_auth}
     return [key for key, value in settings.items() if value]

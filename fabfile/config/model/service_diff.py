@@ -65,7 +65,7 @@ def diff_services(published: Published, services: Services) -> tuple[str, ...]:
             old = before[name]
             details = _describe_exposure(old, spec) + _describe_waits(spec, changed) + _describe_changed_keys(old, spec)
             lines.append(f"~ {name} ({_describe_change(old, spec, services.service(name))}){details}")
-    for service in (s for s in services if s.name in before):
+    for service in (s for s in services if s.name in before or any(r.owner or r.share for r in s.all_routes)):
         old_routes = (route.with_window(None) for route in published.routes if route.service == service.name)
         lines += _diff_routes(service.name, _routes_by_url(old_routes), _routes_by_url(service.route_entries()))
     removed = (*before, *deployed.unreadable, *(route.service for route in deployed.routes))
@@ -147,7 +147,7 @@ def _variable_key(name: str) -> str:
 
 
 def _diff_routes(service: str, before: Mapping[str, Route], after: Mapping[str, Route]) -> Iterator[str]:
-    """Yield the route changes of an existing service: `~ route example.org/ of web: basic_auth removed`."""
+    """Yield the route changes of a service: `~ route example.org/ of web: basic_auth removed`."""
     for url in _changed_fields(before, after):
         if url not in after:
             yield f"- route {url} of {service}{_describe_access(before[url])}"
@@ -162,7 +162,7 @@ def _diff_routes(service: str, before: Mapping[str, Route], after: Mapping[str, 
 
 
 def _routes_by_url(routes: Iterable[Route]) -> dict[str, Route]:
-    return {route.domain + route.path: route for route in routes}
+    return {route.domain + route.path: replace(route, allow_from=route.networks) for route in routes}
 
 
 def _change_verb(key: str, before: Json, after: Json) -> str:
@@ -173,5 +173,5 @@ def _change_verb(key: str, before: Json, after: Json) -> str:
 
 def _describe_access(route: Route) -> str:
     """Describe a route's access restrictions, so that a moved route cannot lose them unnoticed."""
-    keys = restrictions(route)
+    keys = restrictions(route) + ([f"the access rules of {route.owner}"] if route.owner else [])
     return f", with {', '.join(keys)}" if keys else ", open to everyone"

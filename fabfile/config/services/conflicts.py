@@ -7,12 +7,24 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence, Set
+from dataclasses import replace
 
-from nexus_agents.protocol.routes import Route
+from nexus_agents.protocol.routes import GUEST_MARKER, Route
+from nexus_agents.protocol.shared_paths import find_sharing_route
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.errors import KeyPath, ValidationError
-from ..model.service import OLD_COPY_PATTERN, VOLUMES_DIRECTORY, Published, Service, Services, host_path, writes_data
+from ..model.routes import ServiceRoute
+from ..model.service import (
+    OLD_COPY_PATTERN,
+    VOLUMES_DIRECTORY,
+    Published,
+    Service,
+    Services,
+    desired_routes,
+    host_path,
+    writes_data,
+)
 from .keys.network import SHARED_NETWORK_PREFIX
 from .keys.ports import host_ports, ports_overlap
 from .keys.volumes import find_redirectable_mounts, writable_directories
@@ -24,6 +36,20 @@ _MANAGED_DATA = re.compile(
 _Problems = Iterator[tuple[KeyPath, str]]  # the paths are relative to a service
 
 
+def with_domain_owners(services: Services, published: Published) -> Services:
+    """Mark each route on another application's domain as a guest's. `find_conflicts` checks that its path is shared."""
+    # The record keeps a guest from becoming the owner, without access rules, if the owner's routes are lost.
+    record = published.records.get(services.app)
+    owners = dict(record.domain_owners) if record else {}
+    owners |= {name: r.app for r in published.routes if r.app != services.app and not r.owner for name in r.domains}
+
+    def mark(route: ServiceRoute) -> ServiceRoute:
+        owner = next(filter(None, map(owners.get, route.domains)), "")
+        return replace(route, owner=owner, allow_from=(*route.networks, GUEST_MARKER)) if owner else route
+
+    return replace(services, entries=tuple(service.map_routes(mark) for service in services))
+
+
 def find_conflicts(services: Services, published: Published, volume_owners: Mapping[str, str]) -> list[ValidationError]:
     """Return an error for each thing that the services need and another application has. Each names that application.
 
@@ -33,7 +59,7 @@ def find_conflicts(services: Services, published: Published, volume_owners: Mapp
     """
     others = [spec for spec in published.services.values() if spec.app != services.app]
     # A service whose spec is unreadable still serves its routes.
-    routes = [route for route in published.routes if route.app != services.app]
+    routes = [route for route in published.routes if route.app != services.app and not route.owner]
     all_routes = (*routes, *(route for service in services for route in service.all_routes))
     complete = {domain for route in all_routes if route.path == "/" for domain in route.domains}
     volumes = {volume: app for volume, app in volume_owners.items() if app != services.app}
@@ -48,7 +74,16 @@ def find_conflicts(services: Services, published: Published, volume_owners: Mapp
             *_account_conflicts(service, others),
         ):
             errors.setdefault((service.name, path), service.error_at(path, message))
-    return list(errors.values())
+    return [*errors.values(), *_find_displaced_guests(services, published.routes)]
+
+
+def _find_displaced_guests(services: Services, published: Sequence[Route]) -> Iterator[ValidationError]:
+    """Yield an error for each route of another application that the load balancers would no longer serve."""
+    desired = desired_routes(services).routes
+    for guest in (route for route in published if route.owner == services.app):
+        if find_sharing_route(guest, published) and not find_sharing_route(guest, desired):
+            problem = f"{guest.domain}{guest.path} would no longer be shared with the application {guest.app}"
+            yield ValidationError(("services",), f"{problem}; remove that route from {guest.app} first", None)
 
 
 def find_identity_conflict(services: Services, deployed: Services) -> list[ValidationError]:
@@ -81,25 +116,42 @@ def _volume_owner(name: str, volumes: Mapping[str, str]) -> str | None:
 
 
 def _domain_conflicts(service: Service, routes: Sequence[Route], complete: Set[str]) -> _Problems:
-    """Find shared domains. A domain has one owner for all its paths, because they share cookies and the certificate.
+    """Find domains of others. The owner must allow a guest, because all paths share cookies and the certificate.
 
     Args:
-        routes: The routes of other applications.
+        routes: The routes of other applications on their own domains.
         complete: The domains that have a route for `/`. The domain `*` gets the remaining paths of the others.
     """
     keys: list[KeyPath] = [("domain",)] if service.route else []
     keys += [("routes", n, "domain") for n in range(len(service.routes))]
-    for key, route in zip(keys, service.all_routes, strict=True):
+    for key, route in zip(keys, service.route_entries(), strict=True):
+        if route.owner:
+            if not find_sharing_route(route, routes):
+                yield key, _describe_unshared(route, routes)
+            continue
         for domain in route.domains:
             for theirs, app in ((name, other.app) for other in routes for name in other.domains):
                 if domain == theirs:
-                    yield key, f"{domain} belongs to the application {app}, with all its paths"
+                    yield key, f"{domain} belongs to the application {app}"
                 elif _matches_wildcard(domain, theirs) or _matches_wildcard(theirs, domain):
                     yield key, f"{domain} overlaps {theirs}, which belongs to the application {app}"
                 elif theirs == "*" and domain not in complete:
                     yield key, f"the other paths of {domain} would go to the domain * of the application {app}; route / too"
                 elif domain == "*" and theirs not in complete:
                     yield key, f"* would get the unrouted paths of {theirs}, which belongs to the application {app}"
+
+
+def _describe_unshared(guest: Route, routes: Sequence[Route]) -> str:
+    owned = [name for name in guest.domains if any(name in r.domains for r in routes if r.app == guest.owner)]
+    problem = f"{(owned or guest.domains)[0]} belongs to the application {guest.owner}"
+    if not owned:
+        return f"{problem}, whose route is missing; deploy {guest.owner} first, or remove this route"
+    if guest.path == "/" or "*" in owned[0]:
+        return problem
+    if guest.custom_certificate or guest.share:
+        return f"{problem}, so this route cannot set tls or share"
+    route = f"its route that serves {', '.join(name + guest.path for name in guest.domains)}"
+    return f"{problem}; {route} must have a shorter path and `share: {{{guest.path}: {guest.app}}}`"
 
 
 def _matches_wildcard(domain: str, wildcard: str) -> bool:

@@ -42,7 +42,7 @@ _HINT = "see Environments in docs/guides/applications.md"
 
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?")
 _PROGRAM_KEYS = frozenset(("command", "image", "build", "source", "static", "postgres"))
-_NEVER_INHERITED = frozenset(("domain", "routes", "redirect", "tls", "maintenance", "publish"))
+_NEVER_INHERITED = frozenset(("domain", "routes", "redirect", "tls", "share", "maintenance", "publish"))
 _RESTRICTIONS = frozenset(("allow_from", "basic_auth", "forward_auth"))
 _SYSTEM_FILE = re.compile(r"/etc/(localtime|timezone|ssl/certs(/.*)?)|/usr/share/(zoneinfo|fonts|ca-certificates)(/.*)?")
 _SENSITIVE_VARIABLE = re.compile(r"PASS|PWD|SECRET|TOKEN|KEY|CREDENTIAL|DSN|HOST|BUCKET", re.IGNORECASE)

@@ -111,7 +111,7 @@ def find_anonymous_volume_warnings(
 
 def _private_name_warnings(service: Service) -> KeyWarnings:
     for route in service.all_routes:
-        if not route.is_restricted and (names := [name for name in route.domains if looks_private(name)]):
+        if not (route.is_restricted or route.owner) and (names := [name for name in route.domains if looks_private(name)]):
             yield (
                 ("domain" if route is service.route else "routes",),
                 f"{', '.join(names)} looks private, but is served to any client that sends this name; set allow_from",

@@ -48,7 +48,7 @@ def resolve_conflicts(routes: Iterable[Route]) -> tuple[list[Route], list[tuple[
 
     The service whose name sorts first wins. The other route keeps its remaining domains, unless it lost its first one.
     """
-    ordered = sorted(routes, key=lambda r: r.service)
+    ordered = sorted(routes, key=lambda r: (bool(r.owner), r.service))  # a guest never displaces an owner
     valid: list[Route] = []
     errors: list[tuple[str, str]] = []
     taken: dict[tuple[str, str], str] = {}
@@ -146,7 +146,7 @@ def normalize_route(route: routes.Route) -> Route:
     domain, path, headers = _parse_domain(route.domain), _parse_path(route.path), _parse_headers(route.headers)
     aliases = tuple(sorted({_parse_domain(name) for name in route.aliases} - {domain}))
     values = {name: getattr(route, name) for name in _FIELDS}
-    values.update(domain=domain, aliases=aliases, path=path, headers=headers)
+    values.update(domain=domain, aliases=aliases, path=path, headers=headers, allow_from=route.networks)
     values.update(timeout=max(math.ceil(route.timeout * 1000), 1) / 1000)
     return Route(**values)
 

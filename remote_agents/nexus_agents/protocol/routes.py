@@ -15,6 +15,9 @@ from .codec import (
 )
 from .hosts import OperatorRequest
 
+# Agents of 0.3.0 ignore `owner`. This invalid entry in `allow_from` makes them omit the route, not serve it unrestricted.
+GUEST_MARKER = "owner"
+
 
 class Scheme(StrEnum):
     """The protocol that the load balancer uses to reach a service."""
@@ -64,7 +67,9 @@ class Route(Extensible):
     sticky: bool = field(default=False, metadata=OPTIONAL)  # a cookie keeps each client on one instance
     accounts: Mapping[str, str] = field(default_factory=dict, repr=False, metadata=OPTIONAL)  # user -> bcrypt hash
     forward_auth: ForwardAuth | None = field(default=None, metadata=OPTIONAL)
-    allow_from: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # networks
+    allow_from: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # read it through `networks`
+    share: Mapping[str, str] = field(default_factory=dict, metadata=OPTIONAL)  # path -> the application that may serve it
+    owner: str = field(default="", metadata=OPTIONAL)  # of the domain, if that is another application; see `shared_paths`
     custom_certificate: str = field(default="", metadata=OPTIONAL)  # the digest of its file
     maintenance: bool | str | None = field(default=None, metadata=OPTIONAL)  # True for the default page, or HTML
     window: MaintenanceWindow | None = field(default=None, metadata=OPTIONAL)
@@ -77,8 +82,12 @@ class Route(Extensible):
         return (self.domain, *self.aliases)
 
     @property
+    def networks(self) -> tuple[str, ...]:
+        return tuple(entry for entry in self.allow_from if not (self.owner and entry == GUEST_MARKER))
+
+    @property
     def is_restricted(self) -> bool:
-        return bool(self.accounts or self.forward_auth or self.allow_from)
+        return bool(self.accounts or self.forward_auth or self.networks)
 
     @property
     def maintenance_page(self) -> str | None:

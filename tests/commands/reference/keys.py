@@ -38,7 +38,7 @@ _SERVICE_GROUPS = {
     "Storage": "volumes backup restore",
     "Networking": "port target_port ports publish networks network aliases hostname",
     "HTTP routing": "domain path routes scheme headers timeout redirect strip max_body compress sticky allow_from "
-    "basic_auth forward_auth tls maintenance",
+    "basic_auth forward_auth tls share maintenance",
     "Advanced options": "",
 }
 _EFFECTS = {"yes": "instances are replaced", "no": "instances are not replaced", "": ""}

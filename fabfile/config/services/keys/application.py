@@ -20,17 +20,17 @@ MAX_APP_LENGTH = 40  # including the suffix of an environment
 _RESERVED_NAMES = (DEFAULT_APP, "consul", "internal", "local", "localhost", "nexus")
 
 # Without `_`, the qualified names of two named applications can never be equal.
-_validate_label = validators.pattern_validator(
+validate_app_syntax = validators.pattern_validator(
     r"[a-z]([a-z0-9-]*[a-z0-9])?",
     "a valid application name (lower-case letters a-z, digits and inner hyphens; must start with a letter)",
     MAX_APP_LENGTH,
 )
 
 
-@validator(_validate_label.schema, f"`a-z 0-9 -`, starting with a letter; up to {MAX_APP_LENGTH} characters")
+@validator(validate_app_syntax.schema, f"`a-z 0-9 -`, starting with a letter; up to {MAX_APP_LENGTH} characters")
 def validate_app_name(value: object) -> str:
     """Validate the value of `app`."""
-    name = str(_validate_label(value))
+    name = str(validate_app_syntax(value))
     if name in _RESERVED_NAMES or name.startswith(("nexus-", f"{DEFAULT_APP}-")):
         raise Invalid(f"is a reserved name ({', '.join(_RESERVED_NAMES)}, {DEFAULT_APP}-…, nexus-…)")
     return name

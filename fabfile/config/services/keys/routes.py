@@ -15,6 +15,7 @@ from typing import Any
 from voluptuous import Invalid, MultipleInvalid, Schema
 
 from nexus_agents.protocol.routes import ForwardAuth, Scheme
+from nexus_agents.protocol.shared_paths import path_contains, path_prefix
 
 from ....common.errors import KeyPath, ValidationError
 from ....common.formatting import quote_value
@@ -24,6 +25,7 @@ from ...yaml.document import YamlDocument
 from ...yaml.schema import Key, entry_name_validator, json_schema_for_keys, restore_spelling, schema_for_keys, validator
 from ...yaml.validators import validate_variable_name
 from ...yaml.variables import validate_file_name
+from .application import validate_app_syntax
 from .ports import declared_tcp_ports
 from .process import validate_line_or_integer
 from .schedule import validate_timeout
@@ -194,6 +196,17 @@ def validate_basic_auth(value: object) -> dict[str, str]:
     return dict(Schema({schema.entry_name_validator(_validate_auth_user): validate_variable_name})(value))
 
 
+@validator({"type": "object", "additionalProperties": validate_app_syntax.schema}, "`{PATH: APPLICATION}`")
+def validate_share(value: object) -> dict[str, str]:
+    """Return the application that may serve each path."""
+    if not isinstance(value, dict):
+        raise Invalid("is not a mapping of paths to applications, such as {/api: billing}")
+    shared = dict(Schema({entry_name_validator(validate_url_path): validate_app_syntax})(value))
+    if len({*map(path_prefix, shared)}) < len(value):
+        raise schema.MessageOnlyError("lists a path twice (case and a trailing / are ignored)")
+    return shared
+
+
 _TLS_KEYS = (
     Key("certificate", validate_file_name, "the certificate file", missing_message=_MISSING_CERTIFICATE_MESSAGE),
     Key("key", validate_variable_name, "the secret with the private key", missing_message=_MISSING_KEY_MESSAGE),
@@ -252,6 +265,13 @@ ROUTE_OPTION_KEYS = (
         "a certificate is obtained automatically",
         entry_keys=_TLS_KEYS,
     ),
+    Key(
+        "share",
+        validate_share,
+        "the paths that [other applications](../guides/applications.md#share-a-domain) can serve, under this route's "
+        "access rules",
+        "none",
+    ),
 )
 MAINTENANCE_KEY = Key(
     "maintenance",
@@ -277,6 +297,12 @@ def _find_route_option_errors(route: Mapping[str, Any], path: KeyPath, tree: Yam
         yield tree.error_at((*path, "tls"), "requires a named domain; * serves the names that have no certificate")
     if route.get("strip") is True and route.get("path", "/") == "/":
         yield tree.error_at((*path, "strip"), "requires a path to strip")
+    own, share = str(route.get("path", "/")), route.get("share")
+    if share and "*" in "".join(route_domains(route)):
+        yield tree.error_at((*path, "share"), "cannot be used with a wildcard; add a route for the exact domain")
+    for shared in map(str, share if isinstance(share, dict) else ()):
+        if path_contains(shared, own) or not path_contains(own, shared):
+            yield tree.error_at((*path, "share"), f"{quote_value(shared)} is not below the route's path, {quote_value(own)}")
 
 
 def _find_maintenance_errors(service: Mapping[str, Any], path: KeyPath, tree: YamlDocument) -> Iterator[ValidationError]:

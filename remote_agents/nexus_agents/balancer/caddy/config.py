@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Any
 
 from ...protocol import codec, routes
+from ...protocol.shared_paths import find_sharing_route, governing_routes
 from ...protocol.timing import configured_profile
 from ..routes import (
     CATCH_ALL,
@@ -32,6 +33,7 @@ from .delivery import DeliverySettings, delivery_handlers
 from .file_server import STATIC_LINKS_DIR, file_handlers, static_site_route
 from .forward_auth import auth_unavailable_route, forward_auth_handlers, strip_auth_headers
 from .middleware import (
+    access_handlers,
     ambiguous_path_routes,
     check_options,
     maintenance_route,
@@ -69,7 +71,10 @@ def validate_routes(routes: Iterable[routes.Route]) -> tuple[list[Route], list[t
             parsed.append(normalized)
         except InvalidRouteError as error:
             errors.append((loggable_service(route.service), str(error)))
-    valid, conflicts = resolve_conflicts(parsed)
+    owned, _ = resolve_conflicts(r for r in parsed if not r.owner)
+    unshared = [r for r in parsed if r.owner and not find_sharing_route(r, owned)]
+    errors += [(r.service, f"{r.domain}{r.path} is not shared by a valid route of its owner") for r in unshared]
+    valid, conflicts = resolve_conflicts(r for r in parsed if r not in unshared)
     return valid, sorted({*errors, *conflicts})
 
 
@@ -123,7 +128,9 @@ def build_validation_config(
         "certificates": certificates or {},
         "ports": dict.fromkeys(upstream_groups(routes), (80,)),
     }
-    return {**build_config(routes, settings), "storage": {"module": "file_system", "root": directory}}
+    # A guest is validated even without its owner, which would otherwise be excluded for the guest's error.
+    standalone = [replace(route, owner="", allow_from=route.networks) for route in routes]
+    return {**build_config(standalone, settings), "storage": {"module": "file_system", "root": directory}}
 
 
 def with_id(config: Json) -> tuple[str, bytes]:
@@ -177,10 +184,10 @@ def _service_routes(routes: Sequence[Route], all_routes: Sequence[Route], settin
         if route.maintenance_page is not None:
             main.append(maintenance_route(route))
             continue
-        before = [
-            *strip_auth_headers(route, all_routes),
-            *middleware_handlers(route, forward_auth_handlers(route, delivery), is_proxied),
-        ]
+        before = strip_auth_headers(route, all_routes)
+        for rules in governing_routes(route, all_routes):
+            before += access_handlers(rules, forward_auth_handlers(rules, delivery), is_proxied)
+        before += middleware_handlers(route)
         if route.static_only:
             main.append(static_site_route(route, static, before))
             continue

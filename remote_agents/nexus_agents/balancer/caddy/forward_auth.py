@@ -6,10 +6,11 @@ headers. A 2xx response admits the request. Any other response, such as a redire
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from dataclasses import replace
 
 from ...protocol.routes import Scheme
+from ...protocol.shared_paths import governing_routes
 from ..routes import Route, canonical_header
 from ..upstreams import upstream_group
 from .delivery import DeliverySettings, attempt, if_down, reverse_proxy, until_connected
@@ -28,12 +29,13 @@ _STRIPPED_HEADERS = ["Connection", "Upgrade", "X-Original-Method", "X-Original-U
 _RESET_CONNECTION_HEADER = {"handle": [{"handler": "headers", "request": {"set": {"Connection": ["Upgrade"]}}}]}
 
 
-def strip_auth_headers(route: Route, routes: Iterable[Route]) -> list[Json]:
+def strip_auth_headers(route: Route, routes: Sequence[Route]) -> list[Json]:
     """Return handlers that remove the headers that only the authentication service may set, on public routes too.
 
     Spellings with underscores are removed as well, because CGI-style servers treat `Remote_User` as `Remote-User`.
     """
-    auths = (r.forward_auth for r in routes if r.service == route.service)
+    services = {rules.service for r in routes if r.service == route.service for rules in governing_routes(r, routes)}
+    auths = (r.forward_auth for r in routes if r.service in services)
     names = {spelling for auth in auths if auth for name in auth.copy_headers for spelling in _spellings(name)}
     return [{"handler": "headers", "request": {"delete": sorted(names)}}] if names else []
 

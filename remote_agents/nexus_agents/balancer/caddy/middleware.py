@@ -1,8 +1,8 @@
 """Caddy handlers for redirects, maintenance pages, access control, body limits and compression.
 
 To add an option, add a field to `protocol.routes.Route`, validate it in `check_options`, and add its handler to
-`middleware_handlers`. A route with an invalid option is not published, because ignoring a restriction would open the
-route to everyone.
+`access_handlers` or `middleware_handlers`. A route with an invalid option is not published, because ignoring a restriction
+would open the route to everyone.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
+from ...protocol.shared_paths import has_access_rules
 from ..routes import SERVICE_NAME, InvalidRouteError, Route
 from .proxy import (
     DEFAULT_HEADERS,
@@ -121,14 +122,14 @@ def tunnel_guard_route() -> Json:
     }
 
 
-def ambiguous_path_routes(routes: Sequence[Route], all_routes: Iterable[Route]) -> list[Json]:
+def ambiguous_path_routes(routes: Sequence[Route], all_routes: Sequence[Route]) -> list[Json]:
     """Refuse paths that Caddy and a service could read differently, where that would bypass an access check.
 
     Caddy chooses the route by the cleaned path and forwards the raw one, such as `/admin/../x`. Servlet containers ignore
     `;a` in a segment. So a request can enter a restricted path from elsewhere on its domain, and it can leave a path of
     a service for a restricted route of the same service. `all_routes` has the routes of both the HTTP and HTTPS servers.
     """
-    restricted = {route.service for route in all_routes if route.is_restricted}
+    restricted = {route.service for route in all_routes if has_access_rules(route, all_routes)}
     return [_ambiguous_path_route(route) for route in routes if route.path and route.service in restricted]
 
 
@@ -141,16 +142,14 @@ def _ambiguous_path_route(route: Route) -> Json:
     return {"match": [match], "handle": [hide_server_header(), text_response(400, _AMBIGUOUS_PATH_TEXT)], "terminal": True}
 
 
-def middleware_handlers(route: Route, auth_handlers: list[Json], is_proxied: bool) -> list[Json]:
-    """Return the handlers that run before the proxy, including `auth_handlers`. `is_proxied`: there are trusted proxies."""
-    return [
-        *_ip_allowlist(route, "client_ip" if is_proxied else "remote_ip"),
-        *auth_handlers,
-        *_basic_auth(route),
-        *_body_limit(route),
-        *_strip_path(route),
-        *_compression(route),
-    ]
+def access_handlers(route: Route, auth_handlers: list[Json], is_proxied: bool) -> list[Json]:
+    """Return the handlers that restrict access, including `auth_handlers`. `is_proxied`: there are trusted proxies."""
+    return [*_ip_allowlist(route, "client_ip" if is_proxied else "remote_ip"), *auth_handlers, *_basic_auth(route)]
+
+
+def middleware_handlers(route: Route) -> list[Json]:
+    """Return the handlers that run between access control and the proxy."""
+    return [*_body_limit(route), *_strip_path(route), *_compression(route)]
 
 
 def _ip_allowlist(route: Route, matcher: str) -> list[Json]:
