@@ -35,7 +35,6 @@ workers. Everything shares one machine's cores; on real hosts, the instances and
   *bare Caddy*: the same binary on the same host with only an access log and `least_conn`, with and without keep-alive to
   its upstreams. Ratios compare successful requests per second (status below 400) within one round.
 - Nexus Ops sends each POST on a new connection, because only a failed dial proves that it is safe to send elsewhere.
-- It keeps at most four idle connections per instance, and bare Caddy 32. That limits how often a dropped GET is repeated.
 - *with a slow replica*: one of three instances takes 1 s for each response, and the others 20 ms.
 - *with changes*: under load, `service.scale` adds an instance, `service.restart` restarts all instances, a route is added
   to `services.yml` and removed, and `service.scale` removes the instance. These commands also use CPU.

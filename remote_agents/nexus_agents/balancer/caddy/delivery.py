@@ -20,8 +20,7 @@ from ..upstreams import upstream_group
 from .proxy import RETRY_AFTER, Json, subroute, text_response
 
 IDLE_TIMEOUT = 0.4  # seconds; a worker regards a connection that stays open for longer than 0.5 s as an open request
-# If an instance drops a GET, Go's HTTP client sends it again on each idle connection. This limits those repetitions.
-MAX_IDLE_CONNECTIONS = 4
+MAX_IDLE_CONNECTIONS = 32  # per instance; Caddy's default, which does not apply once `keep_alive` is set
 POLL_INTERVAL = 0.1  # seconds between DNS lookups, and between connection attempts; part of `TimingProfile.drain_time`
 
 _REPEATABLE: Json = {

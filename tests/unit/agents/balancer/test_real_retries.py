@@ -12,12 +12,11 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from http.server import BaseHTTPRequestHandler
-from threading import Barrier, Event
+from threading import Event
 from typing import Any
 
 import pytest
 
-from nexus_agents.balancer.caddy.delivery import MAX_IDLE_CONNECTIONS
 from nexus_agents.protocol.routes import ForwardAuth
 from tests.support.caddy.binaries import count_listeners, free_ports
 from tests.support.caddy.config_reader import route
@@ -106,12 +105,12 @@ def test_a_get_avoids_a_dead_instance_while_the_other_is_busy(balancer: Balancer
 DEAD = ("127.0.0.1", 1)
 
 
-def recording(together: int = 1) -> tuple[type[Dropping], list[tuple[str, int]], set[int]]:
+def recording() -> tuple[type[Dropping], list[tuple[str, int]], set[int]]:
     """Return a handler with keep-alive, the (path, client port) of its requests, and the ports of its open connections.
 
-    Requests for /together wait until there are `together` of them. /reset aborts the connection.
+    /reset aborts the connection.
     """
-    requests, connections, barrier = list[tuple[str, int]](), set[int](), Barrier(together)
+    requests, connections = list[tuple[str, int]](), set[int]()
 
     class Recording(Dropping):
         protocol_version = "HTTP/1.1"
@@ -124,9 +123,7 @@ def recording(together: int = 1) -> tuple[type[Dropping], list[tuple[str, int]],
 
         def do_GET(self) -> None:
             requests.append((self.path, self.client_address[1]))
-            if self.path == "/together":
-                barrier.wait(30)
-            elif self.path == "/hang":
+            if self.path == "/hang":
                 self.rfile.read()
             elif self.path == "/reset":
                 self.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
@@ -152,15 +149,13 @@ def test_only_gets_reuse_connections_and_idle_ones_are_closed(holding: Balancer)
         wait(lambda: not connections)
 
 
-def test_a_dropped_get_is_repeated_only_a_few_times_however_many_requests_preceded_it(balancer: Balancer) -> None:
-    concurrency = 70
-    handler, requests, _ = recording(concurrency)
-    with echo_instance(handler=handler) as address, ThreadPoolExecutor(concurrency) as pool:
-        balancer.publish([route()], address)
-        assert balancer.request("web.test").status == 204
-        assert set(pool.map(lambda _: balancer.request("web.test", "/together").status, range(concurrency))) == {204}
-        assert balancer.request("web.test", "/drop").status == 502
-        assert [path for path, _ in requests].count("/drop") <= MAX_IDLE_CONNECTIONS + 3
+def test_a_dropped_get_reaches_at_most_three_instances_despite_kept_connections(holding: Balancer) -> None:
+    recorders = [recording() for _ in range(6)]
+    with ExitStack() as stack, ThreadPoolExecutor(12) as pool:
+        holding.publish([route()], *(stack.enter_context(echo_instance(handler=handler)) for handler, *_ in recorders))
+        assert set(pool.map(lambda _: holding.request("web.test").status, range(60))) == {204}
+        assert holding.request("web.test", "/drop").status == 502
+    assert 1 <= sum("/drop" in dict(requests) for _, requests, _ in recorders) <= 3
 
 
 @pytest.mark.parametrize(
