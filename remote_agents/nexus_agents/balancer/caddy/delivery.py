@@ -21,7 +21,9 @@ from .proxy import RETRY_AFTER, Json, subroute, text_response
 
 IDLE_TIMEOUT = 0.4  # seconds; a worker regards a connection that stays open for longer than 0.5 s as an open request
 MAX_IDLE_CONNECTIONS = 32  # per instance; Caddy's default, which does not apply once `keep_alive` is set
-POLL_INTERVAL = 0.1  # seconds between DNS lookups, and between connection attempts; part of `TimingProfile.drain_time`
+POLL_INTERVAL = 0.1  # seconds between DNS lookups; part of `TimingProfile.drain_time`
+# Seconds between a held request's attempts. Each is a dial, or an uncached lookup that blocks those of all other services.
+RETRY_INTERVAL = 0.5
 
 _REPEATABLE: Json = {
     "method": ["GET", "HEAD", "OPTIONS"],
@@ -86,7 +88,7 @@ def until_connected(proxy: Json, seconds: float) -> Json:
     """Return `proxy`, changed so that it retries while there is no instance or none accepts the connection."""
     # Without `retry_match`, Caddy would also repeat a GET that crashes its instance until the time is up.
     never = [{"expression": "false"}]
-    retries = {"try_duration": _duration(seconds), "try_interval": _duration(POLL_INTERVAL), "retry_match": never}
+    retries = {"try_duration": _duration(seconds), "try_interval": _duration(RETRY_INTERVAL), "retry_match": never}
     return {**proxy, "load_balancing": {**proxy["load_balancing"], **retries}}
 
 
