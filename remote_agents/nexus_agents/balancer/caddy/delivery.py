@@ -17,7 +17,7 @@ from ...protocol.routes import Scheme
 from ..routes import Route, is_wildcard
 from ..upstream_dns import DOWN_DIRECTORY, upstream_name
 from ..upstreams import upstream_group
-from .proxy import RETRY_AFTER, Json, subroute, text_response
+from .proxy import CLOSE_CONNECTION, RETRY_AFTER, Json, subroute, text_response
 
 IDLE_TIMEOUT = 0.4  # seconds; a worker regards a connection that stays open for longer than 0.5 s as an open request
 MAX_IDLE_CONNECTIONS = 32  # per instance; Caddy's default, which does not apply once `keep_alive` is set
@@ -33,9 +33,17 @@ _REPEATABLE: Json = {
 # An HTTP/2 request can have a body that no header declares. On a kept connection, an instance that does not read the body
 # would parse it as the next request. The variable is never set; Caddy would ignore an empty string.
 _DISCARD_BODY: Json = {"handler": "request_body", "set": "{http.vars.empty}"}
-# Go closes an HTTP/1 request's body when the response starts, and the proxy aborts the response if it is still reading.
-# Bodies under 1 MB are therefore read first. Others may be streams.
+# To reuse an HTTP/1 connection, Go discards the request's body when the response starts. If the proxy is still reading it,
+# that aborts the response. Bodies under 1 MB are therefore read first. Others may be streams, so their connection is closed.
 _SMALL_BODY: Json = {"header_regexp": {"Content-Length": {"pattern": "^[1-9][0-9]{0,5}$"}}}
+_STREAMED_BODIES: list[Json] = [
+    {"header_regexp": {"Content-Length": {"pattern": "[0-9]" * 7}}},
+    {"header": {"Transfer-Encoding": ["chunked"]}},
+]
+_CLOSE_AFTER_STREAM: Json = {
+    "match": [{**body, "not": [{"protocol": "http/2+"}, {"header": {"Upgrade": ["*"]}}]} for body in _STREAMED_BODIES],
+    "handle": [CLOSE_CONNECTION],
+}
 _TIMED_OUT: Json = {"vars": {"{http.error.status_code}": ["504"]}}
 
 
@@ -68,7 +76,7 @@ def delivery_handlers(route: Route, settings: DeliverySettings) -> list[Json]:
     repeat = {"match": [_REPEATABLE], "handle": [*([_DISCARD_BODY] if can_keep else []), attempt(first), attempt(proxy)]}
     last = until_connected(proxy, route.timeout)
     buffered = [{"match": [_SMALL_BODY], "handle": [{**last, "request_buffers": 1_000_000}]}] if settings.is_current else []
-    return [subroute([if_down(group, unavailable, settings), repeat, *buffered, {"handle": [last]}])]
+    return [subroute([if_down(group, unavailable, settings), repeat, *buffered, _CLOSE_AFTER_STREAM, {"handle": [last]}])]
 
 
 def if_down(group: str, handler: Json, settings: DeliverySettings) -> Json:

@@ -19,6 +19,7 @@ DEFAULT_HEADERS = {
     "X-Frame-Options": "SAMEORIGIN",
 }
 RETRY_AFTER = {"Retry-After": ["5"]}
+CLOSE_CONNECTION: Json = {"handler": "headers", "response": {"deferred": True, "set": {"Connection": ["close"]}}}
 _TEXT_HEADERS = {"Content-Type": ["text/plain; charset=utf-8"], "Cache-Control": ["no-store"]}
 
 
@@ -47,8 +48,7 @@ def drain_route() -> Json:
     Upgrade requests are exempt, because their `Connection` header is part of the protocol switch.
     """
     draining = {"vars": {"{http.shutting_down}": ["true"]}, "not": [{"header": {"Upgrade": ["*"]}}]}
-    close = {"handler": "headers", "response": {"deferred": True, "set": {"Connection": ["close"]}}}
-    return {"match": [draining], "handle": [close]}
+    return {"match": [draining], "handle": [CLOSE_CONNECTION]}
 
 
 def not_found_route() -> Json:

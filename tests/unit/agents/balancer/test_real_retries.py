@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from http.server import BaseHTTPRequestHandler
+from itertools import takewhile
 from threading import Event
 from typing import Any
 
@@ -234,6 +235,37 @@ def test_an_immediate_streamed_response_does_not_interrupt_a_small_post(holding:
         holding.publish([route(**options)], address)
         response = holding.request("web.test", "/app", "POST", body=slow_body(), headers={"Content-Length": "500000"})
         assert response.text == ">{env.HOME}"
+
+
+@pytest.mark.parametrize("options", [{}, {"compress": True, "max_body": 5_000_000}])
+@pytest.mark.parametrize("is_chunked", [False, True])
+def test_a_response_that_starts_early_does_not_interrupt_a_streamed_post(
+    holding: Balancer, options: dict[str, Any], is_chunked: bool
+) -> None:
+    started = Event()
+
+    class Streaming(Dropping):
+        def do_POST(self) -> None:
+            first = self.rfile.read(1_900_000)
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(b">" * 10_000)
+            started.set()
+            rest = b"".join(takewhile(b"0\r\n".__ne__, self.rfile)) if is_chunked else self.rfile.read(100_000)
+            self.rfile.read(2 * is_chunked)
+            self.wfile.write(str((first + rest).count(b"x")).encode())
+
+    def body() -> Iterator[bytes]:
+        yield b"x" * 1_950_000
+        started.wait(30)
+        for _ in range(10):
+            time.sleep(0.02)  # nothing shows that Caddy has forwarded the response's headers
+            yield b"x" * 5_000
+
+    with echo_instance(handler=Streaming) as address:
+        holding.publish([route(**options)], address)
+        headers = {} if is_chunked else {"Content-Length": "2000000"}
+        assert holding.request("web.test", "/", "POST", body=body(), headers=headers).text.lstrip(">") == "2000000"
 
 
 @pytest.mark.parametrize("new_route", [False, True])
