@@ -110,7 +110,7 @@ def _caddy_request(self: Any, method: str, path: str, body: bytes = b"") -> tupl
     return response  # type: ignore[no-any-return]
 
 
-def _upstream_records(directory: object) -> Any:
+def _upstream_records(directory: object, own_address: str) -> Any:
     """Replace `UpstreamRecords`: the fake Caddy on the caller's machine stores them in memory."""
     host: Any = runtime.current_process().machine
     host.caddy.groups = {}

@@ -158,7 +158,7 @@ class Publisher:
         self._config_id, self._config = "", b""  # the last configuration that Caddy accepted
         self._compared_at = float("-inf")
         self._upstreams: dict[str, Upstreams] = {}  # by group
-        self._records = UpstreamRecords(Path(settings.get("runtime") or RUNTIME_DIR))
+        self._records = UpstreamRecords(Path(settings.get("runtime") or RUNTIME_DIR), settings.get("bind") or "127.0.0.1")
         self._checks = InstanceChecks(self._records.withdraw)
         self._loaded: tuple[Sequence[Route], Mapping[str, Upstreams]] = ([], {})  # what the running configuration serves
         self._outdated_since = float("inf")  # of the running configuration

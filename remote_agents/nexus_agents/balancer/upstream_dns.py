@@ -20,6 +20,7 @@ from .upstreams import Instance, Upstreams
 RUNTIME_DIR = "/run/nexus-balancer"
 RESOLVER = ("127.0.0.1", 8305)  # as in nexus-upstreams.service
 DOWN_DIRECTORY = "down"  # has an empty file for each group that gets 503 responses
+SELF_NAME = "self.upstreams.internal"  # resolves to the load balancer, whatever the state of the services
 _MAX_RECORDS = 64  # per name; 70 fit in the 1,232 bytes that Go accepts over UDP
 _QUERY = b"\0\1\1\0\0\1\0\0\0\0\0\0\x09upstreams\x08internal\0\0\1\0\1"  # RFC 1035, 4.1: the A records of the domain
 _QUERY_TIMEOUT = 2.0  # seconds
@@ -42,13 +43,17 @@ def render_hosts(groups: Mapping[str, Upstreams], failing: Collection[Instance])
 
 
 class UpstreamRecords:
-    """The owner of the hosts file and of `DOWN_DIRECTORY` in `directory`. Thread-safe.
+    """The owner of the hosts files and of `DOWN_DIRECTORY` in `directory`. Thread-safe.
+
+    Args:
+        own_address: The address of `SELF_NAME`.
 
     Attributes:
         groups: What was last written.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, own_address: str) -> None:
+        self._own_record = f"{own_address} {SELF_NAME}\n"
         self.groups: Mapping[str, Upstreams] = {}
         self._directory, self._lock = directory, Lock()
         self._failing: Collection[Instance] = ()
@@ -57,6 +62,7 @@ class UpstreamRecords:
         """Replace all records and markers. Raises OSError, and is safe to repeat."""
         with self._lock:
             self.groups = groups
+            self._write_file("self", self._own_record)
             self._write_hosts()
         markers, down = self._directory / DOWN_DIRECTORY, {group for group in groups if groups[group].is_down}
         markers.mkdir(exist_ok=True)
@@ -73,7 +79,10 @@ class UpstreamRecords:
             self._write_hosts()
 
     def _write_hosts(self) -> None:
-        file, text = self._directory / "hosts/upstreams", render_hosts(self.groups, self._failing)
+        self._write_file("upstreams", render_hosts(self.groups, self._failing))
+
+    def _write_file(self, name: str, text: str) -> None:
+        file = self._directory / "hosts" / name
         if not file.exists() or file.read_text(encoding="ascii", errors="replace") != text:
             file.parent.mkdir(exist_ok=True)
             temporary = file.with_name(".new")  # dnsmasq ignores names that start with a dot

@@ -16,7 +16,6 @@ from ...protocol.shared_paths import find_sharing_route, governing_routes
 from ...protocol.timing import configured_profile
 from ..routes import (
     CATCH_ALL,
-    HEALTH_PATH,
     InvalidRouteError,
     Route,
     format_ip_address,
@@ -29,7 +28,7 @@ from ..routes import (
 from ..upstream_dns import RESOLVER, RUNTIME_DIR
 from ..upstreams import upstream_groups
 from .acme import HTTP_CHALLENGE_ONLY, challenge_routes
-from .delivery import DeliverySettings, delivery_handlers
+from .delivery import DeliverySettings, delivery_handlers, health_route
 from .file_server import STATIC_LINKS_DIR, file_handlers, static_site_route
 from .forward_auth import auth_unavailable_route, forward_auth_handlers, strip_auth_headers
 from .middleware import (
@@ -165,17 +164,8 @@ def _for_plain_http(route: Route) -> Route:
 
 def _service_routes(routes: Sequence[Route], all_routes: Sequence[Route], settings: Mapping[str, Any]) -> list[Json]:
     """Return the routes of one server, from `routes` in matching order. `all_routes` has those of both servers."""
-    streams, static = settings.get("stream_close_delay"), settings.get("static") or STATIC_LINKS_DIR
-    is_proxied = bool(_trusted_proxies(settings))
-    delivery = DeliverySettings(
-        directory=settings.get("runtime") or RUNTIME_DIR,
-        resolver="{}:{}".format(*settings.get("resolver") or RESOLVER),
-        ports=settings.get("ports") or {},
-        is_current=bool(settings.get("hold")),
-        proxy_options={"stream_close_delay": streams} if streams else {},
-        request_headers=_VISITOR_HEADERS if is_proxied else {},
-        dial_timeout=configured_profile(settings).dial_timeout,
-    )
+    static, is_proxied = settings.get("static") or STATIC_LINKS_DIR, bool(_trusted_proxies(settings))
+    delivery = _delivery_settings(settings)
     main = ambiguous_path_routes(routes, all_routes)
     for route in routes:
         if route.redirect_target:
@@ -192,7 +182,8 @@ def _service_routes(routes: Sequence[Route], all_routes: Sequence[Route], settin
             main.append(static_site_route(route, static, before))
             continue
         main.append(service_route(route, [*before, *file_handlers(route, static), *delivery_handlers(route, delivery)]))
-    return [*main, _health_route("/health"), not_found_route()]
+    alive = {"match": [{"path": ["/health"]}], "handle": [hide_server_header(), text_response(200, "ok")], "terminal": True}
+    return [*main, alive, not_found_route()]
 
 
 def _trusted_proxies(settings: Mapping[str, Any]) -> list[str]:
@@ -200,8 +191,17 @@ def _trusted_proxies(settings: Mapping[str, Any]) -> list[str]:
     return list(settings.get("trusted_proxies") or ()) if settings.get("hold") else []
 
 
-def _health_route(path: str) -> Json:
-    return {"match": [{"path": [path]}], "handle": [hide_server_header(), text_response(200, "ok")], "terminal": True}
+def _delivery_settings(settings: Mapping[str, Any]) -> DeliverySettings:
+    streams = settings.get("stream_close_delay")
+    return DeliverySettings(
+        directory=settings.get("runtime") or RUNTIME_DIR,
+        resolver="{}:{}".format(*settings.get("resolver") or RESOLVER),
+        ports=settings.get("ports") or {},
+        is_current=bool(settings.get("hold")),
+        proxy_options={"stream_close_delay": streams} if streams else {},
+        request_headers=_VISITOR_HEADERS if _trusted_proxies(settings) else {},
+        dial_timeout=configured_profile(settings).dial_timeout,
+    )
 
 
 def _server_config(port: int, routes: Sequence[Json], all_routes: Sequence[Route], settings: Mapping[str, Any]) -> Json:
@@ -214,7 +214,7 @@ def _server_config(port: int, routes: Sequence[Json], all_routes: Sequence[Route
         "read_header_timeout": "10s",
         "idle_timeout": "2m",
         "logs": {"default_logger_name": "nexus"},
-        "routes": [tunnel_guard_route(), *drain, _health_route(HEALTH_PATH), *routes],
+        "routes": [tunnel_guard_route(), *drain, health_route(settings["http_port"], _delivery_settings(settings)), *routes],
         "errors": {"routes": [*auth_errors, *rejection_routes(all_routes), error_route()]},
     }
     if ranges := _trusted_proxies(settings):

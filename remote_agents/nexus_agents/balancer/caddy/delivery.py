@@ -14,10 +14,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from ...protocol.routes import Scheme
-from ..routes import Route, is_wildcard
-from ..upstream_dns import DOWN_DIRECTORY, upstream_name
+from ..routes import HEALTH_PATH, Route, is_wildcard
+from ..upstream_dns import DOWN_DIRECTORY, SELF_NAME, upstream_name
 from ..upstreams import upstream_group
-from .proxy import CLOSE_CONNECTION, RETRY_AFTER, Json, subroute, text_response
+from .proxy import CLOSE_CONNECTION, RETRY_AFTER, Json, hide_server_header, subroute, text_response
 
 IDLE_TIMEOUT = 0.4  # seconds; a worker regards a connection that stays open for longer than 0.5 s as an open request
 MAX_IDLE_CONNECTIONS = 32  # per instance; Caddy's default, which does not apply once `keep_alive` is set
@@ -44,6 +44,7 @@ _CLOSE_AFTER_STREAM: Json = {
     "match": [{**body, "not": [{"protocol": "http/2+"}, {"header": {"Upgrade": ["*"]}}]} for body in _STREAMED_BODIES],
     "handle": [CLOSE_CONNECTION],
 }
+_RESOLVED_HEADER = "X-Nexus-Resolved"
 _TIMED_OUT: Json = {"vars": {"{http.error.status_code}": ["504"]}}
 
 
@@ -102,7 +103,7 @@ def until_connected(proxy: Json, seconds: float) -> Json:
 
 def reverse_proxy(route: Route, group: str, settings: DeliverySettings) -> Json:
     """Return a handler that tries one instance of the group once, on a new connection. The group must have ports."""
-    sources = [_dns_source(group, port, settings) for port in settings.ports[group]]
+    sources = [_dns_source(upstream_name(group, port), port, settings) for port in settings.ports[group]]
     policy: Json = {"policy": "least_conn"}
     if route.sticky:
         name = "nexus_" + hashlib.sha256(group.encode()).hexdigest()[:8]
@@ -131,10 +132,25 @@ def reverse_proxy(route: Route, group: str, settings: DeliverySettings) -> Json:
     }
 
 
-def _dns_source(group: str, port: int, settings: DeliverySettings) -> Json:
+def health_route(http_port: int, settings: DeliverySettings) -> Json:
+    """Return the route of `HEALTH_PATH`. Caddy proxies it to itself through DNS, so it fails if nexus-upstreams does."""
+    proxy = {
+        "handler": "reverse_proxy",
+        "dynamic_upstreams": _dns_source(SELF_NAME, http_port, settings),
+        "rewrite": {"method": "GET", "uri": f"{HEALTH_PATH}?"},
+        "headers": {"request": {"set": {_RESOLVED_HEADER: ["1"]}}, "response": {"delete": ["Via"]}},
+        "transport": {"protocol": "http", "keep_alive": {"enabled": False}},
+    }
+    resolved = {"match": [{"header": {_RESOLVED_HEADER: ["*"]}}], "handle": [text_response(200, "ok")]}
+    errors = {"routes": [{"handle": [text_response(503, "nexus-upstreams does not answer.\n", RETRY_AFTER)]}]}
+    check = {**subroute([resolved, {"handle": [proxy]}]), "errors": errors}
+    return {"match": [{"path": [HEALTH_PATH]}], "handle": [hide_server_header(), check], "terminal": True}
+
+
+def _dns_source(name: str, port: int, settings: DeliverySettings) -> Json:
     return {
         "source": "a",
-        "name": f"{upstream_name(group, port)}.",
+        "name": f"{name}.",
         "port": str(port),
         "refresh": _duration(POLL_INTERVAL),
         "resolver": {"addresses": [settings.resolver]},

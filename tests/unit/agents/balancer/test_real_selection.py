@@ -117,6 +117,24 @@ def test_requests_wait_while_a_hung_dns_server_is_restarted(
         assert [request.result().status for request in waiting] == [200, 200]
 
 
+@pytest.mark.parametrize("tls", [False, True])
+def test_health_depends_on_the_dns_server_but_not_on_services(balancer: Balancer, instance: Instance, tls: bool) -> None:
+    def health(method: str = "GET") -> int:
+        return balancer.request("web.test", "/.nexus/health", method, tls=tls).status
+
+    balancer.publish([route()], instance)
+    balancer.publish([route()])
+    assert (balancer.request("web.test").status, health(), health("HEAD")) == (503, 200, 200)
+    balancer.dns.kill()
+    balancer.dns.wait()
+    try:
+        wait(lambda: health() == 503)
+    finally:
+        port = balancer.publisher._settings["resolver"][1]
+        balancer.dns = balancer.cleanup.enter_context(upstreams_dns(balancer.directory, port))
+    wait(lambda: health() == 200)
+
+
 def test_the_records_of_a_large_group_fit_in_one_answer(balancer: Balancer, instance: Instance) -> None:
     instances = tuple((f"127.0.1.{number}", instance[1]) for number in range(1, 101))
     assert render_hosts({"web": Upstreams(instances=instances)}, ()).count("\n") == 64
