@@ -44,7 +44,7 @@ def deploy(
 def balancer(
     c: Context, runs: int = 3, inventory_: str = "", report: str = "", yes: bool = False, debug: bool = False
 ) -> None:
-    """Compare the load balancer's throughput with a bare Caddy. Needs the deployed lab; takes 5 minutes."""
+    """Compare the load balancer's throughput and uploads with a bare Caddy. Needs the deployed lab; takes 12 minutes."""
     from tests.bench.balancer import benchmark
 
     require_linux(_ALTERNATIVE)

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import subprocess
+import tempfile
 import time
 from collections.abc import Callable, Mapping
 from contextlib import closing
 from functools import partial
 from pathlib import Path
 
+import pytest
+
+from fabfile.artifacts.binaries import load_pins
 from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import Cluster
 from fabfile.lab import engine
 from fabfile.lab.compose import container_name
 from fabfile.lab.nodes import STATE_DIRECTORY
-from tests.bench.balancer import bare_caddy, services
+from tests.bench.balancer import bare_caddy, loopback, services
 from tests.bench.balancer.http_load import HttpSample, parse_wrk
 from tests.bench.balancer.load_generators import Generator, find_wrk, python_generator, run_under_load, wrk
 from tests.bench.balancer.report import CHANGES, CONNECTIONS, GET, NEXUS, NOTES, POST, UNEVEN, Results, goals, results_table
@@ -23,6 +27,7 @@ from tests.bench.harness.measure import Progress
 from tests.bench.harness.tools import WORK
 from tests.bench.lab.cluster import LabCluster
 from tests.bench.lab.project import BenchProject
+from tests.support.caddy.binaries import caddy_binary
 
 _LOAD_SECONDS = 4.0  # duration of a load without changes
 _STEADY_TIMEOUT = 180.0  # seconds to wait for a steady state
@@ -122,7 +127,16 @@ def measure(cluster: Cluster, count: int, progress: Progress) -> list[str]:
         finally:
             bench.restore()
     head = f"{machine.size()}. Caddy {caddy}. Consul {consul}. Load: {generator.name}. {count} rounds. {backend}\n"
-    return [head, results_table(results), goals(results), NOTES]
+    return [head, results_table(results), goals(results), NOTES, *_measure_loopback(count, progress)]
+
+
+def _measure_loopback(rounds: int, progress: Progress) -> list[str]:
+    with tempfile.TemporaryDirectory() as directory:
+        try:
+            return loopback.measure(caddy_binary(load_pins("caddy").default, Path(directory)), rounds, progress)
+        except pytest.skip.Exception as skipped:
+            progress(f"bench.balancer: {skipped}")
+            return ["Uploads and held requests were not measured: they need the default Caddy release and dnsmasq.\n"]
 
 
 def _wait() -> None:
