@@ -36,14 +36,13 @@ _DISCARD_BODY: Json = {"handler": "request_body", "set": "{http.vars.empty}"}
 # To reuse an HTTP/1 connection, Go discards the request's body when the response starts. If the proxy is still reading it,
 # that aborts the response. Bodies under 1 MB are therefore read first. Others may be streams, so their connection is closed.
 _SMALL_BODY: Json = {"header_regexp": {"Content-Length": {"pattern": "^[1-9][0-9]{0,5}$"}}}
-_STREAMED_BODIES: list[Json] = [
-    {"header_regexp": {"Content-Length": {"pattern": "[0-9]" * 7}}},
-    {"header": {"Transfer-Encoding": ["chunked"]}},
+_STAYS_OPEN: list[Json] = [
+    {"protocol": "http/2+"},
+    {"header": {"Upgrade": ["*"]}},
+    {"header": {"Content-Length": ["0"]}},
+    {**_REPEATABLE, "method": [*_REPEATABLE["method"], "DELETE"]},
 ]
-_CLOSE_AFTER_STREAM: Json = {
-    "match": [{**body, "not": [{"protocol": "http/2+"}, {"header": {"Upgrade": ["*"]}}]} for body in _STREAMED_BODIES],
-    "handle": [CLOSE_CONNECTION],
-}
+_CLOSE_AFTER_STREAM: Json = {"match": [{"not": _STAYS_OPEN}], "handle": [CLOSE_CONNECTION]}
 _RESOLVED_HEADER = "X-Nexus-Resolved"
 _TIMED_OUT: Json = {"vars": {"{http.error.status_code}": ["504"]}}
 

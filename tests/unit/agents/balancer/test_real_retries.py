@@ -218,7 +218,7 @@ def test_an_undelivered_post_goes_to_another_instance(holding: Balancer, instanc
 
 
 @pytest.mark.parametrize("options", [{}, {"path": "/app", "strip": True, "compress": True, "max_body": 500_000}])
-def test_an_immediate_streamed_response_does_not_interrupt_a_small_post(holding: Balancer, options: dict[str, Any]) -> None:
+def test_an_immediate_streamed_response_does_not_interrupt_a_small_post(balancer: Balancer, options: dict[str, Any]) -> None:
     class Streaming(Dropping):
         def do_POST(self) -> None:
             self.send_response(200)
@@ -232,15 +232,15 @@ def test_an_immediate_streamed_response_does_not_interrupt_a_small_post(holding:
             yield bytes([character]) * 50_000
 
     with echo_instance(handler=Streaming) as address:
-        holding.publish([route(**options)], address)
-        response = holding.request("web.test", "/app", "POST", body=slow_body(), headers={"Content-Length": "500000"})
+        balancer.publish([route(**options)], address)
+        response = balancer.request("web.test", "/app", "POST", body=slow_body(), headers={"Content-Length": "500000"})
         assert response.text == ">{env.HOME}"
 
 
 @pytest.mark.parametrize("options", [{}, {"compress": True, "max_body": 5_000_000}])
 @pytest.mark.parametrize("is_chunked", [False, True])
 def test_a_response_that_starts_early_does_not_interrupt_a_streamed_post(
-    holding: Balancer, options: dict[str, Any], is_chunked: bool
+    balancer: Balancer, options: dict[str, Any], is_chunked: bool
 ) -> None:
     started = Event()
 
@@ -263,9 +263,17 @@ def test_a_response_that_starts_early_does_not_interrupt_a_streamed_post(
             yield b"x" * 5_000
 
     with echo_instance(handler=Streaming) as address:
-        holding.publish([route(**options)], address)
+        balancer.publish([route(**options)], address)
         headers = {} if is_chunked else {"Content-Length": "2000000"}
-        assert holding.request("web.test", "/", "POST", body=body(), headers=headers).text.lstrip(">") == "2000000"
+        assert balancer.request("web.test", "/", "POST", body=body(), headers=headers).text.lstrip(">") == "2000000"
+
+
+@pytest.mark.parametrize(("method", "body"), [("GET", None), ("POST", b""), ("POST", b"x" * 999_999)], ids=range(3))
+def test_a_connection_stays_open_without_a_streamed_body(
+    holding: Balancer, instance: Instance, method: str, body: bytes | None
+) -> None:
+    holding.publish([route()], instance)
+    assert "Connection" not in holding.request("web.test", "/", method, body=body).headers
 
 
 @pytest.mark.parametrize("new_route", [False, True])
