@@ -171,12 +171,14 @@ def _service_routes(routes: Sequence[Route], all_routes: Sequence[Route], settin
         if route.redirect_target:
             main.append(redirect_route(route))
             continue
-        if route.maintenance_page is not None:
-            main.append(maintenance_route(route))
-            continue
-        before = strip_auth_headers(route, all_routes)
+        before, in_maintenance = strip_auth_headers(route, all_routes), route.maintenance_page is not None
         for rules in governing_routes(route, all_routes):
-            before += access_handlers(rules, forward_auth_handlers(rules, delivery), is_proxied)
+            if not in_maintenance or rules is not route:  # a guest must not publish a page on a restricted domain
+                before += access_handlers(rules, forward_auth_handlers(rules, delivery), is_proxied)
+        if in_maintenance:
+            page = maintenance_route(route)
+            main.append({**page, "handle": [hide_server_header(), *before, *page["handle"]]} if route.owner else page)
+            continue
         before += middleware_handlers(route)
         if route.static_only:
             main.append(static_site_route(route, static, before))

@@ -34,6 +34,14 @@ def test_both_allowlists_apply_even_during_the_owners_maintenance(
     assert balancer.request("a.test", "/x/../api").status == 400
 
 
+@pytest.mark.parametrize(("owners", "status"), [(NEAR, 503), (FAR, 403)])
+def test_owners_rules_protect_the_guests_maintenance_page(
+    balancer: Balancer, instance: Instance, owners: list[str], status: int
+) -> None:
+    balancer.publish(make_routes({"allow_from": owners}, maintenance=True, allow_from=FAR), instance)
+    assert balancer.request("a.test", "/api").status == status
+
+
 def test_owners_password_applies(balancer: Balancer, instance: Instance) -> None:
     site, api = make_routes({})
     balancer.publish([replace(site, accounts={"ann": bcrypt.hashpw(b"pw", bcrypt.gensalt(4)).decode()}), api], instance)
