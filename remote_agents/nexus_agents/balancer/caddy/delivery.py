@@ -20,7 +20,7 @@ from ..upstreams import upstream_group
 from .proxy import CLOSE_CONNECTION, RETRY_AFTER, Json, hide_server_header, subroute, text_response
 
 IDLE_TIMEOUT = 0.4  # seconds; a worker regards a connection that stays open for longer than 0.5 s as an open request
-MAX_IDLE_CONNECTIONS = 32  # per instance; Caddy's default, which does not apply once `keep_alive` is set
+MAX_IDLE_CONNECTIONS = 128  # per instance; with fewer than its concurrent requests, many GETs need a new connection
 POLL_INTERVAL = 0.1  # seconds between DNS lookups; part of `TimingProfile.drain_time`
 # Seconds between a held request's attempts. Each is a dial, or an uncached lookup that blocks those of all other services.
 RETRY_INTERVAL = 0.5
