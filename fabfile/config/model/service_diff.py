@@ -158,7 +158,7 @@ def _diff_routes(service: str, before: Mapping[str, Route], after: Mapping[str, 
             changes = ", ".join(
                 f"{_ROUTE_KEYS.get(key, key)} {_change_verb(key, old, new)}" for key in _changed_fields(old, new)
             )
-            yield f"~ route {url} of {service}: {changes or 'changed'}"
+            yield f"~ route {url} of {service}: {changes or 'changed'}{_describe_guests(after[url])}"
 
 
 def _routes_by_url(routes: Iterable[Route]) -> dict[str, Route]:
@@ -174,4 +174,9 @@ def _change_verb(key: str, before: Json, after: Json) -> str:
 def _describe_access(route: Route) -> str:
     """Describe a route's access restrictions, so that a moved route cannot lose them unnoticed."""
     keys = restrictions(route) + ([f"the access rules of {route.owner}"] if route.owner else [])
-    return f", with {', '.join(keys)}" if keys else ", open to everyone"
+    return (f", with {', '.join(keys)}" if keys else ", open to everyone") + _describe_guests(route)
+
+
+def _describe_guests(route: Route) -> str:
+    paths = ", ".join(f"{path} of {app}" for path, app in sorted(route.share.items()))
+    return f"; its access rules also apply to {paths}" if paths else ""

@@ -126,8 +126,10 @@ def _domain_conflicts(service: Service, routes: Sequence[Route], complete: Set[s
     keys += [("routes", n, "domain") for n in range(len(service.routes))]
     for key, route in zip(keys, service.route_entries(), strict=True):
         if route.owner:
-            if not find_sharing_route(route, routes):
+            if not (sharing := find_sharing_route(route, routes)):
                 yield key, _describe_unshared(route, routes)
+            elif route.accounts and sharing.accounts and route.accounts.keys().isdisjoint(sharing.accounts):
+                yield key, f"no user could pass the basic_auth of both this route and {route.owner}; remove this one"
             continue
         for domain in route.domains:
             for theirs, app in ((name, other.app) for other in routes for name in other.domains):

@@ -105,3 +105,15 @@ def test_plan_and_dependencies_include_the_owners_rules() -> None:
     assert "+ route a.test/api of billing_api, with the access rules of shop" in lines
     published = deploy(guest(), onto=published)
     assert find_dependencies(published.services, published.routes)["billing_api"] == {"shop_login"}
+
+
+def test_passwords_that_no_visitor_could_satisfy_are_refused() -> None:
+    published = deploy(owner(basic_auth={"ann": "PW"}))
+    deploy(guest(basic_auth={"ann": "PW"}), onto=published)
+    with pytest.raises(InputError, match="basic_auth"):
+        deploy(guest(basic_auth={"bob": "PW"}), onto=published)
+
+
+def test_plan_names_the_guest_that_loses_the_owners_protection() -> None:
+    lines = diff_services(deploy(owner(basic_auth={"ann": "PW"}), guest()), owner())
+    assert any("basic_auth removed" in line and "/api of billing" in line for line in lines)
