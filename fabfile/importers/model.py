@@ -101,6 +101,7 @@ class ServiceDraft:
         exposed_ports: The ports from the input. The first TCP port becomes `port`, unless `listen_port` is set.
         listen_port: The port that a proxy or another service connects to.
         checked_port: The port that a check in the container connects to. It may listen only on 127.0.0.1.
+        had_mounts: Whether the input mounts anything, even if the conversion drops it.
         new_volumes: The names of volumes that start empty, but had data in the previous setup.
         host_paths: The files and directories that must exist on the host.
         links: Compose's `SERVICE[:NAME]` entries, which are applied once all services are read.
@@ -117,6 +118,7 @@ class ServiceDraft:
     listen_port: int | None = None
     checked_port: int | None = None
     notes: list[ImportNote] = field(default_factory=list)
+    had_mounts: bool = False
     new_volumes: list[str] = field(default_factory=list)
     host_paths: list[str] = field(default_factory=list)
     links: list[str] = field(default_factory=list)

@@ -135,6 +135,7 @@ def add_mount(
     source, target, read_only = _parse_mount(draft, entry, key)
     if not target:
         return
+    draft.had_mounts = True
     same_code = [mount for mount in code if mount.path == posixpath.normpath(source) and source.startswith(".")]
     own = next((mount for mount in code if (mount.service, mount.target) == (draft.name, target)), None)
     if any(mount.is_copied for mount in same_code) and not is_build_context(draft, source):

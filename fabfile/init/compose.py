@@ -77,7 +77,7 @@ def _remove_reload_option(draft: ServiceDraft) -> None:
 
 def _keep_cache_in_memory(draft: ServiceDraft) -> None:
     """Remove the volume that the import gave to a Redis without persistence. It would tie a cache to one host."""
-    has_added_volume = draft.keys.get("volumes") == [f"{draft.name}:/data"] and not draft.new_volumes
+    has_added_volume = draft.keys.get("volumes") == [f"{draft.name}:/data"] and not draft.had_mounts
     args = as_list(draft.keys.get("args")) or [f"{draft.image_name}-server"]
     is_plain = args[0].startswith(("--", "redis-server", "valkey-server")) and "entrypoint" not in draft.keys
     may_persist = _REDIS_PERSISTENCE.search(" ".join((*args, *draft.variables.values())))

@@ -120,7 +120,13 @@ def test_dns_is_named_unless_the_cluster_manages_the_domain(tmp_path: Path) -> N
 
 @pytest.mark.parametrize(
     ("keys", "is_cache"),
-    [("", True), ("command: --maxmemory 9m", True), ("command: --save 60 1", False), ("volumes: ['db:/data']", False)],
+    [
+        ("", True),
+        ("command: --maxmemory 9m", True),
+        ("command: --save 60 1", False),
+        *((f"volumes: ['{source}:/data']", False) for source in ("db", "./db", "../db", "~/db", ".")),
+        ("volumes: ['./dump.rdb:/data/dump.rdb']", False),
+    ],
 )
 def test_cache_gets_no_volume_and_writes_no_dump(tmp_path: Path, keys: str, is_cache: bool) -> None:
     app, _ = convert(tmp_path, f"image: redis, {keys}")
