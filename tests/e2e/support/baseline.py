@@ -28,8 +28,9 @@ def log(text: str) -> None:
 
 def remove_nodes() -> None:
     """Remove the lab's nodes, if there are any. The engine keeps running."""
-    if compose.compose_file(nodes.STATE_DIRECTORY).exists():
+    if (file := compose.compose_file(nodes.STATE_DIRECTORY)).exists():
         subprocess.run([*nodes.compose_command(), "down", "--volumes", "--timeout", "0"], check=True, capture_output=True)
+        file.unlink()  # while it exists, lab.up refuses another topology or Debian release
 
 
 def program_settings(directory: Path, *, current_caddy: bool) -> str:
