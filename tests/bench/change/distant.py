@@ -80,7 +80,6 @@ def distant_cluster(lab: Cluster) -> Iterator[Uplink]:
     """Deploy the service to three of the lab's hosts, and yield the link to them."""
     shutil.rmtree(_WORK, ignore_errors=True)
     (_WORK / "site").mkdir(parents=True)
-    # Only the last host publishes the ports of a load balancer, which the deploy's URL check needs.
     hosts = tuple(replace(host, roles=ROLES) for host in (lab.hosts[-1], *lab.hosts[:2]))
     cluster, known_hosts = replace(lab, name="distant", hosts=hosts, network_range=lab.network), _WORK / "known_hosts"
     wipe(everything := lab_targets(lab, _WORK))

@@ -25,7 +25,7 @@ from tests.e2e.support.baseline import log
 from tests.e2e.support.lab import ROOT, Lab
 from tests.e2e.support.namespaces import exec_argv
 
-FIRST, SECOND, OPERATOR = "lb1", compose.SPARE, "m1"  # only lb1 has published HTTP ports
+FIRST, SECOND, OPERATOR = "lb1", compose.SPARE, "m1"
 OUTSIDE_NAME = "outside.lab.test"  # the operator's machine, in the servers' upstream DNS
 HOME = "/home/ops"
 
