@@ -17,6 +17,7 @@ from fabfile.artifacts.binaries import cache_dir
 from fabfile.lab import nodes
 from fabfile.lab.keys import key_file, known_hosts_file
 from tests.e2e.support import forked_inv
+from tests.e2e.support.lab import Lab
 
 ENTRY_POINTS = ["root@127.0.7.1", "root@127.0.7.2"]
 
@@ -74,6 +75,15 @@ class Repository:
         """Run `inv`, assert that it succeeds, and return stdout and stderr."""
         result = self.inv(*arguments)
         assert result.returncode == 0, f"inv {' '.join(arguments)}: {result.returncode}\n{result.stdout}\n{result.stderr}"
+        return result.stdout + result.stderr
+
+    def inv_from(self, checkout: Path, *arguments: str) -> str:
+        """Run a command like `inv_ok`, with the toolkit in `checkout`."""
+        argv = Lab.argv(*arguments, checkout=checkout)
+        result = subprocess.run(
+            argv, cwd=self.directory, env=self.env, text=True, capture_output=True, timeout=400, check=False
+        )
+        assert result.returncode == 0, result.stdout + result.stderr
         return result.stdout + result.stderr
 
     def delete_application(self, name: str) -> int:

@@ -1,4 +1,4 @@
-"""A cluster that a release has deployed is upgraded in place, and keeps everything that it stores."""
+"""A release's cluster with two applications is upgraded in place under load, and keeps everything that it stores."""
 
 from __future__ import annotations
 
@@ -13,10 +13,18 @@ from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.cluster_state import running_instances
 from tests.e2e.support.lab import Lab, eventually
 from tests.e2e.support.postgres import DB
+from tests.e2e.upgrade.shop import ORDER, SQL, backup_ids, create_shop, order_count
 from tests.e2e.upgrade.store import STORE, WRITE, served_note
 from tests.support.toolkit_releases import RELEASE_COMMITS, checked_out
 
-_ROLES = {"m1": ["manager", "worker"], "w1": ["worker"], "w2": ["worker"], "lb1": ["loadbalancer"]}
+_ROLES = {
+    "m1": ["manager", "worker"],
+    "m2": ["manager"],
+    "m3": ["manager"],
+    "w1": ["worker"],
+    "w2": ["worker"],
+    "lb1": ["loadbalancer"],
+}
 _SITE = LoadTarget("127.0.7.6", "web.lab.test")
 
 
@@ -33,7 +41,14 @@ def site() -> list[bytes]:
 
 
 def processes(lab: Lab) -> list[object]:
-    return [running_instances(lab, service) for service in ("web", "store")]
+    found = [running_instances(lab, service) for service in ("web", "store", "shop_web", "shop_db")]
+    assert [len(instances) for instances in found] == [2, 1, 2, 1]
+    return [*found]
+
+
+def backup_id(output: str) -> str:
+    """Return the ID in the output of `volume.backup --json`."""
+    return str(json.JSONDecoder().raw_decode(output)[0]["backups"][0]["id"])
 
 
 @pytest.mark.parametrize("release", RELEASE_COMMITS)
@@ -48,8 +63,13 @@ def test_upgrade_restarts_no_instance_and_keeps_the_stored_data(baseline: Baseli
         write_version(lab, "two")
         lab.deploy_from(old)
         lab.inv_from(old, *WRITE, "echo saved >/srv/data/note")
-        backup, _ = json.JSONDecoder().raw_decode(lab.inv_from(old, "volume.backup", "data", "--json"))
+        backup = backup_id(lab.inv_from(old, "volume.backup", "data", "--json"))
         lab.inv_from(old, *WRITE, "echo latest >/srv/data/note")
+        shop = create_shop(tmp_path / "shop")
+        shop.inv_from(old, "secrets.set", "PGPASSWORD", "--file", str(secret))
+        shop.inv_from(old, "deploy", "--yes")
+        shop.inv_from(old, *SQL, "CREATE TABLE orders (id serial); INSERT INTO orders DEFAULT VALUES")
+        dump = backup_id(shop.inv_from(old, "volume.backup", "ledger", "--json"))
         lab.inv_from(old, "snapshot.save", snapshot)
 
     before = processes(lab)
@@ -57,10 +77,15 @@ def test_upgrade_restarts_no_instance_and_keeps_the_stored_data(baseline: Baseli
         write_version(lab, "two", db=DB)
         assert "too old for the members of db" in lab.inv("service.deploy", "--yes").stderr
         write_version(lab, "two")
-    with LoadGenerator(_SITE, rate=20) as load:
-        eventually(lambda: len(load.samples) >= 5)
+    with LoadGenerator(_SITE, rate=20) as reads, LoadGenerator(ORDER, rate=5) as writes:
+        eventually(lambda: len(writes.samples) >= 5)
         lab.deploy()
-    assert load.failed() == []
+        shop.inv_ok("deploy", "--yes")
+        earlier = backup_ids(shop)
+        eventually(lambda: bool(backup_ids(shop) - earlier), 180)  # the schedule continues
+    print(f"{len(reads.samples)} reads and {len(writes.samples)} writes")
+    assert reads.failed() + writes.failed() == []
+    assert order_count(shop) == 1 + len(writes.samples)
     assert processes(lab) == before
     assert "nothing changed" in lab.deploy()
     assert site() == [b"two", b"swordfish"]
@@ -68,8 +93,10 @@ def test_upgrade_restarts_no_instance_and_keeps_the_stored_data(baseline: Baseli
 
     lab.inv_ok("service.rollback", "web", "--yes")
     eventually(lambda: site() == [b"one", b"swordfish"])
-    lab.inv_ok("volume.restore", "data", "--at", backup["backups"][0]["id"], "--yes")
+    lab.inv_ok("volume.restore", "data", "--at", backup, "--yes")
     assert served_note(lab) == "saved"
+    shop.inv_ok("volume.restore", "ledger", "--at", dump, "--yes")
+    assert order_count(shop) == 1
     lab.inv_ok("snapshot.restore", snapshot, "--yes")
     eventually(lambda: site() == [b"two", b"swordfish"])
     lab.wait_healthy()
