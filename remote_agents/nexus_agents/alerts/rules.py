@@ -204,12 +204,16 @@ def _shortage_conditions(cluster: ClusterState, min_duration: float, once_ready:
         elif verdict.lacks_instances and not any(map(_is_stopped_for_backup, instances.get(name, ()))):
             is_down = verdict.availability is Availability.DOWN
             subject = f"service {name} is down" if is_down else f"service {name}"
+            # Proxies return one at a time, so this can be the last condition of a database's outage.
+            recovery = (
+                "database {} takes writes again on all hosts" if spec.group else "service {} has all its instances again"
+            )
             yield Condition(
                 id=f"service_short:{name}",
                 rule="service_short",
                 app=cluster.app_of(name),
                 text=f"{subject}: {verdict.passing} of {verdict.expected} instances are healthy",
-                resolved_text=f"service {name} has all its instances again",
+                resolved_text=recovery.format(name),
                 action=_shortage_action(cluster, name, instances.get(name, ())),
                 next_command=f"nexus service.logs {name}",
                 min_duration=duration,

@@ -39,7 +39,7 @@ _REPORTS = {
 }
 
 
-def _consul(states: str) -> tuple[dict[str, object], dict[str, bool]]:
+def _consul(states: str, failing_proxy: str = "") -> tuple[dict[str, object], dict[str, bool]]:
     """Return the KV values and the hosts' liveness. `states` has a word for each member; proxies need two ready ones."""
     by_host = dict(zip(HOSTS, states.split(), strict=True))
     layout = Layout(1, tuple("" if state == "vacant" else host for host, state in by_host.items()))
@@ -54,7 +54,8 @@ def _consul(states: str) -> tuple[dict[str, object], dict[str, bool]]:
     for (host, state), member in zip(by_host.items(), members, strict=True):
         if state in _REPORTS:
             values[keys.assignment_key(host)] = Assignment(epoch=1, services={"db": proxy, member.name: member})
-            values[keys.report_key(host)] = WorkerReport(services={"db": proxy_report, member.name: _REPORTS[state]})
+            own = _FAILING_PROXY if host == failing_proxy else proxy_report
+            values[keys.report_key(host)] = WorkerReport(services={"db": own, member.name: _REPORTS[state]})
         elif state == "drained":
             values[keys.drain_key(host)] = Drain()
         elif state == "stopped":
@@ -70,7 +71,7 @@ def database_health(states: str = "ready ready ready", *statuses: MemberStatus) 
     return replace(health, primary="m1", member_statuses={f"db-{n}": status for n, status in enumerate(statuses, 1)})
 
 
-def database_cluster_state(states: str) -> ClusterState:
-    """Return what the alerts agent reads."""
-    values, alive = _consul(states)
+def database_cluster_state(states: str, failing_proxy: str = "") -> ClusterState:
+    """Return what the alerts agent reads. The proxy on the host `failing_proxy` fails its check."""
+    values, alive = _consul(states, failing_proxy)
     return ClusterState(kv_snapshot(values), alive=alive)

@@ -24,7 +24,7 @@ from nexus_agents.protocol.reports import InstanceReport, InstanceState, WaitRea
 from nexus_agents.protocol.spec import DesiredServices, Replicas
 from tests.support.kv_snapshots import kv_snapshot
 from tests.support.messages import make_spec
-from tests.support.samples.database_health import database_cluster_state
+from tests.support.samples.database_health import HOSTS, database_cluster_state
 
 DAY = 86400
 ASSIGNED = {keys.assignment_key(host): Assignment(epoch=1, services={"web": make_spec()}) for host in ("w1", "w2")}
@@ -141,3 +141,9 @@ def test_database_raises_one_alert_at_a_time(steps: list[str], expected: list[tu
             sent += [(i.condition.id.removeprefix("service_short:"), i.condition.urgent) for i in due.new]
             incidents = mark_notified(incidents, due, now)
     assert sent == expected
+
+
+def test_database_outage_ends_with_its_writes_even_if_one_proxy_returns_last() -> None:
+    cluster = database_cluster_state("ready ready ready", failing_proxy=HOSTS[0])
+    [condition] = service_conditions(cluster, {"service_short": 60}, cluster.desired.services)
+    assert condition.resolved_text.startswith("database db takes writes again")
