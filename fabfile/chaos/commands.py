@@ -5,7 +5,6 @@ from __future__ import annotations
 import inspect
 import webbrowser
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 from invoke.collection import Collection
@@ -122,7 +121,6 @@ def heal(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fal
     help={
         "drill": "show only this drill, with the details of its last run",
         "last": "number of runs to list (default: 20; 0: all)",
-        "score": "show each fault's state (proven, stale, failed or never run), recovery time and trend",
         "open_": "open the newest report in a browser",
         "junit": DRILL_HELP["junit"],
     },
@@ -131,7 +129,6 @@ def report(
     c: Context,
     drill: str = "",
     last: int = 20,
-    score: bool = False,
     open_: bool = False,
     json: bool = False,
     junit: str = "",
@@ -143,11 +140,6 @@ def report(
     directory = operations.records_directory(cluster)
     views.check_junit_path(junit)
     drill = get_fault(drill).name if drill else ""
-    if score:
-        if junit:
-            raise InputError(["--junit cannot be combined with --score"], "omit one of them")
-        _open_in_browser(views.show_score(cluster, drill, json), open_)
-        return
     history = files.load_records(directory, drill or None, max(last, files.COMPARED_RUNS + 1) if last else None)
     pages = [(record, path.with_suffix(".html")) for path, record in history[-last:]]
     views.write_junit(junit, [record for record, _ in pages])
@@ -162,13 +154,8 @@ def report(
         views.show_record(pages[-1][0], [r for _, r in history], pages[-1][1])
     else:
         print(f"newest: {files.newest_page(directory, pages[-1][1])}")
-    if history:
-        _open_in_browser(files.newest_page(directory, pages[-1][1]), open_)
-
-
-def _open_in_browser(page: Path, requested: bool) -> None:
-    if requested:
-        webbrowser.open(page.as_uri())
+    if history and open_:
+        webbrowser.open(files.newest_page(directory, pages[-1][1]).as_uri())
 
 
 @command(

@@ -1,8 +1,7 @@
-"""Print drill plans, results and scores."""
+"""Print drill plans and results."""
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -13,26 +12,18 @@ from rich.text import Text
 from nexus_agents.protocol.codec import to_data
 
 from ..common.paths import validate_output_path
-from ..config.model.cluster import Cluster
 from ..console.output import print_json, print_message, substitute_program_name
 from ..console.terminal import create_console
 from ..health.outages import Effect, describe_impacts
-from . import operations
-from .faults.catalog import ALL_FAULTS
-from .faults.guarantees import guarantee_keys
-from .report import files
 from .report.junit import render_junit
-from .report.scorecard import render_score_page, render_score_table
 from .report.terminal import render_summary
 from .runner.load import ROUTE_RATE
 from .runner.plan import DrillPlan
 from .verdict.record import DrillRecord
-from .verdict.score import compute_score
 
 EXIT_PASSED = 0
 EXIT_FAILED = 1
 EXIT_NO_VERDICT = 3  # UNKNOWN or ABORTED: the drill proves nothing about the cluster
-MAX_SCORED_RUNS = 20  # per fault, newest first: old runs no longer reflect the cluster
 
 
 def plan_lines(plan: DrillPlan) -> Iterator[tuple[str, str]]:
@@ -166,19 +157,3 @@ def drill_exit_code(records: Sequence[DrillRecord]) -> int:
     if "FAIL" in verdicts:
         return EXIT_FAILED
     return EXIT_NO_VERDICT if verdicts & {"UNKNOWN", "ABORTED"} or "PASS" not in verdicts else EXIT_PASSED
-
-
-def show_score(cluster: Cluster, drill: str, json: bool) -> Path:
-    """Print the scores, save them as an HTML page and return its path. An empty `drill` selects all faults."""
-    names = [drill] if drill else list(ALL_FAULTS)
-    directory, now = operations.records_directory(cluster), time.time()
-    records = [record for name in names for _, record in files.load_records(directory, name, MAX_SCORED_RUNS)]
-    score = compute_score(records, {name: guarantee_keys(ALL_FAULTS[name]) for name in names}, now)
-    html = render_score_page(score, records, cluster.name, now)
-    page = files.save_page(directory, f"score-{drill}.html" if drill else "score.html", html)
-    if json:
-        print_json({"cluster": cluster.name, **score.to_json(), "report": str(page)})
-    else:
-        create_console().print(render_score_table(score, now))
-        print(f"report: {page}")
-    return page

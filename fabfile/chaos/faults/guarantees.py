@@ -67,11 +67,6 @@ def _condition_applies(
     return values.get(argument) == value
 
 
-def guarantee_keys(fault: Fault) -> tuple[str, ...]:
-    """Return the keys of a fault's guarantees: the default one, then those of its special cases."""
-    return (fault.guarantee_key(), *(fault.guarantee_key(case) for case in fault.special_cases))
-
-
 def tighten_guarantees(
     table: Mapping[str, DrillGuarantee], overrides: Mapping[str, Mapping[str, float | None]]
 ) -> dict[str, DrillGuarantee]:

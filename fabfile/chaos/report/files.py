@@ -80,13 +80,6 @@ def save_gameday(directory: Path, records: Sequence[DrillRecord]) -> Path:
     return _write_page(page, records, history)
 
 
-def save_page(directory: Path, name: str, html: str) -> Path:
-    """Write or replace an HTML page and return its path."""
-    _ensure_directory(directory)
-    write_atomically(directory / name, html.encode())
-    return directory / name
-
-
 def _write_page(path: Path, records: Sequence[DrillRecord], history: Sequence[DrillRecord]) -> Path:
     write_atomically(path, render_report(records, history).encode())
     return path

@@ -20,7 +20,7 @@ from ..limits import Verdict
 from ..verdict.measures import Measure, MeasureKind, build_measures, compare_with_earlier, format_latencies
 from ..verdict.record import DrillRecord, count_verdicts, earlier_runs
 from ..verdict.soak import RECOVERY_COLUMNS, SoakSummary, summarize_soak
-from .sparklines import draw_bullet_chart, draw_sparkline
+from .bullet_chart import draw_bullet_chart
 from .svg import Picture
 from .timeline import draw_timelines
 
@@ -47,7 +47,6 @@ class DrillSection:
     latencies: tuple[tuple[str, str], ...]
     pictures: tuple[tuple[str, Picture], ...]
     runs: tuple[DrillRecord, ...]
-    sparkline: Picture | None
     comparison: str
 
     @property
@@ -88,7 +87,7 @@ def render_report(records: Sequence[DrillRecord], history: Sequence[DrillRecord]
         history: The saved records of any drill, for comparison with earlier runs.
     """
     drills = tuple(_build_section(number, record, history) for number, record in enumerate(records, start=1))
-    template = template_environment().get_template("report.html.j2")
+    template = _template_environment().get_template("report.html.j2")
     soak = summarize_soak(records) if len(records) > 1 else None
     html: str = template.render(
         page=ReportPage(page_title(records), drills, soak), symbols=VERDICT_SYMBOLS, soak_columns=RECOVERY_COLUMNS
@@ -108,7 +107,6 @@ def page_title(records: Sequence[DrillRecord]) -> str:
 
 def _build_section(number: int, record: DrillRecord, history: Sequence[DrillRecord]) -> DrillSection:
     earlier = earlier_runs(record, history)
-    conclusive = [r for r in earlier if r.has_verdict]
     return DrillSection(
         id=f"drill-{number}",
         record=record,
@@ -116,7 +114,6 @@ def _build_section(number: int, record: DrillRecord, history: Sequence[DrillReco
         latencies=format_latencies(record.requests),
         pictures=draw_timelines(record),
         runs=(record, *reversed(earlier)) if earlier else (),
-        sparkline=draw_sparkline([*conclusive, record]) if conclusive and record.has_verdict else None,
         comparison=compare_with_earlier(record, earlier),
     )
 
@@ -126,7 +123,7 @@ def _measure_bullet(row: Measure, error_s: float) -> Picture | None:
 
 
 @cache
-def template_environment() -> Environment:
+def _template_environment() -> Environment:
     """Return the Jinja environment of the reports, which escapes all values."""
     env = Environment(
         loader=FileSystemLoader(Path(__file__).parent),

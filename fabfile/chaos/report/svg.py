@@ -148,21 +148,6 @@ def assign_lanes(labels: Sequence[tuple[float, float]], gap: float = 8) -> list[
     return lanes
 
 
-def spread_apart(positions: Sequence[float], gap: float, low: float, high: float) -> list[float]:
-    """Move positions at least `gap` apart, preserving their order, above `low` and, if they fit, below `high`."""
-    order = sorted(range(len(positions)), key=lambda i: (positions[i], i))
-    moved = list(positions)
-    minimum = low
-    for index in order:
-        minimum = moved[index] = max(moved[index], minimum)
-        minimum += gap
-    maximum = max(high, low + gap * (len(positions) - 1))
-    for index in reversed(order):
-        maximum = moved[index] = min(moved[index], maximum)
-        maximum -= gap
-    return moved
-
-
 @dataclass(frozen=True, slots=True)
 class Axis:
     """A linear axis from `start` (at pixel `left`) to `end` (at pixel `right`)."""

@@ -246,7 +246,7 @@ _CHAOS = (
         DRILL_EXIT_CODES,
         values={"from": "DESTINATION"},
     ),
-    Entry("chaos.report", "Show the results of past drills", ["--score", "--drill kill-primary --open"]),
+    Entry("chaos.report", "Show the results of past drills", ["", "--drill kill-primary --open"]),
     Entry("chaos.heal", "Undo leftover faults", [""]),
     Entry("chaos.hold", "Block all drills", ["'product launch until Friday'"]),
     Entry("chaos.unhold", "Allow drills again", [""]),

@@ -197,20 +197,18 @@ def test_failed_undo_is_reported_and_heal_completes_it(steady_lab: Lab, tmp_path
     assert "nexus_fault" not in steady_lab.run("w2", "nft list ruleset")
 
 
-def test_missed_slo_fails_the_drill_and_the_score(steady_lab: Lab) -> None:
-    """A p99 of 1 ms cannot be met. The next drill that passes marks the fault as proven again."""
+def test_missed_slo_fails_the_drill(steady_lab: Lab) -> None:
+    """A p99 of 1 ms cannot be met."""
     file = steady_lab.inventory.with_name("services.yml")
     before, target = file.read_text(), ("--target", "service:hello")
     try:
-        for p99, code, state in (("1ms", 1, "failed"), ("30s", 0, "proven")):
+        for p99, code, verdict in (("1ms", 1, "FAIL"), ("30s", 0, "PASS")):
             file.write_text(before.replace("    replicas: 2\n", f"    replicas: 2\n    slo: {{p99: {p99}}}\n"))
             steady_lab.inv_ok("service.deploy", "--yes")  # a drill reads the deployed objective
             record = run_drill(steady_lab, "kill-service", *target, code=code)
             assert ("p99" in record["message"]) == bool(code), record["message"]
-            [fault] = json.loads(steady_lab.inv("chaos.report", "--score", "--drill", "kill-service", "--json").stdout)[
-                "faults"
-            ]
-            assert fault["state"] == state
+            runs = json.loads(steady_lab.inv("chaos.report", "--drill", "kill-service", "--json").stdout)
+            assert runs[-1]["verdict"] == verdict
     finally:
         file.write_text(before)
         steady_lab.inv_ok("service.deploy", "--yes")

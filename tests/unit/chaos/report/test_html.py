@@ -116,8 +116,7 @@ def test_report_shows_verdict_times_guarantee_and_requests() -> None:
 def test_missing_recovery_is_shown_as_not_observed() -> None:
     text = Page(render_report([drill_records.failed()], [replace(drill_records.failed(), started_at=1.0)])).text
     assert "not observed within 30 s" in text
-    assert text.count("never recovered") > text.count("this run: never recovered")  # the timeline's label
-    assert "this run: never recovered" in text
+    assert "never recovered" in text  # the timeline's label
     assert "± 0.5 s within 30 s" not in text
 
 

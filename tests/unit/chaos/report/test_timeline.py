@@ -10,8 +10,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from fabfile.chaos.limits import DrillGuarantee
+from fabfile.chaos.report.bullet_chart import draw_bullet_chart
 from fabfile.chaos.report.html import render_report
-from fabfile.chaos.report.sparklines import draw_bullet_chart, draw_sparkline
 from fabfile.chaos.report.svg import Axis, Picture
 from fabfile.chaos.report.timeline import LEFT, RIGHT, build_marks, close_up_windows, draw_timeline, draw_timelines
 from fabfile.chaos.verdict.record import DrillRecord, PrimaryChange, TimelineEvent
@@ -107,14 +107,6 @@ def test_failure_bars_sum_to_failed_requests_and_start_at_fault() -> None:
     bars = [r for r in draw_timelines(record)[0][1].rects if r.css_class == "failures"]
     assert sum(int(bar.title.split(" ")[0]) for bar in bars) == record.requests.failed
     assert min(bar.x for bar in bars) >= Axis(0.0, record.ended_s, LEFT, RIGHT).px(6.0)
-
-
-@pytest.mark.parametrize("last", [1.84, None, 9.9, 40.0])
-def test_sparkline_is_legible_and_marks_missing_recoveries(last: float | None) -> None:
-    runs = [replace(drill_records.passed(), recovered_s=t) for t in (1.0, None, 2.0, last)]
-    picture = draw_sparkline(runs)
-    assert_legible(picture)
-    assert len([p for p in picture.paths if "cross" in p.css_class]) == [1.0, None, 2.0, last].count(None)
 
 
 def test_bullet_bar_passes_limit_only_if_violated() -> None:
