@@ -177,6 +177,8 @@ def _check_build_context(draft: ServiceDraft, project_files: ProjectFiles, refus
 def read_drafts(files: Mapping[str, str], project_files: ProjectFiles, lookup: VariableResolver) -> ProjectDraft:
     """Detect the format of the files and read their services. Raises InputError if it is unknown or a file is invalid."""
     name, text = next(iter(files.items()))
+    if name.startswith("Caddyfile"):
+        raise InputError([f"{name}: Caddyfiles are not supported"], SUPPORTED_FORMATS_HINT)
     if re.search(r"^\[(Unit|Service|Timer)\]\s*$", text, re.MULTILINE):
         raise InputError([f"{name}: systemd units are not supported"], SUPPORTED_FORMATS_HINT)
     if len(files) > 1:

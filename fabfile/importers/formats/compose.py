@@ -25,7 +25,6 @@ from ..values import (
     try_interpolate,
     unique_names,
 )
-from .caddyfile import read_proxy_caddyfile
 from .compose_dependencies import apply_dependencies
 from .compose_jobs import convert_one_off_services
 from .compose_keys import (
@@ -79,12 +78,9 @@ def read_compose(trees: Sequence[YamlDocument], project_files: ProjectFiles, loo
     project.services = sorted(drafts.values(), key=lambda draft: draft.is_disabled)
     apply_links(drafts)
     apply_network_definitions(project, as_mapping(tracked.get("networks")), lookup)
-    by_alias = _index_by_alias(drafts)
     for name, reason in skipped.items():
-        project.add_note(
-            "decide", name, read_proxy_caddyfile(by_alias, as_mapping(services[name]), project_files, lookup) or reason
-        )
-    apply_traefik_middlewares(by_alias, services)
+        project.add_note("decide", name, reason)
+    apply_traefik_middlewares(_index_by_alias(drafts), services)
     _block_routes_of_private_proxies(project, [as_mapping(services[name]) for name in skipped], lookup)
     _mark_locally_built_images(project)
     enabled = {name: draft for name, draft in drafts.items() if not draft.is_disabled}

@@ -9,7 +9,6 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -38,7 +37,6 @@ from ..values import (
     try_interpolate,
     unique_names,
 )
-from .caddyfile import read_service_caddyfile
 from .compose_networks import read_network_mode, read_service_networks
 from .proxy_labels import add_routes, read_proxy_labels
 
@@ -99,6 +97,7 @@ UNSUPPORTED_KEYS: Mapping[str, str] = {
     "credential_spec": "applies only to Windows",
     "post_start": "use a script in the image instead",
     "pre_stop": "use a script in the image instead",
+    "x-caddy": "Caddyfiles are not imported; set domain, path and access rules to match it",
 }
 
 _PROXY_REASON = "skipped: the load balancers replace it. Set domain and path on each service to match its configuration"
@@ -498,15 +497,6 @@ def _read_x_ports(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
             draft.note_decision("x-ports", f"{entry}: Uncloud assigned the domain; set domain: NAME")
 
 
-def _read_x_caddy(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
-    """Read Uncloud's `x-caddy`, which is a Caddyfile or the path of one."""
-    text = str(value)
-    if len(text.split()) == 1:
-        with suppress(OSError):
-            text = context.files.read(text.removeprefix("./")).decode(errors="replace")
-    read_service_caddyfile(draft, text)
-
-
 def _mapping_handler(key: str) -> KeyHandler:
     """Return a handler for a key that takes a mapping or a list of `NAME=value`."""
     return lambda draft, value, _: draft.set_key(key, as_key_values(value))
@@ -556,7 +546,6 @@ KEY_HANDLERS: Mapping[str, KeyHandler] = {
     "x-machines": lambda draft, value, _: draft.note_decision(
         "x-machines", f"{_format_inline(consume(value))}: use labels, here and in hosts.yml"
     ),
-    "x-caddy": _read_x_caddy,
     "logging": _read_logging,
     "log_driver": lambda draft, value, context: _read_logging(draft, {"driver": value}, context),
     "pull_policy": lambda draft, value, _: (

@@ -74,3 +74,10 @@ def test_overwritten_file_keeps_its_application(run_import: RunImport, tmp_path:
     assert run_import("compose.yml", "--output", "services.yml", "--yes")[0] == 0
     assert load_application(tmp_path) == Application("shop", ("ops@[2001:db8::1]:2222", "m2"))
     assert "old" not in path.read_text()
+
+
+def test_caddyfile_is_refused(run_import: RunImport, tmp_path: Path) -> None:
+    (tmp_path / "Caddyfile").write_text("{\n  admin off\n}\n:80 {\n  reverse_proxy web:80\n}\n")
+    code, out, err = run_import("Caddyfile")
+    assert (code, out) == (1, "")
+    assert "Caddyfiles are not supported" in err

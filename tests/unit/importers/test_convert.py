@@ -453,53 +453,12 @@ def test_reverse_proxy_is_dropped_but_web_server_is_kept() -> None:
     assert [service.name for service in parse_result(result, fake_reader(files))] == ["site", "c"]
 
 
-CADDYFILE = b"""
-{
-  email me@example.org
-}
-(common) {
-  encode gzip
-}
-a.example.org, www.example.org {
-  # the pages
-  reverse_proxy web_1:3000 {
-    flush_interval -1
-  }
-  handle_path /api/* {
-    reverse_proxy api:4000
-  }
-  file_server
-}
-{$NAME:b.example.org} {
-  reverse_proxy http://web:3001
-}
-"""
-
-
-def test_caddyfile_routes_are_imported_and_caddy_is_dropped() -> None:
-    definitions = {
-        "caddy": {"image": "caddy:2", "ports": ["443:443"], "volumes": ["$PWD/conf:/etc/caddy"]},
-        "web": {"image": "w", "container_name": "web_1"},
-        "api": {"image": "a"},
-    }
-    result = convert_files(
-        {"c.yml": json.dumps({"services": definitions})},
-        ProjectFiles(fake_reader({"conf/Caddyfile": CADDYFILE})),
-        {"PWD": "/x"},
-    )
-    web, api = parse_result(result)
-    assert (web.port, [(r.domain, r.port) for r in web.routes]) == (3000, [("b.example.org", 3001)])
-    assert "domain: [a.example.org, www.example.org]" in result.text
-    assert (api.port, api.domain, api.route.path, api.route.strip) == (4000, "a.example.org", "/api", True)
-    assert "domains and paths from its Caddyfile; not imported: file_server" in messages(result)
-
-
-def test_single_site_caddyfile_needs_no_braces() -> None:
+def test_routes_of_a_mounted_caddyfile_are_left_to_the_operator() -> None:
     caddy = {"image": "caddy", "volumes": ["./Caddyfile:/etc/caddy/Caddyfile:ro"]}
     text = json.dumps({"services": {"caddy": caddy, "web": {"image": "w"}}})
-    for file, domain in (("a.example.org\nreverse_proxy web:8000", "a.example.org"), (":80\nfile_server", None), ("", None)):
-        result = convert_files({"c.yml": text}, ProjectFiles(fake_reader({"Caddyfile": file.encode()})), {})
-        assert parse_result(result).service("web").domain == domain
+    result = convert_files({"c.yml": text}, ProjectFiles(fake_reader({"Caddyfile": b"a.org\nreverse_proxy web:80"})), {})
+    assert [(service.name, service.domain) for service in parse_result(result)] == [("web", None)]
+    assert "Set domain and path" in messages(result)
 
 
 def test_pass_through_variable_is_imported_only_if_set() -> None:
@@ -737,7 +696,6 @@ def test_unsupported_file_is_rejected_with_hint(name: str, text: str, message: s
             },
             "b.test",
         ),
-        ({"x-caddy": "b.test {\n reverse_proxy https://web:8443\n}"}, "b.test"),
     ],
 )
 def test_https_upstream_is_detected_from_port_or_proxy_config(definition: dict[str, Any], domain: str) -> None:
@@ -777,13 +735,3 @@ def test_only_first_service_gets_catch_all_domain() -> None:
     result = convert_files({"c.yml": json.dumps({"services": definitions})}, ProjectFiles(), {})
     assert [service.domain for service in parse_result(result, B_DOMAIN="b.test")] == ["*", "b.test", "*.example.org"]
     assert "*.example.org: set tls" in messages(result)
-
-
-def test_uncloud_caddyfile_is_imported_and_extras_are_reported() -> None:
-    site = "a.b.example, www.b.example {\n  reverse_proxy {{upstreams 3000}} {\n    import common_proxy\n  }\n%s}"
-    result = import_compose({"x-caddy": site % ""})
-    web = parse_result(result).service("web")
-    assert (web.port, web.domain, web.route.aliases) == (3000, "a.b.example", ("www.b.example",))
-    assert result.notes == ()
-    assert "rate_limit" in messages(import_compose({"x-caddy": site % "  rate_limit 5\n"}))
-    assert "set domain" in messages(import_compose({"x-caddy": "a.b.example {\n file_server\n}"}))

@@ -52,7 +52,6 @@ def test_formerly_public_kamal_accessory_port_is_reported() -> None:
         ({"devices": ["/dev/dri/:/dev/dri/"]}, "/dev/dri:/dev/dri"),
         ({"x-ports": ["${D:-a.org}:8000/https"]}, "domain: "),
         ({"environment": {"API_TOKENS": "abc", "OUTPUT_TOKENS": "9"}}, "secrets: [API_TOKENS]"),
-        ({"x-caddy": "a.org {\nreverse_proxy {{upstreams 8000}}\nencode gzip\n}"}, "compress: true"),
     ],
 )
 def test_supported_construct_is_imported(definition: dict[str, Any], expected: str) -> None:
@@ -64,7 +63,7 @@ def test_supported_construct_is_imported(definition: dict[str, Any], expected: s
     [
         ({"networks": {"lan": {"ipv4_address": "192.0.2.9"}}}, "static addresses"),
         ({"environment": {"API_KEY": "${API_KEY:-}"}}, "API_KEY was optional"),
-        ({"x-caddy": "a.org {\nreverse_proxy web:8000 {\nlb_policy first\nheader_up Host b\n}\n}"}, "lb_policy, header_up"),
+        ({"x-caddy": "a.org {\nreverse_proxy web:8000\n}"}, "Caddyfiles are not imported"),
     ],
 )
 def test_unsupported_construct_is_reported(definition: dict[str, Any], expected: str) -> None:
