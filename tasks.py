@@ -1,31 +1,61 @@
-"""The entry point of a checkout. `./inv` runs this file, and Invoke imports `ns` from it. See fabfile/cli."""
+"""Nexus Ops: run highly available services on a few Linux servers, over SSH.
 
+    ./inv demo                  try it on a cluster of local containers
+    ./inv deploy --hosts all    turn the machines in hosts.yml into a cluster that runs services.yml
+    ./inv add-worker 10.0.0.2   add a machine
+    ./inv chaos.kill-service    kill an instance under load, and measure the recovery
+
+The main tasks are below, and `./inv --list` shows all of them. They run on your machine, and install the agents in
+remote_agents/ and the files in templates/ on the hosts.
+
+To add a task, write a `@command` function beside the ones imported here, and list it in fabfile/cli/namespace.py and
+fabfile/cli/help/topics.py. docs/development/extending.md has an example. For a task that only your own cluster needs,
+copy examples/custom-tasks/tasks.py instead.
+"""
+
+import os
 import sys
-from importlib.machinery import ModuleSpec, PathFinder
-from os.path import dirname, realpath
 
-CHECKOUT = dirname(realpath(__file__))
+sys.path.append(os.path.dirname(os.path.realpath(__file__)))
+import fabfile
 
+fabfile.remove_checkout_from_path()
 
-class CheckoutFinder:
-    """An import finder that loads `fabfile` from the checkout without putting the checkout on sys.path.
-
-    The checkout may also be the directory of hosts.yml, and a random.py there must not shadow the standard library.
-    """
-
-    @staticmethod
-    def find_spec(name: str, _path: object = None, _target: object = None) -> ModuleSpec | None:
-        return PathFinder.find_spec(name, [CHECKOUT]) if name == "fabfile" else None
-
-
-sys.meta_path.insert(0, CheckoutFinder)
-sys.path[:] = [path for path in sys.path if path and realpath(path) != CHECKOUT]
-
-if __name__ == "__main__":
+if __name__ == "__main__":  # ./inv stops here: to start quickly, it imports only the task that it runs
     from fabfile.cli.start import main
 
     main("inv")
-else:
-    from fabfile.cli.namespace import namespace
+    sys.exit()
 
-    ns = namespace()
+from invoke.collection import Collection
+
+from fabfile.chaos.commands import build_chaos_collection
+from fabfile.cli.namespace import namespace
+from fabfile.deploy.commands import deploy, plan
+from fabfile.doctor.commands import doctor
+from fabfile.health.commands import status, verify
+from fabfile.hosts.commands.maintenance import drain, reboot
+from fabfile.hosts.commands.membership import add_worker, replace
+from fabfile.init.commands import init
+from fabfile.monitoring.logs import logs
+from fabfile.services.commands import restart, rollback, scale
+from fabfile.services.postgres import psql, switchover
+from fabfile.volumes.commands import backup, move, restore
+
+main_tasks = Collection(
+    init,  # write hosts.yml and services.yml
+    plan,  # show what a deploy would change
+    deploy,  # set up the hosts, and roll out the services
+    add_worker,  # grow the cluster
+    status,  # show the hosts and services
+    verify,  # fail unless the cluster is healthy
+    logs,  # read the logs of all hosts
+    doctor,  # diagnose problems and suggest fixes
+    Collection("service", scale, restart, rollback),
+    Collection("host", drain, reboot, replace),
+    Collection("volume", backup, restore, move),
+    Collection("postgres", psql, switchover),
+    build_chaos_collection(),  # one drill per fault in fabfile/chaos/faults/
+)
+
+ns = namespace(root=main_tasks)  # adds all other tasks; Invoke's own `inv` loads this collection

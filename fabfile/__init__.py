@@ -3,7 +3,6 @@
 import sys
 from importlib.machinery import ModuleSpec, PathFinder
 from os.path import dirname, isdir, join, realpath
-from typing import Any
 
 _CHECKOUT = dirname(dirname(realpath(__file__)))
 _REMOTE_AGENTS = join(_CHECKOUT, "remote_agents")
@@ -27,7 +26,12 @@ if isdir(join(_REMOTE_AGENTS, "nexus_agents")):
     sys.meta_path.insert(0, _CheckoutFinder)
 
 
-def __getattr__(name: str) -> Any:
+def remove_checkout_from_path() -> None:
+    """Take the checkout off sys.path. It may also hold hosts.yml, and a random.py there must not shadow a library."""
+    sys.path[:] = [path for path in sys.path if path and realpath(path) != _CHECKOUT]
+
+
+def __getattr__(name: str) -> object:
     """Build the command table on first use, so that importing a single module stays fast."""
     if name in ("ns", "namespace"):
         from .cli.namespace import namespace  # noqa: PLC0415  loads commands on demand

@@ -97,21 +97,22 @@ _DEVELOPER_PREFIXES = ("test", "docs", "bench.")
 GROUPS = frozenset({"chaos", *(name.partition(".")[0] for name in (*_COMMANDS, *_DEVELOPER_PREFIXES) if "." in name)})
 
 
-def namespace(command_line: str | None = None) -> Collection:
+def namespace(command_line: str | None = None, root: Collection | None = None) -> Collection:
     """Build the command table, and set the audit recorder that all commands share.
 
     Args:
         command_line: If given, commands whose names do not occur in it may be left out. Importing all commands takes
             longer than many of them run.
+        root: A collection to complete, instead of a new one.
     """
 
     def is_needed(name: str) -> bool:
         return command_line is None or name in command_line
 
-    root = Collection()
+    root = Collection() if root is None else root
     for name in filter(is_needed, _COMMANDS):
         _add_command(root, name)
-    if is_needed("chaos."):
+    if is_needed("chaos.") and "chaos" not in root.collections:
         from ..chaos.commands import build_chaos_collection
 
         root.add_collection(build_chaos_collection())
