@@ -19,7 +19,6 @@ Role = Literal["manager", "worker", "loadbalancer"]
 ROLES: tuple[Role, ...] = get_args(Role)
 
 Arch = Literal["amd64", "arm64", "armv7"]
-ARCHES: tuple[Arch, ...] = get_args(Arch)
 
 BACKUPS_DIRECTORY = "/var/lib/nexus-backups"  # the default on a repository host
 

@@ -9,7 +9,6 @@ from .openmetrics import Sample
 
 STEP = 300  # seconds between points
 MAX_POINTS = 86400 // STEP
-MAX_SIZE = 16_000  # bytes; the upper bound for 288 encoded points
 _MAX_RATE = 9_999_999  # kB/s; rates are capped to bound the size
 # Counters are stored as the change since the previous point, and gauges as their value.
 SERIES = ("cpu", "memory", "disk", "load", "received", "sent")

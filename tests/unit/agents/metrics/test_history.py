@@ -11,7 +11,7 @@ import pytest
 
 from nexus_agents.common.consul import Consul
 from nexus_agents.metrics import recorder
-from nexus_agents.metrics.history import MAX_POINTS, MAX_SIZE, SERIES, STEP, append_point, make_point, sum_samples
+from nexus_agents.metrics.history import MAX_POINTS, SERIES, STEP, append_point, make_point, sum_samples
 from nexus_agents.metrics.openmetrics import Sample
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import encode, to_data, try_from_data
@@ -37,7 +37,7 @@ def test_full_history_stays_below_size_limit() -> None:
     for n in range(MAX_POINTS + 5):
         history = append_point(history, 1.8e9 + n * STEP, make_point(dict.fromkeys(busy, 0.0), busy, STEP))
     assert len(history.cpu) == MAX_POINTS
-    assert 8_000 < len(encode(history)) < MAX_SIZE
+    assert 8_000 < len(encode(history)) < 16_000
 
 
 def test_downtime_leaves_gap_of_nulls() -> None:

@@ -10,11 +10,12 @@ import json
 import re
 from collections.abc import Mapping
 from dataclasses import replace
+from typing import get_args
 
 import pytest
 
 from fabfile.common.templates import quote_hcl, render_template
-from fabfile.config.model.cluster import ARCHES
+from fabfile.config.model.cluster import Arch
 from fabfile.facts.manifest import Manifest, parse_manifest
 from fabfile.facts.paths import MANAGED_PATHS, MANAGED_UNITS
 from tests.support.golden import GOLDEN_DIR, assert_golden_directory
@@ -53,7 +54,7 @@ def golden_files() -> dict[str, str]:
             f"{line}\n" if len(versions) == len(VERSIONS) else f"{line} (Consul {', '.join(versions)})\n"
             for line, versions in versions_by_line.items()
         )
-    manifests = {f"manifest-{arch}.tsv": desired_manifest("all1", arch=arch).serialize() for arch in ARCHES}
+    manifests = {f"manifest-{arch}.tsv": desired_manifest("all1", arch=arch).serialize() for arch in get_args(Arch)}
     return {name: text for text, name in names.items()} | lists | manifests
 
 
@@ -62,9 +63,9 @@ def test_rendered_files_and_manifests_match_golden_files() -> None:
 
 
 def test_architectures_differ_only_in_binaries() -> None:
-    manifests = {arch: desired_manifest("all1", arch=arch) for arch in ARCHES}
+    manifests = {arch: desired_manifest("all1", arch=arch) for arch in get_args(Arch)}
     assert len({sections(m) for m in manifests.values()}) == 1
-    assert len({m.id for m in manifests.values()}) == len(ARCHES)
+    assert len({m.id for m in manifests.values()}) == len(get_args(Arch))
 
 
 @pytest.mark.parametrize("name", MIXES.values())
