@@ -39,7 +39,11 @@ def status(c: Context, verbose: bool = False, inventory_: str = "", json: bool =
 
 @command(help={"history": "instead, check the recorded actions and leadership terms of all primaries for split brain"})
 def verify(c: Context, history: bool = False, inventory_: str = "", json: bool = False, debug: bool = False) -> None:
-    """Run end-to-end checks on the cluster."""
+    """Run end-to-end checks on the cluster.
+
+    Fails if a service of any application lacks instances, or a job has failed. A stop for a backup only warns, as does
+    a rollout in which other instances keep serving.
+    """
     results = []
     with Fleet(load_inventory(inventory_)) as fleet:
         require_state_present(fleet)

@@ -12,6 +12,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.reports import InstanceState, WaitReason
+from nexus_agents.protocol.rollouts import RolloutState
 from nexus_agents.protocol.routes import RouteTable
 
 from ..common.errors import HostError, NexusError, parsing_host_data
@@ -38,6 +40,7 @@ from .public_ports import find_closed_ports, public_targets
 from .queries import manager_remotes
 from .reachability import Endpoint, describe_unreachable, endpoints_to_probe, passing_endpoints, probe_endpoints
 from .routing import check_routing
+from .services import ServiceHealth
 
 _REGISTRATION_TIMEOUT = 15.0  # seconds for the test service to appear or disappear
 # The checks that need no probe, each with the other kinds of problem that fail it or prevent its observation.
@@ -54,6 +57,15 @@ _STATUS_CHECKS = {
     ),
     ProblemKind.LEFTOVER_FAULT: (ProblemKind.HOST_UNREACHABLE,),
 }
+_SERVICE_PROBLEMS = (
+    ProblemKind.SERVICE_DOWN,
+    ProblemKind.SERVICE_WAITING,
+    ProblemKind.NO_CAPACITY,
+    ProblemKind.VOLUME_LOCKED,
+    ProblemKind.INSTANCE,
+    ProblemKind.JOB_FAILED,
+    ProblemKind.NO_QUORUM,
+)
 _DATABASE_RISKS = (ProblemKind.STANDBY_MISSING, ProblemKind.DATABASE_VACANCY, ProblemKind.FAILOVER_PAUSED)
 _DNS_BLOCKERS = (ProblemKind.NO_CERTIFICATE, ProblemKind.NOT_OWNER, ProblemKind.NO_PRIMARY, ProblemKind.NO_QUORUM)
 
@@ -90,6 +102,7 @@ class CheckResult:
 def run_checks(fleet: Fleet, health: ClusterHealth) -> Iterator[CheckResult]:
     """Run all checks in turn. A failed check does not affect the others."""
     yield from (_select_problems(health, kind, others) for kind, others in _STATUS_CHECKS.items())
+    yield _check_services(health)
     if health.cluster.dns:
         yield _select_problems(health, ProblemKind.DNS_RECORDS, _DNS_BLOCKERS)
     if replicated_databases(health.consul.services_health):
@@ -124,6 +137,24 @@ def _select_problems(health: ClusterHealth, kind: ProblemKind, others: Sequence[
     """Fail if `status` reports a problem of `kind` or of the `others`."""
     problems = [p for p in health.typed_problems if p.kind in (kind, *others) and p.kind is not ProblemKind.HOST_UNREACHABLE]
     return _result(kind, problems, _unreachable_hosts(health) if ProblemKind.HOST_UNREACHABLE in others else ())
+
+
+def _check_services(health: ClusterHealth) -> CheckResult:
+    """Report the problems that `status` finds in services and jobs. Those that are no outage only warn."""
+    result = _select_problems(health, ProblemKind.SERVICE_DEGRADED, _SERVICE_PROBLEMS)
+    names = {problem.values.get("name") for problem in result.problems}
+    affected = (service for service in health.consul.services_health.services if service.name in names)
+    has_failure = any(service.job or _has_unplanned_shortage(service) for service in affected)
+    return replace(result, passed=not (has_failure or _quorum_problems(health)))
+
+
+def _has_unplanned_shortage(service: ServiceHealth) -> bool:
+    """Return whether it lacks instances, except during a backup, or a rollout in which others keep serving."""
+    is_updating = service.rollout is not None and service.rollout.state is RolloutState.UPDATING and service.passing > 0
+    missing = [instance for instance in service.instances if not (instance.passing or instance.stuck)]
+    replaced = (InstanceState.STARTING, InstanceState.STOPPING, InstanceState.RUNNING) if is_updating else ()
+    planned = sum(instance.wait_reason is WaitReason.BACKUP or instance.state in replaced for instance in missing)
+    return service.passing + planned < service.expected
 
 
 def _result(kind: ProblemKind, problems: Sequence[Problem], skipped: Sequence[str], summary: str = "") -> CheckResult:

@@ -84,5 +84,7 @@ def cluster(baseline: Baseline) -> Lab:
     write_project(lab, roles=roles, backups={"nearby": {"host": "m1", "path": REPOSITORIES}}, services=services)
     lab.deploy()
     eventually(lambda: all(health["last_backup"] for health in backup_health(lab).values()), 120, lambda: backup_health(lab))
+    # One service was stopped for its backup, and may still be starting.
+    eventually(lambda: all(service["passing"] for service in lab.status()["services"]), 120, lab.status)
     lab.inv_ok("verify")
     return lab

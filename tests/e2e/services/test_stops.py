@@ -56,6 +56,7 @@ def test_stop_and_maintenance_page_survive_deploys(services_lab: Lab) -> None:
         assert all(f"{name}: its new version waits until owner" in output for name in ("sharer", "dependent"))
         lab.inv_ok("service.rollback", "site", "--yes")
         lab.inv_ok("service.scale", "owner", "1", "--yes")
+        eventually(lambda: all(services(lab)[name]["passing"] for name in ("site", "sharer")))
         lab.inv_ok("verify")
         overrides = lab.status()["overrides"]
         assert [(o["service"], o["kind"]) for o in overrides] == [("owner", "stopped"), ("site", "maintenance")]

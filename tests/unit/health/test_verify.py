@@ -14,13 +14,18 @@ from fabfile.config.model.cluster import Host
 from fabfile.consul_client.api import ConsulApiError
 from fabfile.facts.model import Facts, FirewallRulesFact, LeftoverFault
 from fabfile.health import verify
+from fabfile.health.jobs import JobHealth
 from fabfile.health.model import ConsulStatus, evaluate_health
 from fabfile.health.problems import ProblemKind
+from fabfile.health.services import InstanceHealth, ServiceHealth, ServicesHealth
 from fabfile.health.verify import CheckResult
 from fabfile.ssh.execute import CommandResult
 from fabfile.ssh.remote import HostTokens, Remote
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.dns import DnsProvider, DnsSettings
+from nexus_agents.protocol.reports import InstanceState, WaitReason
+from nexus_agents.protocol.rollouts import Rollout, RolloutState
+from tests.support.messages import make_spec
 from tests.support.samples.cluster import bare_facts, desired_manifest, facts_for, make_cluster
 
 CLUSTER = make_cluster(m1="manager worker", m2="manager", w1="worker")
@@ -69,7 +74,7 @@ def status_check(kind: ProblemKind, consul: ConsulStatus | None = None, **facts:
 
 def test_every_check_fails_with_reason_if_no_host_is_reachable() -> None:
     results = run_checks()
-    assert len(results) == 12
+    assert len(results) == 13
     assert [check.name for check in results.values() if check.passed or not check.detail] == []
     assert results[API].detail == "m1, m2 could not be reached"
     assert results[LOGS].detail == "m1, m2, w1 could not be reached"
@@ -125,7 +130,7 @@ def test_leftover_fault_fails_check_but_running_drill_passes() -> None:
     assert status_check(ProblemKind.LEFTOVER_FAULT, m2=in_progress).passed
 
 
-@pytest.mark.parametrize("kind", [ProblemKind.MEMBER_DOWN, ProblemKind.AGENT_FAILING])
+@pytest.mark.parametrize("kind", [ProblemKind.MEMBER_DOWN, ProblemKind.AGENT_FAILING, ProblemKind.SERVICE_DEGRADED])
 def test_check_that_needs_consul_fails_without_it(kind: ProblemKind) -> None:
     assert [problem.kind for problem in status_check(kind).problems] == [ProblemKind.NO_QUORUM]
 
@@ -164,3 +169,37 @@ def test_failing_agent_and_acl_drift_fail_agent_check() -> None:
     result = status_check(ProblemKind.AGENT_FAILING, consul, w1=failing)
     assert not result.passed
     assert [problem.kind for problem in result.problems] == [ProblemKind.AGENT_FAILING, ProblemKind.ACL_DRIFT]
+
+
+READY = InstanceHealth("w1", InstanceState.RUNNING, passing=True, current=True)
+STARTING = replace(READY, state=InstanceState.STARTING, passing=False)
+CRASHING = replace(STARTING, state=InstanceState.CRASH_LOOP, note="crash loop")
+LOST = replace(STARTING, state=InstanceState.UNKNOWN, host_down=True)
+IN_BACKUP = replace(STARTING, state=InstanceState.WAITING, wait_reason=WaitReason.BACKUP, note="stopped for a backup")
+UPDATE = Rollout(state=RolloutState.UPDATING, revision="r2", previous=make_spec("web"), at=0)
+
+
+@pytest.mark.parametrize(
+    ("service", "verdict"),
+    [
+        (ServiceHealth("healthy", 1, (READY,)), "PASS"),
+        (ServiceHealth("stopped", 0, ()), "PASS"),
+        (ServiceHealth("drained", 2, (READY,), shortfall=1), "PASS"),
+        (ServiceHealth("shop_down", 1, (STARTING,), app="shop"), "FAIL"),
+        (ServiceHealth("unplaced", 1, (), waiting_reason="is waiting"), "FAIL"),
+        (ServiceHealth("crashing", 1, (CRASHING,)), "FAIL"),
+        (ServiceHealth("lost", None, (LOST,)), "FAIL"),
+        (ServiceHealth("degraded", 2, (READY, STARTING)), "FAIL"),
+        (ServiceHealth("backup", 1, (IN_BACKUP,)), "WARN"),
+        (ServiceHealth("update", 2, (READY, STARTING), rollout=UPDATE), "WARN"),
+        (ServiceHealth("update-down", 1, (STARTING,), rollout=UPDATE), "FAIL"),
+        (ServiceHealth("update-crashing", 2, (READY, CRASHING), rollout=UPDATE), "FAIL"),
+        (ServiceHealth("update-lost", 2, (READY, LOST), rollout=UPDATE), "FAIL"),
+        (ServiceHealth("job", 0, (), job=JobHealth("0 0 * * *", "UTC", next_due=1)), "PASS"),
+        (ServiceHealth("broken-job", 0, (), job=JobHealth("0 0 * * *", "UTC", error="invalid")), "FAIL"),
+    ],
+    ids=lambda value: getattr(value, "name", value),
+)
+def test_service_check(service: ServiceHealth, verdict: str) -> None:
+    result = status_check(ProblemKind.SERVICE_DEGRADED, ConsulStatus("m1", "m1", services_health=ServicesHealth((service,))))
+    assert (result.line[:4], service.name in result.detail) == (verdict, verdict != "PASS")
