@@ -19,7 +19,7 @@ from .endpoints import route_urls
 from .history import LoggedEvent
 from .primary import fetch_events, promote_manager
 from .queries import fetch_cluster_health, fetch_routes, fetch_services_health, manager_remotes
-from .status_view import show_status
+from .status_view import print_wrapped, show_status
 from .verify import fetch_trace, history_checks, run_checks
 
 
@@ -50,7 +50,7 @@ def verify(c: Context, history: bool = False, inventory_: str = "", json: bool =
         for check in history_checks(fetch_trace(fleet)) if history else run_checks(fleet, fetch_cluster_health(fleet)):
             results.append(check)
             if not json:
-                print(substitute_program_name(check.line), flush=True)
+                print_wrapped(check.label, check.text)
     if json:
         print_json([check.json() for check in results])
     if not all(check.passed for check in results):

@@ -35,7 +35,7 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
     problems, services = health.typed_problems, health.consul.services_health
     if all(set(host.units.values()) == {"absent"} for host in health.hosts):
         _print_verdict(health, "not deployed", "bold yellow", pluralize(len(health.hosts), "host"))
-        _print_wrapped("hint: ", "inv deploy", "cyan")
+        print_wrapped("hint: ", "inv deploy", "cyan")
     elif problems:
         _print_verdict(health, "NOT healthy", "bold red", pluralize(len(problems), "problem"))
         _print_problems(health, problems, limit=len(problems) if verbose else _MAX_PROBLEMS)
@@ -45,7 +45,7 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
     if notes := (*placement_backoff_lines(services), *health.notes, *_unlisted_host_lines(health)):
         print()
         for note in notes:
-            _print_wrapped("note: ", note, "yellow")
+            print_wrapped("note: ", note, "yellow")
     if services.services:
         print()
         _print_services(services, urls)
@@ -55,7 +55,7 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
     if health.cluster.dns and (records := list(describe_records(services))):
         print()
         for line in records:
-            _print_wrapped("DNS: ", line)
+            print_wrapped("DNS: ", line)
     if verbose:
         _print_details(health)
 
@@ -112,15 +112,15 @@ def _print_problems(health: ClusterHealth, problems: Sequence[Problem], limit: i
     print()
     for command, group in by_command.items():
         for problem in group:
-            _print_wrapped("problem: ", problem.line, "red")
-        _print_wrapped("   hint: ", command, "cyan")
+            print_wrapped("problem: ", problem.line, "red")
+        print_wrapped("   hint: ", command, "cyan")
     if len(problems) > limit:
-        _print_wrapped("", f"To see {len(problems) - limit} more: inv status --verbose")
+        print_wrapped("", f"To see {len(problems) - limit} more: inv status --verbose")
     if _DOCTOR not in by_command:
-        _print_wrapped("", f"For a full diagnosis: {_DOCTOR}")
+        print_wrapped("", f"For a full diagnosis: {_DOCTOR}")
 
 
-def _print_wrapped(label: str, text: str, style: str = "") -> None:
+def print_wrapped(label: str, text: str, style: str = "") -> None:
     """Print text with a hanging indent. A command at its end stays on one line, so that it can be copied."""
     text = substitute_program_name(sanitize_line(text))
     text = re.sub(r"\b(inv|nexus)( \S+){1,4}$", lambda command: command[0].replace(" ", "\N{NO-BREAK SPACE}"), text)

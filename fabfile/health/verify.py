@@ -89,10 +89,16 @@ class CheckResult:
         return self.passed and bool(self.problems)
 
     @property
+    def label(self) -> str:
+        return "WARN  " if self.is_warning else "PASS  " if self.passed else "FAIL  "
+
+    @property
+    def text(self) -> str:
+        return self.name + (f": {self.detail}" if self.detail else "")
+
+    @property
     def line(self) -> str:
-        """The verdict and the name, followed by the detail if there is one."""
-        verdict = "WARN" if self.is_warning else "PASS" if self.passed else "FAIL"
-        return f"{verdict}  {self.name}" + (f": {self.detail}" if self.detail else "")
+        return self.label + self.text
 
     def json(self) -> dict[str, object]:
         """Return the stable `--json` representation."""

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from fabfile.workspace.state import StateDirectory
-from tests.e2e.support.lab import Lab, eventually
+from tests.e2e.support.lab import UNWRAPPED, Lab, eventually
 
 # Writes a line to a unit's journal by joining the unit's cgroup.
 WRITE_LOG = """
@@ -51,7 +51,7 @@ def test_verify_ignores_routine_log_lines_and_warns_about_others(lab: Lab) -> No
 
 def logs_line(lab: Lab) -> str:
     """Return the line of verify's output for the log check."""
-    (line,) = (text for text in lab.inv_ok("verify").splitlines() if "errors in the units' logs" in text)
+    (line,) = (text for text in lab.inv_ok("verify", env=UNWRAPPED).splitlines() if "errors in the units' logs" in text)
     return line
 
 

@@ -13,7 +13,7 @@ from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.leadership import Event, EventKind
 from tests.e2e.support.cluster_state import consul_request, manager_request, primary
 from tests.e2e.support.drills import run_drill
-from tests.e2e.support.lab import MANAGERS, Lab
+from tests.e2e.support.lab import MANAGERS, UNWRAPPED, Lab
 
 TERM_LOG = "/var/lib/nexus-orchestrator/leadership-terms"
 # Drill -> a regex for the reason that the old primary logs. A frozen one records the end of its lease after it resumes.
@@ -57,7 +57,7 @@ def test_leadership_term_is_logged_and_ends_before_the_next(services_lab: Lab, g
 
 @pytest.mark.usefixtures("gameday")
 def test_verify_history_passes_after_the_failovers(services_lab: Lab) -> None:
-    result = services_lab.inv("verify", "--history")
+    result = services_lab.inv("verify", "--history", env=UNWRAPPED)
     assert result.returncode == 0, result.stdout + result.stderr
     assert [line[:8] for line in result.stdout.splitlines()] == ["PASS  P1", "PASS  P3", "PASS  P5"]
 
@@ -71,7 +71,7 @@ def test_verify_history_detects_a_forged_event(services_lab: Lab) -> None:
     event = Event(at=1.0, epoch=epoch, host=other, session="forged", kind=EventKind.PLACE, text="forged")
     lab.consul("m1", f"kv put {key} '{encode(event).decode()}'")
     try:
-        result = lab.inv("verify", "--history")
+        result = lab.inv("verify", "--history", env=UNWRAPPED)
         assert result.returncode == 1
         assert re.search(rf"^FAIL  P3: .*two holders in epoch {epoch}: .*place by {other}", result.stdout, re.M), (
             result.stdout

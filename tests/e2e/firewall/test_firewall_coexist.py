@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.support.instances import instances
-from tests.e2e.support.lab import Lab, eventually, service_hosts
+from tests.e2e.support.lab import UNWRAPPED, Lab, eventually, service_hosts
 from tests.e2e.support.peers import copy, create_site
 from tests.e2e.support.security_checks import scan
 
@@ -75,7 +75,7 @@ def test_unsetting_coexist_removes_only_the_managed_rules(coexist_lab: tuple[Lab
     assert input_rules(no_coexist, host) == unmanaged_rules
     assert "nexus-ops" not in no_coexist.run(host, "nft list ruleset")
     assert not is_reachable(no_coexist, host)
-    (line,) = (line for line in no_coexist.inv("verify").stdout.splitlines() if CHECK in line)
+    (line,) = (line for line in no_coexist.inv("verify", env=UNWRAPPED).stdout.splitlines() if CHECK in line)
     assert line.startswith("FAIL")
     assert re.search(rf"{host} is unreachable from [^;]*lb1[^;]* on [^;]*{PORT} \(service hello", line), line
     assert "firewall_coexist: true in hosts.yml" in line

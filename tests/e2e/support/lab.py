@@ -28,6 +28,7 @@ KEEP = bool(os.environ.get("NEXUS_LAB_KEEP"))
 _DEBIAN = os_releases.validate_os_release("NEXUS_TEST_DEBIAN", os.environ.get("NEXUS_TEST_DEBIAN", ""))
 RELEASES = os_releases.select_os_releases(_DEBIAN, "", None, os_releases.local_debian_version(apt.read_os_release()))
 WAIT_SECONDS = 60  # generous on purpose: a limit only ends a test that would otherwise hang
+UNWRAPPED = {"COLUMNS": "100000"}  # the environment for a command whose output is matched by line
 MANAGERS = ("m1", "m2", "m3")
 HOSTS = ("m1", "m2", "m3", "w1", "w2", "lb1")
 

@@ -86,6 +86,7 @@ def test_command_exits_1_if_guarantee_is_violated(
     monkeypatch.setattr(fleet.Fleet, "__init__", lambda *_: None)
     monkeypatch.setattr(fleet.Fleet, "__exit__", lambda *_: None)
     monkeypatch.setattr(fleet.Fleet, "__enter__", lambda self: self)
+    monkeypatch.setenv("COLUMNS", "80")
     if forged:
         with pytest.raises(Exit) as raised:
             health_commands.verify(Context(), history=True, json=as_json)
@@ -96,5 +97,7 @@ def test_command_exits_1_if_guarantee_is_violated(
     if as_json:
         assert [row["passed"] for row in json.loads(output)] == [True, not forged, True]
     else:
-        assert [line[:8] for line in output.splitlines()] == ["PASS  P1", "FAIL  P3" if forged else "PASS  P3", "PASS  P5"]
-    assert ("two holders in epoch 1" in output) == forged
+        assert max(map(len, output.splitlines())) <= 80
+        verdicts = [line[:8] for line in output.splitlines() if not line.startswith(" ")]
+        assert verdicts == ["PASS  P1", "FAIL  P3" if forged else "PASS  P3", "PASS  P5"]
+    assert ("two holders in epoch 1" in " ".join(output.split())) == forged
