@@ -14,3 +14,12 @@ def verifying_context() -> ssl.SSLContext:
     """
     system = ssl.get_default_verify_paths()
     return ssl.create_default_context(cafile=None if system.cafile or system.capath else certifi.where())
+
+
+def probe_context(*, verify: bool) -> ssl.SSLContext:
+    """Return a client context for test requests. Without `verify`, they must not contain credentials."""
+    if verify:
+        return verifying_context()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # skips the system's CA certificates, which are slow to load
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context

@@ -25,7 +25,7 @@ from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ..common.formatting import join_truncated, sanitize_line
-from ..common.tls import verifying_context
+from ..common.tls import probe_context
 from ..config.model.cluster import Cluster
 from ..config.services.keys.certificates import PRIVATE_SUFFIXES
 from ..facts.model import Facts
@@ -202,20 +202,12 @@ def _check(target: UrlTarget, lookup: Callable[[str], list[str]]) -> list[UrlFin
     if target.is_new:
         waits |= dict.fromkeys((UrlProblem.CLOSED_PORT, UrlProblem.NOT_FOUND, UrlProblem.UNAVAILABLE), _SETTLE_WAIT)
         waits[UrlProblem.NO_CERTIFICATE] = _CERTIFICATE_WAIT if expects_certificate else 0
-    context, started_at = _tls_context(verify=target.has_public_ca and is_resolved), time.monotonic()
+    context, started_at = probe_context(verify=target.has_public_ca and is_resolved), time.monotonic()
     while (found := _request(target, address, context)) and time.monotonic() - started_at < waits.get(found.problem, 0):
         time.sleep(0.25)
     if found and not (findings and found.problem is UrlProblem.NO_CERTIFICATE and not expects_certificate):
         findings.append(found)
     return findings
-
-
-def _tls_context(*, verify: bool) -> ssl.SSLContext:
-    if verify:
-        return verifying_context()
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # the request contains no credentials
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    return context
 
 
 def _request(target: UrlTarget, address: str, context: ssl.SSLContext) -> UrlFinding | None:

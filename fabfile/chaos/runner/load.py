@@ -15,7 +15,7 @@ import threading
 import time
 from dataclasses import dataclass, field
 
-from ...common.tls import verifying_context
+from ...common.tls import probe_context
 from ...config.model.objective import Objective
 
 __all__ = ["DEFAULT_RATE", "MAX_RATE", "ROUTE_RATE", "LoadGenerator", "LoadTarget", "RequestSample"]
@@ -54,11 +54,7 @@ class LoadTarget:
 
 def make_tls_context(target: LoadTarget) -> ssl.SSLContext:
     """Return a TLS context that verifies certificates only if the target requires it."""
-    if target.verify_tls:
-        return verifying_context()
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # skips the system's CA certificates, which are slow to load
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    return context
+    return probe_context(verify=target.verify_tls)
 
 
 def fetch(target: LoadTarget, context: ssl.SSLContext) -> tuple[int, bytes]:
