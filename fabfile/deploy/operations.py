@@ -20,7 +20,6 @@ from ..config.model.application import with_application
 from ..config.model.cluster import Cluster, Host
 from ..config.model.service import Published, Services
 from ..config.services.warnings import find_backup_warnings
-from ..console.activity import Activity
 from ..console.inputs import load_inventory
 from ..console.output import confirm, print_message, print_warnings
 from ..facts.identity import read_identities
@@ -266,8 +265,7 @@ def _check_endpoints(fleet: Fleet, plan: ApplicationPlan, *, has_stops: bool) ->
         print_message("".join(f"\n  {line}" for line in lines) + "\n")
     services = next(poll_services(fleet)).services if has_stops else ()
     routes = served_routes(plan.after.routes, plan.after.specs, {s.name for s in services if s.is_stopped or s.deferred_by})
-    with Activity("requesting the URLs"):
-        findings = check_urls(url_targets(cluster, plan.facts, routes, plan.before.routes))
+    findings = check_urls(url_targets(cluster, plan.facts, routes, plan.before.routes))
     for finding in findings:
         print_message(f"{'error' if _is_failure(plan, finding) else 'warning'}: {finding.line}")
     return findings

@@ -16,7 +16,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from ipaddress import ip_address, ip_network
-from threading import Thread
+from threading import Lock, Thread
 from typing import TypeVar
 from urllib.parse import urljoin, urlsplit
 
@@ -28,14 +28,17 @@ from ..common.formatting import join_truncated, sanitize_line
 from ..common.tls import probe_context
 from ..config.model.cluster import Cluster
 from ..config.services.keys.certificates import PRIVATE_SUFFIXES
+from ..console.activity import Activity
 from ..facts.model import Facts
 from .endpoints import public_address, route_url
 
 T = TypeVar("T")
-_TIMEOUT = 4.0  # seconds for a lookup, a connection or a response; TCP resends a lost SYN after 1 and 3
+_TIMEOUT = 4.0  # seconds for a lookup, a connection or a TLS handshake; TCP resends a lost SYN after 1 and 3
+_RESPONSE_TIMEOUT = 30.0  # seconds; many applications load their code or fill a cache on the first request
 _CERTIFICATE_WAIT = 20.0  # seconds; a public CA usually needs 5 to 10
 _SETTLE_WAIT = 2.0  # seconds for the load balancers to apply a change
-_DEADLINE = 40.0  # seconds for everything, even if a server sends its headers slowly
+_DEADLINE = 60.0  # seconds for everything, even if a server sends its headers slowly
+_PROGRESS_INTERVAL = 8.0  # seconds between lines without a terminal
 _MAX_REDIRECTS = 5
 _TEST_NETWORK = ip_network("198.18.0.0/15")
 
@@ -86,6 +89,10 @@ class UrlTarget:
         return self.route.domain.replace("*", "www") if self.uses_tls else _bracketed(self.balancer)
 
     @property
+    def url(self) -> str:
+        return route_url(self.route.domain, self.route.path, self.host)
+
+    @property
     def uses_tls(self) -> bool:
         return self.route.domain != "*"
 
@@ -103,7 +110,7 @@ class UrlFinding:
         target, route = self.target, self.target.route
         logs = f"inv service.logs {route.service}"
         text = self.problem.value.format(domain=target.host, balancer=target.balancer, detail=self.detail, logs=logs)
-        return sanitize_line(f"{route_url(route.domain, route.path, target.host)}: {text}")
+        return sanitize_line(f"{target.url}: {text}")
 
 
 def served_routes(routes: Iterable[Route], specs: Mapping[str, ServiceSpec], stopped: Collection[str]) -> list[Route]:
@@ -160,8 +167,20 @@ def resolve(name: str) -> list[str]:
 
 
 def check_urls(targets: Sequence[UrlTarget], lookup: Callable[[str], list[str]] = resolve) -> list[UrlFinding]:
-    """Request the targets in parallel, and return their problems in the same order."""
-    results = _in_parallel((partial(_check, target, lookup) for target in targets), _DEADLINE)
+    """Request the targets in parallel while showing the pending ones. Return their problems in the same order."""
+    activity, lock = Activity("waiting for the URLs to respond", _PROGRESS_INTERVAL), Lock()
+    pending = {target.url: "" for target in targets}
+
+    def check(target: UrlTarget) -> list[UrlFinding]:
+        findings = _check(target, lookup)
+        with lock:
+            pending.pop(target.url, None)
+            activity.update(pending)
+        return findings
+
+    activity.update(pending)
+    with activity:
+        results = _in_parallel((partial(check, target) for target in targets), _DEADLINE)
     return [
         finding
         for target, findings in zip(targets, results, strict=True)
@@ -222,6 +241,7 @@ def _request(target: UrlTarget, address: str, context: ssl.SSLContext) -> UrlFin
                     problem = UrlProblem.NO_CERTIFICATE
                     connection.sock = context.wrap_socket(connection.sock, server_hostname=target.host)
                 problem = UrlProblem.NO_RESPONSE
+                connection.sock.settimeout(_RESPONSE_TIMEOUT)
                 connection.request("GET", path, headers={"Host": target.host, "User-Agent": "nexus-ops", "Accept": "*/*"})
                 with connection.getresponse() as response:
                     status, headers = response.status, response.headers

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -26,6 +27,7 @@ class Handler(BaseHTTPRequestHandler):
     """Responds to `/STATUS`, and redirects from `/302/PATH` to `/PATH` and from `/301` to itself."""
 
     def do_GET(self) -> None:
+        time.sleep(1.5 if self.path.endswith("/slow") else 0)
         self.send_response(int(self.path[1:4]))
         self.send_header("Location", self.path[4:] or self.path)
         self.end_headers()
@@ -102,3 +104,13 @@ def test_routes_that_need_a_stopped_service_are_not_requested(stopped: tuple[str
     specs = {"login": make_spec("login", depends_on=("db",)), "idle": make_spec("idle", replicas=Replicas(min=0, max=0))}
     routes = [make_route(forward_auth=ForwardAuth(service="login", uri="/")), *map(make_route, specs)]
     assert [route.service for route in url_checks.served_routes(routes, specs, stopped)] == served
+
+
+def test_response_may_take_longer_than_a_connection(
+    target: UrlTarget, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(url_checks, "_TIMEOUT", 1)
+    monkeypatch.setattr(url_checks, "_PROGRESS_INTERVAL", 0)
+    slow = replace(target, route=replace(target.route, path="/200/slow"))
+    assert problems(slow) == []
+    assert slow.url in capsys.readouterr().err
