@@ -126,6 +126,12 @@ class ClusterHealth:
         )
 
     @property
+    def unlisted_hosts(self) -> list[str]:
+        """The live members that the inventory lacks. Consul lists a removed host as not alive for days."""
+        alive = {name for name, is_alive in self.consul.members.items() if is_alive}
+        return sorted(alive - {host.name for host in self.cluster.hosts})
+
+    @property
     def gaps(self) -> list[Gap]:
         """The artifacts that hosts lack. A host that is down is reported as such instead."""
         hosts = {h.host.name for h in self.hosts if h.consul == "alive" and (DELIVERY_UNIT in h.units or not h.reachable)}
@@ -181,6 +187,7 @@ class ClusterHealth:
                 }
                 for h in self.hosts
             ],
+            "unlisted_hosts": self.unlisted_hosts,
             "drained": [host.json() for host in consul.services_health.drained],
             "paused": dict(consul.services_health.paused),
             "overrides": [o.json() for service in consul.services_health.services for o in service.overrides],

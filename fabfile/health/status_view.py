@@ -42,7 +42,8 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
     else:
         counts = f"{pluralize(len(health.hosts), 'host')}, {pluralize(len(listed_services(services)), 'service')}"
         _print_verdict(health, "healthy", "bold green", f"{counts}, primary {services.primary}")
-    if notes := (*placement_backoff_lines(services), *health.notes, *_unlisted_host_lines(health)):
+    unlisted = (f"{name} is in the cluster but not in hosts.yml, so it was not checked" for name in health.unlisted_hosts)
+    if notes := (*placement_backoff_lines(services), *health.notes, *unlisted):
         print()
         for note in notes:
             print_wrapped("note: ", note, "yellow")
@@ -58,13 +59,6 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
             print_wrapped("DNS: ", line)
     if verbose:
         _print_details(health)
-
-
-def _unlisted_host_lines(health: ClusterHealth) -> list[str]:
-    """Return a line for each live member that the inventory lacks. Consul lists a removed host as not alive for days."""
-    alive = {name for name, is_alive in health.consul.members.items() if is_alive}
-    unlisted = sorted(alive - {host.name for host in health.cluster.hosts})
-    return [f"{name} is in the cluster but not in hosts.yml, so it was not checked" for name in unlisted]
 
 
 def next_command(problem: Problem, health: ClusterHealth) -> str:

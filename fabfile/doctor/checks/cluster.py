@@ -21,10 +21,9 @@ def _check_consul_reachable(diagnostics: Diagnostics) -> Iterator[Issue]:
 
 
 def _check_unknown_members(diagnostics: Diagnostics) -> Iterator[Issue]:
-    known = {host.host.name for host in diagnostics.health.hosts}
-    for member in diagnostics.members or ():
-        if member.name not in known and member.alive:
-            yield Issue((), {"name": member.name, "address": member.address})
+    addresses = {member.name: member.address for member in diagnostics.members or ()}
+    for name in diagnostics.health.unlisted_hosts:
+        yield Issue((), {"name": name, "address": addresses.get(name, "address unknown")})
 
 
 def _check_dead_members(diagnostics: Diagnostics) -> Iterator[Issue]:

@@ -99,7 +99,8 @@ def certificate(kind: Any, days: float, name: str = "a.test", age: float = 100) 
 
 
 def members(*others: ConsulMember) -> dict[str, Any]:
-    return {"members": (*(make_diagnostics().members or ()), *others)}
+    listed = (*(make_diagnostics().members or ()), *others)
+    return {"members": listed, "consul": status(members={member.name: member.alive for member in listed})}
 
 
 def probe_failure(kind: ProblemKind, **values: str) -> dict[str, Any]:

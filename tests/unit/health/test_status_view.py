@@ -46,6 +46,7 @@ def test_live_member_that_the_inventory_lacks_is_noted(capsys: pytest.CaptureFix
     consul = replace(health.consul, members={**health.consul.members, "added": True, "removed": False})
     show_status(replace(health, consul=consul), {}, verbose=False)
     assert [line.split()[1] for line in capsys.readouterr().out.splitlines() if line.startswith("note:")] == ["added"]
+    assert replace(health, consul=consul).json()["unlisted_hosts"] == ["added"]
 
 
 def test_host_with_an_unknown_key_gets_the_hint_for_that_key() -> None:
