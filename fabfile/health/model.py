@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import asdict, dataclass, field
 
 from nexus_agents.protocol.backup_health import BackupHealth
@@ -14,6 +14,7 @@ from nexus_agents.protocol.monitoring import ConsulAccess
 from nexus_agents.protocol.service_health import Availability, ServiceVerdict
 from nexus_agents.protocol.timing import TimingProfile
 
+from ..common.errors import HostError, HostKeyError
 from ..config.model.cluster import Cluster, Host
 from ..facts.firewalls import blocking_firewalls
 from ..facts.identity import read_identities
@@ -67,12 +68,11 @@ class HostHealth:
     Attributes:
         consul: `alive`, `failed`, `absent` (not in the gossip pool) or `unknown` (no server responded).
         units: The `UnitFact.state` of each unit by name, or `unknown` if the host is unreachable.
-        error: Why the host is unreachable, without its name.
+        failure: Why the host is unreachable. It has a hint only if the cause is the host's SSH key.
         drift: The differences between the running state and the last deploy.
         agent_errors: The status text of each agent that cannot read from or write to Consul, by unit name.
         faults: The drill faults that are active on the host.
         firewalls: Other firewalls that filter packets on the host.
-        key_hint: What to do about the host's SSH key, if that is why it is unreachable.
     """
 
     host: Host
@@ -80,12 +80,16 @@ class HostHealth:
     arch: str | None
     consul: str
     units: Mapping[str, str]
-    error: str = ""
+    failure: Problem | None = None
     drift: tuple[str, ...] = ()
     agent_errors: Mapping[str, str] = field(default_factory=dict)
     faults: tuple[LeftoverFault, ...] = ()
     firewalls: tuple[UnmanagedFirewall, ...] = ()
-    key_hint: str = ""
+
+    @property
+    def error(self) -> str:
+        """Why the host is unreachable, without its name. Empty if no error is known."""
+        return self.failure.values["what"] if self.failure else ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +111,7 @@ class ClusterHealth:
         """The problems with their kinds and fields; empty when the cluster is healthy."""
         consul, ownership = self.consul, self.consul.services_health.ownership
         return (
-            *_quorum_problems(consul, self.cluster),
+            *_quorum_problems(consul, self.hosts),
             *(problem for host in self.hosts for problem in _host_problems(host)),
             # Without a leader no agent can write, which the quorum problem already covers.
             *(problem for host in self.hosts if consul.leader for problem in _agent_problems(host)),
@@ -205,14 +209,14 @@ class ClusterHealth:
 
 
 def evaluate_health(
-    cluster: Cluster, facts: Mapping[str, Facts], errors: Mapping[str, str], consul: ConsulStatus
+    cluster: Cluster, facts: Mapping[str, Facts], errors: Iterable[HostError], consul: ConsulStatus
 ) -> ClusterHealth:
     """Combine the hosts' facts and Consul's status.
 
     Args:
         cluster: The cluster's configuration.
         facts: The facts of each host that could be probed, by name.
-        errors: The `HostError.reason` of each other host, by name.
+        errors: The error of each other host.
         consul: The status reported by a Consul server.
     """
     units = {
@@ -222,19 +226,24 @@ def evaluate_health(
         + backup_units(cluster, host)
         for host in cluster.hosts
     }
+    failures = {error.host: _unreachable_problem(error) for error in errors}
     hosts = (
-        _host_health(host, facts.get(host.name), errors.get(host.name, ""), consul, units[host.name])
-        for host in cluster.hosts
+        _host_health(host, facts.get(host.name), failures.get(host.name), consul, units[host.name]) for host in cluster.hosts
     )
     return ClusterHealth(cluster, consul, tuple(hosts), timing=deployed_profile(read_identities(facts).values()))
 
 
+def _unreachable_problem(error: HostError) -> Problem:
+    hint = error.hint if isinstance(error, HostKeyError) else ""
+    return Problem(ProblemKind.HOST_UNREACHABLE, {"what": error.reason}, error.host, hint)
+
+
 def _host_health(
-    host: Host, facts: Facts | None, error: str, consul: ConsulStatus, unit_names: tuple[str, ...]
+    host: Host, facts: Facts | None, failure: Problem | None, consul: ConsulStatus, unit_names: tuple[str, ...]
 ) -> HostHealth:
     membership = _membership(host, consul)
     if facts is None:
-        return HostHealth(host, False, None, membership, dict.fromkeys(unit_names, "unknown"), error)
+        return HostHealth(host, False, None, membership, dict.fromkeys(unit_names, "unknown"), failure)
     unit_names += tuple(unit.name for unit in facts.manifest.units if unit.name in RECENT_UNITS)
     units = {name: facts.units[name].state if name in facts.units else "absent" for name in unit_names}
     failures = agent_failures(facts)
@@ -249,7 +258,7 @@ def _host_health(
         facts.arch,
         membership,
         units,
-        error,
+        failure,
         detect_drift(facts.manifest, facts),
         agent_errors,
         facts.faults,
@@ -264,14 +273,15 @@ def _membership(host: Host, consul: ConsulStatus) -> str:
     return "absent" if alive is None else "alive" if alive else "failed"
 
 
-def _quorum_problems(consul: ConsulStatus, cluster: Cluster) -> Iterator[Problem]:
-    managers = cluster.hosts_with_role("manager")
+def _quorum_problems(consul: ConsulStatus, hosts: Iterable[HostHealth]) -> Iterator[Problem]:
+    managers = [h for h in hosts if h.host.has_role("manager")]
     if consul.server is None:
-        yield Problem.plain(ProblemKind.NO_QUORUM, "no Consul server responds")
+        hints = (m.failure.hint for m in managers if m.failure)  # a manager with an untrusted key was never queried
+        yield Problem(ProblemKind.NO_QUORUM, {"what": "no Consul server responds"}, hint=next(filter(None, hints), ""))
     elif consul.leader is None:
         yield Problem.plain(ProblemKind.NO_QUORUM, "the cluster has no Raft leader")
     elif len(consul.voters) < len(managers):
-        missing = ", ".join(sorted({m.name for m in managers} - set(consul.voters)))
+        missing = ", ".join(sorted({m.host.name for m in managers} - set(consul.voters)))
         values = {"voters": str(len(consul.voters)), "managers": str(len(managers)), "missing": missing}
         yield Problem(ProblemKind.MISSING_VOTERS, values)
 
@@ -290,7 +300,7 @@ def _primary_problems(consul: ConsulStatus) -> Iterator[Problem]:
 def _host_problems(health: HostHealth) -> Iterator[Problem]:
     name = health.host.name
     if not health.reachable:
-        yield Problem.plain(ProblemKind.HOST_UNREACHABLE, health.error or "unreachable", name)
+        yield health.failure or Problem.plain(ProblemKind.HOST_UNREACHABLE, "unreachable", name)
     if health.consul in ("failed", "absent"):
         yield Problem(ProblemKind.MEMBER_DOWN, {"state": health.consul}, name)
     for unit, state in health.units.items():

@@ -21,7 +21,7 @@ from nexus_agents.protocol.keys import (
 from nexus_agents.protocol.routes import Route, RouteTable
 
 from ..artifacts.model import parse_version
-from ..common.errors import HostError, HostKeyError, InputError, parsing_host_data
+from ..common.errors import HostError, InputError, parsing_host_data
 from ..console.names import NameScope
 from ..consul_client.acl_drift import detect_acl_drift
 from ..consul_client.api import Consul, parse_member_liveness, query_first_server
@@ -72,9 +72,7 @@ def cluster_health_from_facts(fleet: Fleet, facts: Mapping[str, Facts], errors: 
         lines = detect_acl_drift(servers, fleet.cluster, Vault(fleet.cluster.state).load()) or ()
         # Surplus policies and tokens do not make the cluster unhealthy. The next deploy removes them.
         status = replace(status, acl_drift=tuple(line for line in lines if not line.startswith("-")))
-    health = evaluate_health(fleet.cluster, facts, {error.host: error.reason for error in errors}, status)
-    hints = {error.host: error.hint for error in errors if isinstance(error, HostKeyError)}
-    return replace(health, hosts=tuple(replace(h, key_hint=hints.get(h.host.name, "")) for h in health.hosts))
+    return evaluate_health(fleet.cluster, facts, errors, status)
 
 
 def with_member_statuses(fleet: Fleet, health: ServicesHealth, unreachable: Collection[str] = ()) -> ServicesHealth:

@@ -64,10 +64,6 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
 def next_command(problem: Problem, health: ClusterHealth) -> str:
     """Return the first fix step of a problem, or that of its cause if a host is unreachable or Consul is stopped."""
     hosts = {problem.host}
-    if problem.kind is ProblemKind.NO_QUORUM and health.consul.server is None:  # a manager may not have been queried
-        hosts = {host.host.name for host in health.hosts if host.host.has_role("manager") and host.key_hint}
-    if key_hint := next((host.key_hint for host in health.hosts if host.host.name in hosts), ""):
-        return key_hint
     if problem.kind is ProblemKind.AGENT_FAILING and any(
         host.host.name == problem.host and host.units.get("consul.service") != "active" for host in health.hosts
     ):
@@ -84,7 +80,8 @@ def next_command(problem: Problem, health: ClusterHealth) -> str:
     unreachable = [host.host.name for host in health.hosts if not host.reachable]
     if hosts.intersection(unreachable):
         selector = "all" if len(unreachable) == len(health.hosts) else ",".join(unreachable)
-        return Problem(ProblemKind.HOST_UNREACHABLE, host=selector).first_step
+        hint = next((h.failure.hint for h in health.hosts if h.failure and h.host.name in hosts), "")
+        return Problem(ProblemKind.HOST_UNREACHABLE, host=selector, hint=hint).first_step
     return problem.first_step
 
 

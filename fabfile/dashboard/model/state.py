@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 from ...audit.model import AuditRecord
+from ...common.errors import HostError
 from ...config.model.cluster import Cluster
 from ...doctor.model import ConsulMember, Diagnosis, Diagnostics
 from ...facts.diagnostics import ClockOffset, HostDiagnostics
@@ -129,7 +130,7 @@ def current_diagnostics(state: DashboardState, now: float) -> Diagnostics | None
     clocks = {name: r.clock for name, r in readings.items() if r.clock}
     return replace(
         diagnostics,
-        health=evaluate_health(state.cluster, facts, errors, status),
+        health=evaluate_health(state.cluster, facts, [HostError(name, why) for name, why in errors.items()], status),
         now=now,
         facts=facts,
         vitals={name: v for name, v in {**diagnostics.vitals, **vitals}.items() if name in facts},

@@ -35,7 +35,8 @@ _MAX_LISTED = 3  # items per finding
 
 def _check_any_reachable(diagnostics: Diagnostics) -> Iterator[Issue]:
     hosts = diagnostics.health.hosts
-    if not diagnostics.facts and len(hosts) > 1 and not any(h.key_hint for h in hosts):  # a host that offers a key is up
+    is_any_up = diagnostics.facts or any(h.failure and h.failure.hint for h in hosts)  # a host that offers a key is up
+    if len(hosts) > 1 and not is_any_up:
         yield Issue()
 
 

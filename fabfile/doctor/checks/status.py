@@ -18,7 +18,7 @@ def find_unreachable_hosts(diagnostics: Diagnostics) -> Iterator[tuple[ProblemSp
         if not host.reachable:
             reason = host.error.splitlines()[0] if host.error else "no response"
             membership = f"; Consul reports it as {host.consul}" if host.consul in ("failed", "alive") else ""
-            issue = Issue((host.host.name,), {"what": reason + membership}, hint=host.key_hint)
+            issue = Issue((host.host.name,), {"what": reason + membership}, hint=host.failure.hint if host.failure else "")
             yield ProblemKind.HOST_UNREACHABLE.value, issue
 
 

@@ -154,7 +154,7 @@ class LabCluster:
         for failure in errors:
             self.fleet[failure.host].reset()  # reconnect next time: the connection may have died with its host
         status = fetch_consul_status(manager_remotes(self.fleet))
-        health = evaluate_health(self.cluster, facts, {f.host: f.reason for f in errors}, status)
+        health = evaluate_health(self.cluster, facts, errors, status)
         unsettled = [f"{s.name} is not ready" for s in status.services_health.services if not s.is_converged]
         return next(iter([*health.problems, *unsettled]), "") or self._autopilot_problem()
 

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from fabfile.common.errors import HostError
 from fabfile.config.model.cluster import Cluster
 from fabfile.doctor.model import ConsulMember, Diagnostics
 from fabfile.facts.diagnostics import ClockOffset, Disk, HostDiagnostics, MaintenanceHistory
@@ -70,7 +71,8 @@ def make_diagnostics(
     """
     all_facts = {host.name: FACTS for host in cluster.hosts} | (facts or {})
     reached = {name: fact for name, fact in all_facts.items() if fact is not None}
-    health = evaluate_health(cluster, reached, errors or {}, status(cluster) if consul is None else consul)
+    failures = [HostError(name, reason) for name, reason in (errors or {}).items()]
+    health = evaluate_health(cluster, reached, failures, status(cluster) if consul is None else consul)
     healthy = Diagnostics(
         health,
         NOW,

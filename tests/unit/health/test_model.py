@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 
+from fabfile.common.errors import HostError
 from fabfile.config.model.cluster import Role
 from fabfile.facts.model import Facts, FirewallRulesFact, LeftoverFault, UnitFact, UnmanagedFirewall
 from fabfile.facts.paths import AGENT_BY_ROLE, MESH_UNIT, NETWORK_UNIT
@@ -35,7 +36,7 @@ def all_facts(**overrides: Facts | None) -> dict[str, Facts]:
 
 
 def evaluate(consul: ConsulStatus = HEALTHY, facts: dict[str, Facts] | None = None, **errors: str) -> ClusterHealth:
-    return evaluate_health(CLUSTER, all_facts() if facts is None else facts, errors, consul)
+    return evaluate_health(CLUSTER, all_facts() if facts is None else facts, [HostError(*e) for e in errors.items()], consul)
 
 
 def facts_with_units(**units: UnitFact) -> Facts:

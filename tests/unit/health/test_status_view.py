@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from fabfile.common.errors import HostKeyError
 from fabfile.config.inventory.parser import parse_inventory
 from fabfile.console import output
 from fabfile.health.endpoints import route_urls
-from fabfile.health.model import ClusterHealth, ConsulStatus
+from fabfile.health.model import ClusterHealth, ConsulStatus, evaluate_health
 from fabfile.health.services import ServiceHealth
 from fabfile.health.status_view import next_command, show_status, summarize_units
 from nexus_agents.protocol.routes import Route
@@ -50,15 +51,17 @@ def test_live_member_that_the_inventory_lacks_is_noted(capsys: pytest.CaptureFix
 
 
 def test_host_with_an_unknown_key_gets_the_hint_for_that_key() -> None:
-    health = make_diagnostics(SIX_HOSTS, one_dead(NOW).status, {"w2": None}, {"w2": "unknown key"}).health
-    hosts = tuple(host if host.reachable else replace(host, key_hint="inv trust --hosts w2") for host in health.hosts)
-    assert "inv trust --hosts w2" in next_commands(replace(health, hosts=hosts))
+    error = HostKeyError("w2", "unknown key", "inv trust --hosts w2")
+    facts = make_diagnostics(SIX_HOSTS, facts={"w2": None}).facts
+    health = evaluate_health(SIX_HOSTS, facts, [error], one_dead(NOW).status)
+    assert health.typed_problems[0].first_step == error.hint
+    assert next_commands(health) == {error.hint}
 
 
 def test_managers_with_unknown_keys_are_not_assumed_to_be_stopped() -> None:
-    health = health_with()
-    hosts = tuple(replace(host, reachable=False, key_hint="inv trust") for host in health.hosts)
-    assert next_commands(replace(health, hosts=hosts, consul=ConsulStatus())) == {"inv trust"}
+    errors = [HostKeyError(host.name, "unknown key", "inv trust") for host in SIX_HOSTS.hosts]
+    health = evaluate_health(SIX_HOSTS, {}, errors, ConsulStatus())
+    assert next_commands(health) == {problem.first_step for problem in health.typed_problems} == {"inv trust"}
 
 
 def test_agents_without_a_local_consul_share_its_next_command() -> None:
