@@ -15,11 +15,12 @@ from rich.text import Text
 
 from nexus_agents.protocol import keys
 
-from ..common.errors import HostError, InputError
+from ..common.errors import InputError
 from ..common.formatting import format_local_time, quote_value
+from ..config.yaml.schema import did_you_mean
 from ..console.command import command
 from ..console.inputs import load_inventory, select_hosts
-from ..console.names import fetch_member_names, fetch_service_scope, resolve_service
+from ..console.names import NameScope, fetch_member_names, fetch_service_scope, resolve_service
 from ..console.options import parse_comma_list
 from ..console.output import print_errors, print_message
 from ..console.terminal import create_console
@@ -144,7 +145,7 @@ def _show_logs(
     until: str = "",
     priority: str = "",
 ) -> None:
-    """Print the lines that the options of `logs` select. Exit with code 1 if there are none, or a host is unreadable."""
+    """Print the lines that the options of `logs` select. Exit with code 1 if a host is unreadable."""
     services, units = _parse_services(service), parse_comma_list("--unit", unit)
     query = _build_log_query(units, lines, since, until, grep, priority)
     if env and not service:
@@ -167,6 +168,9 @@ def _show_logs(
     with Fleet(cluster, selected) as fleet:
         started = time.monotonic()
         result = read_journals(fleet, query)
+        may_hide_typo = not result.lines or len(services) + len(units) > 1
+        if services and may_hide_typo and not result.errors:
+            _require_known_services(fleet, services, fetch_service_scope(cluster, env))
         for line in result.lines:
             view.show(line)
         print_errors(*result.errors)
@@ -175,7 +179,7 @@ def _show_logs(
         if result.errors:  # some lines may be missing
             raise Exit(code=1)
         if not result.lines:
-            raise _no_logs_error(fleet, ",".join(services), unit)
+            _report_no_lines(fleet, units)
 
 
 def _parse_services(service: str) -> list[str]:
@@ -209,14 +213,23 @@ def _follow_logs(fleet: Fleet, query: JournalQuery, result: JournalResult, start
     raise Exit(code=1)
 
 
-def _no_logs_error(fleet: Fleet, service: str, unit: str) -> Exception:
-    """Return the error for an empty result. For a misspelled unit, `find_unit` raises one that suggests similar names."""
-    if unit and not service and not any(character in unit for character in "*?[,"):
-        find_unit(fleet, unit)
-    hint = "inv service.list shows the running services" if service else "widen the search: --since 2d, or fewer filters"
-    if service and service not in (scope := fetch_service_scope(fleet.cluster)).owners:
-        hint = scope.suggest(service) or hint
-    return HostError(service or unit or "all units", "no matching log lines on any host", hint)
+def _require_known_services(fleet: Fleet, names: list[str], scope: NameScope) -> None:
+    """Raise InputError for a name that is not deployed and has never logged. A removed service keeps its logs."""
+    for name in (name for name in names if name not in scope.owners):
+        past = read_journals(fleet, JournalQuery(service_units(name), 1))
+        if not (past.lines or past.errors):
+            # The scope is also empty if no manager responds.
+            problem = f"{name}: service not found" if scope.owners else f"{name}: no logs of such a service were found"
+            suggestion = scope.suggest(name) or did_you_mean(name, scope.owners)
+            raise InputError([f"{problem}; {suggestion}" if suggestion else problem], "inv service.list")
+
+
+def _report_no_lines(fleet: Fleet, units: list[str]) -> None:
+    """Report an empty result. For a misspelled unit, `find_unit` raises an error that suggests similar names."""
+    for unit in units:
+        if not any(character in unit for character in "*?["):
+            find_unit(fleet, unit)
+    print_message("no matching log lines; try an earlier --since, or fewer filters")
 
 
 class LogFormat:

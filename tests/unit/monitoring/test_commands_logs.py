@@ -29,7 +29,8 @@ def fake_journalctl(workdir: Path, host: str) -> tuple[str, ...]:
     host_dir = workdir / host
     host_dir.mkdir()
     (host_dir / "lines").write_text("\n".join(lines) + "\n")
-    (host_dir / "journalctl").write_text(f'#!/bin/sh\necho "$*" >>{host_dir}/calls\ncat {host_dir}/lines\n')
+    filters = 'case "$*" in *absent*) exit ;; *svc-web*) ;; *svc-*) exit ;; esac'
+    (host_dir / "journalctl").write_text(f'#!/bin/sh\necho "$*" >>{host_dir}/calls\n{filters}\ncat {host_dir}/lines\n')
     (host_dir / "journalctl").chmod(0o755)
     return ("env", f"PATH={host_dir}:{os.environ['PATH']}", "sh", "-c")
 
@@ -115,3 +116,18 @@ def test_invalid_option_is_rejected_before_running_journalctl(workdir: Path, arg
     assert (result.returncode, result.stdout) == (1, "")
     assert result.stderr.startswith(f"error: {error}"), result.stderr
     assert (calls.read_text() if calls.exists() else "") == before
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("line", ["logs", "logs --json", "service.logs web", "host.logs w1"])
+def test_empty_result_is_not_an_error(workdir: Path, line: str) -> None:
+    result = inv(workdir, *line.split(), "--grep", "absent")
+    assert (result.returncode, result.stdout) == (0, ""), result.stderr
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("line", ["web,wbe", "wbe", "wbe,web --follow", "wbe --follow"])
+def test_mistyped_service_is_an_error(workdir: Path, line: str) -> None:
+    result = inv(workdir, "logs", *line.split())
+    assert (result.returncode, result.stdout) == (1, "")
+    assert result.stderr.startswith("error: wbe: ")
