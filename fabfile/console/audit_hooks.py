@@ -30,6 +30,7 @@ class _CurrentCommand:
     recorder: Recorder | None = None
     cluster: Cluster | None = None
     failure_reason = ""
+    has_started_change = False
 
 
 def set_recorder(recorder: Recorder) -> None:
@@ -44,8 +45,14 @@ def set_audited_cluster(cluster: Cluster) -> None:
 
 def record_change_start(description: str) -> None:
     """Start the audit record. `confirm` calls this; a command that makes changes without a prompt must call it directly."""
+    _CurrentCommand.has_started_change = True
     if _CurrentCommand.recorder and _CurrentCommand.cluster:
         _CurrentCommand.recorder.begin(_CurrentCommand.cluster, description)
+
+
+def has_started_change() -> bool:
+    """Return whether the running command has called `record_change_start`."""
+    return _CurrentCommand.has_started_change
 
 
 def record_failure(reason: str) -> None:
@@ -57,6 +64,7 @@ def record_failure(reason: str) -> None:
 def audited_command() -> Iterator[None]:
     """Wrap a whole command and report its outcome to the recorder."""
     _CurrentCommand.cluster, _CurrentCommand.failure_reason = None, ""
+    _CurrentCommand.has_started_change = False
     outcome = "failed"
     try:
         yield

@@ -22,9 +22,9 @@ from invoke.tasks import task
 from ..common.errors import NexusError
 from ..common.paths import display_path
 from . import output
-from .audit_hooks import audited_command, record_failure
+from .audit_hooks import audited_command, has_started_change, record_failure
 from .options import Command, check_environment, convert_options
-from .output import print_error_json, print_errors, print_json, print_message
+from .output import print_error_json, print_errors, print_message
 from .signals import TerminationInterrupt, raise_on_termination
 from .terminal import flush_output, sanitized_output
 from .verbosity import verbose_output
@@ -40,14 +40,17 @@ SHARED_OPTION_HELP: Mapping[str, str] = {
     "debug": "show the traceback of an error",
 }
 
-RESUME_HINT = "each host is either unchanged or up to date; run the same command again to resume"
+_INTERRUPT_HINT = "the change may be incomplete; check inv status"
 
 
-def command(json_lines: bool = False, **task_options: Any) -> Callable[[Callable[..., Any]], Any]:
+def command(
+    json_lines: bool = False, interrupt_hint: str = _INTERRUPT_HINT, **task_options: Any
+) -> Callable[[Callable[..., Any]], Any]:
     """Declare an Invoke task that reports errors as a message, a hint and exit code 1.
 
     Args:
         json_lines: The command's --json output has one object per line.
+        interrupt_hint: What to print if a signal ends the command after it has started a change.
         **task_options: Passed to Invoke's `@task`. `help` extends SHARED_OPTION_HELP.
     """
     extra_help = task_options.pop("help", {})
@@ -59,7 +62,7 @@ def command(json_lines: bool = False, **task_options: Any) -> Callable[[Callable
             output.environment = kwargs.get("env") or ""
             try:
                 with sanitized_output(), audited_command():
-                    return _run_task(lambda: validate_and_run(*args, **kwargs), kwargs, json_lines)
+                    return _run_task(lambda: validate_and_run(*args, **kwargs), kwargs, json_lines, interrupt_hint)
             finally:
                 output.environment = ""
 
@@ -77,7 +80,7 @@ def command(json_lines: bool = False, **task_options: Any) -> Callable[[Callable
     return decorate
 
 
-def _run_task(task_body: Callable[[], Any], options: Mapping[str, Any], json_lines: bool = False) -> Any:
+def _run_task(task_body: Callable[[], Any], options: Mapping[str, Any], json_lines: bool, interrupt_hint: str) -> Any:
     """Run a task, converting errors and interrupts to messages and exit codes."""
     try:
         try:
@@ -105,9 +108,10 @@ def _run_task(task_body: Callable[[], Any], options: Mapping[str, Any], json_lin
         reason, code = (
             (str(interrupt), interrupt.code) if isinstance(interrupt, TerminationInterrupt) else ("interrupted", 130)
         )
-        print_message(f"{reason}: {RESUME_HINT}")
+        hint = interrupt_hint if has_started_change() else ""
+        print_message(f"{reason}: {hint}" if hint else reason)
         if options.get("json"):
-            print_json({"error": reason, "hint": RESUME_HINT}, json_lines)
+            print_error_json(NexusError(reason, hint), json_lines)
         raise Exit(code=code) from None
 
 

@@ -154,6 +154,7 @@ def _load_request(inventory: str, selector: str, environment: str) -> tuple[Clus
 
 @command(
     json_lines=True,
+    interrupt_hint="each host is either unchanged or up to date; run the same command again to resume",
     help={
         "json": "stream progress to stdout, one JSON object per line",
         "plan_": "apply a plan saved by `inv plan --out`, or fail if it is stale",

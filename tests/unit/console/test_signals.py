@@ -13,9 +13,13 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from invoke.context import Context
+from invoke.exceptions import Exit
 
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.console import signals
+from fabfile.console.command import command
+from fabfile.console.output import confirm
 from fabfile.console.signals import TerminationInterrupt, defer_signals, raise_on_termination
 
 HOSTS = "cluster: c\nhosts:\n  m1: {ssh: 127.0.0.1, port: 1, roles: [manager, worker]}\n"
@@ -201,3 +205,16 @@ def test_signal_is_not_lost_where_python_discards_exceptions(
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     result = subprocess.run([sys.executable, "-c", program], cwd=RESOURCES_DIR, capture_output=True, check=False)
     assert (result.stdout, result.stderr) == (b"stopped\n", b"")
+
+
+@pytest.mark.parametrize("changes", [True, False])
+def test_interrupted_command_has_a_hint_only_after_starting_a_change(
+    changes: bool, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def body(c: Context) -> None:
+        confirm("Change?", yes=True, recorded=changes)
+        raise TerminationInterrupt(signal.SIGTERM)
+
+    with pytest.raises(Exit):
+        command(interrupt_hint="resume it")(body)(Context())
+    assert capsys.readouterr().err == f"terminated (SIGTERM){': resume it' * changes}\n"
