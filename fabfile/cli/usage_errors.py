@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from difflib import SequenceMatcher
 
 from invoke.collection import Collection
 from invoke.exceptions import ParseError
@@ -11,10 +12,10 @@ from invoke.parser.context import ParserContext
 
 from ..common.errors import InputError
 from ..common.formatting import quote_value
-from ..config.yaml.schema import did_you_mean
 from ..console import output
 from ..console.options import describe_negative_number, suggest_option
 
+_MIN_SIMILARITY = 0.75  # allows two swapped letters in a word of four
 # Commands of Docker Compose and Heroku, for which the most similar name is not the equivalent.
 _COMMON_GUESSES = {
     "version": "--version",
@@ -79,8 +80,7 @@ def _translate_parse_error(error: ParseError, commands: Iterable[str], options: 
         if command:
             note = "run one command at a time" if word in commands else ""
             return _error_with_suggestion(f"{quote_value(word)}: unexpected argument for {command}", note, hint)
-        suggestion = f"did you mean {_COMMON_GUESSES[word]}?" if word in _COMMON_GUESSES else did_you_mean(word, commands)
-        return _error_with_suggestion(f"{quote_value(word)}: unknown command", suggestion, hint)
+        return _error_with_suggestion(f"{quote_value(word)}: unknown command", _suggest_command(word, commands), hint)
     if match := re.match(r"Flag <\w+: ([\w-]+).* needed value", message):
         return InputError([f"{command or output.program_name} --{match[1]}: a value is required"], hint)
     if match := re.fullmatch(r"'.*' did not receive required positional arguments: (.*)", message):
@@ -88,6 +88,27 @@ def _translate_parse_error(error: ParseError, commands: Iterable[str], options: 
         missing = f"{', '.join(others)} and {last} are" if others else f"{last} is"
         return InputError([f"{command}: {missing} required"], f"inv --help {command}")
     return InputError([message], hint)
+
+
+def _suggest_command(word: str, commands: Iterable[str]) -> str:
+    """Return `did you mean deploy?`, or an empty string if no command is similar."""
+    if word in _COMMON_GUESSES:
+        return f"did you mean {_COMMON_GUESSES[word]}?"
+    scores = {name: _similarity(word[:100].lower(), name) for name in commands}
+    best = max([_MIN_SIMILARITY, *scores.values()])
+    closest = [name for name, score in scores.items() if score == best]
+    closest = [name for name in closest if "." not in name] or closest
+    return f"did you mean {' or '.join(closest)}?" if closest else ""
+
+
+def _similarity(word: str, command: str) -> float:
+    """Compare the group and the verb separately, because a shared group would make any two verbs look alike."""
+    if re.sub(r"[\W_]", "", word) == re.sub(r"\W", "", command):
+        return 1.0
+    pairs = zip(reversed(word.split(".")), reversed(command.split(".")), strict=False)
+    score = min(SequenceMatcher(None, known, typed).ratio() for typed, known in pairs)
+    is_bare_verb = command.endswith(f".{word}")
+    return score if is_bare_verb or word.count(".") == command.count(".") else 0.0
 
 
 def _unknown_word(error: ParseError) -> str | None:
