@@ -47,6 +47,7 @@ class Dispatcher(Thread):
         self._values = KvSnapshot()
         self._unchanged_since: dict[str, tuple[int, float]] = {}  # key -> (ModifyIndex, when it was first seen)
         self._updated_at, self._connected_since = float("-inf"), 0.0
+        self._backlog: set[tuple[str, int]] = set()  # (key, ModifyIndex) of the messages at `_connected_since`
         self._outcomes: dict[str, Notification] = {}  # results of attempts that are not yet written to Consul
         self._updated = Event()
 
@@ -54,6 +55,7 @@ class Dispatcher(Thread):
         """Pass the outbox's current KV entries to the thread, without blocking."""
         if now() - self._updated_at > MAX_OUTBOX_AGE:  # during an outage, other hosts could not record their attempts
             self._connected_since = now()
+            self._backlog = {(str(entry["Key"]), int(entry["ModifyIndex"])) for entry in entries}
         self._updated_at, self._entries = now(), entries
         self._updated.set()
 
@@ -89,8 +91,13 @@ class Dispatcher(Thread):
             return False
         if blocked.issuperset(message.pending_channels) and key not in self._outcomes:
             return False
-        unchanged_for = now() - max(self._unchanged_since[key][1], self._connected_since)
-        return outbox.is_my_turn(message, self._settings["host"], self._settings["order"], unchanged_for)
+        index, seen_at = self._unchanged_since[key]
+        unchanged_for = now() - max(seen_at, self._connected_since)
+        # A corrected credential restarts the agent, which must not restart the wait for the next round.
+        retry_now = (key, index) in self._backlog
+        return outbox.is_my_turn(
+            message, self._settings["host"], self._settings["order"], unchanged_for, retry_now=retry_now
+        )
 
     def _send(self, key: str, index: int, message: Notification, blocked: set[str]) -> None:
         host = self._settings["host"]

@@ -29,19 +29,22 @@ def is_pending(message: Notification, now: float) -> bool:
     return message.done_at is None and bool(message.pending_channels) and now - message.at < limit
 
 
-def is_my_turn(message: Notification, host: str, order: Sequence[str], unchanged_for: float) -> bool:
+def is_my_turn(
+    message: Notification, host: str, order: Sequence[str], unchanged_for: float, *, retry_now: bool = False
+) -> bool:
     """Return whether `host` may send the message now.
 
     Args:
         order: All hosts that can send.
         unchanged_for: Seconds since the message was last written.
+        retry_now: Skip the delay between rounds. The hosts still take turns.
     """
     if message.only_sender:
         return message.only_sender == host and host not in message.failed
     hosts = _sender_order(message, order)
     waiting = [name for name in hosts if name not in message.failed]
     if not waiting:  # every host has failed, so the receiver may be down
-        waiting, unchanged_for = hosts, unchanged_for - RETRY_ROUND_DELAY
+        waiting, unchanged_for = hosts, unchanged_for - (0 if retry_now else RETRY_ROUND_DELAY)
     return host in waiting and unchanged_for >= SENDER_TIMEOUT * waiting.index(host)
 
 

@@ -150,3 +150,20 @@ def test_resolved_follows_its_alert_on_each_channel(
     assert [path for path, _, _ in receiver.requests] == ["/slack"]
     clock.until(lambda: read_message(consul, "over").done_at, make_sender(consul, channels, "m2"))
     assert [body["id"] for body in receiver.json("/webhook")] == ["alert", "over"]
+
+
+def test_restarted_agent_retries_the_backlog_once_without_waiting(
+    consul: Consul, receiver: ReceivedRequests, clock: Clock
+) -> None:
+    failed = {"m1": {"webhook": "401"}}
+    for number in range(3):
+        enqueue(consul, str(number), clock.now() - 9 + number, ["webhook"], failed=failed, condition_ids=("quorum",))
+    still_broken = make_sender(consul, {"webhook": {"url": "http://127.0.0.1:1"}}, order=["m1"])
+    still_broken()
+    after_attempt = outbox_entries(consul)
+    still_broken()
+    assert outbox_entries(consul) == after_attempt
+    corrected = make_sender(consul, {"webhook": {"url": receiver.address}}, order=["m1"])
+    for _ in range(4):
+        corrected()
+    assert [body["id"] for body in receiver.json()] == ["0", "1", "2"]
