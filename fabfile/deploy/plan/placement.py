@@ -123,7 +123,10 @@ def _outage_notes(current: Workload, planned: Workload) -> Iterator[str]:
     """Yield what the plan makes worse about the failure of a host, in a cluster whose other hosts are available."""
     if len(planned.hosts) < 2:
         return
-    before, after = (predict_outages(workload.settled()) for workload in (current, planned))
+    after = predict_outages(planned.settled())
+    if not any(outage.impacts or outage.loses_quorum for outage in after.values()):
+        return
+    before = predict_outages(current.settled())
     hosts_by_text: dict[str, list[str]] = {}
     for host, impacts in worsened_impacts(before, after, current.specs).items():
         for text, impact in describe_impacts(impacts):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -12,6 +13,7 @@ from fabfile.config.model.application import with_application
 from fabfile.config.model.handover import plan_handover
 from fabfile.config.model.service import Published, Services
 from fabfile.config.services.parser import parse_services
+from fabfile.deploy.plan import placement
 from fabfile.deploy.plan.diff import diff_host
 from fabfile.deploy.plan.hosts import desired_hosts, diff_hosts, with_published_roles
 from fabfile.deploy.plan.model import DeployPlan
@@ -222,3 +224,9 @@ def test_application_flow_ignores_roles_and_labels_that_are_not_deployed() -> No
     published = desired_hosts(CLUSTER, SECRETS, ADDRESSES, {}, None)
     edited = tuple(replace(host, roles=("worker",), labels={"zone": "c"}) for host in CLUSTER.hosts)
     assert with_published_roles(replace(CLUSTER, hosts=edited), published) == CLUSTER
+
+
+def test_current_outages_are_not_predicted_if_the_plan_leaves_none(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(placement, "predict_outages", predict := Mock(wraps=placement.predict_outages))
+    assert check(make_plan("replicas: 2", version=2), *deployed(make_plan("replicas: 2"))) == ()
+    assert predict.call_count == 1
