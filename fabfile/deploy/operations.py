@@ -13,7 +13,7 @@ from invoke.exceptions import Exit
 
 from nexus_agents.protocol.applications import DEFAULT_APP
 
-from ..common.errors import OutdatedPlanError, RefusedError
+from ..common.errors import InputError, OutdatedPlanError, RefusedError
 from ..common.formatting import pluralize
 from ..common.refusals import Refusal
 from ..config.model.application import with_application
@@ -30,6 +30,7 @@ from ..health.queries import fetch_services_health
 from ..health.url_checks import UrlFinding, UrlProblem, check_urls, served_routes, url_targets
 from ..health.wait import poll_services
 from ..ssh.fleet import Fleet
+from ..state.cache import read_cached_state
 from ..state.inventory import check_hosts_listed
 from ..state.operations import push_inventory
 from ..workspace.vault.service_secrets import require_secrets
@@ -105,7 +106,7 @@ def prepare_deploy(fleet: Fleet, request: DeployRequest, *, read_only: bool = Fa
     Args:
         read_only: Do not wait for locks, and include the notes that a deploy without changes omits.
     """
-    require_secrets(fleet.cluster, request.services or Services())
+    _require_secrets(fleet, request.services or Services())
     app = None if request.services is None else request.services.app
     required = (request.hosts or ()) if request.required_hosts is None else request.required_hosts
     observed = observe_cluster(fleet, required, print_message, app=app, read_only=read_only)
@@ -121,6 +122,15 @@ def prepare_deploy(fleet: Fleet, request: DeployRequest, *, read_only: bool = Fa
             application = replace(application, rollouts={n: r for n, r in application.rollouts.items() if n in awaited})
     moves = plan_moves(fleet, hosts, published_after(hosts, observed.published), app) if hosts else ()
     return _with_effects(fleet, DeployPlan(fleet.cluster, observed, hosts, application, moves=moves), read_only)
+
+
+def _require_secrets(fleet: Fleet, services: Services) -> None:
+    try:
+        require_secrets(fleet.cluster, services)
+    except InputError:
+        if read_cached_state(fleet.cluster.state) is None:  # after a change of `cluster`, every secret seems to be unset
+            check_identity(fleet.cluster, fleet.probe(fleet.select(fleet.cluster.hosts_with_role("manager")))[0])
+        raise
 
 
 def _prepare_application(

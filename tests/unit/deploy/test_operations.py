@@ -5,18 +5,22 @@ from __future__ import annotations
 import socket
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from fabfile.common.errors import HostError, InputError, MultipleErrors
+from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Host
 from fabfile.config.model.service import Published
 from fabfile.config.services.parser import parse_services
 from fabfile.deploy.operations import DeployRequest, prepare_deploy, run_deploy, unknown_state_warnings
 from fabfile.deploy.plan.model import Observation
+from fabfile.facts.paths import IDENTITY_FILE
 from fabfile.ssh.fleet import Fleet
+from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, bare_facts
-from tests.support.samples.plans import cluster_plan
+from tests.support.samples.plans import cluster_plan, parse_application
 
 
 @pytest.mark.parametrize(("secrets", "error"), [("", MultipleErrors), ("UNSET", InputError)])
@@ -55,3 +59,11 @@ def test_plan_warns_only_if_the_services_of_a_deployed_cluster_are_unknown() -> 
     assert unknown_state_warnings(Observation({}), deployed)
     assert not unknown_state_warnings(Observation({}, published=Published()), deployed)
     assert not unknown_state_warnings(Observation({}), cluster_plan({}, {}))
+
+
+def test_renamed_cluster_is_reported_instead_of_its_unset_secrets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    facts = {"m1": bare_facts(files={IDENTITY_FILE: Mock(content=b'{"cluster": "former", "id": "ab"}')})}
+    monkeypatch.setattr(Fleet, "probe", lambda *_, **__: (facts, []))
+    services = parse_application("", web={"command": "a", "secrets": ["TOKEN"]})
+    with Fleet(replace(CLUSTER, state=tmp_path / "state")) as fleet, refused(Refusal.OTHER_CLUSTER, naming="former"):
+        prepare_deploy(fleet, DeployRequest(command="deploy", services=services), read_only=True)
