@@ -159,7 +159,7 @@ def _prepare_application(
 def unknown_state_warnings(observed: Observation, hosts: ClusterPlan) -> list[str]:
     """Warn if a deployed cluster's services cannot be read. It is no refusal, because the cluster flow may be the fix."""
     if observed.published is None and hosts.deployed_hosts:
-        return ["Consul has no leader or does not respond, so the plan shows deployed services as new"]
+        return ["Consul has no leader or does not respond, so services marked ? may already be deployed"]
     return []
 
 

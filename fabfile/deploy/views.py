@@ -137,9 +137,13 @@ def _timing_lines(plan: ClusterPlan) -> Iterator[str]:
 
 
 def service_lines(plan: DeployPlan) -> Iterator[str]:
-    """Yield a line for each service change, and for each failed version that is tried again."""
+    """Yield a line for each service change, and for each failed version that is tried again.
+
+    If Consul cannot be read, `?` replaces `+`, because the service may already be deployed.
+    """
     if application := plan.application:
-        yield from application.changes
+        is_unknown = plan.observed.published is None and plan.hosts and plan.hosts.deployed_hosts
+        yield from (f"?{line[1:]}" if is_unknown and line.startswith("+") else line for line in application.changes)
         yield from (move.description for move in application.handover.moves)
         for name, revision in application.retries.items():
             yield f"> {name} (the deploy retries the {application.rollouts[name].state} version {revision})"

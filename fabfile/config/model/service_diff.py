@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from nexus_agents.protocol.codec import to_data
+from nexus_agents.protocol.rollouts import running_spec
 from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import VARIANT_KEYS, NetworkMode, ServiceSpec
 
@@ -33,6 +34,7 @@ _INTERNAL_FIELDS = (
     "static_only",
     *VARIANT_KEYS,
 )
+_REVERT_ENDS = "the revert ends: services.yml describes the running version"
 _ROLLOUT_FIELDS = ("exclusive", "auto_revert", "drain_timeout", "restart_after", "depends_on", "awaited_releases")
 # A field of a spec, or of a route -> its key in services.yml
 _SPEC_KEYS = YAML_KEYS | {"secrets_digest": "secrets", "secret_files": "secrets", "secret_paths": "secrets"}
@@ -53,6 +55,10 @@ def diff_services(published: Published, services: Services) -> tuple[str, ...]:
     deployed = application_in(published, services.app)
     before, after = deployed.specs, desired_services(services).services
     changed = {name for name, spec in after.items() if name not in before or before[name].revision != spec.revision}
+    rollouts = published.versions.rollouts if published.versions else {}
+    running = {name: running_spec(spec, rollouts.get(name)).revision for name, spec in before.items()}
+    restored = {name for name in changed if running.get(name) == after[name].revision}
+    changed -= restored
     lines = [
         f"+ {name}{_describe_exposure(None, spec)}{_describe_waits(spec, changed)}"
         for name, spec in after.items()
@@ -64,7 +70,8 @@ def diff_services(published: Published, services: Services) -> tuple[str, ...]:
         elif name in before and before[name] != spec:
             old = before[name]
             details = _describe_exposure(old, spec) + _describe_waits(spec, changed) + _describe_changed_keys(old, spec)
-            lines.append(f"~ {name} ({_describe_change(old, spec, services.service(name))}){details}")
+            change = _REVERT_ENDS if name in restored else _describe_change(old, spec, services.service(name))
+            lines.append(f"~ {name} ({change}){details}")
     for service in (s for s in services if s.name in before or any(r.owner or r.share for r in s.all_routes)):
         old_routes = (route.with_window(None) for route in published.routes if route.service == service.name)
         lines += _diff_routes(service.name, _routes_by_url(old_routes), _routes_by_url(service.route_entries()))

@@ -16,11 +16,12 @@ from fabfile.config.model.service import Published
 from fabfile.config.services.parser import parse_services
 from fabfile.deploy.operations import DeployRequest, prepare_deploy, run_deploy, unknown_state_warnings
 from fabfile.deploy.plan.model import Observation
+from fabfile.deploy.views import service_lines
 from fabfile.facts.paths import IDENTITY_FILE
 from fabfile.ssh.fleet import Fleet
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, bare_facts
-from tests.support.samples.plans import cluster_plan, parse_application
+from tests.support.samples.plans import application_plan, cluster_plan, deploy_plan, parse_application
 
 
 @pytest.mark.parametrize(("secrets", "error"), [("", MultipleErrors), ("UNSET", InputError)])
@@ -67,3 +68,9 @@ def test_renamed_cluster_is_reported_instead_of_its_unset_secrets(tmp_path: Path
     services = parse_application("", web={"command": "a", "secrets": ["TOKEN"]})
     with Fleet(replace(CLUSTER, state=tmp_path / "state")) as fleet, refused(Refusal.OTHER_CLUSTER, naming="former"):
         prepare_deploy(fleet, DeployRequest(command="deploy", services=services), read_only=True)
+
+
+@pytest.mark.parametrize(("deployed", "line"), [((), "+ web"), (("m1",), "? web")])
+def test_without_consul_only_a_new_cluster_has_new_services(deployed: tuple[str, ...], line: str) -> None:
+    application = application_plan(parse_application("", web={"command": "a"}))
+    assert list(service_lines(deploy_plan(cluster_plan({}, {}, deployed_hosts=frozenset(deployed)), application))) == [line]

@@ -19,6 +19,7 @@ from fabfile.config.model.versions import (
 )
 from fabfile.delivery.model import rollback_warnings, with_rolled_back_versions
 from nexus_agents.protocol.codec import decode, encode, from_data, to_data
+from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.spec import (
     CheckKind,
     ContainerOptions,
@@ -31,9 +32,10 @@ from nexus_agents.protocol.spec import (
     ServiceSpec,
     VolumeMount,
 )
-from nexus_agents.protocol.versions import with_current_settings
+from nexus_agents.protocol.versions import ServiceVersions, with_current_settings
 from tests.support.messages import make_spec
 from tests.support.samples.cluster import as_published
+from tests.support.samples.plans import parse_application
 
 OLD = Service(
     name="web",
@@ -195,3 +197,12 @@ def test_diff_reports_aliases_as_domain() -> None:
 
 def test_changed_keys_name_each_container_option() -> None:
     assert changed_version_keys(replace(PREVIOUS, options=ContainerOptions(read_only=True)), PREVIOUS) == ("read_only",)
+
+
+@pytest.mark.parametrize("state", list(RolloutState))
+def test_previous_version_is_new_unless_a_revert_has_restored_it(state: RolloutState) -> None:
+    good, bad = (parse_application("", web={"command": command}) for command in ("good", "bad"))
+    failed = bad.service("web").spec()
+    record = Rollout(revision=failed.revision, state=state, previous=good.service("web").spec())
+    [line] = diff_services(Published(services={"web": failed}, versions=ServiceVersions(rollouts={"web": record})), good)
+    assert ("new version" in line) is (state is not RolloutState.REVERTED)
