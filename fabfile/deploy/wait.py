@@ -213,6 +213,13 @@ def _outcome_lines(service: ServiceHealth, record: Rollout, configured: Service 
         yield from service.reasons()
     release = " or the effects of `release`" if configured and configured.release else ""
     yield f"Code and configuration were restored, but not data{release}."
+    mounted = {mount.target for mount in record.previous.volumes}
+    for mount in configured.volumes if configured else ():
+        if not (mount.read_only or mount.target in mounted):
+            yield (
+                f"warning: {service.name} runs without the volume {mount.source} again. "
+                f"What it writes to {mount.target} does not reach the volume."
+            )
 
 
 def _report_crashes(fleet: Fleet, service: ServiceHealth, detector: CrashDetector) -> None:

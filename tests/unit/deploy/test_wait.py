@@ -237,3 +237,14 @@ def test_time_limit_starts_after_the_old_instance_has_stopped(monkeypatch: pytes
     readings = {0: reading("updating", "r1", "stopping"), 300: reading("updating", "r2", "starting")}
     assert follow(monkeypatch, readings | {400: reading("monitoring", "r2")})[0] == 0
     assert follow(monkeypatch, readings | {500: reading("monitoring", "r2")})[0] == 1
+
+
+@pytest.mark.parametrize(("volume", "warns"), [("data:/data", True), ("/srv/a:/data", True), ("/srv/a:/data:ro", False)])
+def test_revert_names_the_volume_that_is_no_longer_mounted(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], volume: str, warns: bool
+) -> None:
+    services = parse_services(f"services: {{web: {{image: app, volumes: ['{volume}']}}}}", Path("services.yml"))
+    monkeypatch.setattr(health_wait, "fetch_services_health", lambda _: reading("reverted", "r1"))
+    with pytest.raises(Exit):
+        wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), services, {"web"}, updated={"web"})
+    assert ("/data" in capsys.readouterr().err) is warns
