@@ -56,6 +56,11 @@ class BuildContext:
     names: tuple[str, ...]
     digest: str
 
+    @property
+    def adds_urls(self) -> bool:
+        """Whether ADD may download content without a checksum, which Docker checks for changes in every build."""
+        return any(_REMOTE_ADD.match(line.replace('"', "")) for line in logical_lines(self.dockerfile))
+
     def pack(self, file: Path) -> None:
         """Write a tar.gz with `Dockerfile` and the directory `context`. Raises NexusError."""
         try:

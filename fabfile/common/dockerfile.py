@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import posixpath
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 
@@ -125,13 +126,33 @@ def copied_paths(text: str) -> list[str]:
     return [word.rstrip("*") for line in copies for word in re.findall(r'[^\s",\[\]]+', line)[1:-1] if word[:2] != "--"]
 
 
+def _substitute(line: str, variables: Mapping[str, str]) -> str:
+    return re.sub(r"\$\{?(\w+)(?::-([^}]*))?\}?", lambda match: variables.get(match[1], match[2] or match[0]), line)
+
+
+def base_images(text: str, args: Mapping[str, str]) -> set[str]:
+    """Return the images that any stage starts from, copies from or mounts. A variable without a value stays in the name."""
+    images, stages, variables = set[str](), {"scratch"}, dict(args)
+    for original in instructions(text):
+        line = _substitute(original, variables)
+        verb, *words = [word.strip("\"'") for word in line.split() if not word.startswith("--")] or [""]
+        if verb.upper() == "ARG":
+            variables = {key: value.strip("\"'") for key, value in re.findall(r"(\w+)=(\S*)", line)} | variables
+        is_stage = verb.upper() == "FROM"
+        names = words[:1] if is_stage else re.findall(r"""--(?:mount=\S*)?from=["']?([^\s,"']+)""", line)
+        images.update(name for name in names if not (name.lower() in stages or name.isdigit()))
+        if is_stage:
+            stages.update(map(str.lower, words[2:]))
+    return images
+
+
 def parse_dockerfile(text: str, target: str = "") -> Stage:
     """Return the stage `target` or the last one, including what it inherits. The base image is not inspected."""
     stages: dict[str, Stage] = {}
     variables: dict[str, str] = {}
     name, number, stage = "", -1, Stage()
     for original in instructions(text):
-        line = re.sub(r"\$\{?(\w+)(?::-([^}]*))?\}?", lambda match: variables.get(match[1], match[2] or match[0]), original)
+        line = _substitute(original, variables)
         instruction, *words = line.split() or [""]
         rest = " ".join(words)
         match instruction.upper():

@@ -2,26 +2,32 @@
 
 A build on a worker runs during the rollout, because planning changes no host and the worker may not have Docker yet. Its
 ID is therefore a digest of its inputs, whereas the ID of an image in the operator's Docker is a digest of its content.
+
+Layers contain timestamps, so a build without Docker's cache has new content. The application's record therefore has the
+inputs of each build, and a published build with the same inputs takes the place of a new one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cache
 from pathlib import Path
 
+from nexus_agents.protocol.image_content import content_digest, runtime_config
 from nexus_agents.protocol.images import WORKER_BUILD_TAG
 from nexus_agents.protocol.spec import content_hash
 
 from ..artifacts import docker
-from ..artifacts.build_context import check_context, check_isolation, needs_buildkit, read_context
+from ..artifacts.build_context import BuildContext, check_context, check_isolation, needs_buildkit, read_context
 from ..artifacts.image_files import locate_files
 from ..artifacts.project_paths import ProjectPaths
+from ..common.dockerfile import base_images
 from ..common.errors import NexusError
 from ..common.formatting import Reporter, join_truncated, sanitize_line
 from ..common.resources import TEMPLATES_DIR
-from ..config.model.image import ImageBuild, LocalImage, WorkerBuild
+from ..config.model.image import BuildInputs, ImageBuild, LocalImage, WorkerBuild, docker_arch
 from ..config.model.service import Service, Services
 from ..console.activity import collapsed_output
 from ..workspace.git import list_tracked_files
@@ -39,6 +45,8 @@ class ImageBuilder:
         state: The cluster's state directory.
         secrets: The values of the application's secrets, by name.
         variants: The builds of each image name. It starts with the published ones.
+        inputs: Those of each build, by its ID. It starts with the recorded ones.
+        is_lost: Whether a service's workers can no longer get the image with this name and architecture.
         local: The images in the operator's Docker, by the ID of the build.
         deferred: The builds that are left to workers, likewise.
     """
@@ -49,6 +57,8 @@ class ImageBuilder:
     secrets: Mapping[str, str] = field(repr=False)
     report: Reporter
     variants: dict[str, Builds]
+    inputs: dict[str, BuildInputs]
+    is_lost: Callable[[Service, str, str], bool]
     local: dict[str, LocalImage] = field(default_factory=dict)
     deferred: dict[str, WorkerBuild] = field(default_factory=dict)
 
@@ -85,9 +95,52 @@ class ImageBuilder:
         """Return the ID of the build for each architecture, or for this machine's if there is none."""
         reference = service.image or ""
         if build.recipe:
-            directory = TEMPLATES_DIR / build.context
-        else:
-            directory = check_context(build, self.directory, self.state, reference, self.report)
+            return self._run_builds(service, build, TEMPLATES_DIR / build.context, architectures)
+        directory, context = check_context(build, self.directory, self.state, reference, self.report), None
+        with suppress(NexusError):  # the build reports the error, if it needs that file
+            context = read_context(build, directory)
+        builds = self._run_builds(service, build, directory, architectures)
+        for arch, built in builds.items():
+            if not (context and (inputs := self._read_inputs(reference, build, context, arch))):
+                continue
+            if known := self._find_equivalent(service, inputs, arch, built):
+                builds[arch] = known
+            elif read_context(build, directory) == context:  # no file was edited during the build
+                self.inputs[built] = inputs
+        return builds
+
+    def _read_inputs(self, reference: str, build: ImageBuild, context: BuildContext, arch: str) -> BuildInputs | None:
+        """Return None if the build may have other inputs, so that only its result shows whether it has changed."""
+        names = base_images(context.dockerfile.decode(errors="replace"), {"TARGETARCH": docker_arch(arch), **build.args})
+        bases = []
+        for name in sorted(names):
+            with suppress(NexusError):  # BuildKit does not store the images that it pulls
+                bases.append(docker.inspect_image(name))
+        try:
+            has_triggers = any("OnBuild" in runtime_config(base["Config"]) for base in bases)
+            digests = tuple(map(content_digest, bases))
+        except (LookupError, TypeError):
+            return None
+        if has_triggers or context.adds_urls or any("$" in name for name in names):
+            return None
+        return BuildInputs(content_hash([model.worker_repository(reference, self.app), arch, context.digest])[:32], digests)
+
+    def _find_equivalent(self, service: Service, inputs: BuildInputs, arch: str, built: str) -> str | None:
+        """Return the ID of a known build with these inputs that workers can get. Desired versions come first."""
+        for name, builds in self.variants.items():
+            known = builds.get(arch, "")
+            if known in self.inputs and self.inputs[known].covers(inputs):
+                if known == built:
+                    return known
+                if not self.is_lost(service, name, arch):
+                    self.report(f"{service.name}: keeping the deployed image for {arch}, whose inputs are the same")
+                    return known
+        return None
+
+    def _run_builds(
+        self, service: Service, build: ImageBuild, directory: Path, architectures: Collection[str]
+    ) -> dict[str, str]:
+        reference = service.image or ""
         context = cache(lambda: read_context(build, directory))
         buildkit, secrets = needs_buildkit(build, directory), self._secrets_of(build)
         prefix = model.worker_repository(reference, self.app) + WORKER_BUILD_TAG

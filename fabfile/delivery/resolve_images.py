@@ -14,6 +14,7 @@ from ..ssh.fleet import Fleet
 from ..workspace.vault.store import Vault
 from . import model
 from .build_images import ImageBuilder
+from .images import find_missing_images
 from .registry_images import with_registry_architectures
 from .tags import pin_tags
 from .variants import published_variants, with_variants
@@ -50,6 +51,14 @@ def _resolve_local_images(
         workers = model.eligible_hosts(service, cluster.hosts, facts, published)
         return {arch for name in workers if (arch := facts[name].arch)} or current.architectures
 
+    def is_lost(service: Service, image: str, arch: str) -> bool:
+        """While all of its workers are unreachable, they are assumed to have it."""
+        hosts = {name: fact for name, fact in facts.items() if fact.arch == arch}
+        if not model.eligible_hosts(service, cluster.hosts, hosts, published):
+            return False
+        return all(find_missing_images(fleet, dict.fromkeys(hosts, (image,)), facts).values())
+
+    record = published.records.get(services.app)
     directory = (services.source or cluster.source).parent
     stored = Vault(cluster.state).load() if any(map(build_secret_names, local)) else None
     builder = ImageBuilder(
@@ -59,6 +68,8 @@ def _resolve_local_images(
         secrets=stored.app_values(services.app) if stored else {},
         report=report,
         variants=published_variants(published),
+        inputs=dict(record.builds) if record else {},
+        is_lost=is_lost,
     )
     names = builder.resolve(local, {service.name: architectures(service) for service in local})
     variants = {name: builder.variants[name] for name in names.values()}
@@ -66,7 +77,9 @@ def _resolve_local_images(
         s: builder.local[b].volumes for s, name in names.items() for b in variants[name].values() if b in builder.local
     }
     summary = tuple(_summarize(s, names[s.name], variants[names[s.name]]) for s in local if not s.is_member)
-    images = ResolvedImages(summary, {**builder.deferred, **builder.local}, volumes)
+    in_use = {build for builds in builder.variants.values() for build in builds.values()}
+    inputs = {build: own for build, own in builder.inputs.items() if build in in_use}
+    images = ResolvedImages(summary, {**builder.deferred, **builder.local}, volumes, inputs)
     return with_variants(model.with_images(services, names), variants), images
 
 

@@ -42,10 +42,16 @@ def describe_checkout(services: Services, deployed: ApplicationRecord) -> tuple[
 
 
 def record_without_changes(plan: ApplicationPlan) -> ApplicationRecord | None:
-    """Return the record of a deploy that changes nothing, or None if the stored one should stay.
+    """Return the record of a deploy that changes nothing, or None if the stored one should stay."""
+    stored = plan.before.record
+    record = _with_newer_commit(plan) or (stored and replace(stored, builds=plan.release.images.inputs))
+    return None if record == stored else record
 
-    A newer commit is recorded, so that older checkouts know that they are behind. It may never be pushed, so a checkout
-    that continues from the previous commit is still accepted.
+
+def _with_newer_commit(plan: ApplicationPlan) -> ApplicationRecord | None:
+    """Return the record if it has a newer commit, so that older checkouts know that they are behind.
+
+    It may never be pushed, so a checkout that continues from the previous commit is still accepted.
     """
     old, record = plan.before.record.commit if plan.before.record else None, plan.after.record
     if not (record and record.commit) or plan.ancestry in (Ancestry.BEHIND, Ancestry.UNRELATED):

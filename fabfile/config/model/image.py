@@ -74,6 +74,23 @@ class WorkerBuild:
 
 
 @dataclass(frozen=True, slots=True)
+class BuildInputs:
+    """What an image was built from.
+
+    Attributes:
+        digest: Of its repository, its architecture and its build context.
+        bases: The content digests of those of its base images that were in the operator's Docker.
+    """
+
+    digest: str
+    bases: tuple[str, ...] = ()
+
+    def covers(self, other: BuildInputs) -> bool:
+        """Return whether `other` has nothing new. A base image that a machine lacks counts as unchanged."""
+        return self.digest == other.digest and {*other.bases} <= {*self.bases}
+
+
+@dataclass(frozen=True, slots=True)
 class ResolvedImages:
     """The images of a release.
 
@@ -81,8 +98,10 @@ class ResolvedImages:
         summary_lines: One line per image, for display.
         origins: The image in the operator's Docker, or the inputs for a worker, by the ID of the build.
         volumes: The directories that the images in the local Docker declare as volumes, by service name.
+        inputs: Those of the application's new and published builds, by ID.
     """
 
     summary_lines: tuple[str, ...] = ()
     origins: Mapping[str, LocalImage | WorkerBuild] = field(default_factory=dict)
     volumes: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    inputs: Mapping[str, BuildInputs] = field(default_factory=dict)

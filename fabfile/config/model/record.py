@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 
 from nexus_agents.protocol.codec import OPTIONAL, StrEnum
 
+from .image import BuildInputs
 from .objective import Objective
 
 MAX_ANCESTORS = 100  # every deploy reads all records, so they must stay small
@@ -112,6 +113,7 @@ class ApplicationRecord:
         checkout: The ID of the directory that it was deployed from. Empty in records of 0.3.0.
         settings: By service. Those with only defaults are omitted.
         volumes: The named volumes that it has or has had. No other application may mount them.
+        builds: The inputs of its images, by the ID of the build. 0.3.0 recorded none.
     """
 
     environment: str = field(default="", metadata=OPTIONAL)
@@ -122,3 +124,4 @@ class ApplicationRecord:
     settings: Mapping[str, ServiceSettings] = field(default_factory=dict, metadata=OPTIONAL)
     domain_owners: Mapping[str, str] = field(default_factory=dict, metadata=OPTIONAL)  # where it is a guest, by domain
     volumes: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
+    builds: Mapping[str, BuildInputs] = field(default_factory=dict, metadata=OPTIONAL)

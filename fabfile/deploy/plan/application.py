@@ -74,7 +74,8 @@ def plan_application(
     services = release.services
     before = application_in(published, services.app)
     # After `volume.rename`, only the specs have the new name.
-    after = desired_application(cluster, services, replace(record, volumes=before.volumes)).with_windows_of(before)
+    record = replace(record, volumes=before.volumes, builds=release.images.inputs)
+    after = desired_application(cluster, services, record).with_windows_of(before)
     policies = with_volume_policies(published.backups, after.name, after.policies, now=0)
     return ApplicationPlan(
         release=release,

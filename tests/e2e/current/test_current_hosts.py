@@ -188,8 +188,9 @@ def test_backup_to_the_other_host_restores(fresh_lab: Lab, operator: Operator) -
 def test_worker_builds_with_a_secret_and_stores_it_nowhere(fresh_lab: Lab, operator: Operator) -> None:
     """The deploy installs buildx. containerd stores every layer unpacked, so a search of its files covers them.
 
-    The workers also build the other services. Those are new versions, which ends the rollback.
+    The workers also build the other services, whose page changes. That ends the rollback.
     """
+    operator.write("www/index.html", "three")
     operator.run("mkdir private; cp busybox private")
     operator.write("private/Dockerfile", SECRET_DOCKERFILE)
     with editing(operator, "services.yml") as project:
@@ -224,7 +225,7 @@ def test_needrestart_defers_the_units_and_no_request_fails(fresh_lab: Lab, opera
 def test_reboot(fresh_lab: Lab, operator: Operator) -> None:
     operator.run("nexus host.reboot all --allow-downtime --yes")
     wait_healthy(operator)
-    assert (page(WEB), page(API)) == ("two", "two")
+    assert (page(WEB), page(API)) == ("three", "three")
     assert in_container(fresh_lab, FIRST, "web", "cat /data/file") == "saved"
     operator.run(f"{WITHOUT_DOCKER} nexus plan && nexus verify")
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,7 +15,7 @@ import pytest
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.delivery import PEER_PORT
-from tests.e2e.support.built_images import create_context, index_pages
+from tests.e2e.support.built_images import create_context, image_id, index_pages
 from tests.e2e.support.cluster_state import WORKERS, fingerprint
 from tests.e2e.support.lab import Lab, eventually
 from tests.e2e.support.workloads import set_services
@@ -57,6 +58,13 @@ def test_new_image_and_large_source_are_each_uploaded_once(lab: Lab, site: Path)
     set_services(lab, {"program": {"source": "program", "command": ["sleep", "9999"]}})
     assert count_uploads(lab) == 2
     assert (index_pages(lab, "site"), lab.inv("plan").returncode) == ({"one"}, 0)
+
+
+def test_unchanged_files_are_no_new_version_on_a_machine_without_the_image(lab: Lab, site: Path) -> None:
+    subprocess.run(["docker", "image", "rm", "--force", image_id(lab, "site")], check=True)
+    os.utime(site / "index.html", (1e9, 1e9))  # as in another clone, the layer gets other timestamps
+    for plan in (lab.inv("plan"), lab.inv("plan", env=NO_DOCKER)):
+        assert plan.returncode == 0, plan.stdout + plan.stderr
 
 
 def test_without_peers_a_worker_build_fails_and_a_local_one_is_uploaded_to_each(lab: Lab, site: Path) -> None:

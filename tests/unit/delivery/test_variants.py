@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -10,6 +11,7 @@ import pytest
 
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Host
+from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Published
 from fabfile.config.model.versions import build_rollback_spec
 from fabfile.config.services.parser import parse_services
@@ -19,7 +21,11 @@ from fabfile.delivery.planner import plan_delivery
 from fabfile.delivery.registry_images import Lookup
 from fabfile.delivery.release import build_release
 from fabfile.delivery.variants import name_version, published_variants
+from fabfile.deploy.checkouts import record_without_changes
+from fabfile.deploy.plan.application import plan_application
+from fabfile.deploy.plan.model import Supply
 from fabfile.ssh.fleet import Fleet
+from nexus_agents.protocol.codec import decode, encode
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.protocol.versions import ServiceVersions
@@ -39,7 +45,9 @@ case "$1 $2" in
   "version --format") echo amd64 ;;
   "build --tag") echo "${7#*/}" >>builds; [ "$7" = linux/amd64 ] || [ -e emulation ] ;;
   "image inspect")
-    printf '[{"Id":"1","Architecture":"%s","RootFS":{"Layers":["%s"]},"Config":{}}]' "$(tail -n 1 builds)" "$(cat code)" ;;
+    [ "$4" != base:1 ] || exec cat base
+    layer=$(cat code cache)
+    printf '[{"Id":"1","Architecture":"%s","RootFS":{"Layers":["%s"]},"Config":{}}]' "$(tail -n 1 builds)" "$layer" ;;
 esac
 """
 
@@ -67,8 +75,19 @@ class Project:
         resolved = release.with_build_digests(digests).services
         specs = {service.name: service.spec() for service in resolved}
         versions = ServiceVersions(active=tuple(specs.values()), previous=tuple(self.published.services.values()))
-        self.published = Published(services=specs, versions=versions)
+        planned = plan_application(
+            cluster, release, self.published, facts=facts, secrets=SECRETS, record=ApplicationRecord(), supply=Supply()
+        )
+        record = planned.after.record if planned.publishes else record_without_changes(planned) or planned.before.record
+        self.published = Published(
+            services=specs, versions=versions, records={app: decode(ApplicationRecord, encode(record or {}))}
+        )
         return specs["web"], plan
+
+    def write(self, **files: str) -> None:
+        """Write files. A new `cache` gives the next build other layers, and `base` describes the image base:1."""
+        for name, text in files.items():
+            (self.directory / name).write_text(text)
 
     def missing(self, _fleet: Fleet, required: dict[str, list[str]], _facts: Any) -> dict[str, set[str]]:
         return {host: {name for name in names if (host, name) not in self.stored} for host, names in required.items()}
@@ -80,13 +99,20 @@ def builds(plan: DeliveryPlan) -> list[str]:
 
 @pytest.fixture
 def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Project:
-    for name, text in {"docker": _DOCKER, "Dockerfile": "COPY code /", "code": "one", "builds": "amd64\n"}.items():
+    for name, text in {
+        "docker": _DOCKER,
+        "Dockerfile": "COPY code /",
+        "code": "one",
+        "cache": "",
+        "builds": "amd64\n",
+    }.items():
         (tmp_path / name).write_text(text)
     (tmp_path / "docker").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
     project = Project(tmp_path)
     monkeypatch.setattr("fabfile.delivery.planner.find_missing_images", project.missing)
     monkeypatch.setattr("fabfile.delivery.resolve_images.pin_tags", lambda _fleet, services, *_: (services, ()))
+    monkeypatch.setattr("fabfile.delivery.resolve_images.find_missing_images", project.missing)
     return project
 
 
@@ -226,3 +252,69 @@ def test_targets_of_one_build_are_linked_without_a_restart(project: Project) -> 
     assert web.revision == alone.revision
     (project.directory / "code").write_text("two")
     assert project.deploy("a2", services=services)[0].shared_build != web.shared_build
+
+
+def base_image(layer: str, **config: Any) -> str:
+    return json.dumps([{"Architecture": "amd64", "RootFS": {"Layers": [layer]}, "Config": config}])
+
+
+@pytest.mark.parametrize("reachable", [("x1", "a2"), ("a2",), ()])
+@pytest.mark.parametrize("machine", [{}, {"base": ""}, {"docker": "#!/bin/sh\nexit 1"}])
+def test_unchanged_inputs_keep_the_version(project: Project, machine: dict[str, str], reachable: tuple[str, ...]) -> None:
+    web = "web: {build: ., release: [up], release_target: tools}"
+    project.write(Dockerfile="FROM base:1 AS web\nFROM web AS tools\nCOPY code /", base=base_image("1"), emulation="")
+    first, _ = project.deploy("x1", "a2", services=web)
+    project.write(cache="empty", **machine)
+    again, plan = project.deploy(*reachable, services=web)
+    assert (again, plan.has_work, plan.unavailable) == (first, False, ())
+
+
+@pytest.mark.parametrize(
+    ("dockerfile", "change"),
+    [
+        ("COPY code /", {"code": "two"}),
+        ("FROM base:1", {"base": base_image("2")}),
+        ('ARG TAG="1"\nFROM --platform=linux/amd64 base:${TAG} AS base', {"base": base_image("1", User="app")}),
+        ("COPY --from=base:1 /a /a", {"base": base_image("2")}),
+        ("RUN --mount=type=bind,from=base:1,target=/a make", {"base": base_image("2")}),
+        ("FROM base:$BUILDARCH", {}),
+        ('ADD ["https://example.org/a", "/a"]', {}),
+    ],
+)
+def test_changed_or_unknown_inputs_are_a_new_version(project: Project, dockerfile: str, change: dict[str, str]) -> None:
+    project.write(Dockerfile=f"{dockerfile}\nCOPY code /", base=base_image("1"))
+    first, _ = project.deploy("x1")
+    project.write(cache="missed", **change)
+    assert project.deploy("x1")[0].revision != first.revision
+
+
+def test_triggers_of_a_base_image_may_copy_any_file(project: Project) -> None:
+    project.write(Dockerfile="FROM base:1\nCOPY Dockerfile /", base=base_image("1", OnBuild=["COPY code /"]))
+    first, _ = project.deploy("x1")
+    project.write(code="two")
+    assert project.deploy("x1")[0].revision != first.revision
+
+
+def test_image_that_every_host_has_lost_is_replaced(project: Project) -> None:
+    first, _ = project.deploy("x1")
+    project.stored.clear()
+    project.write(cache="empty")
+    assert project.deploy("x1")[0].revision != first.revision
+
+
+def test_deploy_without_changes_records_the_inputs_after_an_upgrade(project: Project) -> None:
+    first, _ = project.deploy("x1")
+    project.published = replace(project.published, records={"default": ApplicationRecord()})
+    assert project.deploy("x1")[0] == first
+    project.write(cache="empty")
+    assert project.deploy("x1")[0] == first
+
+
+def test_rollback_outlasts_a_deploy_from_another_machine(project: Project) -> None:
+    old, _ = project.deploy("x1")
+    project.write(code="two")
+    new, _ = project.deploy("x1")
+    specs = {"web": build_rollback_spec(new, old)}
+    project.published = replace(project.published, services=specs, versions=ServiceVersions(previous=(new,)))
+    project.write(cache="empty")
+    assert project.deploy("x1")[0].revision == old.revision
