@@ -11,6 +11,8 @@ import json
 from ..common.errors import HostError, RefusedError
 from ..common.refusals import Refusal
 from ..config.model.cluster import Host
+from .identity import parse_identity
+from .paths import IDENTITY_FILE
 
 # Increase it only together with a migration from the released formats. Identity files without a number have format 0.
 CLUSTER_FORMAT = 2
@@ -27,17 +29,22 @@ then with this version:
 
 
 def check_cluster_format(host: Host, identity: bytes) -> None:
-    """Check the content of a host's identity file. An empty or corrupt one passes, because a deploy writes it again.
+    """Check the content of a host's identity file. It is empty on a host that was never deployed.
 
     Raises:
         RefusedError: A manager has another format.
-        HostError: Another host has. A single worker must not be able to block the commands for the whole cluster.
+        HostError: Another host has, or the file is corrupt. One such host must not block the commands for the whole cluster.
     """
+    if not identity:
+        return
     try:
         fields = json.loads(identity)
         found = int(fields.get("format", 0)) if "id" in fields else CLUSTER_FORMAT
     except (ValueError, TypeError, AttributeError, OverflowError, RecursionError):
-        return
+        found = None
+    if found is None or (found == CLUSTER_FORMAT and parse_identity(identity) is None):
+        hint = "if hosts.yml has this host's cluster, name and roles, delete that file on the host, then: inv deploy"
+        raise HostError(host.name, f"{IDENTITY_FILE} is corrupt", hint)
     if found == CLUSTER_FORMAT:
         return
     age, hint = ("an older", _CARRY_OVER_STEPS) if found < CLUSTER_FORMAT else ("a newer", "upgrade Nexus Ops")

@@ -57,7 +57,18 @@ def test_lost_connection_does_not_skip_the_check(server: Sshd, remote: Remote, i
         remote.run(["true"], repeat=True)
 
 
-@pytest.mark.parametrize("content", [CURRENT, None, b"{"], ids=["current", "new", "corrupt"])
+@pytest.mark.parametrize(
+    "content", [b"{", b"{}", b"[]", b"null", b"\0\xff", b'{"id": "a", "format": "x"}', b'{"id": "a", "format": 2}']
+)
+def test_host_with_a_corrupt_identity_fails_alone(remote: Remote, identity: Path, content: bytes) -> None:
+    """It may belong to another cluster, or have another format."""
+    identity.write_bytes(content)
+    with pytest.raises(HostError, match="corrupt"):
+        remote.run(["rm", str(identity)])
+    assert identity.exists()
+
+
+@pytest.mark.parametrize("content", [CURRENT, None], ids=["current", "new"])
 def test_other_hosts_are_checked_once(server: Sshd, remote: Remote, identity: Path, content: bytes | None) -> None:
     if content:
         identity.write_bytes(content)
