@@ -11,8 +11,9 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.versions import VERSION_PREFIXES, parse_service_versions
 
 from ...artifacts.binaries import load_pins
-from ...common.errors import HostError, LockLostError, MultipleErrors
+from ...common.errors import HostError, LockLostError, MultipleErrors, RefusedError
 from ...common.formatting import Reporter
+from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster, Host
 from ...config.model.service import Published
 from ...consul_client.acl_drift import detect_acl_drift
@@ -189,6 +190,9 @@ def refuse_orphans_and_duplicates(fleet: Fleet, facts: Mapping[str, Facts], sele
     workers = [host for host in hosts_losing_role("worker", fleet.cluster, deployed) if host in selected]
     new_hosts = [host for host in selected if host.name in facts and host.name not in deployed]
     servers = fleet.select(running_managers(fleet.cluster, facts))
+    if workers and not servers:
+        problem = f"{workers[0].name} would lose the worker role, but no manager can list its services and volumes"
+        raise RefusedError(Refusal.NO_LEADER, problem, "restore the role in hosts.yml until a deploy has started Consul")
     if not servers or not (workers or new_hosts):
         return
     if workers:

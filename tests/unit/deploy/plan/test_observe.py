@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
@@ -12,6 +13,7 @@ import pytest
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Host
 from fabfile.deploy.plan.observe import refuse_orphans_and_duplicates, refuse_unlisted_members
+from fabfile.ssh.fleet import Fleet
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, active, bare_facts, desired_manifest, facts_for
 
@@ -44,6 +46,13 @@ def test_new_machine_with_name_of_live_member_is_refused() -> None:
     assert fleet.requests == ["/v1/agent/members"] * 2
     first_start: Any = FakeFleet(500)
     refuse_orphans_and_duplicates(first_start, facts, [CLUSTER.host("w1")])
+
+
+def test_worker_keeps_its_role_while_consul_is_down() -> None:
+    former = replace(CLUSTER.host("w1"), roles=("loadbalancer",))
+    fleet = Fleet(replace(CLUSTER, hosts=(CLUSTER.host("m1"), former)))
+    with refused(Refusal.NO_LEADER, naming="w1"):
+        refuse_orphans_and_duplicates(fleet, {"w1": facts_for(desired_manifest("w1"))}, [former])
 
 
 def test_routine_deploy_does_not_query_members() -> None:
