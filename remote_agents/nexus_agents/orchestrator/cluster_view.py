@@ -125,7 +125,12 @@ class ClusterView:
     def reported_versions(self) -> dict[str, AssignmentVersion]:
         """Return the version of the assignment that each worker's report reflects, by host."""
         reports = self._raw_reports().items()
-        return {host: AssignmentVersion(report.epoch, report.index) for host, report in reports if report.index is not None}
+        # With index 0, the worker has seen no assignment, and the epoch is that of its release commands.
+        return {
+            host: AssignmentVersion(report.epoch if report.index else 0, report.index)
+            for host, report in reports
+            if report.index is not None
+        }
 
     def can_be_primary(self, host: str) -> bool:
         """Return whether the host's Serf check and its orchestrator's check are both passing."""

@@ -275,6 +275,16 @@ def test_a_draining_instance_keeps_its_slot_and_address(primary: Primary) -> Non
     assert primary.addresses() == {"web": FIRST, "web.3": "198.19.1.4"}
 
 
+def test_a_report_with_only_release_commands_does_not_free_an_address(primary: Primary) -> None:
+    primary.deploy(service("web"))
+    primary.put(keys.report_key("m1"), WorkerReport(index=0))
+    primary.deploy(service("web", 0))
+    primary.fail_over()
+    primary.put(keys.report_key("m1"), WorkerReport(epoch=primary.lock.epoch, index=0))
+    primary.run()
+    assert primary.endpoints("web") == [("r1", FIRST, True)]
+
+
 @pytest.mark.parametrize("fails_over", [False, True])
 def test_a_report_from_before_the_removal_does_not_free_an_address(primary: Primary, fails_over: bool) -> None:
     """The worker may have started the instance since it wrote that report."""
