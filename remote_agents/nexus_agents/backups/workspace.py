@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from ..common.atomic_files import write_atomically
-from ..common.runtime import Event, Thread, now, sleep
+from ..common.runtime import SIGKILL, Event, Thread, now, sleep
 from ..protocol.backups import FailureReason
 from ..protocol.keys import instance_id
 from ..worker.images.pulls import pull_layers_path, pull_output_path
@@ -36,7 +36,6 @@ TMPFILES_DIR = "/etc/tmpfiles.d"
 MAX_RESERVE = 1 << 30  # bytes that stay free for the host's services; at most 5 % of the disk
 _STORE, _PARTIAL = ".nexus-ops", ".incoming-partial"  # on a volume that is a mount point; volume.sh knows both
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
-_SIGKILL = 9
 _WATCH_INTERVAL = 0.25  # seconds
 _CLEANUP_TIMEOUT = 3600  # seconds; deleting millions of files is slow
 
@@ -216,7 +215,7 @@ def hold_lock(path: str, *, take_over: bool = False, on_wait: Callable[[], objec
                 with contextlib.suppress(ValueError, OSError):
                     pid, descriptor = map(int, os.pread(lock, 64, 0).split())
                     if os.path.samefile(f"/proc/{pid}/fd/{descriptor}", path):  # the PID may have been reused
-                        os.kill(pid, _SIGKILL)
+                        os.kill(pid, SIGKILL)
             sleep(0.1)
         yield
 

@@ -14,7 +14,7 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 
 from ..common.notify import log
-from ..common.runtime import Lock, sleep
+from ..common.runtime import SIGKILL, Lock, sleep
 from .upstreams import Instance, Upstreams
 
 RUNTIME_DIR = "/run/nexus-balancer"
@@ -24,7 +24,6 @@ SELF_NAME = "self.upstreams.internal"  # resolves to the load balancer, whatever
 _MAX_RECORDS = 64  # per name; 70 fit in the 1,232 bytes that Go accepts over UDP
 _QUERY = b"\0\1\1\0\0\1\0\0\0\0\0\0\x09upstreams\x08internal\0\0\1\0\1"  # RFC 1035, 4.1: the A records of the domain
 _QUERY_TIMEOUT = 2.0  # seconds
-_SIGKILL = 9
 
 
 def upstream_name(group: str, port: int) -> str:
@@ -101,7 +100,7 @@ def kill_if_hung(pid_file: Path, resolver: tuple[str, int] = RESOLVER) -> None:
             client.recv(512)
         except TimeoutError:
             log("nexus-upstreams does not answer; restarting it")
-            os.kill(pid, _SIGKILL)
+            os.kill(pid, SIGKILL)
 
 
 def watch_dns_server(directory: Path) -> None:

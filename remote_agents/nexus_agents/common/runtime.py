@@ -11,10 +11,12 @@ import threading
 import time
 import traceback
 from collections.abc import Callable
+from signal import SIGKILL
 from threading import Event, Lock, Thread
 from time import sleep
 
 __all__ = [
+    "SIGKILL",
     "Event",
     "Lock",
     "Thread",

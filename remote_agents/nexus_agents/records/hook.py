@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 
-from ..common.runtime import now
+from ..common.runtime import SIGKILL, now
 from ..protocol.codec import short_text
 from ..protocol.dns import DnsSettings, DomainStatus, RecordState
 from .publisher import ProviderError, Targets, retry_delay
@@ -19,7 +19,6 @@ TIMEOUT = 30.0  # seconds; below the unit's watchdog
 REPEAT_AFTER = 2 * TIMEOUT  # seconds into a term, by when the former primary's last run has ended
 NO_DOMAIN = "*"  # stands in for the domains if there are none, because a floating IP must move regardless
 _STDERR_TAIL = 65536  # bytes
-_SIGKILL = 9
 
 
 def run_hook(settings: DnsSettings, targets: Targets, epoch: int, timeout: float = TIMEOUT) -> None:
@@ -61,7 +60,7 @@ def _run(command: tuple[str, ...], environment: dict[str, str], request: bytes, 
             process.communicate(request, timeout)
         finally:  # a child that outlives the hook could undo a later run
             with suppress(ProcessLookupError):
-                os.killpg(process.pid, _SIGKILL)
+                os.killpg(process.pid, SIGKILL)
         stderr.seek(max(0, stderr.seek(0, os.SEEK_END) - _STDERR_TAIL))
         return process.returncode, stderr.read().decode("utf-8", "replace")
 

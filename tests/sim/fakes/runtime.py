@@ -7,10 +7,21 @@ from typing import Any
 
 from greenlet import getcurrent
 
-from nexus_agents.common.runtime import format_utc
+from nexus_agents.common.runtime import SIGKILL, format_utc
 from tests.sim.scheduler import TIMED_OUT, WALL_START, Process, Scheduler, Task
 
-__all__ = ["Event", "Lock", "Thread", "exit_on_thread_failure", "format_utc", "now", "on_stop_signal", "sleep", "wall_time"]
+__all__ = [
+    "SIGKILL",
+    "Event",
+    "Lock",
+    "Thread",
+    "exit_on_thread_failure",
+    "format_utc",
+    "now",
+    "on_stop_signal",
+    "sleep",
+    "wall_time",
+]
 
 
 def current_process() -> Process:
