@@ -25,7 +25,7 @@ from ...config.model.service import Published, Services
 from ...config.model.service_diff import diff_services
 from ...config.services import warnings
 from ...config.services.conflicts import find_conflicts, find_identity_conflict
-from ...config.services.keys.certificates import find_expiring_certificates
+from ...config.services.keys.certificates import find_expiring_certificates, find_overlapping_certificates
 from ...delivery.model import rollback_warnings
 from ...delivery.release import Release
 from ...facts.model import Facts
@@ -117,3 +117,4 @@ def application_warnings(cluster: Cluster, plan: ApplicationPlan, published: Pub
     yield from warnings.find_service_warnings(services, cluster)
     yield from warnings.find_anonymous_volume_warnings(services, published, plan.release.images.volumes)
     yield from find_expiring_certificates(services, now)
+    yield from find_overlapping_certificates(services, published)

@@ -14,7 +14,7 @@ from ....common.formatting import quote_value
 from ...model.cluster import Cluster
 from ...model.routes import CustomCertificate
 from ...model.secrets import Secrets
-from ...model.service import Service, Services
+from ...model.service import Published, Service, Services
 
 # Caddy uses its internal CA for these, because no public CA issues them. Keep in sync with balancer/caddy/config.py.
 PRIVATE_SUFFIXES = (".test", ".internal", ".local", ".lan", ".localhost", ".home.arpa", ".example", ".invalid")
@@ -122,6 +122,22 @@ def find_expiring_certificates(services: Services, now: float) -> list[str]:
         for path, tls in _custom_certificates(service)
         if (leaf := parse_leaf_certificate(tls.chain)).expires_at - now < EXPIRY_WARNING_SECONDS
     ]
+
+
+def find_overlapping_certificates(services: Services, published: Published) -> Iterator[str]:
+    """Warn of each certificate that also covers a domain for which another application expects an automatic one.
+
+    Caddy selects a certificate by its names. This is not an error, because one wildcard may serve several applications.
+    """
+    others = [route for route in published.routes if route.app != services.app and not route.owner]
+    custom = {name for route in others if route.custom_certificate for name in route.domains}
+    owners = {name: route.app for route in others for name in route.domains if name not in custom}
+    for service in services:
+        for path, tls in _custom_certificates(service):
+            leaf = parse_leaf_certificate(tls.chain)
+            if covered := [f"{name} ({app})" for name, app in sorted(owners.items()) if leaf.covers(name)]:
+                message = f"{quote_value(tls.file)} may also be served for other applications: {', '.join(covered)}"
+                yield _format_error(services, service, (*path, "certificate"), message)
 
 
 def find_wildcard_errors(services: Services, cluster: Cluster) -> list[str]:

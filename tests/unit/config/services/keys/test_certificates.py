@@ -9,12 +9,13 @@ import pytest
 
 from fabfile.common.errors import InputError
 from fabfile.config.model.secrets import Secrets, ServiceSecret, ServiceSecrets
-from fabfile.config.model.service import Services
+from fabfile.config.model.service import Published, Services, desired_routes
 from fabfile.config.services.keys.certificates import (
     EXPIRY_WARNING_SECONDS,
     PRIVATE_SUFFIXES,
     find_certificate_errors,
     find_expiring_certificates,
+    find_overlapping_certificates,
     find_wildcard_errors,
     parse_leaf_certificate,
 )
@@ -103,3 +104,20 @@ def test_wildcard_without_certificate_source_is_refused() -> None:
 
 def test_private_suffixes_match_load_balancer() -> None:
     assert PRIVATE_SUFFIXES == config.PRIVATE_SUFFIXES
+
+
+@pytest.mark.parametrize("name", ["blog.example.org", "*.example.org"])
+def test_certificate_that_covers_the_domain_of_another_application_warns(name: str) -> None:
+    chain = pki.issue_certificate(AUTHORITY, ("example.org", name)).cert
+    services = parse_services(TEXT, Path("services.yml"), lambda _: chain.encode())
+    text = "{app: blog, services: {web: {command: run, port: 8081, domain: blog.example.org}}}"
+    [blog] = desired_routes(parse_services(text, Path("services.yml"))).routes
+    [warning] = find_overlapping_certificates(services, Published(routes=(blog,)))
+    assert "blog.example.org (blog)" in warning
+    for unaffected in (
+        replace(blog, app=services.app),
+        replace(blog, owner=services.app),
+        replace(blog, custom_certificate="digest"),
+        replace(blog, domain="a.blog.example.org"),
+    ):
+        assert not list(find_overlapping_certificates(services, Published(routes=(unaffected,))))
