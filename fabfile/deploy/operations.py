@@ -33,6 +33,7 @@ from ..ssh.fleet import Fleet
 from ..state.cache import read_cached_state
 from ..state.inventory import check_hosts_listed
 from ..state.operations import push_inventory
+from ..workspace.state import REPLICATED_FILE
 from ..workspace.vault.service_secrets import require_secrets
 from ..workspace.vault.store import Vault
 from .agent_support import require_group_support, require_sharing_support
@@ -128,7 +129,9 @@ def _require_secrets(fleet: Fleet, services: Services) -> None:
     try:
         require_secrets(fleet.cluster, services)
     except InputError:
-        if read_cached_state(fleet.cluster.state) is None:  # after a change of `cluster`, every secret seems to be unset
+        state = fleet.cluster.state
+        may_be_renamed = read_cached_state(state) is None and any(state.parent.glob(f"*/{REPLICATED_FILE}"))
+        if may_be_renamed:  # after a change of `cluster`, every secret seems to be unset
             check_identity(fleet.cluster, fleet.probe(fleet.select(fleet.cluster.hosts_with_role("manager")))[0])
         raise
 

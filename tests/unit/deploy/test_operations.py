@@ -19,6 +19,7 @@ from fabfile.deploy.plan.model import Observation
 from fabfile.deploy.views import service_lines
 from fabfile.facts.paths import IDENTITY_FILE
 from fabfile.ssh.fleet import Fleet
+from fabfile.workspace.state import REPLICATED_FILE
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, bare_facts
 from tests.support.samples.plans import application_plan, cluster_plan, deploy_plan, parse_application
@@ -65,6 +66,8 @@ def test_plan_warns_only_if_the_services_of_a_deployed_cluster_are_unknown() -> 
 def test_renamed_cluster_is_reported_instead_of_its_unset_secrets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     facts = {"m1": bare_facts(files={IDENTITY_FILE: Mock(content=b'{"cluster": "former", "id": "ab"}')})}
     monkeypatch.setattr(Fleet, "probe", lambda *_, **__: (facts, []))
+    (tmp_path / "former").mkdir()
+    (tmp_path / "former" / REPLICATED_FILE).touch()
     services = parse_application("", web={"command": "a", "secrets": ["TOKEN"]})
     with Fleet(replace(CLUSTER, state=tmp_path / "state")) as fleet, refused(Refusal.OTHER_CLUSTER, naming="former"):
         prepare_deploy(fleet, DeployRequest(command="deploy", services=services), read_only=True)
