@@ -25,9 +25,6 @@ from tests.e2e.support.cluster_state import (
     history_violations,
     is_settled,
     member_address,
-    member_node,
-    mesh_key,
-    mesh_peers,
     network_leftovers,
     other_primary,
     primary,
@@ -89,16 +86,9 @@ def greetings() -> set[bytes]:
 
 @pytest.fixture
 def cluster(services_lab: Lab) -> Lab:
-    """The cluster on its original hosts, once the load balancer serves hello. Commands print the default output."""
-    if "127.0.7.7" in services_lab.inventory.read_text():
-        replace_w1(services_lab, "w1", "127.0.7.4")
+    """The cluster, once the load balancer serves hello. Commands print the default output."""
     eventually(lambda: serves(b"hello"))
     return Lab(services_lab.inventory, verbose=False)
-
-
-def replace_w1(lab: Lab, node: str, address: str) -> None:
-    demo_services.ensure_demo_image([node])
-    lab.inv_ok("host.replace", "w1", address, "--yes", "--fingerprint", fingerprint(lab, node), timeout=300)
 
 
 def serves(greeting: bytes) -> bool:
@@ -310,23 +300,6 @@ def test_worker_token_is_refused_outside_its_own_keys(cluster: Lab) -> None:
     # A server answers ?stale itself. When Consul forwards a snapshot request, a refusal can arrive as a connection reset.
     assert consul_request(cluster, "m1", token, ("GET", "snapshot?stale", ""))[0] == 403
     assert consul_request(cluster, "w1", "", ("GET", f"kv/{keys.assignment_key('w1')}", ""))[0] == 403
-
-
-def test_replaced_worker_keeps_its_name_and_loses_no_request(cluster: Lab) -> None:
-    """Only the address changes in hosts.yml. The old machine is cleaned, and its token and mesh key are revoked."""
-    before = cluster.inventory.read_text()
-    token = cluster.secrets()["tokens"]["worker/w1"]["accessor"]
-    address, old_key = cluster.mesh_address("w1"), mesh_key(cluster, "w1")
-    with no_failed_request():
-        assert "ssh: 127.0.7.4 becomes 127.0.7.7" in cluster.inv_ok("host.replace", "w1", "127.0.7.7", "--dry-run")
-        replace_w1(cluster, "spare", "127.0.7.7")
-    assert cluster.inventory.read_text() == before.replace("127.0.7.4", "127.0.7.7")
-    assert (member_node(cluster, "w1"), member_address(cluster, "w1")) == ("spare", address)
-    assert cluster.run("w1", "ls -d /etc/nexus /etc/consul.d /var/lib/nexus 2>/dev/null", check=False) == ""
-    assert network_leftovers(cluster, "w1") == []
-    assert old_key not in mesh_peers(cluster, "m1")
-    assert token not in cluster.consul("m1", "acl token list")
-    assert "there is nothing to replace" in cluster.inv("host.replace", "w1", "127.0.7.7", "--yes").stderr
 
 
 def test_destroy_removes_everything_and_saves_the_secrets(services_lab: Lab, baseline: Baseline) -> None:

@@ -263,6 +263,7 @@ def test_timer_reverts_fault_and_removes_its_files(host: FaultyHost) -> None:
     assert wait_until(lambda: (host.fake / "timed").read_text() == "reverted\n")
 
 
+@pytest.mark.slow
 def test_failed_revert_is_reported_and_can_be_retried(host: FaultyHost) -> None:
     host.unit(ORCHESTRATOR)
     host.arm_and_inject("stop-primary")
@@ -453,6 +454,7 @@ def test_kill_consul_keeps_the_unit_stopped_until_the_revert(host: FaultyHost) -
     assert is_running(host.pid("consul.service"))
 
 
+@pytest.mark.slow
 def test_revert_starts_unit_that_systemd_did_not_restart(host: FaultyHost) -> None:
     host.unit(WEB)
     host.arm_and_inject("kill-service", "web")
@@ -587,6 +589,7 @@ def test_stop_docker_revert_starts_unmanaged_containers_once(host: FaultyHost) -
     assert [x for x in host.log if x.startswith("docker start")] == ["docker start a1"]
 
 
+@pytest.mark.slow
 def test_stop_docker_is_present_until_unmanaged_containers_run(host: FaultyHost) -> None:
     """Docker itself may already be running again, because the managed services depend on it."""
     host.unit("docker.service")

@@ -13,6 +13,8 @@ from tests.e2e.support.cluster_state import (
     fingerprint,
     member_address,
     member_node,
+    mesh_key,
+    mesh_peers,
     network_leftovers,
     voters,
 )
@@ -104,6 +106,30 @@ def test_load_balancer_joins_becomes_a_worker_and_leaves(services_lab: Lab) -> N
     assert load.failed() == []
     assert lab.inventory.read_text() == before
     assert_spare_removed(lab, "lb2")
+
+
+def replace_w1(lab: Lab, node: str, address: str) -> None:
+    demo_services.ensure_demo_image([node])
+    lab.inv_ok("host.replace", "w1", address, "--yes", "--fingerprint", fingerprint(lab, node), timeout=300)
+
+
+def test_replaced_worker_keeps_its_name_and_loses_no_request(services_lab: Lab) -> None:
+    """Only the address changes in hosts.yml. The old machine is cleaned, and its token and mesh key are revoked."""
+    lab, before = services_lab, services_lab.inventory.read_text()
+    token = lab.secrets()["tokens"]["worker/w1"]["accessor"]
+    address, old_key = lab.mesh_address("w1"), mesh_key(lab, "w1")
+    with LoadGenerator(HELLO, rate=20) as load:
+        assert "ssh: 127.0.7.4 becomes 127.0.7.7" in lab.inv_ok("host.replace", "w1", "127.0.7.7", "--dry-run")
+        replace_w1(lab, "spare", "127.0.7.7")
+    assert load.failed() == []
+    assert lab.inventory.read_text() == before.replace("127.0.7.4", "127.0.7.7")
+    assert (member_node(lab, "w1"), member_address(lab, "w1")) == ("spare", address)
+    assert lab.run("w1", "ls -d /etc/nexus /etc/consul.d /var/lib/nexus 2>/dev/null", check=False) == ""
+    assert network_leftovers(lab, "w1") == []
+    assert old_key not in mesh_peers(lab, "m1")
+    assert token not in lab.consul("m1", "acl token list")
+    assert "there is nothing to replace" in lab.inv("host.replace", "w1", "127.0.7.7", "--yes").stderr
+    replace_w1(lab, "w1", "127.0.7.4")
 
 
 def test_replaced_primary_hands_over_and_can_take_its_name_back(services_lab: Lab) -> None:

@@ -174,6 +174,7 @@ def test_volume_command_excludes_host_commands_and_its_own_application(servers: 
         assert other.reports
 
 
+@pytest.mark.slow
 def test_volume_command_waits_for_a_deploy_but_not_for_a_host_command(servers: list[Any], start: Start) -> None:
     deploy = start("shop")
     with application_lock(servers, "shop", "mine", deploy.finish, changes_volumes=True):

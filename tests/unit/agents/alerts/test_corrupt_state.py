@@ -40,6 +40,7 @@ def test_corrupt_incident_is_dropped(invalid: object) -> None:
     assert load({"a": {**VALID["a"], "since": invalid}}) == {}
 
 
+@pytest.mark.slow
 def test_dead_host_is_reported_despite_corrupt_state(tmp_path: Path, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(incidents, "GROUP_WAIT", 0.0)
     with real_consul(tmp_path, node_name="m1") as consul, http_receiver() as receiver:

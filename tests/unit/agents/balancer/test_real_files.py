@@ -153,7 +153,7 @@ def test_static_files_honor_route_options(host: Host) -> None:
     assert host.request("/").status == 503
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 def test_no_redirect_leaves_the_site(host: Host) -> None:
     version = host.upload({"index.html": "", "sub/index.html": "", "docs/index.html": "", "docs/x": "", "x": ""})
     starts = ("//", "///", "/%2f", "/\\", "/%5C", "/%09/", "/./%5c", "/{", "/%255c")

@@ -106,6 +106,7 @@ def test_service_on_the_host_network_is_closed_to_other_applications_unless_publ
             assert other.is_blocked(address, 9000)
 
 
+@pytest.mark.slow
 def test_instance_cannot_query_the_servers_of_another_application(cluster: Cluster) -> None:
     for number in range(4):
         for server in ((f"198.19.0.{56 + number}", 53), *((h.address, 61056 + number) for h in (cluster.h1, cluster.h2))):

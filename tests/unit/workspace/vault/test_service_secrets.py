@@ -61,6 +61,7 @@ def test_lost_secrets_are_not_regenerated(cluster: Cluster) -> None:
     assert Vault(cluster.state).load() is None
 
 
+@pytest.mark.slow
 def test_service_secrets_are_exported_and_imported(cluster: Cluster, tmp_path: Path) -> None:
     set_secret(cluster, "DB", "x", 1)
     (tmp_path / "copy.age").write_bytes(export_state(cluster.state, "long enough"))
