@@ -13,20 +13,6 @@ fabfile/cli/help/topics.py. docs/development/extending.md has an example. For a 
 copy examples/custom-tasks/tasks.py instead.
 """
 
-import os
-import sys
-
-sys.path.append(os.path.dirname(os.path.realpath(__file__)))
-import fabfile
-
-fabfile.remove_checkout_from_path()
-
-if __name__ == "__main__":  # ./inv stops here: to start quickly, it imports only the task that it runs
-    from fabfile.cli.start import main
-
-    main("inv")
-    sys.exit()
-
 from invoke.collection import Collection
 
 from fabfile.chaos.commands import build_chaos_collection

@@ -26,11 +26,6 @@ if isdir(join(_REMOTE_AGENTS, "nexus_agents")):
     sys.meta_path.insert(0, _CheckoutFinder)
 
 
-def remove_checkout_from_path() -> None:
-    """Take the checkout off sys.path. It may also hold hosts.yml, and a random.py there must not shadow a library."""
-    sys.path[:] = [path for path in sys.path if path and realpath(path) != _CHECKOUT]
-
-
 def __getattr__(name: str) -> object:
     """Build the command table on first use, so that importing a single module stays fast."""
     if name in ("ns", "namespace"):

@@ -294,7 +294,6 @@ def test_agent_upgrade_restarts_no_service_and_fails_no_request(services_lab: La
     """The agents are not restored, because the only later test works with either version."""
     for part in ("fabfile", "remote_agents", "templates"):
         shutil.copytree(ROOT / part, tmp_path / part, ignore=shutil.ignore_patterns("__pycache__"))
-    shutil.copy(ROOT / "tasks.py", tmp_path)
     with (tmp_path / "remote_agents" / "nexus_agents" / "common" / "runtime.py").open("a") as source:
         source.write("# newer\n")
     pids = running_pids(services_lab, "hello")

@@ -135,7 +135,7 @@ def test_no_secret_appears_in_an_argv_or_environment(observed: Observations) -> 
     assert observed.sample_count > 50
     assert "consul agent" in observed.host_processes["w1"]
     assert "apply.sh" in observed.host_processes["w1"]
-    assert "/tasks.py " in observed.local_processes.replace("\0", " ")
+    assert "/fabfile/__main__.py " in observed.local_processes.replace("\0", " ")
     for host, text in observed.host_processes.items():
         assert_no_secrets(text, values, f"{host}: an argv or environment")
     assert_no_secrets(observed.local_processes, values, "an argv or environment on the operator's machine")

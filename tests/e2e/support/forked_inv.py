@@ -1,7 +1,7 @@
 """Run `inv` in a fork of a process that has already imported the toolkit.
 
 This saves half a second on each of several hundred calls. The fork has the same arguments, environment, working
-directory, entry point and exit sequence as `python tasks.py`. Tests that kill the process start `python tasks.py`
+directory, entry point and exit sequence as `./inv`. Tests that kill the process start a new interpreter
 instead. Tests call `run`; run as a module, this file is the fork server.
 """
 
@@ -113,7 +113,7 @@ def _run_inv(arguments: list[str], env: dict[str, str], directory: str, fds: lis
         os.dup2(fd, number)
     for fd in fds:
         os.close(fd)
-    sys.argv = [str(ROOT / "tasks.py"), *arguments]  # commands use argv[0] to start other commands
+    sys.argv = [str(ROOT / "fabfile/__main__.py"), *arguments]  # commands use argv[0] to start other commands
     start.main("inv")
     sys.exit(0)
 

@@ -101,7 +101,8 @@ class Lab:
 
     @staticmethod
     def argv(*arguments: str, checkout: Path = ROOT) -> list[str]:
-        return [sys.executable, str(checkout / "tasks.py"), *arguments]
+        script = checkout / "fabfile/__main__.py"  # until 0.3.0, ./inv ran tasks.py
+        return [sys.executable, str(script if script.exists() else checkout / "tasks.py"), *arguments]
 
     def env(self, extra: dict[str, str] | None = None) -> dict[str, str]:
         return {

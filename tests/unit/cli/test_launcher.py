@@ -88,10 +88,8 @@ def test_help_and_list_work_from_any_directory(checkout: Path, tmp_path: Path) -
 
 def test_the_command_table_imports_no_test_tools() -> None:
     """The developer commands are registered on every start, also where pytest is not installed."""
-    code = "import runpy, sys; runpy.run_path(sys.argv[1]); print(*sys.modules)"
-    result = subprocess.run(
-        [sys.executable, "-I", "-c", code, RESOURCES_DIR / "tasks.py"], capture_output=True, text=True, check=True
-    )
+    code = "import sys, tasks; print(*sys.modules)"
+    result = subprocess.run([sys.executable, "-c", code], cwd=RESOURCES_DIR, capture_output=True, text=True, check=True)
     loaded = {name for name in result.stdout.split() if name.split(".")[0] in ("tests", "pytest", "hypothesis")}
     assert loaded == {"tests", "tests.commands", "tests.commands.bench", "tests.commands.docs", "tests.commands.testing"}
 
@@ -100,7 +98,7 @@ def test_arguments_are_passed_unchanged_to_an_isolated_python(checkout: Path) ->
     make_ready(checkout)
     write_program(checkout / ".venv/bin/python", "printf '%s\\n' \"$@\"; exit 7")
     result = inv(checkout, "a b", "*", "", "it's")
-    assert result.stdout.splitlines() == ["-I", str(checkout / "tasks.py"), "a b", "*", "", "it's"]
+    assert result.stdout.splitlines() == ["-I", str(checkout / "fabfile/__main__.py"), "a b", "*", "", "it's"]
     assert result.returncode == 7
 
 
@@ -155,8 +153,8 @@ def test_python_files_in_the_current_directory_are_not_imported(checkout: Path, 
         )
         assert "Traceback" not in result.stderr
         assert result.stdout or "error: " in result.stderr
-    tasks = checkout / "tasks.py"
-    tasks.write_text(tasks.read_text().partition("if __name__")[0] + IMPORT_ALL)
+    script = checkout / "fabfile/__main__.py"
+    script.write_text(script.read_text().partition("if __name__")[0] + IMPORT_ALL)
     assert inv(checkout, cwd=directory).stderr == ""
     assert not (directory / "ran").exists(), (directory / "ran").read_text()
 
@@ -205,7 +203,7 @@ esac
 def test_first_run_creates_the_venv_and_later_runs_are_quiet(checkout: Path, minimal_path: Path) -> None:
     write_program(minimal_path / "python3", FAKE_PYTHON.replace("PIP", "exit 0"))
     first = inv(checkout, "plan", path=minimal_path)
-    assert (first.returncode, first.stdout) == (0, f"ran -I {checkout}/tasks.py plan\n")
+    assert (first.returncode, first.stdout) == (0, f"ran -I {checkout}/fabfile/__main__.py plan\n")
     assert "creating .venv with Python 3.12.0" in first.stderr
     assert (checkout / ".venv/.stamp").read_bytes() == (checkout / "requirements.lock").read_bytes()
     second = inv(checkout, "plan", path=minimal_path)

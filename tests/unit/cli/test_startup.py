@@ -13,7 +13,7 @@ import pytest
 from fabfile.cli.namespace import namespace
 from fabfile.common.resources import RESOURCES_DIR
 
-# Runs tasks.py, and reports the state of the interpreter on stderr.
+# Runs fabfile/__main__.py, and reports the state of the interpreter on stderr.
 REPORT_AT_EXIT = """
 import json, runpy, sys
 try:
@@ -24,7 +24,7 @@ finally:
 
 
 def state_after(*arguments: str) -> Any:
-    argv = [sys.executable, "-I", "-c", REPORT_AT_EXIT, str(RESOURCES_DIR / "tasks.py"), *arguments]
+    argv = [sys.executable, "-I", "-c", REPORT_AT_EXIT, str(RESOURCES_DIR / "fabfile/__main__.py"), *arguments]
     return json.loads(subprocess.run(argv, capture_output=True, check=True).stderr)
 
 
@@ -48,6 +48,6 @@ def test_each_command_is_found_by_its_own_name() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("command_line", ["plan --list", "statsu", "--complete -- inv host.k", "-h"])
 def test_commands_that_were_not_named_are_still_offered(command_line: str, tmp_path: Path) -> None:
-    argv = [sys.executable, "-I", str(RESOURCES_DIR / "tasks.py"), *command_line.split()]
+    argv = [sys.executable, "-I", str(RESOURCES_DIR / "fabfile/__main__.py"), *command_line.split()]
     result = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert "status" in result.stdout + result.stderr

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import re
 import runpy
-import sys
 
-import pytest
 from invoke.parser.parser import Parser
 
 from fabfile.cli.namespace import namespace
@@ -15,11 +13,9 @@ from fabfile.common.resources import RESOURCES_DIR
 TASKS = RESOURCES_DIR / "tasks.py"
 
 
-def test_invoke_and_the_launcher_have_the_same_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invoke_and_the_launcher_have_the_same_tasks() -> None:
     """A task that is added only to tasks.py, or to the wrong group, would be missing from ./inv and the wheel."""
-    monkeypatch.setattr(sys, "path", [*sys.path])
     assert runpy.run_path(str(TASKS))["ns"].task_names == namespace().task_names
-    assert str(RESOURCES_DIR) not in sys.path
 
 
 def test_example_command_lines_parse() -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from fabfile.common.resources import RESOURCES_DIR
 
-INV = [sys.executable, str(RESOURCES_DIR / "tasks.py")]
+INV = [sys.executable, str(RESOURCES_DIR / "fabfile/__main__.py")]
 # A command that can print more than a pipe buffer holds, and exits like a plan with changes.
 PLAN_PROGRAM = f"""
 import sys

@@ -120,7 +120,7 @@ def test_deferred_signal_is_raised_after_the_block() -> None:
 @pytest.mark.parametrize("module", ["invoke", "fabfile.console"])
 def test_ctrl_c_during_imports_exits_without_a_message(module: str) -> None:
     press = f"lambda event, args: event == 'import' and args[0].startswith({module!r}) and signal.raise_signal(2)"
-    code = f"import runpy, signal, sys; sys.addaudithook({press}); runpy.run_path('tasks.py', run_name='__main__')"
+    code = f"import runpy, signal, sys; sys.addaudithook({press}); runpy.run_module('fabfile', run_name='__main__')"
     result = subprocess.run([sys.executable, "-c", code], cwd=RESOURCES_DIR, capture_output=True, check=False)
     assert (result.returncode, result.stderr) == (-signal.SIGINT, b"")
 

@@ -139,7 +139,7 @@ def _read(fd: int) -> bytes:
 def test_ascii_only_terminal_does_not_cause_an_error() -> None:
     """A character that cannot be encoded, such as an arrow, is printed as an escape sequence."""
     env = {**os.environ, "PYTHONIOENCODING": "ascii:strict"}
-    argv = [sys.executable, str(RESOURCES_DIR / "tasks.py"), "service.keys"]
+    argv = [sys.executable, str(RESOURCES_DIR / "fabfile/__main__.py"), "service.keys"]
     result = subprocess.run(argv, env=env, capture_output=True, check=False, timeout=60)
     assert (result.returncode, result.stderr) == (0, b"")
 

@@ -19,7 +19,7 @@ from tests.support.platforms import IS_LINUX, TRUE
 from tests.support.polling import wait_for
 from tests.support.refusals import refused
 
-INV = [sys.executable, "-I", str(RESOURCES_DIR / "tasks.py")]
+INV = [sys.executable, "-I", str(RESOURCES_DIR / "fabfile/__main__.py")]
 PROMPT_PROGRAM = (
     "import sys; sys.path.insert(0, {root!r}); from fabfile.console.output import *; {call}; print('done', 'it')"
 )

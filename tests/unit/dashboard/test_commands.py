@@ -46,7 +46,7 @@ def test_dashboard_serves_on_loopback_until_ctrl_c(tmp_path: Path) -> None:
         argv = [
             sys.executable,
             "-I",
-            str(RESOURCES_DIR / "tasks.py"),
+            str(RESOURCES_DIR / "fabfile/__main__.py"),
             "dashboard",
             "--no-open",
             "--inventory",

@@ -14,7 +14,7 @@ import pytest
 from fabfile.common.resources import RESOURCES_DIR
 from tests.support.hosts.loopback_sshd import client_key, sshd
 
-INV = [sys.executable, str(RESOURCES_DIR / "tasks.py")]
+INV = [sys.executable, str(RESOURCES_DIR / "fabfile/__main__.py")]
 ENTRIES = {
     "m1": [(1, "consul.service", "6", "New leader elected"), (3, "consul.service", "3", "\x1b[2Jagent.rpc: failed")],
     "w1": [(2, "nexus-svc-web.service", "6", "Traceback\n  line 2")],

@@ -172,7 +172,7 @@ def test_guide_opens_a_repository_with_only_the_exported_secrets(tmp_path: Path)
     section = (ROOT / "docs/guides/read-backup.md").read_text().partition("## Open it with restic")[2]
     inventory, *steps = re.findall(r"```\w+\n(.*?)```", section, re.S)
     (new / "hosts.yml").write_text(inventory)
-    script = f'nexus() {{ {shlex.join([sys.executable, str(ROOT / "tasks.py")])} "$@"; }}\n'
+    script = f'nexus() {{ {shlex.join([sys.executable, str(ROOT / "fabfile/__main__.py")])} "$@"; }}\n'
     script += "".join(steps).replace("prod.age", "prod.age --passphrase-file passphrase")
     env = {"PATH": f"{restic_binary().parent}:{os.environ['PATH']}", "HOME": str(tmp_path), "ID": snapshot}
     assert snapshot in subprocess.check_output(["sh", "-euc", script], cwd=new, env=env, text=True).partition("restoring")[0]

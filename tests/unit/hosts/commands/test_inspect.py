@@ -16,7 +16,7 @@ from fabfile.common.resources import RESOURCES_DIR
 from tests.support.hosts.loopback_sshd import client_key, sshd
 
 pytestmark = pytest.mark.slow
-INV = [sys.executable, str(RESOURCES_DIR / "tasks.py")]
+INV = [sys.executable, str(RESOURCES_DIR / "fabfile/__main__.py")]
 CURRENT_USER = "root" if os.getuid() == 0 else os.environ.get("USER", "root")
 
 
