@@ -53,7 +53,9 @@ def verify(c: Context, history: bool = False, inventory_: str = "", json: bool =
                 print_wrapped(check.label, check.text)
     if json:
         print_json([check.json() for check in results])
-    if not all(check.passed for check in results):
+    if failed := sum(not check.passed for check in results):
+        if not json:
+            print_message(f"{failed} of {len(results)} checks failed")
         raise Exit(code=1)
 
 

@@ -115,5 +115,6 @@ def test_crash_loop_is_unhealthy_and_reports_its_cause(checks_lab: Lab) -> None:
     assert all(cause in " ".join(status.stdout.split()) for cause in causes.values())
     verify = checks_lab.inv("verify")
     assert (verify.returncode, "FAIL  each service has all its instances" in verify.stdout) == (1, True), verify.stdout
+    assert "checks failed" in verify.stderr
     host = services(checks_lab)["exits"]["instances"][0]["host"]
     assert '"exits"' in checks_lab.run(host, "cat /run/nexus-worker/restarts.json")
