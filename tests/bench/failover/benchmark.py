@@ -23,6 +23,7 @@ from tests.bench.failover.scenarios import (
     kill_consul,
     kill_service,
     managers_off,
+    wait_until_spread,
     worker_off,
 )
 from tests.bench.harness import document, machine
@@ -65,12 +66,12 @@ def _scenarios() -> Mapping[str, tuple[Prepare, Scenario]]:
     unprepared: dict[str, Scenario] = {
         "kill-service": kill_service,
         "hang-service": hang_service,
-        "worker-off": worker_off,
         "promote": handover,
         "kill-consul": kill_consul,
         "managers-off": managers_off,
     }
     scenarios: dict[str, tuple[Prepare, Scenario]] = {name: (lambda _: None, run) for name, run in unprepared.items()}
+    scenarios["worker-off"] = (wait_until_spread, worker_off)
     for name, fault in FAULTS.items():
         scenarios[name] = (partial(move_primary, to_leader=False), takeover(fault))
         scenarios[name + LEADER] = (partial(move_primary, to_leader=True), takeover(fault))

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from fabfile.common.errors import NexusError
+from nexus_agents.orchestrator.placement.backoff import BACKOFF_DURATION
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.network import Endpoint
 from tests.bench.failover.expectations import BACK, MAIN, NOTICED
@@ -83,6 +84,17 @@ def _signal_service(lab: LabCluster, endpoint: Endpoint, signal: str, limit: flo
         finally:
             lab.undo(host, f"systemctl kill -s CONT {unit} || true")
     return Measurement(seconds)
+
+
+def wait_until_spread(lab: LabCluster) -> None:
+    """Wait until no host has all replicas, as it may while the primary avoids the workers of earlier faults."""
+    watcher = lab.watcher()
+
+    def is_spread() -> bool:
+        return len({endpoint.host for endpoint in watcher.service_entry(SERVICE).endpoints}) > 1 and watcher.settled()
+
+    if seconds_until({MAIN: is_spread}, time.monotonic(), BACKOFF_DURATION + 60)[MAIN] is None:
+        raise NexusError(f"all replicas of {SERVICE} are on one host")
 
 
 def worker_off(lab: LabCluster) -> Measurement:
