@@ -12,6 +12,7 @@ from ...doctor.model import ConsulMember, Diagnosis, Diagnostics
 from ...facts.diagnostics import ClockOffset, HostDiagnostics
 from ...health.history import LoggedEvent
 from ...health.model import ConsulStatus, evaluate_health
+from ...health.outages import predict_outages
 from ...health.services import ServicesHealth
 from ...postgres.model import MemberStatus
 
@@ -128,9 +129,14 @@ def current_diagnostics(state: DashboardState, now: float) -> Diagnostics | None
     status = replace(status, acl_drift=diagnostics.health.consul.acl_drift)  # only the full check reads the ACLs
     vitals = {name: r.vitals.with_full_scan(diagnostics.vitals.get(name)) for name, r in readings.items() if r.vitals}
     clocks = {name: r.clock for name, r in readings.items() if r.clock}
+    health = evaluate_health(state.cluster, facts, [HostError(name, why) for name, why in errors.items()], status)
+    workload, checked = status.services_health.workload, diagnostics.health
+    # A prediction runs the planner, which is too slow to repeat for every render.
+    is_unchanged = workload == checked.consul.services_health.workload and health.gaps == checked.gaps
     return replace(
         diagnostics,
-        health=evaluate_health(state.cluster, facts, [HostError(name, why) for name, why in errors.items()], status),
+        health=health,
+        outages=diagnostics.outages if is_unchanged else predict_outages(workload, health.gaps),
         now=now,
         facts=facts,
         vitals={name: v for name, v in {**diagnostics.vitals, **vitals}.items() if name in facts},

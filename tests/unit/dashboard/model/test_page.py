@@ -11,11 +11,13 @@ from fabfile.dashboard.model.hosts import HostState
 from fabfile.dashboard.model.page import Page, build_page
 from fabfile.dashboard.model.services import ServiceState, short_version
 from fabfile.dashboard.model.state import HostReading, Traffic
+from fabfile.health.capacity import Workload
 from fabfile.health.history import parse_event
 from fabfile.health.jobs import JobHealth
 from fabfile.health.model import ConsulStatus
 from fabfile.health.services import ServiceHealth, ServicesHealth
 from nexus_agents.protocol.hosts import OperatorRequest
+from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.spec import ServiceSpec
 from tests.support.messages import make_spec
 from tests.support.samples.dashboard import CASES, six_hosts
@@ -48,6 +50,15 @@ def test_failed_host_is_shown_before_the_next_full_check() -> None:
     assert (cards["w2"].level, cards["w2"].state, cards["w2"].meters) == ("bad", HostState.UNREACHABLE, ())
     assert cards["w1"].level == "ok"
     assert [f.check for f in page("one-dead").findings] == ["host", "service degraded", "service degraded"]
+
+
+def test_outages_are_predicted_again_before_the_next_full_check() -> None:
+    state = six_hosts(NOW)
+    assert state.status
+    hosts = {host.name: ClusterHost(address="", roles=host.roles) for host in state.cluster.hosts}
+    services = replace(state.status.services_health, workload=Workload(hosts=hosts, dead=frozenset({"m1"})))
+    result = build_page(replace(state, status=replace(state.status, services_health=services)), NOW)
+    assert ("m2, m3", "all", "deploys, rescheduling", "-") in result.outages
 
 
 def test_recovered_host_stays_unreachable_until_the_next_full_check() -> None:
