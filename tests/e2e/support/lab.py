@@ -178,10 +178,7 @@ class Lab:
 
     def inv_from(self, checkout: Path, *arguments: str) -> str:
         """Run a command like `inv_ok`, with the toolkit in `checkout`."""
-        argv = self.argv(*arguments, checkout=checkout)
-        result = subprocess.run(argv, cwd=checkout, env=self.env(), text=True, capture_output=True, timeout=400, check=False)
-        assert result.returncode == 0, result.stdout + result.stderr
-        return result.stdout + result.stderr
+        return run_toolkit(checkout, arguments, self.env(), checkout)
 
     def variant(self, tmp_path: Path, old: str, new: str) -> Lab:
         """Return a handle for the same cluster and state, with `old` replaced by `new` in a copy of the inventory."""
@@ -205,6 +202,14 @@ class Lab:
             except AssertionError:
                 time.sleep(0.1)
         self.run(host, command)
+
+
+def run_toolkit(checkout: Path, arguments: Iterable[str], env: Mapping[str, str], directory: Path) -> str:
+    """Run the `inv` of `checkout` in `directory`, assert that it succeeds, and return stdout and stderr."""
+    argv = Lab.argv(*arguments, checkout=checkout)
+    result = subprocess.run(argv, cwd=directory, env=env, text=True, capture_output=True, timeout=400, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout + result.stderr
 
 
 def eventually(

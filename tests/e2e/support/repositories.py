@@ -17,7 +17,7 @@ from fabfile.artifacts.binaries import cache_dir
 from fabfile.lab import nodes
 from fabfile.lab.keys import key_file, known_hosts_file
 from tests.e2e.support import forked_inv
-from tests.e2e.support.lab import Lab
+from tests.e2e.support.lab import run_toolkit
 
 ENTRY_POINTS = ["root@127.0.7.1", "root@127.0.7.2"]
 
@@ -79,12 +79,7 @@ class Repository:
 
     def inv_from(self, checkout: Path, *arguments: str) -> str:
         """Run a command like `inv_ok`, with the toolkit in `checkout`."""
-        argv = Lab.argv(*arguments, checkout=checkout)
-        result = subprocess.run(
-            argv, cwd=self.directory, env=self.env, text=True, capture_output=True, timeout=400, check=False
-        )
-        assert result.returncode == 0, result.stdout + result.stderr
-        return result.stdout + result.stderr
+        return run_toolkit(checkout, arguments, self.env, self.directory)
 
     def delete_application(self, name: str) -> int:
         """Remove an application with its data, accepting every risk, and return the exit code."""
