@@ -184,7 +184,7 @@ def balancers(caddy: str, tmp_path: Path) -> Iterator[Mapping[str, int]]:
         "runtime": str(tmp_path),
     }
     (tmp_path / "managed.json").write_bytes(encode(build_config([route], settings)))
-    UpstreamRecords(tmp_path).write({"bench": Upstreams(instances=upstreams)})
+    UpstreamRecords(tmp_path, settings["bind"]).write({"bench": Upstreams(instances=upstreams)})
 
     def home_variables(subdirectory: str) -> Mapping[str, str]:
         return {name: str(tmp_path / subdirectory) for name in ("HOME", "XDG_DATA_HOME", "XDG_CONFIG_HOME")}
