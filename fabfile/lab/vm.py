@@ -107,15 +107,24 @@ def down(log: Log, root: Path = STATE_DIRECTORY) -> None:
     with nodes.lab_lock(root.with_name(nodes.STATE_DIRECTORY.name), log):
         if (pid := running_pid(root)) is not None:
             log("removing the virtual machine")
-            _kill(pid, root)
+            _kill(pid)
         shutil.rmtree(root, ignore_errors=True)
 
 
-def _kill(pid: int, root: Path) -> None:
+def _kill(pid: int) -> None:
     with suppress(ProcessLookupError):
         os.kill(pid, signal.SIGKILL)  # its disk is discarded, so there is nothing to flush
-    if not any(running_pid(root) is None for _ in Attempts(_STOP_TIMEOUT, 0.05)):
+    if not any(_has_exited(pid) for _ in Attempts(_STOP_TIMEOUT, 0.05)):
         raise NexusError(f"QEMU (PID {pid}) did not exit within {_STOP_TIMEOUT:.0f} s", f"ps -l {pid}")
+
+
+def _has_exited(pid: int) -> bool:
+    """QEMU holds its ports and its PID file until its last thread exits. `running_pid` returns None before that."""
+    try:
+        fields = Path(f"/proc/{pid}/status").read_text()
+    except OSError:
+        return True
+    return "State:\tZ" in fields and "Threads:\t1\n" in fields
 
 
 def status(root: Path = STATE_DIRECTORY) -> NodeStatus | None:
@@ -203,7 +212,7 @@ def _start(image: Path, root: Path, log: Log) -> None:
             log("booting the virtual machine with KVM")
             return
         if (pid := running_pid(root)) is not None:
-            _kill(pid, root)
+            _kill(pid)
     result = start("tcg")
     if result.returncode != 0:
         raise NexusError(

@@ -86,7 +86,8 @@ def test_the_guest_is_isolated_and_cannot_change_the_cached_image(root: Path) ->
 def process(root: Path, request: pytest.FixtureRequest) -> Iterator[subprocess.Popen[bytes]]:
     """A process that is named like QEMU and whose PID is in the PID file. The parameter is the PID file in its argv."""
     vm.prepare_state(root)
-    argv = ["qemu-system-x86_64", "-c", "print(flush=True); input()", "-pidfile", str(root / request.param)]
+    script = "memory = b'x' * 2**28; print(flush=True); input()"  # freeing the memory prolongs its exit
+    argv = ["qemu-system-x86_64", "-c", script, "-pidfile", str(root / request.param)]
     python = Path(sys.executable).resolve()
     with subprocess.Popen(
         argv, executable=python, env={"PYTHONHOME": sys.base_prefix}, stdin=subprocess.PIPE, stdout=subprocess.PIPE
@@ -111,6 +112,17 @@ def test_down_stops_only_its_own_qemu(root: Path, process: subprocess.Popen[byte
         assert process.communicate(b"\n", timeout=60) is not None
         assert process.returncode == 0
     assert vm.status(root) is None
+
+
+@pytest.mark.linux
+@pytest.mark.parametrize("process", ["qemu.pid"], indirect=True)
+def test_down_waits_until_qemu_has_exited(
+    root: Path, process: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An exiting process loses its command line before it releases its ports and locks."""
+    monkeypatch.setattr("time.sleep", lambda _: None)
+    vm.down(quiet, root)
+    assert process.poll() == -9
 
 
 @pytest.mark.linux
