@@ -23,7 +23,7 @@ from ..artifacts import debian
 from ..common.errors import ArtifactError, NexusError
 from ..common.paths import home_directory
 from ..common.polling import Attempts
-from . import apt
+from . import apt, daemons
 from .apt import Log
 
 _INSTALL_DOCS_URL = "https://docs.docker.com/engine/install/"
@@ -181,15 +181,7 @@ def _pid_file(root: Path) -> Path:
 
 def managed_daemon_pid(root: Path) -> int | None:
     """Return the PID of the dockerd that was started for this state directory, or None if it is not running."""
-    try:
-        pid = int(_pid_file(root).read_text())
-        argv = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
-        state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-    except (OSError, ValueError, IndexError):
-        return None
-    # The PID may have been reused, so the process must be a dockerd that names this PID file.
-    is_managed = os.path.basename(argv[0]) == b"dockerd" and os.fsencode(_pid_file(root)) in argv
-    return pid if is_managed and state != "Z" else None
+    return daemons.running_pid("dockerd", _pid_file(root))
 
 
 def start_daemon(root: Path, log: Log, is_ready: Callable[[], bool]) -> None:
@@ -217,8 +209,7 @@ def stop_daemon(root: Path, log: Log) -> None:
     if pid is None:
         return
     log("stopping the Docker engine that lab.up started")
-    os.kill(pid, signal.SIGTERM)
-    if not any(managed_daemon_pid(root) is None for _ in Attempts(_STOP_TIMEOUT, 0.05)):
+    if not daemons.stop(pid, signal.SIGTERM, _STOP_TIMEOUT):
         raise NexusError(f"dockerd ({pid}) did not stop within {_STOP_TIMEOUT:.0f} s", f"read {daemon_log_file(root)}")
     _pid_file(root).unlink(missing_ok=True)
 

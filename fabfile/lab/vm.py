@@ -18,13 +18,12 @@ import subprocess
 import tarfile
 import time
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
 
 from ..common.errors import NexusError, RefusedError
 from ..common.polling import Attempts
 from ..common.refusals import Refusal
-from . import apt, keys, nodes, vm_image
+from . import apt, daemons, keys, nodes, vm_image
 from .apt import Log
 from .nodes import NodeStatus
 
@@ -112,19 +111,8 @@ def down(log: Log, root: Path = STATE_DIRECTORY) -> None:
 
 
 def _kill(pid: int) -> None:
-    with suppress(ProcessLookupError):
-        os.kill(pid, signal.SIGKILL)  # its disk is discarded, so there is nothing to flush
-    if not any(_has_exited(pid) for _ in Attempts(_STOP_TIMEOUT, 0.05)):
+    if not daemons.stop(pid, signal.SIGKILL, _STOP_TIMEOUT):  # its disk is discarded, so there is nothing to flush
         raise NexusError(f"QEMU (PID {pid}) did not exit within {_STOP_TIMEOUT:.0f} s", f"ps -l {pid}")
-
-
-def _has_exited(pid: int) -> bool:
-    """QEMU holds its ports and its PID file until its last thread exits. `running_pid` returns None before that."""
-    try:
-        fields = Path(f"/proc/{pid}/status").read_text()
-    except OSError:
-        return True
-    return "State:\tZ" in fields and "Threads:\t1\n" in fields
 
 
 def status(root: Path = STATE_DIRECTORY) -> NodeStatus | None:
@@ -136,13 +124,7 @@ def status(root: Path = STATE_DIRECTORY) -> NodeStatus | None:
 
 def running_pid(root: Path = STATE_DIRECTORY) -> int | None:
     """Return the PID of the QEMU process that was started for this state directory, or None."""
-    try:
-        pid = int(_pid_file(root).read_text())
-        argv = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")  # empty for a zombie
-    except (OSError, ValueError):
-        return None
-    # The PID may have been reused, so the process must also name this PID file.
-    return pid if os.path.basename(argv[0]) == _QEMU.encode() and os.fsencode(_pid_file(root)) in argv else None
+    return daemons.running_pid(_QEMU, _pid_file(root))
 
 
 def prepare_state(root: Path) -> None:
