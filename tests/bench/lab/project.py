@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import yaml
@@ -41,9 +42,10 @@ class BenchProject:
 
     def inv(self, *arguments: str, check: Callable[[int, str], str] | None = None) -> Sample:
         """Run and measure an `inv` command. `check` is as in `measure.Tool`; by default the exit code must be 0."""
-        return run(
-            tools.inv(arguments[0], arguments, self._inventory, check or check_exit_code, self._state), self.directory
-        )
+        tool = tools.inv(arguments[0], arguments, self._inventory, check or check_exit_code, self._state)
+        # Inside the repository, this directory would count as a checkout that lacks the lab's uncommitted changes.
+        outside_git = {"GIT_CEILING_DIRECTORIES": str(self.directory.parent)}
+        return run(replace(tool, env={**tool.env, **outside_git}), self.directory)
 
 
 def link_sources(text: str, origin: Path, directory: Path) -> None:
