@@ -87,10 +87,12 @@ def start_node(directory: Path) -> None:
     """Start the arm64 node on the lab's network."""
     document = yaml.safe_load(compose.render_compose(IMAGE))
     service = compose._compose_service(NODE, IMAGE)
+    # Anonymous volumes are removed with the container. A named one would give the next run this run's images.
+    service["volumes"] = [volume.partition(":")[2] for volume in service["volumes"]]
     document |= {
         "name": f"{compose.PROJECT}-arm64",
         "services": {NODE.name: service},
-        "volumes": {volume.partition(":")[0]: {} for volume in service["volumes"]},
+        "volumes": {},
         "networks": {"nodes": {"external": True, "name": f"{compose.PROJECT}_nodes"}},
     }
     (directory / "compose.yml").write_text(yaml.safe_dump(document))
