@@ -50,7 +50,8 @@ def balancer(
     require_linux(_ALTERNATIVE)
     cluster, count = _load_lab(inventory_, runs)
     confirm(f"Repeatedly change the services of cluster {cluster.name} under load?", yes)
-    _publish({"bench.balancer": benchmark.measure(cluster, count, print_message)}, report)
+    version, parts = benchmark.measure(cluster, count, print_message)
+    _publish({f"bench.balancer, Caddy {version}": parts}, report)
 
 
 @command(

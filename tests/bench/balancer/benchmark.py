@@ -101,8 +101,8 @@ class Bench:
         self._project.inv("service.scale", name, str(count), "--yes")
 
 
-def measure(cluster: Cluster, count: int, progress: Progress) -> list[str]:
-    """Run `count` rounds, restore the original services, and return the parts of the Markdown section.
+def measure(cluster: Cluster, count: int, progress: Progress) -> tuple[str, list[str]]:
+    """Run `count` rounds, restore the original services, and return Caddy's version and the parts of the Markdown section.
 
     Raises:
         NexusError: The lab is not running, did not reach a steady state in time, or a change failed.
@@ -127,7 +127,7 @@ def measure(cluster: Cluster, count: int, progress: Progress) -> list[str]:
         finally:
             bench.restore()
     head = f"{machine.size()}. Caddy {caddy}. Consul {consul}. Load: {generator.name}. {count} rounds. {backend}\n"
-    return [head, results_table(results), goals(results), NOTES, *_measure_loopback(count, progress)]
+    return caddy, [head, results_table(results), goals(results), NOTES, *_measure_loopback(count, progress)]
 
 
 def _measure_loopback(rounds: int, progress: Progress) -> list[str]:
