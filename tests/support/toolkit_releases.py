@@ -12,7 +12,10 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 
 # Full hashes instead of tags, which can move and are not always fetched.
-RELEASE_COMMITS = {"0.3.0": "326de56e2fba792741af980ebd7cc5f28702ff4a"}
+RELEASE_COMMITS = {
+    "0.3.0": "326de56e2fba792741af980ebd7cc5f28702ff4a",
+    "0.4.0": "e93f862cd21655ca94b0f6a69114f69ea9ba9682",
+}
 # Development versions from before the first release, whose clusters are refused but whose backups still restore.
 BEFORE_FORMATS = "39f0c0e9d4592fdb7545cefbbc4d89481f8742c5"
 BEFORE_REPOSITORIES = "66191d78253b87c09abd1988ee72cd11e771217b"
