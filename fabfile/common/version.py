@@ -1,3 +1,3 @@
 """The version of Nexus Ops."""
 
-VERSION = "0.4.0"
+VERSION = "0.5.0.dev0"
