@@ -36,7 +36,7 @@ jobs:
       # Root is needed for network namespaces and to install missing packages.
       # NEXUS_TEST_RELEASED turns a failed download into an error instead of a fallback to Debian's older packages.
       - name: Run the tests
-        run: sudo env CI=true NEXUS_TEST_RELEASED=1 NEXUS_TEST_DEBIAN=12 ./inv test
+        run: sudo env CI=true NEXUS_TEST_RELEASED=1 ./inv test
 
   # Untested: nothing has run on macOS yet. Once this job passes, remove "untested" here and in docs/install.md,
   # and remove continue-on-error.

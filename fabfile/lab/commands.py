@@ -13,7 +13,7 @@ from ..common.errors import NexusError, RefusedError
 from ..common.refusals import Refusal
 from ..console.command import command
 from ..console.output import confirm, print_errors, print_json, print_table, substitute_program_name
-from . import apt, compose, demo_services, nodes, os_releases
+from . import compose, demo_services, nodes, os_releases
 from . import vm as lab_vm
 from .requirements import require_linux
 
@@ -24,7 +24,7 @@ def _log(text: str) -> None:
 
 @command(
     help={
-        "debian": "Debian release of all nodes: 12 or 13 (default: unchanged; a new lab uses this machine's OS)",
+        "debian": "Debian release of all nodes: 12 or 13 (default: unchanged; a new lab uses 12)",
         "spare_debian": "Debian release of the spare node only; changing it erases the node",
         "clouds": "put the nodes on three networks with latency and packet loss, one behind NAT (default: unchanged)",
         "vm": "also start a virtual machine with its own kernel (requires root and Debian on amd64)",
@@ -46,12 +46,11 @@ def up(
     os_releases.validate_os_release("--debian", debian)
     os_releases.validate_os_release("--spare-debian", spare_debian)
     current = nodes.current_os_releases()
-    local_version = os_releases.local_debian_version(apt.read_os_release())
-    desired = os_releases.select_os_releases(debian, spare_debian, current, local_version)
+    desired = os_releases.select_os_releases(debian, spare_debian, current)
     if current and current.nodes != desired.nodes:
         raise RefusedError(
             Refusal.OS_MISMATCH,
-            f"the lab's nodes run {os_releases.describe_os_release(current.nodes)} and may hold a cluster",
+            f"the lab's nodes run Debian {current.nodes} and may hold a cluster",
             f"remove them with inv lab.down, then run inv lab.up --debian {debian}",
         )
     has_clouds = nodes.has_clouds()
@@ -63,7 +62,7 @@ def up(
         )
     clouds = clouds or has_clouds
     if current and current.spare != desired.spare:
-        confirm(f"Replace the spare, which runs {os_releases.describe_os_release(current.spare)}, and erase its data?", yes)
+        confirm(f"Replace the spare, which runs Debian {current.spare}, and erase its data?", yes)
     nodes.up(_log, desired=desired, clouds=clouds)
     try:
         demo_services.ensure_demo_image(demo_services.worker_nodes())
@@ -75,7 +74,7 @@ def up(
     except NexusError as error:
         print_errors(error)
         _log(f"warning: the secret {demo_services.DEMO_SECRET_NAME} is not set; the example services.yml requires it")
-    spare_release = "" if desired.spare == desired.nodes else f", {os_releases.describe_os_release(desired.spare)},"
+    spare_release = "" if desired.spare == desired.nodes else f", Debian {desired.spare},"
     _log(f"up: m1 m2 m3 w1 w2 lb1, and spare (127.0.7.7){spare_release} for adding a host")
     if clouds:
         for cloud in compose.CLOUDS:

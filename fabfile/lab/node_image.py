@@ -2,8 +2,8 @@
 
 The image is a minimal Debian that boots systemd and sshd. Each recipe is built once and cached by Docker.
 
-On Debian and Ubuntu, mmdebstrap builds it from the machine's apt sources (or from its Debian mirror, for another release),
-so no registry is needed. Elsewhere, Docker builds the same recipe on `debian:12` or `debian:13`.
+mmdebstrap builds it from Debian's packages, so no registry is needed. Where mmdebstrap is missing or fails, Docker builds
+the same recipe on `debian:12` or `debian:13`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import hashlib
 import shutil
 import subprocess
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 from ..artifacts.debian import mirror_sites
@@ -21,7 +21,7 @@ from ..common.errors import NexusError
 from . import apt, os_releases
 from .apt import Log
 from .engine import Engine
-from .os_releases import LOCAL_RELEASE, SUITES
+from .os_releases import DEFAULT_RELEASE, SUITES
 
 REPOSITORY = "nexus-lab-node"
 PACKAGES = (
@@ -55,6 +55,7 @@ _RECIPE_DIRECTORY = Path(__file__).parent / "node"
 _IMAGE_FILES = ("setup.sh", "init.sh", "nexus-lab-hostkey.service")
 _INIT_COMMAND = '["/usr/local/sbin/nexus-lab-init"]'
 _EXCLUDED_PATHS = ("/usr/share/doc/*", "/usr/share/man/*", "/usr/share/locale/*")
+_DEBIAN_KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")  # not installed by default on Ubuntu
 _BUILD_DIRECTORY = "/root/nexus-lab"  # in the root file system, during the build
 
 
@@ -104,71 +105,75 @@ def build_failure_reason(log_path: Path) -> str:
     return (errors or lines[-1:] or ["no reason given"])[0]  # the first error causes the later ones
 
 
-def image_tag(release: str = LOCAL_RELEASE) -> str:
-    """Return `nexus-lab-node:HASH` or `nexus-lab-node:debian13-HASH`. The hash covers all inputs of the build."""
+def image_tag(release: str = DEFAULT_RELEASE) -> str:
+    """Return a tag such as `nexus-lab-node:debian12-HASH`. The hash covers all inputs of the build."""
     recipe = hashlib.sha256("\0".join((*PACKAGES, _DOCKER_CLI_PACKAGE, _INIT_COMMAND, *_EXCLUDED_PATHS)).encode())
     for name in _IMAGE_FILES:
         recipe.update((_RECIPE_DIRECTORY / name).read_bytes())
-    return f"{REPOSITORY}:{'' if release == LOCAL_RELEASE else f'debian{release}-'}{recipe.hexdigest()[:12]}"
+    return f"{REPOSITORY}:debian{release}-{recipe.hexdigest()[:12]}"
 
 
 def image_os_release(image: str) -> str:
-    """Return the release in a tag from `image_tag`, or LOCAL_RELEASE if the tag is not recognized."""
-    name, dash, _ = image.removeprefix(f"{REPOSITORY}:").partition("-")
-    version = name.removeprefix("debian")
-    return version if dash and version in SUITES else LOCAL_RELEASE
+    """Return the release in a tag from `image_tag`, or DEFAULT_RELEASE if the tag is not recognized."""
+    version = image.removeprefix(f"{REPOSITORY}:debian").partition("-")[0]
+    return version if version in SUITES else DEFAULT_RELEASE
 
 
-def ensure_node_image(engine: Engine, root: Path, log: Log, release: str = LOCAL_RELEASE) -> str:
+def ensure_node_image(engine: Engine, root: Path, log: Log, release: str = DEFAULT_RELEASE) -> str:
     """Return the tag of the node image, building it if necessary (one to two minutes on two cores).
 
     Raises:
-        NoMirrorError: None of this machine's apt mirrors has the release.
+        NoMirrorError: This machine runs Debian, and none of its apt mirrors has the release.
+        NexusError: The build failed.
     """
     tag = image_tag(release)
     if engine.run("images", "--quiet", tag).strip():
         return tag
     started = time.monotonic()
-    name = "node image" if release == LOCAL_RELEASE else f"Debian {release} node image"
-    log(f"building the {name} (once; about a minute)")
-    if shutil.which("mmdebstrap") is None and apt.can_install():
-        apt.install_packages(["mmdebstrap"], log)
-    local_os = apt.read_os_release()
-    if shutil.which("mmdebstrap") and (suite := _apt_suite(local_os, release)):
-        source = "" if release == LOCAL_RELEASE else os_releases.apt_source_line(release, mirror_sites())
-        bootstrap_image(
-            engine,
-            "node image",
-            bootstrap_command(suite, source),
-            _RECIPE_DIRECTORY,
-            _INIT_COMMAND,
-            tag,
-            root / "image.log",
-        )
-    else:
-        version = os_releases.local_debian_version(local_os) if release == LOCAL_RELEASE else release
-        _docker_build(engine, tag, version if version in SUITES else "12")
-    log(f"{name} ready in {time.monotonic() - started:.0f} s")
+    log(f"building the Debian {release} node image (once; about a minute)")
+    if not (ensure_mmdebstrap(log) and _try_bootstrap(engine, root, log, release)):
+        _docker_build(engine, tag, release)
+    log(f"node image ready in {time.monotonic() - started:.0f} s")
     return tag
 
 
-def _apt_suite(local_os: Mapping[str, str], release: str) -> str:
-    """Return the suite for mmdebstrap to build, or "" if the local apt sources cannot provide it."""
-    if release != LOCAL_RELEASE:
-        return SUITES[release] if local_os.get("ID") == "debian" else ""
-    return local_os.get("VERSION_CODENAME", "") if apt.is_debian_like(local_os) else ""
+def ensure_mmdebstrap(log: Log) -> bool:
+    """Install mmdebstrap and Debian's signing keys if that is possible. Return whether both are present."""
+
+    def is_installed() -> bool:
+        return shutil.which("mmdebstrap") is not None and _DEBIAN_KEYRING.exists()
+
+    if not is_installed() and apt.can_install():
+        apt.install_packages(["mmdebstrap", "debian-archive-keyring"], log)
+    return is_installed()
+
+
+def _try_bootstrap(engine: Engine, root: Path, log: Log, release: str) -> bool:
+    """Return false if mmdebstrap fails, as it does for a user without subordinate IDs, or with outdated keys."""
+    uses_local_mirror = release != DEFAULT_RELEASE and apt.read_os_release().get("ID") == "debian"
+    source = os_releases.apt_source_line(release, mirror_sites()) if uses_local_mirror else ""
+    command = bootstrap_command(SUITES[release], source)
+    try:
+        bootstrap_image(
+            engine, "node image", command, _RECIPE_DIRECTORY, _INIT_COMMAND, image_tag(release), root / "image.log"
+        )
+    except NexusError as error:
+        log(f"{error.message}; {error.hint}")
+        log(f"building it from the image debian:{release} instead")
+        return False
+    return True
 
 
 def prune_images(engine: Engine) -> None:
     """Remove images built from older recipes, unless a container still uses them."""
     listed = engine.run("images", "--format", "{{.Repository}}:{{.Tag}}", REPOSITORY).split()
-    for old in set(listed) - {image_tag(release) for release in (LOCAL_RELEASE, *SUITES)}:
+    for old in set(listed) - {image_tag(release) for release in SUITES}:
         with contextlib.suppress(NexusError):
             engine.run("rmi", old)
 
 
 def bootstrap_command(suite: str, source: str = "") -> list[str]:
-    """Return the mmdebstrap command that writes a tar to stdout. Without `source`, it uses the local apt sources."""
+    """Return the mmdebstrap command that writes a tar to stdout. Without `source`, it uses its default mirror."""
     return ["mmdebstrap", "--format=tar", *bootstrap_options(), suite, "-", *([source] if source else [])]
 
 
@@ -190,7 +195,7 @@ def bootstrap_options() -> list[str]:
     ]
 
 
-def render_dockerfile(version: str = "12") -> str:
+def render_dockerfile(version: str = DEFAULT_RELEASE) -> str:
     """Render the same recipe for `docker build`, with node/ as the build context."""
     exclude = "\\n".join(f"path-exclude={path}" for path in _EXCLUDED_PATHS)
     return "\n".join(

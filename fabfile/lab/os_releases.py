@@ -1,7 +1,4 @@
-"""Select the Debian release of the nodes and an apt mirror that has it.
-
-LOCAL_RELEASE is this machine's own OS, built from its apt sources. A release given by number comes from the same mirror.
-"""
+"""Select the Debian release of the nodes and an apt mirror that has it."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ from ..common.errors import InputError, NexusError
 from ..common.formatting import quote_value
 
 SUITES: Mapping[str, str] = {"12": "bookworm", "13": "trixie"}
-LOCAL_RELEASE = "own"
+DEFAULT_RELEASE = "12"  # on every workstation, whatever it runs itself
 _HEADER_BYTES = 4096  # enough for the fields of an InRelease file, which precede the checksums
 
 
@@ -25,10 +22,10 @@ class NoMirrorError(NexusError):
 
 @dataclass(frozen=True, slots=True)
 class OsReleases:
-    """The release of the six regular nodes and that of the spare. Each is LOCAL_RELEASE or a key of SUITES."""
+    """The release of the six regular nodes and that of the spare. Each is a key of SUITES."""
 
-    nodes: str = LOCAL_RELEASE
-    spare: str = LOCAL_RELEASE
+    nodes: str = DEFAULT_RELEASE
+    spare: str = DEFAULT_RELEASE
 
 
 def validate_os_release(option: str, text: str) -> str:
@@ -38,29 +35,10 @@ def validate_os_release(option: str, text: str) -> str:
     return text
 
 
-def select_os_releases(nodes: str, spare: str, current: OsReleases | None, local_version: str) -> OsReleases:
-    """Resolve the values of --debian and --spare-debian to releases.
-
-    Args:
-        current: The releases of the existing lab, used for options that were omitted.
-        local_version: This machine's Debian version. Requesting it selects LOCAL_RELEASE.
-    """
+def select_os_releases(nodes: str, spare: str, current: OsReleases | None) -> OsReleases:
+    """Resolve the values of --debian and --spare-debian. An omitted option keeps the release of the `current` lab."""
     previous = current or OsReleases()
-
-    def release(text: str) -> str:
-        return LOCAL_RELEASE if text and text == local_version else text
-
-    return OsReleases(release(nodes) or previous.nodes, release(spare or nodes) or previous.spare)
-
-
-def local_debian_version(os_release: Mapping[str, str]) -> str:
-    """Return this machine's Debian version, or "" for another OS or an unnumbered release."""
-    return os_release.get("VERSION_ID", "") if os_release.get("ID") == "debian" else ""
-
-
-def describe_os_release(release: str) -> str:
-    """Format a release for messages, such as `Debian 13`."""
-    return "this machine's OS" if release == LOCAL_RELEASE else f"Debian {release}"
+    return OsReleases(nodes or previous.nodes, spare or nodes or previous.spare)
 
 
 def apt_source_line(release: str, sites: Sequence[str], read: Callable[[str], str] | None = None) -> str:

@@ -20,6 +20,7 @@ import yaml
 
 from fabfile.lab import apt, compose, engine, keys, node_image, nodes
 from fabfile.lab.node_image import bootstrap_image
+from fabfile.lab.os_releases import DEFAULT_RELEASE, SUITES
 from tests.e2e.support.instances import instance
 from tests.e2e.support.lab import Lab, eventually, service_hosts, service_lines
 from tests.e2e.support.namespaces import exec_argv
@@ -69,7 +70,7 @@ def build_image(docker: engine.Engine) -> None:
     """Build the lab's node image for arm64. This takes about five minutes on two cores."""
     if docker.run("images", "--quiet", IMAGE).strip():
         return
-    suite = apt.read_os_release()["VERSION_CODENAME"]
+    suite = SUITES[DEFAULT_RELEASE]
     program, *rest = node_image.bootstrap_command(suite)
     command = [program, "--architectures=arm64", *rest]
     bootstrap_image(

@@ -12,7 +12,7 @@ from dataclasses import replace
 import pytest
 import yaml
 
-from fabfile.lab import apt, compose, demo_services, nodes, os_releases
+from fabfile.lab import compose, demo_services, nodes, os_releases
 from fabfile.lab.os_releases import NoMirrorError
 from tests.e2e.support.cluster_state import fingerprint
 from tests.e2e.support.instances import instance, run_in_network
@@ -32,7 +32,7 @@ _SERVICES = {
 def mixed_lab(fresh_lab: Lab) -> Lab:
     """m1 with all roles, and a Debian 13 worker with a command and a container that run only there."""
     lab = fresh_lab
-    desired = os_releases.select_os_releases("", "13", RELEASES, os_releases.local_debian_version(apt.read_os_release()))
+    desired = os_releases.select_os_releases("", "13", RELEASES)
     try:
         nodes.up(print, desired=desired)
     except NoMirrorError as error:

@@ -14,10 +14,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from fabfile.lab import apt, compose
+from fabfile.lab import compose, node_image
 from fabfile.lab.engine import Engine
 from fabfile.lab.node_image import bootstrap_image
 from fabfile.lab.nodes import STATE_DIRECTORY
+from fabfile.lab.os_releases import DEFAULT_RELEASE, SUITES
 from tests.e2e.support import database_image
 from tests.e2e.support.baseline import log
 from tests.e2e.support.lab import ROOT
@@ -88,14 +89,13 @@ def _debian(docker: Engine) -> str:
         "--format=tar",
         f"--include={_PACKAGES}",
         *(f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("doc", "man", "locale")),
-        apt.read_os_release()["VERSION_CODENAME"],
+        SUITES[DEFAULT_RELEASE],
         "-",
     ]
     tag = recipe_tag("debian", *command)
     if not image_exists(docker, tag):
         log("building the base image (once; about a minute)")
-        if shutil.which("mmdebstrap") is None:
-            apt.install_packages(["mmdebstrap"], log)
+        node_image.ensure_mmdebstrap(log)
         bootstrap_image(docker, "base image", command, ROOT, '["python"]', tag, STATE_DIRECTORY / "base-image.log")
     return tag
 

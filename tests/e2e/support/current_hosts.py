@@ -125,8 +125,7 @@ def _ensure_base(docker: Engine, source: str) -> str:
     tag = recipe_tag("current", _PACKAGES)
     if not image_exists(docker, tag):
         log("building the current hosts' base image (once; about a minute)")
-        if shutil.which("mmdebstrap") is None:
-            apt.install_packages(["mmdebstrap"], log)
+        node_image.ensure_mmdebstrap(log)
         excluded = (f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("doc", "man", "locale"))
         command = [
             "mmdebstrap",

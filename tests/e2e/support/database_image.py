@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-import shutil
 import subprocess
 import time
 from collections.abc import Iterable
@@ -16,12 +15,13 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from fabfile.common.errors import NexusError
-from fabfile.lab import apt, compose, engine
+from fabfile.lab import apt, compose, engine, node_image
 from fabfile.lab.apt import Log
 from fabfile.lab.demo_services import WORKERS
 from fabfile.lab.engine import Engine
 from fabfile.lab.node_image import bootstrap_image
 from fabfile.lab.nodes import STATE_DIRECTORY
+from fabfile.lab.os_releases import DEFAULT_RELEASE, SUITES
 
 REPOSITORY = "nexus-lab-postgres"
 _RECIPE_DIRECTORY = Path(__file__).parent / "database"
@@ -101,9 +101,8 @@ def _build(docker: Engine, tag: str, root: Path, log: Log) -> None:
         raise NexusError("building the database image requires root on Debian or Ubuntu")
     log("building the database image (once; about a minute)")
     started = time.monotonic()
-    if shutil.which("mmdebstrap") is None:
-        apt.install_packages(["mmdebstrap"], log)
-    suite = apt.read_os_release()["VERSION_CODENAME"]
+    node_image.ensure_mmdebstrap(log)
+    suite = SUITES[DEFAULT_RELEASE]
     bootstrap_image(
         docker, "database image", bootstrap_command(suite), _RECIPE_DIRECTORY, _CMD, tag, root / "database-image.log"
     )

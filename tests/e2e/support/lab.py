@@ -19,14 +19,14 @@ from typing import Any
 
 from fabfile.common.errors import NexusError
 from fabfile.config.model.network import LAB_RANGE, host_address
-from fabfile.lab import apt, os_releases
+from fabfile.lab import os_releases
 from tests.e2e.support import forked_inv
 from tests.e2e.support.namespaces import exec_argv
 
 ROOT = Path(__file__).resolve().parents[3]
 KEEP = bool(os.environ.get("NEXUS_LAB_KEEP"))
 _DEBIAN = os_releases.validate_os_release("NEXUS_TEST_DEBIAN", os.environ.get("NEXUS_TEST_DEBIAN", ""))
-RELEASES = os_releases.select_os_releases(_DEBIAN, "", None, os_releases.local_debian_version(apt.read_os_release()))
+RELEASES = os_releases.select_os_releases(_DEBIAN, "", None)
 WAIT_SECONDS = 60  # generous on purpose: a limit only ends a test that would otherwise hang
 UNWRAPPED = {"COLUMNS": "100000"}  # the environment for a command whose output is matched by line
 MANAGERS = ("m1", "m2", "m3")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -15,7 +16,8 @@ from invoke.exceptions import Exit
 from fabfile.common.errors import InputError
 from fabfile.lab import apt, compose, demo_services, node_image, nodes, os_releases
 from fabfile.lab import commands as lab_commands
-from fabfile.lab.os_releases import LOCAL_RELEASE, OsReleases
+from fabfile.lab.engine import Engine
+from fabfile.lab.os_releases import OsReleases
 
 TRIXIE = "Hash: SHA256\n\nOrigin: Debian\nLabel: Debian\nSuite: stable\nCodename: trixie\nDate: x\n"
 
@@ -25,27 +27,19 @@ TRIXIE = "Hash: SHA256\n\nOrigin: Debian\nLabel: Debian\nSuite: stable\nCodename
     [
         ("", "", None, OsReleases()),
         ("13", "", None, OsReleases("13", "13")),
-        ("", "13", None, OsReleases(LOCAL_RELEASE, "13")),
-        ("13", "12", None, OsReleases("13", LOCAL_RELEASE)),
+        ("", "13", None, OsReleases("12", "13")),
+        ("13", "12", None, OsReleases("13", "12")),
         ("12", "", None, OsReleases()),
-        ("", "", OsReleases(LOCAL_RELEASE, "13"), OsReleases(LOCAL_RELEASE, "13")),
+        ("", "", OsReleases("12", "13"), OsReleases("12", "13")),
         ("13", "", OsReleases(), OsReleases("13", "13")),
-        ("", "12", OsReleases(LOCAL_RELEASE, "13"), OsReleases()),
+        ("", "12", OsReleases("12", "13"), OsReleases()),
         ("", "13", OsReleases("13", "13"), OsReleases("13", "13")),
     ],
 )
 def test_omitted_options_keep_the_current_release(
     nodes: str, spare: str, current: OsReleases | None, expected: OsReleases
 ) -> None:
-    """On Debian 12, requesting 12 selects the local release."""
-    assert os_releases.select_os_releases(nodes, spare, current, "12") == expected
-
-
-def test_non_debian_system_has_no_local_debian_version() -> None:
-    assert os_releases.local_debian_version({"ID": "ubuntu", "VERSION_ID": "24.04"}) == ""
-    assert os_releases.local_debian_version({"ID": "debian", "VERSION_ID": "12"}) == "12"
-    assert os_releases.select_os_releases("", "", OsReleases("13", "13"), "") == OsReleases("13", "13")
-    assert os_releases.select_os_releases("12", "", None, "") == OsReleases("12", "12")
+    assert os_releases.select_os_releases(nodes, spare, current) == expected
 
 
 @pytest.mark.parametrize("text", ["11", "trixie", "13.1", " 13", "own"])
@@ -92,18 +86,33 @@ def test_no_mirror_error_lists_reasons_without_passwords(sites: list[str], reaso
 
 
 def test_other_release_is_bootstrapped_from_the_given_mirror() -> None:
-    """Without a source line as its last argument, mmdebstrap uses this machine's sources."""
+    """Without a source line as its last argument, mmdebstrap uses its default mirror."""
     line = "deb http://a.example/debian trixie main"
     assert node_image.bootstrap_command("trixie", line)[-3:] == ["trixie", "-", line]
     assert node_image.bootstrap_command("bookworm")[-2:] == ["bookworm", "-"]
     assert node_image.render_dockerfile("13").startswith("FROM debian:13\n")
 
 
+@pytest.mark.parametrize("exit_code", [0, 1])
+def test_nodes_are_debian_on_ubuntu(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, exit_code: int) -> None:
+    """If mmdebstrap fails, Docker builds the image."""
+    calls = tmp_path / "calls"
+    for name, body in {"mmdebstrap": f'echo "$*" >>{calls}; exit {exit_code}', "docker": f"cat >>{calls}"}.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{body}\n")
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    monkeypatch.setattr(apt, "read_os_release", lambda: {"ID": "ubuntu", "VERSION_CODENAME": "noble"})
+    monkeypatch.setattr(node_image, "_DEBIAN_KEYRING", tmp_path)
+    node_image.ensure_node_image(Engine(os.environ, "x86_64"), tmp_path, print)
+    assert " bookworm -\n" in calls.read_text()
+    assert ("FROM debian:12\n" in calls.read_text()) == bool(exit_code)
+
+
 def test_image_tag_identifies_the_release() -> None:
-    tags = {release: node_image.image_tag(release) for release in (LOCAL_RELEASE, *os_releases.SUITES)}
-    assert len(set(tags.values())) == 3
+    tags = {release: node_image.image_tag(release) for release in os_releases.SUITES}
+    assert len(set(tags.values())) == 2
     assert {release: node_image.image_os_release(tag) for release, tag in tags.items()} == {r: r for r in tags}
-    assert node_image.image_os_release("nexus-lab-node:debian99-0123456789ab") == LOCAL_RELEASE
+    assert node_image.image_os_release("nexus-lab-node:debian99-0123456789ab") == "12"
 
 
 def test_spare_of_another_release_has_its_own_image_and_volume() -> None:
@@ -123,7 +132,7 @@ def test_current_releases_are_read_from_the_compose_file(tmp_path: Path) -> None
     """A missing or corrupt file means that there is no lab."""
     assert nodes.current_os_releases(tmp_path) is None
     file = compose.compose_file(tmp_path)
-    for current in (OsReleases(), OsReleases(LOCAL_RELEASE, "13"), OsReleases("13", "13")):
+    for current in (OsReleases(), OsReleases("12", "13"), OsReleases("13", "13")):
         file.write_text(compose.render_compose(node_image.image_tag(current.nodes), node_image.image_tag(current.spare)))
         assert nodes.current_os_releases(tmp_path) == current
     for corrupt in ("", "services: [", "services: {m1: {}}", "[]"):
@@ -142,13 +151,12 @@ def image_uploads(monkeypatch: pytest.MonkeyPatch) -> list[list[str]]:
 
 @pytest.fixture
 def up_calls(monkeypatch: pytest.MonkeyPatch, image_uploads: list[list[str]]) -> list[OsReleases]:
-    """Record the releases that `lab.up` would start, on a Debian 12 machine with a Debian 12 lab."""
+    """Record the releases that `lab.up` would start, given a Debian 12 lab."""
     calls: list[OsReleases] = []
     monkeypatch.setattr(nodes, "up", lambda _, **options: calls.append(options["desired"]))
     monkeypatch.setattr(nodes, "current_os_releases", OsReleases)
     monkeypatch.setattr(demo_services, "ensure_demo_secret", lambda: None)
     monkeypatch.setattr("sys.stdin", io.StringIO())  # a terminal would get a prompt
-    monkeypatch.setattr(apt, "read_os_release", lambda: {"ID": "debian", "VERSION_ID": "12"})
     return calls
 
 
@@ -179,6 +187,6 @@ def test_up_with_yes_replaces_only_the_spare(
     """Requesting the current release needs no confirmation."""
     lab_commands.up(Context(), debian="12")
     lab_commands.up(Context(), spare_debian="13", yes=True)
-    assert up_calls == [OsReleases(), OsReleases(LOCAL_RELEASE, "13")]
+    assert up_calls == [OsReleases(), OsReleases("12", "13")]
     assert image_uploads == [["w1"], ["w1"]]
     assert "spare (127.0.7.7), Debian 13, for adding a host" in capsys.readouterr().err
