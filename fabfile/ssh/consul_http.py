@@ -28,6 +28,9 @@ from .execute import CommandResult, skip_preamble, with_start_marker
 MAX_CONNECTIONS = 5
 READ_TIMEOUT = 10.0  # seconds per read
 RESPONSE_TIMEOUT = 60.0  # seconds per response
+# Seconds. Consul 1.22.4 and later close a connection after twice as long, and a write that crosses the close cannot be
+# retried safely.
+MAX_IDLE_UNUSED, MAX_IDLE_USED = 5.0, 60.0
 MAX_RESPONSE_BYTES = 1 << 26
 HOST_ROOT = ""  # prefix of the paths on the host, as in the shell scripts
 _CONNECTED, _NOT_FOUND_EXIT_CODE = b"+", 127
@@ -134,14 +137,15 @@ class HttpClient:
         tunnel: Callable[[], Channel],
         is_lost: Callable[[], bool] = lambda: False,
         check: Callable[[str, Mapping[str, str]], None] = lambda _target, _headers: None,
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._tunnel, self._is_lost = tunnel, is_lost
-        self._check = check
+        self._check, self._clock = check, clock
         self._idle: deque[_ChannelConnection] = deque()
         self._slots = threading.BoundedSemaphore(MAX_CONNECTIONS)
 
     def request(self, method: str, target: str, body: str | bytes | None, headers: Mapping[str, str]) -> HttpResponse:
-        """Send a request and read the response. A GET is retried once if the SSH connection was lost.
+        """Send a request and read the response. A GET is retried once if Consul or SSH closed the connection.
 
         Errors from opening the tunnel propagate unchanged.
 
@@ -151,8 +155,8 @@ class HttpClient:
         self._check(target, headers)
         try:
             return self._request(method, target, body, headers)
-        except (OSError, http.client.HTTPException):
-            if method != "GET" or not self._is_lost():
+        except (OSError, http.client.HTTPException) as error:
+            if method != "GET" or not (isinstance(error, ConnectionError) or self._is_lost()):
                 raise
         return self._request(method, target, body, headers)
 
@@ -166,7 +170,7 @@ class HttpClient:
             except BaseException:  # Ctrl-C too: a connection cannot be reused after a partial response
                 connection.abort()
                 raise
-            self._idle.append(connection)
+            self._release(connection, MAX_IDLE_USED)
         return response
 
     def preconnect(self) -> None:
@@ -175,12 +179,16 @@ class HttpClient:
             if not self._idle:
                 connection = _ChannelConnection(self._tunnel)
                 connection.connect()
-                self._idle.append(connection)
+                self._release(connection, MAX_IDLE_UNUSED)
 
     def close(self) -> None:
         """Close the idle connections."""
         while self._idle:
             self._idle.pop().close()
+
+    def _release(self, connection: _ChannelConnection, max_idle: float) -> None:
+        connection.expires = self._clock() + max_idle
+        self._idle.append(connection)
 
     def _acquire_connection(self) -> _ChannelConnection:
         while True:
@@ -188,9 +196,9 @@ class HttpClient:
                 connection = self._idle.pop()
             except IndexError:
                 return _ChannelConnection(self._tunnel)
-            if connection.is_usable:
+            if connection.is_usable and self._clock() < connection.expires:
                 return connection
-            connection.close()  # Consul restarted while the connection was idle
+            connection.close()
 
 
 class _ChannelConnection(http.client.HTTPConnection):
@@ -200,6 +208,7 @@ class _ChannelConnection(http.client.HTTPConnection):
         super().__init__("localhost")
         self._tunnel = tunnel
         self._channel: Channel | None = None
+        self.expires = 0.0  # on the client's clock, while the connection is idle
 
     def connect(self) -> None:
         self._channel = channel = self._tunnel()
@@ -226,8 +235,16 @@ class _ChannelSocket:
     """
 
     def __init__(self, channel: Channel) -> None:
-        self.channel, self.sendall = channel, channel.sendall
+        self.channel = channel
         self._readers, self._closing = 0, False
+
+    def sendall(self, data: bytes) -> None:
+        try:
+            self.channel.sendall(data)
+        except OSError as error:
+            if self.channel.closed:  # paramiko raises a plain OSError
+                raise BrokenPipeError(str(error)) from error
+            raise
 
     def makefile(self, _mode: str) -> io.BufferedReader:
         """Return a reader for one response."""

@@ -21,6 +21,7 @@ from fabfile.ssh import remote as ssh_remote
 from fabfile.ssh.consul_http import MAX_CONNECTIONS
 from fabfile.ssh.remote import Remote
 from tests.support.consul.api_socket import api_socket, host_root
+from tests.support.hosts.inprocess_sshd import PathEcho
 from tests.support.hosts.loopback_sshd import Sshd
 
 
@@ -53,6 +54,41 @@ def test_request_uses_the_connection_that_was_opened_for_it(server: Sshd, remote
         assert len(server.commands) == 1
         assert path_echoed(remote, "/v1/x") == "/v1/x"
     assert len(server.commands) == 1
+
+
+@pytest.mark.parametrize(("used", "idle", "connections"), [(False, 1, 1), (False, 9, 2), (True, 9, 1), (True, 110, 2)])
+def test_connection_is_replaced_before_consul_would_close_it(
+    server: Sshd, remote: Remote, used: bool, idle: float, connections: int
+) -> None:
+    now = 0.0
+    with api_socket(), closing(consul_http.HttpClient(remote.open_consul_tunnel, clock=lambda: now)) as client:
+        client.preconnect()
+        if used:
+            client.request("GET", "/v1/x", None, {})
+        now += idle
+        assert client.request("GET", "/v1/x", None, {}).status == 200
+    assert len(server.commands) == connections
+
+
+class ClosesFirstConnection(PathEcho):
+    """Closes its first connection just as a request arrives."""
+
+    def handle(self) -> None:
+        if vars(self.server).setdefault("first", self) is self:
+            self.rfile.readline()
+        else:
+            super().handle()
+
+
+def test_read_that_crosses_a_close_is_retried(remote: Remote) -> None:
+    with api_socket(ClosesFirstConnection):
+        remote.http.preconnect()
+        assert path_echoed(remote, "/v1/x") == "/v1/x"
+
+
+def test_write_without_a_response_is_not_repeated(remote: Remote) -> None:
+    with api_socket(ClosesFirstConnection), pytest.raises(ConnectionError):
+        remote.http.request("PUT", "/v1/x", b"", {})
 
 
 def test_failure_to_preconnect_is_reported_by_the_request(remote: Remote) -> None:
