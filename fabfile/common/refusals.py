@@ -136,5 +136,7 @@ class Refusal(Enum):
     CHMOD_FAILED = auto()
     OS_MISMATCH = auto()
     TOPOLOGY_MISMATCH = auto()
+    ENGINE_UNSUPPORTED = auto()
+    KERNEL_UNSUPPORTED = auto()
     ROOT_REQUIRED = auto()
     NOT_A_LAB = auto()

@@ -17,7 +17,7 @@ from ..deploy.supply import plan_docker_installs
 from ..deploy.wait import wait_for_services
 from ..facts.addresses import resolve_addresses
 from ..facts.identity import read_identities
-from ..network.checks import check_range_unused, missing_packages
+from ..network.checks import check_kernels, check_range_unused, missing_packages
 from ..network.packages import require_available
 from ..ssh.fleet import Fleet
 from ..state.operations import ClusterVault
@@ -83,6 +83,7 @@ def validate_new_machine(removal: Removal, services: Services, new: Host, finger
     trust_host(updated, new, fingerprint=fingerprint, yes=yes, replace=True)
     with Fleet(updated, [new]) as fleet:
         facts, _ = probe_hosts(fleet, [new])
+        check_kernels([new], facts)
         check_range_unused(cluster, facts, {})
         if cluster.dns:
             check_public_addresses(updated, [new], resolve_addresses(replace(updated, hosts=(new,)), facts, {}))

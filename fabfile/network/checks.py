@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from ipaddress import IPv4Network, ip_address
 
 from nexus_agents.protocol.dns import DnsProvider, DnsSettings
@@ -39,6 +39,17 @@ def missing_packages(host: Host, facts: Facts, mesh: bool, dns: DnsSettings | No
     if dns and host.has_role("manager"):
         needed |= _DNS_PACKAGES.get(dns.provider, {})
     return tuple(package for need, package in needed.items() if need in facts.lacks)
+
+
+def check_kernels(hosts: Iterable[Host], facts: Mapping[str, Facts]) -> None:
+    """Raise RefusedError if the router of a host could not load its rules."""
+    if names := [host.name for host in hosts if router_units(host) and "nft-bridge" in facts[host.name].lacks]:
+        raise RefusedError(
+            Refusal.KERNEL_UNSUPPORTED,
+            f"{', '.join(names)}: the kernel lacks the bridge family of nftables (CONFIG_NF_TABLES_BRIDGE), "
+            "which workers and load balancers need to isolate services",
+            "boot the standard kernel of Debian or Ubuntu, or use another host; nothing was changed",
+        )
 
 
 def check_range_unchanged(cluster: Cluster, identities: Mapping[str, HostIdentity]) -> None:

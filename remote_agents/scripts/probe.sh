@@ -60,6 +60,20 @@ machine() {
   if read -r boot </proc/sys/kernel/random/boot_id; then say "boot $boot"; fi
 }
 
+# Succeed only on evidence. The kernel's configuration is needed for a new host, which may not have nft yet.
+lacks_nft_bridge() {
+  for config in "$root/proc/config.gz" "$root/boot/config-$(uname -r)"; do
+    [ -r "$config" ] || continue
+    gzip -cdf "$config" | awk '/^CONFIG_NF_TABLES_BRIDGE=[ym]/ { found = 1 } END { exit found || !NR }'
+    return
+  done
+  [ -z "$root" ] || return 1
+  case "$(nft --check 'add table bridge nexus; add chain bridge nexus input { type filter hook input priority 0; }' 2>&1)" in
+    *'not supported'* | *'No such file or directory'*) return 0 ;;
+  esac
+  return 1
+}
+
 network() {
   if command -v ip >/dev/null 2>&1; then ip -o addr show scope global 2>/dev/null || :; else say "lacks ip"; fi
   for program in wg nft conntrack; do command -v "$program" >/dev/null 2>&1 || say "lacks $program"; done
@@ -73,6 +87,7 @@ network() {
   # Some releases install wireguard-go as `wireguard`.
   [ -d /sys/module/wireguard ] || command -v wireguard-go >/dev/null 2>&1 || command -v wireguard >/dev/null 2>&1 ||
     modprobe -qn wireguard 2>/dev/null || say "lacks wireguard"
+  if lacks_nft_bridge; then say "lacks nft-bridge"; fi
 }
 
 # Read `path|inode|size|mtime|ctime|mode|owner|group` lines and print `checksum|path|size|mode|owner|group`. The checksum is
@@ -137,7 +152,7 @@ enabled() {
 units() {
   [ -n "$1" ] && command -v systemctl >/dev/null 2>&1 || return 0
   version=
-  for library in /usr/lib/systemd/libsystemd-shared-*.so /usr/lib/*/systemd/libsystemd-shared-*.so; do
+  for library in "$root"/usr/lib/systemd/libsystemd-shared-*.so "$root"/usr/lib/*/systemd/libsystemd-shared-*.so; do
     [ ! -e "$library" ] || version=${library##*-shared-}   # avoids starting a process
   done
   version=${version%.so}

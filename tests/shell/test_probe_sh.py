@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import gzip
 import os
 import shutil
 import subprocess
@@ -12,10 +13,13 @@ from pathlib import Path
 import pytest
 
 from fabfile.common.errors import InputError
+from fabfile.common.refusals import Refusal
+from fabfile.config.model.cluster import Host
 from fabfile.deploy.plan.checks import check_host_requirements
 from fabfile.facts.manifest import Account, Directory, File, Manifest, Unit
 from fabfile.facts.model import Facts, LeftoverFault, UnitFact
 from fabfile.facts.probe import parse_probe_output
+from fabfile.network.checks import check_kernels
 from tests.support.hosts.fake_programs import PATH, script_with_fakes
 from tests.support.hosts.script_host import (
     GROUP,
@@ -30,6 +34,7 @@ from tests.support.hosts.script_host import (
     state_dir,
     tree,
 )
+from tests.support.refusals import refused
 
 pytestmark = pytest.mark.parametrize("shell", SHELLS)
 HCL = "/etc/consul.d/consul.hcl"
@@ -481,3 +486,23 @@ def test_service_files_are_listed_without_the_secrets_of_workers(shell: str, roo
         put(root, path, b"value")
     found = {path: (file.sha256, file.content) for path, file in probe(shell, root).files.items()}
     assert found == {secret: (sha256_hex(b"value"), None), certificate: (sha256_hex(b"value"), b"value")}
+
+
+@pytest.mark.parametrize("path", ["/proc/config.gz", f"/boot/config-{os.uname().release}"], ids=["proc", "boot"])
+def test_worker_without_the_bridge_family_of_nftables_is_refused(shell: str, root: Path, path: str) -> None:
+    def check(config: bytes, host: Host) -> None:
+        put(root, path, gzip.compress(config) if path.endswith(".gz") else config)
+        check_kernels([host], {"h1": probe(shell, root)})
+
+    worker, without = Host("h1", "192.0.2.1", ("worker",)), b"# CONFIG_NF_TABLES_BRIDGE is not set\n"
+    check(b"CONFIG_NF_TABLES_BRIDGE=m\n", worker)
+    check(b"", worker)
+    check(without, dataclasses.replace(worker, roles=("manager",)))
+    with refused(Refusal.KERNEL_UNSUPPORTED, naming="h1"):
+        check(without, worker)
+
+
+def test_systemd_version_is_read_from_the_name_of_its_library(shell: str, root: Path, tmp_path: Path) -> None:
+    put(root, "/usr/lib/x86_64-linux-gnu/systemd/libsystemd-shared-249.so", b"")
+    programs = put(tmp_path, "bin/systemctl", b"#!/bin/sh\n", 0o755).parent
+    assert parse_probe_output("h1", probe_output(shell, root, units="a.service", programs=programs)).systemd == 249

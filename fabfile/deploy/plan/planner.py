@@ -57,6 +57,7 @@ def check_cluster(
     checks.check_former_worker_volumes(former_workers, (observed.published or Published()).volume_hosts)
     network_checks.check_range_unchanged(cluster, identities)
     joining = {h.name: facts[h.name] for h in selected if h.name not in identities}
+    network_checks.check_kernels(selected, facts)
     network_checks.check_range_unused(cluster, joining, {h.name: addresses[h.name] for h in selected})
     check_public_addresses(cluster, selected, addresses)
     check_quorum_preserved(cluster, facts, selected)
