@@ -30,9 +30,6 @@ jobs:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
         with:
           persist-credentials: false
-      # The lab publishes each node's SSH server on 127.0.7.N:22, which conflicts with a server on 0.0.0.0:22.
-      - name: Free port 22
-        run: sudo systemctl stop ssh.socket ssh.service || true
       # Root is needed for network namespaces and to install missing packages.
       # NEXUS_TEST_RELEASED turns a failed download into an error instead of a fallback to Debian's older packages.
       - name: Run the tests

@@ -43,6 +43,10 @@ def demo(c: Context, verbose: bool = False, debug: bool = False) -> None:
     print_message("")
     _verify(cluster)
     _request_services(cluster, services)
+    if route := next((service.route for service in services if service.route), None):
+        address = cluster.hosts_with_role("loadbalancer")[0].ssh
+        # Not wrapped, so that it can be copied. -k is needed because the lab has its own certificate authority.
+        print(f"try it: curl -k --resolve {route.domain}:443:{address} https://{route.domain}{route.path}", flush=True)
     if IS_INSTALLED:
         print_message(f"the lab's hosts.yml and services.yml are in {paths.lab_directory()}; run the next commands there")
     print_message("\nnext: ./inv status, ./inv chaos.kill-primary, ./inv add-worker 127.0.7.7")

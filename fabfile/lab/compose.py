@@ -8,10 +8,12 @@ from typing import Any
 
 import yaml
 
+from .packet_rules import BOUND_PORTS, BRIDGE_PREFIX
+
 PROJECT = "nexus-lab"
 # Part of 198.18.0.0/15, which is reserved for testing (RFC 2544) and so cannot shadow a real network.
 SUBNET = "198.18.7.0/24"
-PUBLISHED_PORTS = (22, 80, 443)  # on each node's loopback address, because any node can be a load balancer
+TUN_DEVICE_RULE = "c 10:200 rwm"  # /dev/net/tun, which init.sh creates
 SPARE = "spare"
 ROUTER = "router"  # the container that joins the clouds
 ORACLE_NODE = "m2"  # with clouds, it has the firewall rules of Oracle Cloud's images
@@ -115,7 +117,7 @@ def render_compose(image: str, spare: str = "", *, clouds: bool = False) -> str:
     document = {
         "name": PROJECT,
         "services": services,
-        "networks": {name: {"ipam": {"config": [{"subnet": subnet}]}} for name, subnet in subnets.items()},
+        "networks": {name: _network(subnet) for name, subnet in subnets.items()},
         "volumes": {_docker_volume(node, images[node.name]): {} for node in NODES},
     }
     return yaml.safe_dump(document, sort_keys=False)
@@ -128,6 +130,11 @@ def parse_node_images(text: str) -> dict[str, str]:
         return {str(name): str(service["image"]) for name, service in services.items()}
     except (yaml.YAMLError, AttributeError, LookupError, TypeError):
         return {}
+
+
+def _network(subnet: str) -> dict[str, Any]:
+    bridge = BRIDGE_PREFIX + subnet.split(".")[2]
+    return {"ipam": {"config": [{"subnet": subnet}]}, "driver_opts": {"com.docker.network.bridge.name": bridge}}
 
 
 def _docker_volume(node: Node, image: str) -> str:
@@ -147,7 +154,7 @@ def _compose_service(node: Node, image: str) -> dict[str, Any]:
         # node. SYS_RESOURCE is the capability that a machine may lack, and the nodes do not need it.
         "cap_add": ["ALL"],
         "cap_drop": ["SYS_RESOURCE"],
-        "device_cgroup_rules": ["c 10:200 rwm"],  # /dev/net/tun, which init.sh creates
+        "device_cgroup_rules": [TUN_DEVICE_RULE],
         "security_opt": ["seccomp=unconfined", "apparmor=unconfined"],
         # Docker mounts the private cgroup tree read-only (v1 and v2); init.sh makes it writable.
         "cgroup": "private",
@@ -157,7 +164,7 @@ def _compose_service(node: Node, image: str) -> dict[str, Any]:
         "restart": "no",
         # Docker inside the node cannot stack its overlay on the node's overlay
         "volumes": [f"{_docker_volume(node, image)}:/var/lib/docker"],
-        "ports": [f"{node.ssh}:{port}:{port}" for port in PUBLISHED_PORTS],
+        "ports": [f"{node.ssh}:{bound}:{port}" for port, bound in BOUND_PORTS.items()],  # any node can be a load balancer
         "networks": {"nodes": {"ipv4_address": node.cluster}},
     }
 

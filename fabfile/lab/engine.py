@@ -26,6 +26,8 @@ from ..common.polling import Attempts
 from . import apt, daemons
 from .apt import Log
 
+# Since Debian 13, the Docker client is a separate package. On older releases this pattern matches nothing.
+DOCKER_CLI_PACKAGE = "?exact-name(docker-cli)"
 _INSTALL_DOCS_URL = "https://docs.docker.com/engine/install/"
 _START_TIMEOUT = 60.0  # seconds; a small machine needs 2 to 8
 _STOP_TIMEOUT = 30.0  # seconds
@@ -102,7 +104,7 @@ def ensure_engine(root: Path, log: Log) -> Engine:
         return engine
     _require_startable(docker_environment(root))
     if apt.can_install() and not (shutil.which("dockerd") and shutil.which("docker")):
-        apt.install_packages(["docker.io"], log)
+        apt.install_packages(["docker.io", DOCKER_CLI_PACKAGE], log)
         if engine := find_engine(root):  # under systemd the package starts it
             return engine
     start_daemon(root, log, lambda: find_engine(root) is not None)
@@ -144,6 +146,7 @@ def _docker_info(env: Mapping[str, str]) -> dict[str, str] | None:
     if result.returncode != 0 or not result.stdout.strip():
         return None
     info = json.loads(result.stdout)
+    info.setdefault("Architecture", info.get("host", {}).get("arch"))  # Podman, so that it is refused by name
     return None if info.get("ServerErrors") or not info.get("Architecture") else dict(info)
 
 

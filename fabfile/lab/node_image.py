@@ -20,7 +20,7 @@ from ..artifacts.debian import mirror_sites
 from ..common.errors import NexusError
 from . import apt, os_releases
 from .apt import Log
-from .engine import Engine
+from .engine import DOCKER_CLI_PACKAGE, Engine
 from .os_releases import DEFAULT_RELEASE, SUITES
 
 REPOSITORY = "nexus-lab-node"
@@ -49,8 +49,6 @@ PACKAGES = (
     "dnsmasq-base",
     "conntrack",
 )
-# Since Debian 13, the Docker client is a separate package. On older releases this pattern matches nothing.
-_DOCKER_CLI_PACKAGE = "?exact-name(docker-cli)"
 _RECIPE_DIRECTORY = Path(__file__).parent / "node"
 _IMAGE_FILES = ("setup.sh", "init.sh", "nexus-lab-hostkey.service")
 _INIT_COMMAND = '["/usr/local/sbin/nexus-lab-init"]'
@@ -107,7 +105,7 @@ def build_failure_reason(log_path: Path) -> str:
 
 def image_tag(release: str = DEFAULT_RELEASE) -> str:
     """Return a tag such as `nexus-lab-node:debian12-HASH`. The hash covers all inputs of the build."""
-    recipe = hashlib.sha256("\0".join((*PACKAGES, _DOCKER_CLI_PACKAGE, _INIT_COMMAND, *_EXCLUDED_PATHS)).encode())
+    recipe = hashlib.sha256("\0".join((*PACKAGES, DOCKER_CLI_PACKAGE, _INIT_COMMAND, *_EXCLUDED_PATHS)).encode())
     for name in _IMAGE_FILES:
         recipe.update((_RECIPE_DIRECTORY / name).read_bytes())
     return f"{REPOSITORY}:debian{release}-{recipe.hexdigest()[:12]}"
@@ -189,7 +187,7 @@ def bootstrap_options() -> list[str]:
     return [
         "--variant=minbase",
         f"--include={','.join(PACKAGES)}",
-        f"--include={_DOCKER_CLI_PACKAGE}",
+        f"--include={DOCKER_CLI_PACKAGE}",
         *(f"--dpkgopt=path-exclude={path}" for path in _EXCLUDED_PATHS),
         *(f"--customize-hook={hook}" for hook in hooks),
     ]
@@ -203,7 +201,7 @@ def render_dockerfile(version: str = DEFAULT_RELEASE) -> str:
             f"FROM debian:{version}",
             f"RUN printf '{exclude}\\n' >/etc/dpkg/dpkg.cfg.d/99-nexus-lab",
             "RUN apt-get update -qq && DEBIAN_FRONTEND=noninteractive "
-            f"apt-get install -y -qq --no-install-recommends {' '.join(PACKAGES)} '{_DOCKER_CLI_PACKAGE}' "
+            f"apt-get install -y -qq --no-install-recommends {' '.join(PACKAGES)} '{DOCKER_CLI_PACKAGE}' "
             "&& rm -rf /var/lib/apt/lists/*",
             f"COPY {' '.join(_IMAGE_FILES)} {_BUILD_DIRECTORY}/",
             f"RUN sh {_BUILD_DIRECTORY}/setup.sh {_BUILD_DIRECTORY} && rm -r {_BUILD_DIRECTORY}",

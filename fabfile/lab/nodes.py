@@ -14,9 +14,9 @@ from pathlib import Path
 from ..common.errors import NexusError
 from ..common.file_lock import wait_for_lock
 from ..common.polling import Attempts
-from . import compose, engine, keys, node_image
+from . import compose, engine, keys, node_image, packet_rules, requirements
 from .apt import Log
-from .compose import CLOUD_NODES, CLOUDS, NODES, PROJECT, PUBLISHED_PORTS, ROUTER, Node
+from .compose import CLOUD_NODES, CLOUDS, NODES, PROJECT, ROUTER, Node
 from .engine import Engine
 from .os_releases import OsReleases
 from .paths import lab_directory
@@ -51,14 +51,13 @@ def up(
             topology replaces all nodes.
     """
     with lab_lock(root, log):
-        docker = engine.ensure_engine(root, log)
-        engine.ensure_compose_plugin(docker, root, log)
         desired = desired or current_os_releases(root) or OsReleases()
         clouds = has_clouds(root) if clouds is None else clouds
-        node = node_image.ensure_node_image(docker, root, log, desired.nodes)
+        docker, node = prepare_workstation(log, root, desired.nodes)
         spare = node if desired.spare == desired.nodes else node_image.ensure_node_image(docker, root, log, desired.spare)
         states = _container_states(docker)
         keys.write_if_changed(compose.compose_file(root), compose.render_compose(node, spare, clouds=clouds))
+        _load_rules(docker, node, packet_rules.render_rules())
         _start_nodes(docker, root, states, clouds, log)
         host_keys = _wait_and_authorize(docker, keys.ensure_key(root), log)
         # The host keys come from `docker exec`, not from the network, so they cannot be spoofed.
@@ -72,13 +71,29 @@ def up(
         return _node_statuses(states, clouds)
 
 
+def prepare_workstation(log: Log, root: Path, release: str) -> tuple[Engine, str]:
+    """Return a running engine with Compose, and the tag of the node image.
+
+    Raises:
+        NexusError: This machine cannot run the lab. No node has been started.
+    """
+    requirements.require_programs(log)
+    docker = engine.ensure_engine(root, log)
+    requirements.require_engine(docker)
+    engine.ensure_compose_plugin(docker, root, log)
+    image = node_image.ensure_node_image(docker, root, log, release)
+    requirements.require_kernel(docker, image)
+    return docker, image
+
+
 def down(log: Log, root: Path = STATE_DIRECTORY) -> None:
-    """Remove the nodes, volumes, networks and known_hosts, and stop the engine if `up` started it. Keeps the image."""
+    """Remove the nodes with their data and packet rules, and stop the engine if `up` started it. Keeps the image."""
     with lab_lock(root, log):
         for path in (keys.known_hosts_file(root), compose.compose_file(root)):
             path.unlink(missing_ok=True)
         if docker := engine.find_engine(root):
             _remove_nodes(docker, log)
+            _remove_rules(docker, log)
             if docker.run("ps", "--quiet").strip() and engine.managed_daemon_pid(root):
                 log("leaving the Docker engine running: it has containers that do not belong to the lab")
                 return
@@ -137,6 +152,20 @@ def _node_statuses(states: dict[str, str], clouds: bool) -> tuple[NodeStatus, ..
     return tuple(NodeStatus(name, states.get(name, "absent"), ssh, cluster) for name, ssh, cluster in rows)
 
 
+def _load_rules(docker: Engine, image: str, rules: str) -> None:
+    """Run nft in this machine's network namespace. In a container, it needs neither root nor a local nft."""
+    options = ("--rm", "--interactive", "--network=host", "--cap-add=NET_ADMIN")
+    docker.run("run", *options, image, "nft", "-f", "-", stdin=rules)
+
+
+def _remove_rules(docker: Engine, log: Log) -> None:
+    try:
+        for image in docker.run("images", "--quiet", node_image.REPOSITORY).split()[:1]:
+            _load_rules(docker, image, packet_rules.render_removal())
+    except NexusError as error:  # the rules are harmless, so the rest of the lab is still removed
+        log(f"warning: the nftables table {packet_rules.TABLE} could not be removed: {error.message}")
+
+
 def _start_nodes(docker: Engine, root: Path, states: dict[str, str], clouds: bool, log: Log) -> None:
     missing = [node.name for node in _node_statuses(states, clouds) if node.state != "running"]
     if missing:
@@ -191,7 +220,7 @@ def wait_for_ssh(node: Node) -> None:
                 return
     raise NexusError(
         f"lab node {node.name} is running, but there is no SSH server at {node.ssh}:22",
-        "check whether another program listens there: ss -ltnp",
+        "reloading this machine's firewall removes the lab's rules; to load them again: inv lab.up",
     )
 
 
@@ -201,7 +230,7 @@ def _check_addresses(states: dict[str, str]) -> None:
     Call this only after a failure: a starting node holds its ports before Docker reports it as running.
     """
     for node in (node for node in NODES if states.get(node.name) != "running"):
-        for port in PUBLISHED_PORTS:
+        for port in packet_rules.BOUND_PORTS.values():
             with socket.socket() as probe:
                 probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 try:
@@ -215,10 +244,9 @@ def _explain_bind_error(error: OSError, node: Node, port: int) -> None:
         hint = "the loopback interface must be up and have 127.0.0.1/8: ip address show lo"
         raise NexusError(f"this machine has no address {node.ssh}", hint) from error
     if error.errno == errno.EADDRINUSE:
-        hint = "find the listener with ss -ltnp; configure a server on 0.0.0.0 to bind a specific address"
+        hint = f"stop the program that listens there: ss -ltnp sport = {port}"
         problem = f"port {port} of {node.ssh}, needed by lab node {node.name}, is in use"
         raise NexusError(problem, hint) from error
-    # Ignore other errors, such as a privileged port without root: the engine may still be able to bind it.
 
 
 def _remove_nodes(docker: Engine, log: Log) -> None:

@@ -18,12 +18,13 @@ import subprocess
 import tarfile
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 
 from ..common.errors import NexusError, RefusedError
 from ..common.polling import Attempts
 from ..common.refusals import Refusal
-from . import apt, daemons, keys, nodes, vm_image
+from . import apt, daemons, keys, nodes, packet_rules, vm_image
 from .apt import Log
 from .nodes import NodeStatus
 
@@ -32,6 +33,8 @@ STATE_DIRECTORY = nodes.STATE_DIRECTORY.with_name("lab-vm")
 ADDRESS = "127.0.8.1"
 SSH_PORT = 2222
 HTTPS_PORT = 443  # drills send their load to this port of a load balancer's SSH address
+_BOUND_HTTPS_PORT = packet_rules.BOUND_PORTS[HTTPS_PORT]
+_TABLE = f"{packet_rules.TABLE}-vm"
 _QEMU = "qemu-system-x86_64"
 _BOOT_TIMEOUT = 300.0  # seconds without new console output; an emulated boot takes 35 s in total on an idle machine
 _KVM_OUTPUT_TIMEOUT = 15.0  # seconds until the kernel's first line; with a working KVM, it takes about one
@@ -80,7 +83,7 @@ def check_supported() -> str:
     if os.geteuid() != 0:
         raise RefusedError(
             Refusal.ROOT_REQUIRED,
-            f"the virtual machine requires root to build its disk and to listen on port {HTTPS_PORT}",
+            "the virtual machine requires root to build its disk",
             hint,
         )
     return suite
@@ -96,6 +99,9 @@ def up(log: Log, root: Path = STATE_DIRECTORY) -> None:
             image = vm_image.ensure_vm_image(suite, log)
             prepare_state(root)
             _start(image, root, log)
+        if not shutil.which("nft"):
+            apt.install_packages(["nftables"], log)
+        _load_rules(packet_rules.render_port_mapping(_TABLE, ADDRESS))
         _wait_for_ssh(root)
 
 
@@ -107,7 +113,16 @@ def down(log: Log, root: Path = STATE_DIRECTORY) -> None:
         if (pid := running_pid(root)) is not None:
             log("removing the virtual machine")
             _kill(pid)
+            with suppress(NexusError):  # without the machine, the rules are harmless
+                _load_rules(packet_rules.render_removal(_TABLE))
         shutil.rmtree(root, ignore_errors=True)
+
+
+def _load_rules(rules: str) -> None:
+    try:
+        subprocess.run(["nft", "-f", "-"], input=rules, capture_output=True, text=True, check=True)
+    except (OSError, subprocess.CalledProcessError) as error:
+        raise NexusError(f"changing the nftables table {_TABLE} failed: {getattr(error, 'stderr', error)}") from error
 
 
 def _kill(pid: int) -> None:
@@ -149,7 +164,7 @@ def prepare_state(root: Path) -> None:
 
 def qemu_command(image: Path, root: Path, accelerator: str) -> list[str]:
     """Return the QEMU command line. `accelerator` is "kvm" or "tcg" (emulation)."""
-    ports = {SSH_PORT: 22, HTTPS_PORT: 443}
+    ports = {SSH_PORT: 22, _BOUND_HTTPS_PORT: 443}
     forwards = (f"hostfwd=tcp:{ADDRESS}:{outer}-{vm_image.ADDRESS}:{inner}" for outer, inner in ports.items())
     return [
         *(_QEMU, "-nodefaults", "-display", "none", "-daemonize", "-pidfile", str(_pid_file(root))),
@@ -199,7 +214,7 @@ def _start(image: Path, root: Path, log: Log) -> None:
     if result.returncode != 0:
         raise NexusError(
             f"the virtual machine did not start: {result.stderr.strip()}",
-            f"check that ports {SSH_PORT} and {HTTPS_PORT} of {ADDRESS} are free: ss -ltnp",
+            f"check that ports {SSH_PORT} and {_BOUND_HTTPS_PORT} of {ADDRESS} are free: ss -ltnp",
         )
     log("booting the virtual machine (about a minute: KVM is not available, so the CPU is emulated)")
 

@@ -14,8 +14,9 @@ from collections.abc import Generator, Iterator
 
 import pytest
 
+from fabfile.common.errors import NexusError
 from fabfile.console.signals import raise_on_ctrl_c
-from fabfile.lab import compose, engine, node_image, nodes
+from fabfile.lab import compose, engine, nodes
 from fabfile.lab.keys import write_if_changed
 from tests.e2e.support import host_events
 from tests.e2e.support.baseline import Baseline, log, program_settings
@@ -81,12 +82,11 @@ def docker_compose_command() -> str:
 def docker_compose_file() -> Iterator[str]:
     """Prepare the engine, the Compose plugin and the node image, and write the Compose file."""
     nodes.STATE_DIRECTORY.mkdir(parents=True, exist_ok=True, mode=0o700)
-    docker = engine.ensure_engine(nodes.STATE_DIRECTORY, log)
-    engine.ensure_compose_plugin(docker, nodes.STATE_DIRECTORY, log)
-    write_if_changed(
-        compose.compose_file(nodes.STATE_DIRECTORY),
-        compose.render_compose(node_image.ensure_node_image(docker, nodes.STATE_DIRECTORY, log, RELEASES.nodes)),
-    )
+    try:
+        _, image = nodes.prepare_workstation(log, nodes.STATE_DIRECTORY, RELEASES.nodes)
+    except NexusError as error:  # once, instead of a traceback for each test
+        pytest.exit(f"{error.message}\nhint: {error.hint}", returncode=1)
+    write_if_changed(compose.compose_file(nodes.STATE_DIRECTORY), compose.render_compose(image))
     os.environ.update(engine.docker_environment(nodes.STATE_DIRECTORY))
     yield str(compose.compose_file(nodes.STATE_DIRECTORY))
     if not KEEP:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import subprocess
 
 import pytest
 from rich.text import Text
@@ -39,6 +40,11 @@ def test_demo_fits_in_65_lines_of_80_columns(demo_output: str) -> None:
     for part in ("deployed: 6 of 6 hosts changed", "checks passed", "https://visits.lab.test/ via lb1: 200"):
         assert part in demo_output
     assert sum(math.ceil(len(line) / 80) or 1 for line in demo_output.splitlines()) <= 65
+
+
+def test_printed_command_fetches_the_page(demo_output: str) -> None:
+    command = demo_output.partition("try it: ")[2].splitlines()[0]
+    assert subprocess.run(command.split(), capture_output=True, check=True).stdout.startswith(b"hello")
 
 
 def visit() -> tuple[int, str]:

@@ -39,8 +39,8 @@ def test_compose_gives_each_node_unique_addresses() -> None:
 
 def test_every_node_publishes_http_ports() -> None:
     services = rendered()["services"]
-    assert services["lb1"]["ports"] == ["127.0.7.6:22:22", "127.0.7.6:80:80", "127.0.7.6:443:443"]
-    assert services["m1"]["ports"] == ["127.0.7.1:22:22", "127.0.7.1:80:80", "127.0.7.1:443:443"]
+    assert services["lb1"]["ports"] == ["127.0.7.6:17022:22", "127.0.7.6:17080:80", "127.0.7.6:17443:443"]
+    assert services["m1"]["ports"] == ["127.0.7.1:17022:22", "127.0.7.1:17080:80", "127.0.7.1:17443:443"]
 
 
 @pytest.mark.parametrize("name", [node.name for node in compose.NODES])
