@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import http.client
 import json
 import os
@@ -16,14 +17,15 @@ from typing import Any, Protocol
 import pytest
 
 from fabfile.artifacts import binaries
-from fabfile.common.errors import ArtifactError
+from fabfile.artifacts.model import Artifact
+from fabfile.common.errors import ArtifactUnavailableError
 from fabfile.config.model.cluster import Arch, BinarySource
 from tests.sim.cluster import Cluster
 from tests.sim.scheduler import Process
 from tests.support.local_servers import free_ports, unpack_binary, wait
 from tests.support.platforms import skip_unless_linux
 
-VERSION = "1.8.7"  # Debian's version, available from any Debian mirror
+_CACHE = binaries.cache_dir(os.environ)  # before a test changes HOME
 ARCHES: dict[str, Arch] = {"x86_64": "amd64", "aarch64": "arm64"}
 
 
@@ -51,17 +53,35 @@ class ConsulBackend(Protocol):
         ...
 
 
-def consul_binary(directory: Path) -> Path:
-    """Unpack Consul from the download cache or a Debian mirror. Skip the test if it is unavailable."""
-    skip_unless_linux()
+@functools.cache
+def _resolve_consul() -> Artifact | ArtifactUnavailableError:
+    """Failures are cached too, so that each process waits for an unreachable source only once."""
+    arch, file = ARCHES.get(platform.machine(), "armv7"), os.environ.get("NEXUS_TEST_CONSUL")
+    source = BinarySource(file=Path(file)) if file else BinarySource()
+    fallback = not os.environ.get("NEXUS_TEST_RELEASED")
     try:
-        arch = ARCHES[platform.machine()]
-        binary = binaries.resolve_binaries(
-            "consul", BinarySource(version=VERSION), [arch], binaries.cache_dir(os.environ), None, lambda text: None
-        )[arch]
-    except (ArtifactError, KeyError) as error:
-        pytest.skip(f"Consul {VERSION} is not available: {error}")
-    return unpack_binary(binary, directory)
+        return binaries.resolve_binaries("consul", source, [arch], _CACHE, None, lambda _: None, fallback=fallback)[arch]
+    except ArtifactUnavailableError as error:
+        if not fallback:
+            raise
+        return error
+
+
+def consul_artifact() -> Artifact:
+    """Return the Consul that a deploy to the lab would install. Skip the test if no source is reachable."""
+    skip_unless_linux()
+    artifact = _resolve_consul()
+    return artifact if isinstance(artifact, Artifact) else pytest.skip(artifact.message)
+
+
+def consul_binary(directory: Path) -> Path:
+    """Return the path of `consul_artifact`'s executable in `directory`."""
+    return unpack_binary(consul_artifact(), directory)
+
+
+def disabled_ports() -> dict[str, int]:
+    """Return the `ports` that parallel servers would share. Consul rejects a key that its version does not know."""
+    return {"dns": -1, "grpc": -1} | ({"grpc_tls": -1} if consul_artifact().version >= (1, 14) else {})
 
 
 class RealConsul:
@@ -90,7 +110,7 @@ class RealConsul:
             "bind_addr": "127.0.0.1",
             "disable_update_check": True,
             "data_dir": str(self._directory / "data"),
-            "ports": {**self._ports, "dns": -1, "grpc": -1},
+            "ports": {**self._ports, **disabled_ports()},
             "session_ttl_min": "1s",
             "performance": {"raft_multiplier": 1},
             "log_level": "warn",

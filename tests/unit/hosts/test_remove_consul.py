@@ -24,7 +24,7 @@ from fabfile.ssh.consul_http import HttpResponse
 from fabfile.ssh.execute import CommandResult
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
-from tests.sim.consul_model.backends import consul_binary
+from tests.sim.consul_model.backends import consul_binary, disabled_ports
 from tests.support.samples.cluster import make_cluster
 
 CLUSTER = make_cluster(m1="manager", m2="manager", m3="manager")
@@ -49,7 +49,7 @@ class Server:
             "data_dir": str(self._directory / "data"),
             "retry_join": join,
             "retry_interval": "1s",
-            "ports": {"dns": -1, "grpc": -1, "serf_wan": -1},
+            "ports": {**disabled_ports(), "serf_wan": -1},
             "leave_on_terminate": False,
             "log_level": "warn",
             "node_id": derive_node_id("c", self.host.name),

@@ -18,7 +18,7 @@ from fabfile.hosts.maintenance.model import HostBaseline, RollingState
 from fabfile.ssh.consul_http import HttpResponse
 from fabfile.ssh.execute import CommandResult
 from nexus_agents.protocol import keys
-from tests.sim.consul_model.backends import VERSION, RealConsul, consul_binary
+from tests.sim.consul_model.backends import RealConsul, consul_artifact, consul_binary
 from tests.support.samples.cluster import make_cluster
 
 CLUSTER = make_cluster(m1="manager")
@@ -84,4 +84,4 @@ def test_corrupt_rolling_state_is_reported_with_hint(manager: Any) -> None:
 
 
 def test_consul_versions_are_read_from_members(manager: Any) -> None:
-    assert fetch_consul_versions([manager]) == {"m1": VERSION}
+    assert fetch_consul_versions([manager]) == {"m1": consul_artifact().version_text}
