@@ -9,6 +9,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections import Counter
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
@@ -70,6 +71,7 @@ class Result:
     Attributes:
         skipped: Whether pytest skipped every test.
         notes: A line for each test that failed or was skipped.
+        skip_reasons: The reason of each skipped test.
         commit: What a part of the full tier ran on, with `+` for uncommitted changes.
     """
 
@@ -79,6 +81,7 @@ class Result:
     skipped: bool = False
     notes: tuple[str, ...] = ()
     commit: str = ""
+    skip_reasons: tuple[str, ...] = ()
 
     @property
     def failed(self) -> bool:
@@ -108,7 +111,7 @@ def default_steps(*, unit: bool, only: str) -> list[Step]:
         Step("types", ("mypy",), background=True),
     ]
     steps = [] if only else static_checks
-    steps.append(_pytest("unit", only, *_UNIT_PATHS, *_PARALLEL, "-m", "not slow"))
+    steps.append(_pytest("unit", only, *_UNIT_PATHS, *_PARALLEL, "-rfE", "-m", "not slow"))
     if not unit:
         steps.append(_pytest("smoke", only, "tests/e2e", "-m", "smoke", "--verbose", "--durations=15"))
     return steps
@@ -178,13 +181,16 @@ def _run(step: Step, output: int | None = None) -> Result:
 def _with_report(result: Result, report: Path) -> Result:
     """Add the failures and skips of a JUnit report. An expected failure counts as a test that ran."""
     cases = list(ElementTree.parse(report).iter("testcase"))  # noqa: S314  pytest wrote the file
-    failures, skips = [], []
+    failures, skips, reasons = [], [], []
     for case in cases:
         if any(child.tag in ("failure", "error") for child in case):
             failures.append(f"failed: {case.get('classname')}::{case.get('name')}")
         elif (skip := case.find("skipped")) is not None and skip.get("type") != "pytest.xfail":
             skips.append(f"skipped: {case.get('name')}: {skip.get('message')}")
-    return replace(result, skipped=result.code == 0 and len(skips) == len(cases), notes=(*failures, *skips))
+            reasons.append(skip.get("message", ""))
+    return replace(
+        result, skipped=result.code == 0 and len(skips) == len(cases), notes=(*failures, *skips), skip_reasons=tuple(reasons)
+    )
 
 
 def _run_process(step: Step, output: int | None) -> Result:
@@ -239,6 +245,13 @@ def _minutes(seconds: float) -> str:
     return f"{minutes}:{rest:02}"
 
 
+def _print_skips(results: Sequence[Result]) -> None:
+    if reasons := Counter(reason for result in results for reason in result.skip_reasons):
+        print(f"skipped tests: {reasons.total()}")
+        print_table(["tests", "reason"], [[str(count), reason] for reason, count in reasons.most_common()])
+        print()
+
+
 def _print_full_summary(results: Sequence[Result]) -> None:
     for result in results:
         for note in result.notes:
@@ -284,6 +297,7 @@ def test(c: Context, unit: bool = False, full: str = "", resume: bool = False, o
     if runs_whole_parts:
         _print_full_summary(results)
     else:
+        _print_skips(results)
         print_table(["step", "result", "time"], [_summary_row(result) for result in results])
     empty = [result.code == _NO_TESTS_SELECTED for result in results]
     # --only may leave some steps without tests. Otherwise an empty step means that a marker or a path is wrong.

@@ -166,3 +166,14 @@ def test_help_leads_to_every_part_of_the_full_tier() -> None:
     text = testing.test.help["full"]
     assert "tests/e2e" in text
     assert [part for part in testing.parts() if part not in text and not (RESOURCES_DIR / "tests/e2e" / part).is_dir()] == []
+
+
+def test_summary_counts_skipped_tests_by_reason(run_cli: RunCli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    tests = (f"def test_{n}(): pytest.skip('{why}')" for n, why in enumerate(["no qemu", "needs root", "needs root"]))
+    (tmp_path / "tests/e2e/vm").mkdir(parents=True)
+    (tmp_path / "tests/e2e/vm/test_it.py").write_text("\n".join(["import pytest", *tests]))
+    monkeypatch.setattr(testing, "RESOURCES_DIR", tmp_path)
+    monkeypatch.setattr(testing, "require_linux", print)
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    _, out, _ = run_cli("test", "--full", "vm", "--only", "test")
+    assert "skipped tests: 3 tests reason 2 needs root 1 no qemu" in " ".join(out.replace("─", "").split())
