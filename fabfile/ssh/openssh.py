@@ -37,7 +37,7 @@ gssapiauthentication gssapidelegatecredentials gssapikeyexchange stricthostkeych
 passwordauthentication updatehostkeys checkhostip permitlocalcommand usekeychain ignoreunknown
 """
 _IGNORED_KEYWORDS = frozenset(_IGNORED_KEYWORDS_TEXT.split())
-_ERROR_LOCATION = re.compile(r"^(?P<file>.+?):? line (?P<line>\d+): (?P<message>.*)", re.MULTILINE)
+_ERROR_LOCATION = re.compile(r"^(?P<file>.+?):? line (?P<line>\d+): (?P<message>[^\r\n]*)", re.MULTILINE)
 
 
 class SshConfigError(NexusError):

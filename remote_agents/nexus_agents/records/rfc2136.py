@@ -28,8 +28,8 @@ _CHANGED = "the records were changed concurrently"
 _RCODE_CAUSES = {
     dns.rcode.NXRRSET: _CHANGED,
     dns.rcode.YXRRSET: _CHANGED,
-    dns.rcode.NOTAUTH: "it does not serve the zone, or the key may not update it",
-    dns.rcode.REFUSED: "it does not serve the zone, or the key may not update it",
+    dns.rcode.NOTAUTH: "it does not serve the zone, or dns.rfc2136.key may not update it",
+    dns.rcode.REFUSED: "it does not serve the zone, or dns.rfc2136.key may not update it",
 }
 _TSIG_CAUSES: dict[type[Exception], str] = {
     dns.tsig.PeerBadSignature: "BADSIG: dns.rfc2136.secret does not match the server's key",

@@ -32,7 +32,7 @@ def main(argv: Sequence[str]) -> int:
     env = {**os.environ, **user_env, **({"TERM": term} if term else {})}
 
     def switch_user() -> None:
-        if account.pw_uid:
+        if account.pw_uid not in (0, os.getuid()):
             with contextlib.suppress(OSError):  # lets the program open its terminal by name
                 os.fchown(0, account.pw_uid, -1) if os.isatty(0) else None
             os.initgroups(user, account.pw_gid)

@@ -143,6 +143,8 @@ class FaultyHost:
         for name in ("bin", "units", "timers", "enabled", "others", "up"):
             (self.fake / name).mkdir(parents=True)
         fakes = {"systemctl": _SYSTEMCTL, "systemd-run": _SYSTEMD_RUN, "docker": _DOCKER, "systemd-detect-virt": _DETECT}
+        if os.geteuid() != 0:  # the real nft would fail, and the script would then assume that rules are left
+            fakes["nft"] = '#!/bin/sh\n[ "$*" = "list tables" ]\n'
         for name, text in fakes.items():
             self.program(name, text)
         self.script = script_file("fault", directory, self.fake / "bin")

@@ -19,6 +19,7 @@ from fabfile.ssh.host_keys.known_hosts import fingerprint
 from fabfile.workspace.services_file import load_project
 from fabfile.workspace.vault.service_secrets import load_service_secrets
 from tests.support.hosts.loopback_sshd import Sshd, client_key, sshd
+from tests.support.hosts.script_host import make_root
 
 COMPOSE = """
 services:
@@ -33,10 +34,20 @@ class Terminal(io.StringIO):
         return True
 
 
+@pytest.fixture(autouse=True)
+def _debian_root(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PROBE_ROOT", str(make_root(tmp_path_factory.mktemp("root"))))
+
+
 def report_machine(server: Sshd, machine: str, boot_id: str = "") -> None:
-    """Run the real probe with this architecture, and with a substitute for systemd, which a test machine may lack."""
+    """Run the real probe with this architecture, as if on Debian with systemd, whatever the test machine runs."""
     script = shlex.quote(f'uname() {{ echo {machine}; }}; systemctl() {{ [ "$1" != --version ] || echo systemd 252; }}')
-    probe = f"sed 's/boot $boot/boot {boot_id}/'" if boot_id else "cat"
+    edits = [
+        "s|^ *root=$1$|root=$PROBE_ROOT|",
+        "s|/usr/bin/python3 -V|echo Python 3.11.2|",
+        *([f"s/boot $boot/boot {boot_id}/"] if boot_id else []),
+    ]
+    probe = shlex.join(["sed", "; ".join(edits)])
     server.shell = ("sh", "-c", f'case "$0" in *-Hltn*) exec sh -c "$0";; esac; (echo {script}; {probe}) | sh -c "$0"')
 
 

@@ -96,7 +96,7 @@ def test_hanging_match_exec_times_out(tmp_path: Path, monkeypatch: pytest.Monkey
     ("line", "message"),
     [
         (b'Host "x', ":2: invalid quotes"),
-        (b"Match foo", ":2: Bad Match condition"),
+        (b"Match foo bar", ":2: Bad Match condition"),
         (b"rubbish x", ":2: Bad config"),
         (b"Port abc", ":2: Bad port 'abc'"),
         (b"ProxyJump a:b", ':2: Invalid ProxyJump "a:b"'),
@@ -108,6 +108,7 @@ def test_invalid_config_line_is_reported_with_file_and_line(tmp_path: Path, line
     with pytest.raises(InputError) as caught:
         resolve_ssh_settings(SshDefaults(config=file), "other", None, None)
     assert caught.value.problems[0].startswith(f"{file}{message}")
+    assert "\r" not in caught.value.message
     assert "defaults.ssh_config" in caught.value.hint
 
 

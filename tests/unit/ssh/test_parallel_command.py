@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pwd
 from collections import defaultdict
 from pathlib import Path
 from threading import Thread
@@ -17,7 +18,7 @@ from tests.support.hosts.loopback_sshd import Sshd
 from tests.support.polling import has_exited, wait_for
 
 as_root = pytest.mark.skipif(os.getuid() != 0, reason="switching users requires root")
-CURRENT_USER = "root" if os.getuid() == 0 else os.environ.get("USER", "root")
+CURRENT_USER = pwd.getpwuid(os.getuid()).pw_name
 
 
 def run_on(

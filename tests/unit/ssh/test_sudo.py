@@ -39,8 +39,18 @@ def test_stdin_is_unchanged_without_a_password() -> None:
     assert "-S" not in argv[2]
 
 
-def test_password_is_not_in_argv_or_the_commands_stdin() -> None:
-    """This also holds if sudo does not prompt, as for root."""
+@pytest.mark.parametrize(("uid", "prompt"), [(0, "exit 1"), (1000, ":"), (1000, "read -r _")])
+def test_password_is_not_in_argv_or_the_commands_stdin(
+    uid: int, prompt: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """This also holds if sudo does not prompt. A wrong password for the real sudo could lock the user's account."""
+    for name, body in {
+        "id": f"echo {uid}",
+        "sudo": f'{prompt}; while [ "$1" != -- ]; do shift; done; shift; exec "$@"',
+    }.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{body}\n")
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
     sudo.set_sudo_password(PASSWORD)
     argv, stdin = sudo.as_root(["cat"], [BYTES])
     assert PASSWORD not in " ".join(argv)

@@ -50,18 +50,16 @@ def write_program(programs: Path, name: str, body: str) -> None:
     (programs / name).chmod(0o755)
 
 
-@pytest.mark.parametrize(
-    ("id_script", "naming"), [("echo 77", ("1 on m1", "77 on m1")), ("exit 1", ("m1", "account daemon"))]
-)
+@pytest.mark.parametrize(("id_script", "naming"), [("echo 77", ("0 on m1", "77 on m1")), ("exit 1", ("m1", "account root"))])
 def test_service_user_must_have_same_uid_on_both_hosts(
     remotes: tuple[Remote, Remote], programs: Path, id_script: str, naming: tuple[str, ...]
 ) -> None:
     """Files keep their numeric owners. A numeric user, or a user defined by an image, is the same on every host."""
-    for valid in (spec(), spec(user="daemon:www-data"), spec(user="4711"), spec(user="image-only-user", image="x")):
+    for valid in (spec(), spec(user="root:www-data"), spec(user="4711"), spec(user="image-only-user", image="x")):
         check_matching_uids(VolumeSurvey(specs=(valid,)), "data", *remotes)
     write_program(programs, "id", id_script)
     with refused(Refusal.UID_MISMATCH, naming=naming):
-        check_matching_uids(VolumeSurvey(specs=(spec(user="daemon:www-data"),)), "data", *remotes)
+        check_matching_uids(VolumeSurvey(specs=(spec(user="root:www-data"),)), "data", *remotes)
 
 
 def test_only_missing_images_are_pulled(

@@ -237,6 +237,10 @@ def test_files_are_saved_while_the_dump_service_is_stopped(source: Source, serve
     assert snapshot.kind is SnapshotKind.FILES
 
 
+needs_memfd = pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="this Python was built without memfd_create")
+
+
+@needs_memfd
 @pytest.mark.parametrize("live", [False, True])
 def test_export_of_files_is_a_tar_archive(source: Source, live: bool) -> None:
     output, steps = io.BytesIO(), Steps()
@@ -246,6 +250,7 @@ def test_export_of_files_is_a_tar_archive(source: Source, live: bool) -> None:
     assert (STOPPING in steps.seen) != live
 
 
+@needs_memfd
 def test_export_of_a_failed_dump_is_not_valid_gzip(source: Source) -> None:
     output = io.BytesIO()
     with pytest.raises(BackupError, match="exited with code 1"):

@@ -32,6 +32,7 @@ from nexus_agents.protocol.delivery import Artifact, ArtifactKind
 from nexus_agents.protocol.image_content import content_digest
 from nexus_agents.protocol.peers import GRANT_SECONDS, IMAGES_SCRIPT, Fetch, FetchError, FetchEvent, Grant, Origin
 from nexus_agents.protocol.source_manifest import FILE, Entry, encode_manifest
+from tests.support.local_servers import wait
 
 TICKET, ADDRESS = "0123456789abcdef", "127.0.0.1"
 FILES = {"empty": b"", "large": os.urandom(600_000), "small": b"one", "zeros": bytes(1 << 20)}
@@ -175,6 +176,7 @@ def test_fetch_replaces_an_upload_only_once_it_is_abandoned(hosts: Hosts, monkey
     (directory := version_path(source, hosts.receiver).parent).mkdir(parents=True)
     fd = install_source.lock(directory)
     with subprocess.Popen(["cat", "-", directory], stdin=subprocess.PIPE, pass_fds=[fd]) as upload:
+        wait(Path(f"/proc/{upload.pid}/cmdline").read_bytes)  # it is empty until the kernel has finished the exec
         os.pwrite(fd, b"%20d" % upload.pid, 0)
         os.close(fd)
 

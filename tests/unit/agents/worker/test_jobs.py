@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import json
 import shutil
-import subprocess
 from dataclasses import replace
 from pathlib import Path
 
@@ -20,6 +19,7 @@ from nexus_agents.worker.health import failure_reason
 from nexus_agents.worker.jobs import QUEUE_TIMEOUT, with_result
 from nexus_agents.worker.lifecycle import Unit
 from nexus_agents.worker.units.service import render_unit
+from tests.support.systemd import verify_unit
 from tests.unit.agents.worker.test_agent import Host, kv_entries, make_assignment, report, spec
 from tests.unit.agents.worker.test_agent import host as host
 from tests.unit.config.services.test_parser import RUN, service
@@ -229,9 +229,6 @@ def test_systemd_accepts_job_unit(image: str | None, tmp_path: Path) -> None:
     """systemd rejects a oneshot unit that has Restart=always."""
     text = render_unit(replace(job_spec(), image=image, command=("/bin/true",)))
     assert "Restart=no" in text.splitlines()[-4:]
-    unit = tmp_path / "nexus-svc-job.service"
-    unit.write_text(text)
-    argv = ["systemd-analyze", "verify", "--man=no", str(unit)]
-    stderr = subprocess.run(argv, capture_output=True, text=True, check=False).stderr
+    stderr = verify_unit(tmp_path, text)
     assert "Restart=" not in stderr
     assert "oneshot" not in stderr

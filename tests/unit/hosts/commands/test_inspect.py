@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import pwd
 import signal
 import subprocess
 import sys
@@ -17,7 +18,7 @@ from tests.support.hosts.loopback_sshd import client_key, sshd
 
 pytestmark = pytest.mark.slow
 INV = [sys.executable, str(RESOURCES_DIR / "fabfile/__main__.py")]
-CURRENT_USER = "root" if os.getuid() == 0 else os.environ.get("USER", "root")
+CURRENT_USER = pwd.getpwuid(os.getuid()).pw_name
 
 
 @pytest.fixture(scope="module")

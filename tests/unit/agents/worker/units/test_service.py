@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import os
 import re
 import shutil
-import subprocess
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -28,6 +26,7 @@ from nexus_agents.worker.units.one_off import parse_exec_start
 from nexus_agents.worker.units.service import env_path, parse_revision, quote_argv, render_env, render_unit
 from nexus_agents.worker.volumes.mounts import service_user
 from tests.support.messages import make_spec
+from tests.support.systemd import verify_unit
 
 WHITESPACE = " \t\n\r"
 ESCAPES = {
@@ -547,17 +546,6 @@ def test_systemd_parses_home_path_literally(path: str, tmp_path: Path) -> None:
     text = render_unit(spec(command=("/bin/true",), home_paths=(path,), working_dir="/home/a", user="root:root"))
     assert verify_unit(tmp_path, text) == ""
     assert f"path is not absolute, ignoring: x{path}\n" in verify_unit(tmp_path, text.replace('Paths="', 'Paths="x'))
-
-
-def verify_unit(directory: Path, text: str) -> str:
-    """Return the messages of `systemd-analyze verify` about the unit, or "" if it is valid."""
-    unit = directory / "nexus-svc-web.service"
-    unit.write_text(text)
-    argv = ["systemd-analyze", "verify", "--man=no", str(unit)]
-    stderr = subprocess.run(
-        argv, capture_output=True, text=True, check=False, env={**os.environ, "LC_ALL": "C.UTF-8"}
-    ).stderr
-    return "".join(line for line in stderr.splitlines(keepends=True) if unit.name in line)
 
 
 def test_a_container_leaves_nothing_behind() -> None:
