@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from functools import partial
+from urllib.request import getproxies
 
 from invoke.context import Context
 from invoke.exceptions import Exit
@@ -46,7 +47,10 @@ def demo(c: Context, verbose: bool = False, debug: bool = False) -> None:
     if route := next((service.route for service in services if service.route), None):
         address = cluster.hosts_with_role("loadbalancer")[0].ssh
         # Not wrapped, so that it can be copied. -k is needed because the lab has its own certificate authority.
-        print(f"try it: curl -k --resolve {route.domain}:443:{address} https://{route.domain}{route.path}", flush=True)
+        direct = f" --noproxy {route.domain}" if getproxies().keys() & {"https", "all"} else ""
+        print(
+            f"try it: curl -k{direct} --resolve {route.domain}:443:{address} https://{route.domain}{route.path}", flush=True
+        )
     if IS_INSTALLED:
         print_message(f"the lab's hosts.yml and services.yml are in {paths.lab_directory()}; run the next commands there")
     print_message("\nnext: ./inv status, ./inv chaos.kill-primary, ./inv add-worker 127.0.7.7")

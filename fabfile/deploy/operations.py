@@ -128,8 +128,10 @@ def prepare_deploy(fleet: Fleet, request: DeployRequest, *, read_only: bool = Fa
 def _require_secrets(fleet: Fleet, services: Services) -> None:
     try:
         require_secrets(fleet.cluster, services)
-    except InputError:
-        state = fleet.cluster.state
+    except InputError as error:
+        state, known_hosts = fleet.cluster.state, fleet.cluster.ssh.known_hosts
+        if fleet.cluster.is_lab and known_hosts and not known_hosts.exists():  # lab.up writes it, and the demo's secret
+            raise InputError(error.problems, "start the lab first: inv lab.up") from error
         may_be_renamed = read_cached_state(state) is None and any(state.parent.glob(f"*/{REPLICATED_FILE}"))
         if may_be_renamed:  # after a change of `cluster`, every secret seems to be unset
             check_identity(fleet.cluster, fleet.probe(fleet.select(fleet.cluster.hosts_with_role("manager")))[0])

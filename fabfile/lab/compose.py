@@ -13,6 +13,7 @@ from .packet_rules import BOUND_PORTS, BRIDGE_PREFIX
 PROJECT = "nexus-lab"
 # Part of 198.18.0.0/15, which is reserved for testing (RFC 2544) and so cannot shadow a real network.
 SUBNET = "198.18.7.0/24"
+BRIDGE_NAME_OPTION = "com.docker.network.bridge.name"
 TUN_DEVICE_RULE = "c 10:200 rwm"  # /dev/net/tun, which init.sh creates
 SPARE = "spare"
 ROUTER = "router"  # the container that joins the clouds
@@ -134,7 +135,7 @@ def parse_node_images(text: str) -> dict[str, str]:
 
 def _network(subnet: str) -> dict[str, Any]:
     bridge = BRIDGE_PREFIX + subnet.split(".")[2]
-    return {"ipam": {"config": [{"subnet": subnet}]}, "driver_opts": {"com.docker.network.bridge.name": bridge}}
+    return {"ipam": {"config": [{"subnet": subnet}]}, "driver_opts": {BRIDGE_NAME_OPTION: bridge}}
 
 
 def _docker_volume(node: Node, image: str) -> str:
@@ -155,7 +156,7 @@ def _compose_service(node: Node, image: str) -> dict[str, Any]:
         "cap_add": ["ALL"],
         "cap_drop": ["SYS_RESOURCE"],
         "device_cgroup_rules": [TUN_DEVICE_RULE],
-        "security_opt": ["seccomp=unconfined", "apparmor=unconfined"],
+        "security_opt": ["seccomp=unconfined", "apparmor=unconfined", "label=disable"],
         # Docker mounts the private cgroup tree read-only (v1 and v2); init.sh makes it writable.
         "cgroup": "private",
         "tmpfs": ["/run", "/run/lock", "/tmp:exec"],  # noqa: S108 - a mount point, not a file
@@ -199,7 +200,7 @@ def _router_service(image: str) -> dict[str, Any]:
         # Docker's cgroup on the router's core, and starve the nodes on the other cores.
         "cpu_shares": 2048,
         "cap_add": ["NET_ADMIN"],
-        "security_opt": ["seccomp=unconfined", "apparmor=unconfined"],
+        "security_opt": ["seccomp=unconfined", "apparmor=unconfined", "label=disable"],
         "cgroup": "private",
         "sysctls": {"net.ipv4.ip_forward": "1"},
         "stop_signal": "SIGKILL",  # as PID 1, Python ignores SIGTERM

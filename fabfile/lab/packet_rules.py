@@ -26,7 +26,9 @@ def render_port_mapping(table: str, addresses: str) -> str:
     """
     requests = (f"ip daddr {addresses} tcp dport {port} tcp dport set {bound}" for port, bound in BOUND_PORTS.items())
     replies = (f"ip saddr {addresses} tcp sport {bound} tcp sport set {port}" for port, bound in BOUND_PORTS.items())
-    return render_removal(table) + _chain(table, "output", -300, *requests) + _chain(table, "input", 200, *replies)
+    # A client that used a bound port directly would wait forever, because its replies would be rewritten.
+    direct = f"ip daddr {addresses} tcp dport {{ {', '.join(map(str, BOUND_PORTS.values()))} }} reject"
+    return render_removal(table) + _chain(table, "output", -300, direct, *requests) + _chain(table, "input", 200, *replies)
 
 
 def render_rules() -> str:

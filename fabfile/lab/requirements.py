@@ -19,7 +19,8 @@ from .engine import Engine
 
 _KERNEL_SCRIPT = Path(__file__).parent / "node" / "check-kernel.sh"
 _BOOT_ID, _NETWORK_NAMESPACE = "/proc/sys/kernel/random/boot_id", "/proc/self/ns/net"
-_ENGINE_HINT = "use a Docker Engine that runs as root on this machine; to select it: docker context use default"
+NO_SELINUX = "--security-opt=label=disable"
+_ENGINE_HINT = "use a local Docker Engine that runs as root, without userns-remap"
 
 
 def require_linux(alternative: str = "use your own servers: inv init USER@HOST") -> None:
@@ -50,14 +51,14 @@ def require_engine(docker: Engine) -> None:
 def unsupported_engine(info: Mapping[str, Any]) -> str | None:
     """Describe why the engine with this `docker info` is unsuitable, or return None."""
     options = info.get("SecurityOptions") or ()
-    if "host" in info:  # the format of Podman's `docker` command
+    if "host" in info or "Rootless" in info:  # keys of Podman's `docker` command and of its Docker socket
         return "Podman"
     if "Docker Desktop" in info.get("OperatingSystem", ""):
         return "Docker Desktop, whose containers are in a virtual machine"
     if "name=rootless" in options:
-        return "rootless Docker, because the nodes need root's capabilities"
+        return "rootless Docker"
     if "name=userns" in options:
-        return "Docker with userns-remap, because the nodes need root's capabilities"
+        return "Docker with userns-remap"
     return None
 
 
@@ -72,10 +73,10 @@ def require_kernel(docker: Engine, image: str) -> None:
             "the Docker engine is on another machine or outside this container, so the lab's nodes would be unreachable",
             "run this command where the engine runs, or start this container with --network host",
         )
-    options = ("--rm", "--network=none", "--cap-add=NET_ADMIN", f"--device-cgroup-rule={TUN_DEVICE_RULE}")
+    options = ("--rm", "--network=none", "--cap-add=NET_ADMIN", f"--device-cgroup-rule={TUN_DEVICE_RULE}", NO_SELINUX)
     if missing := docker.run("run", *options, image, "sh", "-c", _KERNEL_SCRIPT.read_text()).splitlines():
         raise RefusedError(
             Refusal.KERNEL_UNSUPPORTED,
             f"the lab cannot run on this kernel ({platform.release()}), which lacks {' and '.join(missing)}",
-            "reboot if the kernel was just upgraded; otherwise, as on WSL 2, use a Debian or Ubuntu virtual machine",
+            "after a kernel upgrade, reboot; otherwise, use a Debian virtual machine",
         )

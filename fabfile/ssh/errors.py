@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import re
 import socket
+from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 from paramiko import AuthenticationException, ChannelException, SSHException
@@ -15,6 +17,8 @@ from .auth import LoginTimeoutError, TooManyKeysError
 from .execute import CommandResult, LimitExceededError, login_hint, shorten_server_message
 from .host_keys.known_hosts import ChangedKeyError, RevokedKeyError, UnknownKeyError, UntrustedKeyError, fingerprint
 from .sudo import INPUT_LOST
+
+LOCAL_KEYS = Path("/etc/ssh")
 
 
 class SessionTimeoutError(Exception):
@@ -145,7 +149,19 @@ def _too_many_keys_error(host: Host, offered: int, server: _Server) -> HostError
     return HostError(host.name, message, f"select the key with {setting}, so that it is offered first")
 
 
-def _host_key_error(host: Host, error: UntrustedKeyError, server: _Server) -> HostKeyError:
+def missing_lab_error(host: Host, key: Any) -> HostError | None:
+    """Return an error if this machine's own sshd offered `key` at the loopback address of a lab node."""
+    with suppress(OSError):
+        files = LOCAL_KEYS.glob("ssh_host_*_key.pub") if host.is_lab else ()
+        if any(key.get_base64() in file.read_text().split() for file in files):
+            problem = f"{host.ssh} leads to this machine's sshd, not to the lab"
+            return HostError(host.name, problem, "start or repair the lab: inv lab.up")
+    return None
+
+
+def _host_key_error(host: Host, error: UntrustedKeyError, server: _Server) -> HostError:
+    if problem := missing_lab_error(host, error.key):
+        return problem
     subject = f"{'jump host: ' if server.jump else ''}the SSH key of {error.hostname}"
     offered = f"{error.key.get_name()} {fingerprint(error.key)}"
     if isinstance(error, RevokedKeyError):

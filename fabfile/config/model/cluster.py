@@ -53,6 +53,10 @@ class Host:
     firewall_coexist: bool = False
     public: tuple[str, ...] = ()
 
+    @property
+    def is_lab(self) -> bool:
+        return bool(_LAB_ADDRESS.fullmatch(self.ssh))
+
     def has_role(self, role: Role) -> bool:
         return role in self.roles
 
@@ -212,7 +216,7 @@ class Cluster:
     @property
     def is_lab(self) -> bool:
         """Whether every host is a lab machine. The addresses decide, because a real cluster can have any name."""
-        return all(_LAB_ADDRESS.fullmatch(host.ssh) for host in self.hosts)
+        return all(host.is_lab for host in self.hosts)
 
     def host(self, name: str) -> Host:
         """Return the host with this name. Raises KeyError if it does not exist."""

@@ -16,10 +16,8 @@ from ...common.file_lock import lock_file
 from ...common.paths import display_path
 from ...config.model.cluster import Cluster, Host
 from ..connect import CONNECT_TIMEOUT, close_hops, iter_hops, new_connection, open_hop, wait_for_session
-from ..errors import translate_ssh_error
+from ..errors import missing_lab_error, translate_ssh_error
 from .known_hosts import fingerprint, known_hosts_files, load_pinned_keys, read_known_hosts
-
-LOCAL_KEYS = Path("/etc/ssh")
 
 
 def fetch_host_key(cluster: Cluster, host: Host, hop: int = 0) -> tuple[str, Any, Path]:
@@ -65,16 +63,9 @@ def fetch_host_key(cluster: Cluster, host: Host, hop: int = 0) -> tuple[str, Any
         raise translate_ssh_error(host, error, current, current is not hops[0]) from error
     finally:
         close_hops(connection)
-    if cluster.is_lab and _is_local_host_key(key):  # without the lab, its loopback addresses lead to a local sshd
-        raise HostError(host.name, f"the lab is not running: {name} is this machine's own SSH server", "inv lab.up")
+    if problem := missing_lab_error(host, key):
+        raise problem
     return pinned.name, key, files[0]
-
-
-def _is_local_host_key(key: Any) -> bool:
-    try:
-        return any(key.get_base64() in file.read_text().split() for file in LOCAL_KEYS.glob("ssh_host_*_key.pub"))
-    except OSError:
-        return False
 
 
 def hop_count(cluster: Cluster, host: Host) -> int:

@@ -14,8 +14,9 @@ from paramiko import ECDSAKey, HostKeys
 
 from fabfile.common.errors import HostError, InputError
 from fabfile.config.model.cluster import Cluster, Host, SshDefaults
-from fabfile.ssh.host_keys import trust
+from fabfile.ssh import errors
 from fabfile.ssh.host_keys.trust import fetch_host_key, pin_key
+from fabfile.ssh.remote import Remote
 from tests.support.hosts.loopback_sshd import sshd
 
 OLD, NEW = ECDSAKey.generate(bits=256), ECDSAKey.generate(bits=256)
@@ -130,13 +131,16 @@ def test_concurrent_pinning_loses_no_line(tmp_path: Path) -> None:
 
 
 def test_own_ssh_server_is_not_trusted_as_a_lab_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(trust, "LOCAL_KEYS", tmp_path)
+    monkeypatch.setattr(errors, "LOCAL_KEYS", tmp_path)
     with sshd() as server:
         (tmp_path / "ssh_host_ecdsa_key.pub").write_text(server.known_hosts_line)
         host = Host("m1", "127.0.0.1", ("manager",), port=server.port)
         ssh = SshDefaults(tmp_path / "known_hosts", None, use_config=False)
         cluster = Cluster("c", (host,), tmp_path / "hosts.yml", tmp_path, "c", ssh=ssh)
         assert fetch_host_key(cluster, host)[1] == server.host_key
-        monkeypatch.setattr(Cluster, "is_lab", True)
-        with pytest.raises(HostError, match="the lab is not running"):
+        monkeypatch.setattr(Host, "is_lab", True)
+        with pytest.raises(HostError, match="not to the lab"):
             fetch_host_key(cluster, host)
+        (tmp_path / "known_hosts").write_text(f"[127.0.0.1]:{server.port} {OLD_KEY}\n")
+        with pytest.raises(HostError, match="not to the lab"):
+            Remote(cluster, host).run(["true"])
