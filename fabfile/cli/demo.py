@@ -53,7 +53,7 @@ def demo(c: Context, verbose: bool = False, debug: bool = False) -> None:
         )
     if IS_INSTALLED:
         print_message(f"the lab's hosts.yml and services.yml are in {paths.lab_directory()}; run the next commands there")
-    print_message("\nnext: ./inv status, ./inv chaos.kill-primary, ./inv add-worker 127.0.7.7")
+    print_message("next: ./inv status, ./inv chaos.kill-primary, ./inv add-worker 127.0.7.7")
     print_message("to remove the lab: ./inv lab.down")
 
 
