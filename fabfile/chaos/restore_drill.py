@@ -22,8 +22,8 @@ from nexus_agents.protocol.timing import format_duration
 from ..common.errors import HostError, RefusedError
 from ..common.formatting import format_seconds, sanitize_line
 from ..common.refusals import Refusal
-from ..health.capacity import Workload
 from ..health.queries import fetch_services_health
+from ..placement.capacity import Workload
 from ..volumes.checks import require_host, require_placement
 from ..volumes.host_runs import describe_failure, run_on_host
 from ..volumes.model import VolumeSurvey

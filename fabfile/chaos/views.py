@@ -14,7 +14,7 @@ from nexus_agents.protocol.codec import to_data
 from ..common.paths import validate_output_path
 from ..console.output import print_json, print_message, substitute_program_name
 from ..console.terminal import create_console
-from ..health.outages import Effect, describe_impacts
+from ..placement.outages import Effect, describe_impacts
 from .report.junit import render_junit
 from .report.terminal import render_summary
 from .runner.load import ROUTE_RATE

@@ -14,7 +14,7 @@ from ..common.formatting import join_truncated, sanitize_line
 from ..common.scripts import load_python_script
 from ..console.output import print_warnings
 from ..facts.model import Facts
-from ..health.capacity import Workload
+from ..placement.capacity import Workload
 from ..ssh.errors import command_error
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote

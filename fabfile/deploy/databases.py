@@ -24,8 +24,8 @@ from ..config.model.service import Published, Service, Services
 from ..consul_client.kv import KvStore, Put
 from ..facts.managers import running_managers
 from ..facts.model import Facts
-from ..health.capacity import Workload
 from ..health.queries import fetch_services_health
+from ..placement.capacity import Workload
 from ..postgres.members import query_members, run_in_member
 from ..postgres.model import find_leader
 from ..ssh.fleet import Fleet, for_each_host

@@ -37,13 +37,13 @@ from ..facts.managers import running_managers
 from ..facts.model import Facts
 from ..facts.paths import CONSUL_TLS_DIRECTORY, MESH_UNIT, PROBED_UNITS
 from ..health.model import ClusterHealth
-from ..health.outages import predict_outages
 from ..health.queries import cluster_health_from_facts
 from ..health.verify import run_probes
 from ..monitoring.alerts import read_notifications
 from ..monitoring.model import Notification
 from ..network.links import Link, measure_links
 from ..network.sampling import sample_links
+from ..placement.outages import predict_outages
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.queries import parse_clock_offset
 from ..ssh.remote import Remote

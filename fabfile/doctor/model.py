@@ -19,10 +19,10 @@ from ..facts.diagnostics import ClockOffset, HostDiagnostics, MaintenanceHistory
 from ..facts.model import Facts
 from ..health.backups import backups_json
 from ..health.model import ClusterHealth
-from ..health.outages import Outage
 from ..health.problems import Problem, ProblemSpec, Severity
 from ..monitoring.model import Notification
 from ..network.links import Link
+from ..placement.outages import Outage
 
 T = TypeVar("T")
 CertificateKind = Literal["agent", "authority", "own", "users"]

@@ -12,9 +12,9 @@ from ..common.formatting import format_local_time
 from ..console.output import print_message, print_table, substitute_program_name
 from ..console.terminal import create_console
 from ..health.backups import BACKUP_COLUMNS, backup_rows
-from ..health.outages import outage_table
 from ..health.problems import Severity
 from ..network.links import Link, LinkState
+from ..placement.outages import outage_table
 from .model import Diagnosis, Finding
 
 _INDENT = 9  # width of the severity column

@@ -19,8 +19,8 @@ from nexus_agents.protocol.service_health import ServiceVerdict, evaluate_servic
 
 from ..common.formatting import join_truncated, sanitize_line, with_count
 from ..config.model.overrides import Override
+from ..placement.capacity import Workload
 from ..postgres.model import MemberStatus
-from .capacity import Workload
 from .jobs import JobHealth
 from .maintenance import DrainedHost
 from .network import NetworkHealth

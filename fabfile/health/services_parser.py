@@ -28,7 +28,7 @@ from ..common.formatting import sanitize_line
 from ..config.model.overrides import list_overrides
 from ..consul_client.kv import KvEntry, json_by_key, values_by_key
 from ..consul_client.published_services import parse_stops
-from .capacity import Workload
+from ..placement.capacity import Workload
 from .jobs import parse_jobs
 from .maintenance import parse_drained_hosts, parse_drill_hold, parse_pauses
 from .network import parse_network_health

@@ -20,7 +20,7 @@ from ..deploy.plan.waves import Wave
 from ..facts.identity import HostIdentity, read_identities
 from ..facts.managers import describe_fault_tolerance, running_managers
 from ..facts.model import Facts
-from ..health.capacity import Shortages, Workload, describe_shortages
+from ..placement.capacity import Shortages, Workload, describe_shortages
 
 CERTIFICATE_NOTE = "the old certificate, as Consul cannot revoke it. If it may have leaked: inv secrets.rotate certs"
 REMOVAL_DRAIN_REASON = "it leaves the cluster"

@@ -8,7 +8,7 @@ from dataclasses import replace
 from ..common.errors import InputError, RefusedError
 from ..common.refusals import Refusal
 from ..config.model.service import Services
-from ..health.capacity import Workload, added_shortages
+from ..placement.capacity import Workload, added_shortages
 from ..volumes.model import VolumeSurvey, colocated_volumes, named_volumes
 from .checks import Removal
 

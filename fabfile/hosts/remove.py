@@ -28,8 +28,8 @@ from ..consul_client.published_services import publish_hosts, read_published_hos
 from ..deploy.rollout import gates
 from ..facts.identity import read_identities
 from ..facts.managers import running_managers
-from ..health.capacity import shortages_without
 from ..health.queries import fetch_services_health, manager_remotes
+from ..placement.capacity import shortages_without
 from ..ssh.errors import command_error
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote

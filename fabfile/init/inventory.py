@@ -18,8 +18,8 @@ from ..config.yaml.validators import normalize_ip
 from ..facts.firewalls import FIREWALLD_NAME, blocking_firewalls, firewalld_commands
 from ..facts.identity import read_identities
 from ..facts.model import Facts
-from ..health.capacity import Workload
 from ..importers.writer import render_value
+from ..placement.capacity import Workload
 from .model import Target, to_name
 
 _WEB_PORTS = {80, 443}

@@ -21,10 +21,10 @@ from ..config.model.cluster import Cluster, Host
 from ..deploy.plan.checks import check_host_requirements, require_reachable
 from ..facts.identity import read_identities, resolve_cluster_id
 from ..facts.model import Facts
-from ..health.capacity import Workload
 from ..health.endpoints import public_address, route_url
 from ..health.queries import fetch_services_health, manager_remotes
 from ..hosts.trust import trust_host
+from ..placement.capacity import Workload
 from ..ssh.errors import login_settings
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.openssh import resolve_ssh_settings

@@ -15,10 +15,10 @@ from ..config.model.service import Service, Services
 from ..config.services.keys.image import database_data_directory
 from ..config.services.postgres import with_layouts
 from ..deploy.plan.databases import DatabaseState, Workers, plan_database
-from ..health.capacity import Workload
 from ..importers.builds import read_stage
 from ..importers.model import ProjectDraft, ServiceDraft
 from ..importers.values import try_interpolate
+from ..placement.capacity import Workload
 from .databases import POSTGRES, database_of_image
 from .model import Application
 from .repository import Repository

@@ -38,11 +38,11 @@ from ..deploy.previous_versions import plan_service_rollback, supply_rollback
 from ..deploy.wait import wait_for_services
 from ..facts.managers import reachable_managers
 from ..facts.paths import AGENT_ZIPAPP
-from ..health.capacity import check_change_fits
 from ..health.databases import replicated_databases, services_json
 from ..health.queries import fetch_service_health, fetch_services_health, find_service, manager_remotes, with_member_statuses
 from ..health.services import ServiceHealth, maintenance_lines, restart_notes, summarize_places
 from ..health.views import job_run_lines, placement_backoff_lines, print_instance_table, print_service_table, waiting_lines
+from ..placement.capacity import check_change_fits
 from ..ssh.fleet import Fleet
 from ..state.operations import require_state_present
 from ..workspace.services_file import SERVICES_FILE, load_services_file, set_replicas

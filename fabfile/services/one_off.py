@@ -13,8 +13,8 @@ from ..common.errors import InputError
 from ..config.model.service import VOLUMES_DIRECTORY, writes_data
 from ..consul_client.kv import KvStore, Put
 from ..deploy.agent_support import require_current_agents
-from ..health.capacity import Workload
 from ..health.queries import manager_remotes
+from ..placement.capacity import Workload
 from ..ssh.errors import command_error
 from ..ssh.fleet import Fleet
 from ..volumes.store import PlacementStore

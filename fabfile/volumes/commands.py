@@ -28,9 +28,9 @@ from ..console.output import confirm, confirm_by_name, print_errors, print_json,
 from ..consul_client.ownership import read_ownership
 from ..consul_client.published_services import read_deployed_services
 from ..health.backups import BACKUP_COLUMNS, backup_problems, backup_rows, volume_backups_json
-from ..health.capacity import check_change_fits
 from ..health.queries import fetch_backup_health, fetch_services_health
 from ..health.wait import SERVICE_READY_TIMEOUT, wait_until_converged
+from ..placement.capacity import check_change_fits
 from ..ssh.fleet import Fleet
 from ..state.inventory import require_deployed_hosts
 from ..state.operations import push_history

@@ -27,7 +27,7 @@ from ..common.formatting import format_bytes, format_local_time, quote_value, sa
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
 from ..config.model.postgres import MEMBERS
-from ..health.capacity import Workload, check_change_fits
+from ..placement.capacity import Workload, check_change_fits
 from .checks import free_space_errors, require_host, require_single_host, target_host_errors
 from .model import Placement, VolumeSurvey, colocated_volumes
 

@@ -28,6 +28,7 @@ PURE_PATTERNS = (
     "**/checks.py",
     "**/checks/*.py",
     "config/**/*.py",
+    "placement/*.py",
     "facts/*.py",
     "deploy/desired/*.py",
     "importers/formats/*.py",
@@ -41,9 +42,7 @@ OTHER_PURE_MODULES = {
     "deploy/plan": "compatibility diff hosts network placement saved waves",
     "delivery": "file_contents file_plan plan variants",
     "doctor": "diagnose outdated",
-    "health": "capacity databases dependencies drift guarantees history jobs log_errors maintenance outages problems "
-    "reachability services "
-    "services_parser",
+    "health": "databases drift guarantees history jobs log_errors maintenance problems reachability services services_parser",
     "importers": "builds convert mounts ports secrets values writer",
     "monitoring": "prometheus",
     "network": "peers timing",

@@ -6,7 +6,7 @@ A fault with `recovers_in_place` may briefly take down the only instance, manage
 measure that outage. It is refused only if several are configured and the target is the last healthy one. A hung service
 does not recover immediately, so this exception does not apply to it.
 
-What the loss of a host does to services comes from `health.outages`. A failover is not a reason to refuse a drill, and
+What the loss of a host does to services comes from `placement.outages`. A failover is not a reason to refuse a drill, and
 neither is a service that waits for its volume or its dependency. A replicated database must keep a majority of its members.
 """
 
@@ -19,9 +19,9 @@ from nexus_agents.protocol.delivery_health import Gap
 
 from ...config.model.cluster import Cluster
 from ...config.model.service import Service, Services
-from ...health.capacity import Workload
-from ...health.outages import Cause, Effect, Outage, describe_impacts, predict_outage
 from ...health.services import ServiceHealth, ServicesHealth
+from ...placement.capacity import Workload
+from ...placement.outages import Cause, Effect, Outage, describe_impacts, predict_outage
 from ...postgres.model import Member
 from .model import Fault
 from .targets import Target

@@ -17,8 +17,8 @@ from ...common.scripts import load_python_script, load_shell_script
 from ...config.model.cluster import Cluster
 from ...config.model.service import Service, Services
 from ...facts.addresses import HostAddress
-from ...health.outages import Cause, Effect, Outage
 from ...health.services import ServicesHealth
+from ...placement.outages import Cause, Effect, Outage
 from ...postgres.model import Member, find_leader
 from ..faults import bad_version, blast_radius, catalog, databases, targets
 from ..faults.guarantees import GUARANTEES, Expectation, select_expectation

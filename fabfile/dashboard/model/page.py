@@ -10,8 +10,8 @@ from nexus_agents.protocol.backup_health import BackupHealth
 from ...common.formatting import pluralize
 from ...doctor.diagnose import diagnose
 from ...doctor.model import Finding
-from ...health.outages import outage_table
 from ...health.problems import Severity
+from ...placement.outages import outage_table
 from .hosts import HostCard, HostState, Level, build_host_cards
 from .services import ServiceRow, ServiceState, build_service_rows
 from .state import DashboardState, DrillSummary, EvaluatedState, current_diagnostics

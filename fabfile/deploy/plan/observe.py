@@ -26,9 +26,9 @@ from ...facts.identity import hosts_losing_role, read_identities
 from ...facts.managers import reachable_managers, running_managers
 from ...facts.model import Facts
 from ...facts.paths import CONSUL_BINARY
-from ...health.capacity import Workload
 from ...health.dns import describe_adoptions
 from ...health.queries import fetch_consul_versions, fetch_services_health
+from ...placement.capacity import Workload
 from ...ssh.fleet import Fleet
 from ...ssh.remote import Remote
 from ...volumes.risks import STATE_PREFIXES

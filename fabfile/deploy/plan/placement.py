@@ -11,8 +11,8 @@ from nexus_agents.protocol.capacity import Shortage, ShortageReason, request_mb
 from ...common.errors import InputError, ValidationError
 from ...config.model.application import with_application
 from ...config.model.service import Published, Service, Services
-from ...health.capacity import Workload, added_shortages, describe_memory_owners, shortage_hint
-from ...health.outages import Cause, describe_impacts, predict_outages, worsened_impacts
+from ...placement.capacity import Workload, added_shortages, describe_memory_owners, shortage_hint
+from ...placement.outages import Cause, describe_impacts, predict_outages, worsened_impacts
 from .hosts import desired_hosts
 from .model import ApplicationPlan, DeployPlan
 

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from ...common.formatting import sanitize_line
-from ...health.capacity import blocking_environments
 from ...health.problems import Severity
+from ...placement.capacity import blocking_environments
 from ..model import Check, Diagnostics, Issue
 
 

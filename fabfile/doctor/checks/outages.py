@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 from ...config.services.keys.image import database_data_directory
 from ...health.databases import replicated_databases
-from ...health.dependencies import find_dependencies
-from ...health.outages import Cause, describe_impacts
 from ...health.problems import Severity
+from ...placement.dependencies import find_dependencies
+from ...placement.outages import Cause, describe_impacts
 from ..model import Check, Diagnostics, Issue
 
 MAX_DATABASE_ROUND_TRIP = 0.005  # seconds; a page with 40 queries then waits 0.2 s for the network

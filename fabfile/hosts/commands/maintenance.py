@@ -22,11 +22,11 @@ from ...console.output import confirm, print_json, print_message
 from ...deploy.container_data import fetch_instance_risks
 from ...deploy.data_risks import review_risks
 from ...facts.diagnostics import HostDiagnostics
-from ...health.capacity import describe_shortages, shortages_without
 from ...health.maintenance import DrainedHost
 from ...health.queries import fetch_services_health, manager_remotes
 from ...health.services import ServicesHealth
 from ...lab.power import find_power_switch
+from ...placement.capacity import describe_shortages, shortages_without
 from ...ssh.fleet import Fleet
 from ...ssh.remote import Remote
 from .. import drain as hosts_drain

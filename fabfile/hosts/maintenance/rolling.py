@@ -26,10 +26,10 @@ from ...consul_client import lock
 from ...consul_client.kv import KvStore
 from ...deploy.rollout import gates
 from ...facts.diagnostics import HostDiagnostics, parse_host_diagnostics
-from ...health.capacity import Workload
 from ...health.model import ClusterHealth
 from ...health.queries import fetch_cluster_health, fetch_services_health, manager_remotes
 from ...health.services import ServicesHealth
+from ...placement.capacity import Workload
 from ...ssh.fleet import Fleet, for_each_host
 from ...ssh.remote import Remote
 from .. import drain

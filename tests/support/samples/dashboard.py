@@ -12,11 +12,11 @@ from fabfile.config.model.cluster import Cluster
 from fabfile.dashboard.model.state import DashboardState, DrillSummary, HostReading, Traffic
 from fabfile.doctor.model import Certificate
 from fabfile.facts.diagnostics import ClockOffset, Disk, HostDiagnostics
-from fabfile.health.capacity import Workload
 from fabfile.health.history import LoggedEvent
 from fabfile.health.jobs import JobHealth
-from fabfile.health.outages import Outage, predict_outages
 from fabfile.health.services import InstanceHealth, RecentRestarts, ServiceHealth, ServicesHealth
+from fabfile.placement.capacity import Workload
+from fabfile.placement.outages import Outage, predict_outages
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.jobs import JobResult, PastRun
 from nexus_agents.protocol.leadership import Event, EventKind

@@ -9,8 +9,8 @@ from fabfile.chaos.faults.catalog import ALL_FAULTS
 from fabfile.chaos.runner.plan import ClusterState, DrillPlan, DrillRequest, plan_drill
 from fabfile.config.services.parser import parse_services
 from fabfile.facts.addresses import HostAddress
-from fabfile.health.capacity import Workload
 from fabfile.health.services import InstanceHealth, ServiceHealth, ServicesHealth
+from fabfile.placement.capacity import Workload
 from nexus_agents.protocol.keys import instance_name
 from nexus_agents.protocol.network import ClusterHost
 from tests.support.samples.cluster import make_cluster

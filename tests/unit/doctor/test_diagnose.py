@@ -520,7 +520,7 @@ def test_every_check_has_a_test_case() -> None:
     covered = {case[1] for case in CASES} | {kind.value.name for kind in ProblemKind}
     covered |= {"any host"}  # it has its own test below
     covered |= {"host failure", "database distance"}  # in test_outages.py
-    covered |= {"environment memory", "overcommitted"}  # in tests/unit/health/test_capacity.py
+    covered |= {"environment memory", "overcommitted"}  # in tests/unit/placement/test_capacity.py
     assert {check.name for check in ALL_CHECKS} == covered
 
 

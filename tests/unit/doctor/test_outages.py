@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from fabfile.doctor.diagnose import diagnose
-from fabfile.health.outages import outage_table, predict_outages
 from fabfile.health.services import ServicesHealth
 from fabfile.network.links import Link, LinkState
+from fabfile.placement.outages import outage_table, predict_outages
 from nexus_agents.protocol.spec import VolumeMount
 from tests.support.samples.diagnostics import WEB, make_diagnostics, status
 from tests.support.samples.workloads import DATABASE, HOSTS, SERVERS, running, sized

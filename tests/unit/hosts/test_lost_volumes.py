@@ -9,9 +9,9 @@ import pytest
 
 from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
-from fabfile.health.capacity import Workload
 from fabfile.hosts.checks import Removal, check_removal
 from fabfile.hosts.lost_volumes import plan_restores, unrestored_volumes
+from fabfile.placement.capacity import Workload
 from fabfile.volumes.model import Placement, VolumeDirectory, VolumeSurvey
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.spec import VolumeMount

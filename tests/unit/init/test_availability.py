@@ -11,10 +11,10 @@ import pytest
 from fabfile.config.model.cluster import Host
 from fabfile.config.services.parser import parse_services
 from fabfile.config.yaml.file_reader import null_reader
-from fabfile.health.capacity import Workload
 from fabfile.init.availability import cluster_points
 from fabfile.init.inventory import render_hosts_file, worker_capacity
 from fabfile.init.model import Application
+from fabfile.placement.capacity import Workload
 from fabfile.workspace.hosts_file import load_hosts_text
 from nexus_agents.protocol.dns import DnsProvider, DnsSettings
 from nexus_agents.protocol.spec import ServiceSpec

@@ -25,8 +25,8 @@ from fabfile.deploy.plan.application import plan_application
 from fabfile.deploy.plan.model import ApplicationPlan, Supply
 from fabfile.deploy.publish import ApplicationChange, plan_writes
 from fabfile.deploy.views import plan_json, plan_lines
-from fabfile.health.capacity import Workload
 from fabfile.health.endpoints import endpoint_lines
+from fabfile.placement.capacity import Workload
 from fabfile.services.changes import with_maintenance
 from fabfile.services.one_off import choose_worker
 from nexus_agents.protocol import keys, stops

@@ -12,7 +12,7 @@ from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster, Host
 from fabfile.config.model.service import Service, Services
-from fabfile.health.capacity import Workload
+from fabfile.placement.capacity import Workload
 from fabfile.volumes import checks as volumes_checks
 from fabfile.volumes.model import (
     Placement,

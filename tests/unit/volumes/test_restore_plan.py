@@ -12,7 +12,7 @@ from fabfile.common.errors import InputError
 from fabfile.common.formatting import format_local_time
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import BackupDestination, Cluster, Host
-from fabfile.health.capacity import Workload
+from fabfile.placement.capacity import Workload
 from fabfile.volumes.model import Placement, VolumeDirectory, VolumeSurvey
 from fabfile.volumes.restore_plan import (
     Backup,

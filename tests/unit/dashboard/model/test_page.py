@@ -11,11 +11,11 @@ from fabfile.dashboard.model.hosts import HostState
 from fabfile.dashboard.model.page import Page, build_page
 from fabfile.dashboard.model.services import ServiceState, short_version
 from fabfile.dashboard.model.state import HostReading, Traffic
-from fabfile.health.capacity import Workload
 from fabfile.health.history import parse_event
 from fabfile.health.jobs import JobHealth
 from fabfile.health.model import ConsulStatus
 from fabfile.health.services import ServiceHealth, ServicesHealth
+from fabfile.placement.capacity import Workload
 from nexus_agents.protocol.hosts import OperatorRequest
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.spec import ServiceSpec

@@ -24,8 +24,8 @@ from fabfile.deploy.plan.databases import (
     plan_database,
 )
 from fabfile.deploy.plan_file import _spec_input
-from fabfile.health.capacity import Workload
 from fabfile.hosts.checks import Removal, check_member_architecture
+from fabfile.placement.capacity import Workload
 from fabfile.postgres.model import Member, MemberStatus, Role
 from fabfile.volumes.seeds import Copy
 from nexus_agents.protocol import keys

@@ -21,7 +21,7 @@ from fabfile.deploy.plan.placement import check_placement, fit_handover
 from fabfile.deploy.plan.planner import published_after
 from fabfile.deploy.views import plan_json, plan_lines, summary_lines
 from fabfile.facts.manifest import Manifest
-from fabfile.health.capacity import Workload
+from fabfile.placement.capacity import Workload
 from nexus_agents.protocol.capacity import allocatable_mb
 from nexus_agents.protocol.network import DesiredHosts
 from tests.support.samples.cluster import ADDRESSES, CLUSTER, SECRETS, as_published, bare_facts

@@ -17,13 +17,13 @@ from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster, Host
 from fabfile.consul_client.quorum import Quorum
 from fabfile.facts.diagnostics import HostDiagnostics
-from fabfile.health.capacity import Workload
 from fabfile.health.maintenance import DrainedHost, RemainingService
 from fabfile.health.model import ClusterHealth, ConsulStatus, HostHealth
 from fabfile.health.services import ServiceHealth, ServicesHealth
 from fabfile.hosts.commands import maintenance
 from fabfile.hosts.maintenance import reboot, rolling, update
 from fabfile.hosts.maintenance.model import HostBaseline, PackageStatus, PackageUpdate, RollingState, parse_rolling_state
+from fabfile.placement.capacity import Workload
 from nexus_agents.protocol.hosts import DrainPurpose
 from nexus_agents.protocol.spec import Replicas, VolumeMount
 from tests.support.messages import make_spec

@@ -13,11 +13,11 @@ from fabfile.common.errors import RefusedError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.record import ApplicationRecord
 from fabfile.doctor.diagnose import diagnose
-from fabfile.health.capacity import check_change_fits, failover_shortages, shortages_without
-from fabfile.health.outages import predict_outages
 from fabfile.health.problems import Severity
 from fabfile.health.services import ServicesHealth, maintenance_lines
 from fabfile.hosts.checks import Removal, check_remaining_capacity
+from fabfile.placement.capacity import check_change_fits, failover_shortages, shortages_without
+from fabfile.placement.outages import predict_outages
 from nexus_agents.protocol.applications import environment_names
 from nexus_agents.protocol.capacity import ShortageReason
 from nexus_agents.protocol.codec import to_data

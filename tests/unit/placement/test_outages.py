@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from fabfile.health.capacity import Workload
-from fabfile.health.dependencies import find_dependencies
-from fabfile.health.outages import Cause, Effect, predict_outage, predict_outages
+from fabfile.placement.capacity import Workload
+from fabfile.placement.dependencies import find_dependencies
+from fabfile.placement.outages import Cause, Effect, predict_outage, predict_outages
 from nexus_agents.protocol import delivery
 from nexus_agents.protocol.delivery_health import Gap
 from nexus_agents.protocol.routes import ForwardAuth, Route
