@@ -24,8 +24,8 @@ from fabfile.hosts.commands.maintenance import drain, reboot
 from fabfile.hosts.commands.membership import add_worker, replace
 from fabfile.init.commands import init
 from fabfile.monitoring.logs import logs
+from fabfile.postgres.commands import psql, switchover
 from fabfile.services.commands import restart, rollback, scale
-from fabfile.services.postgres import psql, switchover
 from fabfile.volumes.commands import backup, move, restore
 
 main_tasks = Collection(

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from ..common.formatting import format_local_time, join_truncated, sanitize_line
 from ..config.model.application import ApplicationState
 from ..config.model.record import ApplicationRecord
-from ..health.databases import replicated_databases
+from ..health.postgres.status import replicated_databases
 from ..health.services import ServicesHealth
 
 COLUMNS = ("application", "services", "domains", "commit", "deployed")

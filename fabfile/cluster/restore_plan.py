@@ -55,7 +55,7 @@ from ..consul_client.stored_state import (
     newest_plausible_epoch,
     newest_valid_epoch,
 )
-from .restore_databases import unrestorable_databases, with_present_layouts
+from ..postgres.snapshots import unrestorable_databases, with_present_layouts
 from .restore_network import recover_ledger, with_own_addresses
 
 # Taken from the snapshot if there is no current value.

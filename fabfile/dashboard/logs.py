@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator, Sequence
 
 from ..common.errors import InputError
-from ..health.databases import replicated_databases
+from ..health.postgres.status import replicated_databases
 from ..health.services import ServicesHealth
 from ..monitoring.logs import LogFormat
 from ..ssh.fleet import Fleet

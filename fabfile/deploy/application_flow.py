@@ -21,7 +21,6 @@ from ..config.model.record import ApplicationRecord
 from ..config.model.secrets import Secrets
 from ..config.model.service import Published, Services
 from ..config.services.conflicts import with_domain_owners
-from ..config.services.postgres import with_default_backups, with_layouts
 from ..console.output import print_message, print_warnings
 from ..consul_client.application_lock import ApplicationLock, application_lock
 from ..consul_client.kv import KvStore
@@ -38,6 +37,10 @@ from ..delivery.transfer import wait_for_second_copies
 from ..facts.managers import reachable_managers, running_managers
 from ..facts.model import Facts
 from ..facts.service_files import app_of_path
+from ..postgres.expand import with_default_backups, with_layouts
+from ..postgres.operations import plan_databases, prepare_volumes, retire_former_members
+from ..postgres.passwords import plan_passwords, store_passwords, with_passwords
+from ..postgres.plan import check_members_can_update
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote, guarded_by
 from ..state.operations import require_current_state
@@ -46,11 +49,8 @@ from ..workspace.state import StateDirectory
 from ..workspace.vault.store import Vault
 from .checkouts import describe_checkout, record_without_changes
 from .data_risks import refuse_unplanned_risks
-from .database_passwords import plan_passwords, store_passwords, with_passwords
-from .databases import plan_databases, prepare_volumes, retire_former_members
 from .handover import finish_handover
 from .plan.application import application_warnings, check_application, plan_application, with_completed_release
-from .plan.databases import check_members_can_update
 from .plan.model import ApplicationPlan, DeployPlan, Supply
 from .plan.observe import read_under_lock
 from .previous_versions import HISTORY_PREFIXES, retry_rollouts, save_previous_versions

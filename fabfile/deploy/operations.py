@@ -42,7 +42,6 @@ from .checkouts import application_checkout_risks
 from .cluster_flow import apply_cluster, prepare_cluster
 from .container_data import fetch_container_risks, replaced_specs
 from .data_risks import accept_risks, describe_accepted, find_deploy_risks
-from .member_moves import apply_moves, plan_moves
 from .plan.dns import diff_records, route_domains
 from .plan.hosts import with_published_roles
 from .plan.model import ApplicationPlan, ClusterPlan, DeployPlan, Observation
@@ -50,6 +49,7 @@ from .plan.observe import fetch_adoptions, fetch_workload, observe_cluster
 from .plan.placement import check_placement, fit_handover
 from .plan.planner import published_after
 from .plan.resolve import check_identity
+from .postgres import apply_moves, plan_moves
 from .progress_views import ConsoleProgress, JsonProgress, create_progress
 from .rollout.execute import refuse_unlisted_primary
 from .views import show_risks

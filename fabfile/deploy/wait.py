@@ -20,7 +20,7 @@ from ..console.activity import Activity
 from ..console.output import print_message
 from ..console.verbosity import is_verbose
 from ..health import wait as health_wait
-from ..health.databases import replicated_databases
+from ..health.postgres.status import replicated_databases
 from ..health.queries import manager_remotes
 from ..health.routing import find_loopback_listeners, probe_routers
 from ..health.services import CrashDetector, ServiceHealth, ServicesHealth

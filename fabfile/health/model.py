@@ -22,11 +22,11 @@ from ..facts.model import Facts, LeftoverFault, UnmanagedFirewall
 from ..facts.paths import DELIVERY_UNIT, RECENT_UNITS, backup_units, expected_units
 from ..network.timing import deployed_profile
 from .backups import backup_problems, backups_json
-from .databases import DatabaseHealth, listed_services, services_json
 from .delivery import gap_problems
 from .dns import dns_problems
 from .drift import detect_drift
 from .ownership import ownership_problems
+from .postgres.status import DatabaseHealth, listed_services, services_json
 from .problems import Problem, ProblemKind
 from .services import InstanceNote, ServiceHealth, ServicesHealth, maintenance_lines
 

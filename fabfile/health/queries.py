@@ -27,13 +27,13 @@ from ..consul_client.acl_drift import detect_acl_drift
 from ..consul_client.api import Consul, parse_member_liveness, query_first_server
 from ..consul_client.kv import KvEntry, KvStore, json_by_key
 from ..facts.model import Facts
-from ..postgres.members import query_members
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from ..workspace.vault.store import Vault
 from .backups import parse_backup_health
 from .delivery import parse_gaps
 from .model import ClusterHealth, ConsulStatus, evaluate_health
+from .postgres.members import query_members
 from .services import ServiceHealth, ServicesHealth
 from .services_parser import KV_PREFIXES, live_hosts, parse_services_health
 
@@ -200,3 +200,11 @@ def fetch_consul_versions(servers: Iterable[Remote]) -> dict[str, str]:
         return {name: ".".join(map(str, parse_version(build))) for name, build in builds.items()}
 
     return query_first_server(servers, versions)
+
+
+def require_not_stopped(service: ServiceHealth) -> None:
+    """Raise InputError if a stop has left the service without instances."""
+    if service.is_stopped and not service.instances:
+        name, state = service.name, "suspended" if service.job else "stopped"
+        hint = f"to resume it: inv service.start {name}; to run a command: inv service.run {name} -- COMMAND"
+        raise InputError([f"{name} is {state}, and has no instance"], hint)

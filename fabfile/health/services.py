@@ -20,10 +20,10 @@ from nexus_agents.protocol.service_health import ServiceVerdict, evaluate_servic
 from ..common.formatting import join_truncated, sanitize_line, with_count
 from ..config.model.overrides import Override
 from ..placement.capacity import Workload
-from ..postgres.model import MemberStatus
 from .jobs import JobHealth
 from .maintenance import DrainedHost
 from .network import NetworkHealth
+from .postgres.model import MemberStatus
 
 HOST_DOWN_LABEL = "host-down"
 _MAX_PLACES_SHOWN = 3  # instances that are named in one line

@@ -14,9 +14,9 @@ from ..console.output import print_table, substitute_program_name
 from ..console.terminal import create_console
 from ..network.timing import describe_profile
 from .backups import BACKUP_COLUMNS, backup_rows
-from .databases import DatabaseHealth, listed_services
 from .dns import describe_records
 from .model import ClusterHealth
+from .postgres.status import DatabaseHealth, listed_services
 from .problems import Problem, ProblemKind
 from .services import ServiceHealth, ServicesHealth
 from .views import describe_name, describe_placement, placement_backoff_lines, print_service_rows

@@ -29,11 +29,11 @@ from ..ssh.remote import Remote
 from ..workspace.state import StateDirectory
 from ..workspace.vault.pki import WARN_DAYS, days_left
 from ..workspace.vault.store import Vault
-from .databases import replicated_databases
 from .guarantees import GUARANTEES, TRACE_GUARANTEES
 from .history import TermLog, Trace, build_trace, parse_actions, parse_term_log
 from .log_errors import error_query, summarize_log_errors
 from .model import ClusterHealth
+from .postgres.status import replicated_databases
 from .primary import fetch_events
 from .problems import Problem, ProblemKind
 from .public_ports import find_closed_ports, public_targets

@@ -10,8 +10,8 @@ from nexus_agents.protocol.applications import DEFAULT_APP
 
 from ..common.formatting import format_local_time
 from ..console.output import print_table
-from .databases import DatabaseHealth, listed_services
 from .jobs import JobHealth
+from .postgres.status import DatabaseHealth, listed_services
 from .services import HOST_DOWN_LABEL, ServiceHealth, ServicesHealth, summarize_places
 
 _TIME_FORMAT = "%Y-%m-%d %H:%M"

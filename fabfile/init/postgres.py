@@ -13,12 +13,12 @@ from ..common.errors import InvalidFile
 from ..config.model.postgres import MEMBERS, PASSWORD_VARIABLE, PORT
 from ..config.model.service import Service, Services
 from ..config.services.keys.image import database_data_directory
-from ..config.services.postgres import with_layouts
-from ..deploy.plan.databases import DatabaseState, Workers, plan_database
 from ..importers.builds import read_stage
 from ..importers.model import ProjectDraft, ServiceDraft
 from ..importers.values import try_interpolate
 from ..placement.capacity import Workload
+from ..postgres.expand import with_layouts
+from ..postgres.plan import DatabaseState, Workers, plan_database
 from .databases import POSTGRES, database_of_image
 from .model import Application
 from .repository import Repository

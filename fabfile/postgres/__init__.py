@@ -1,1 +1,1 @@
-"""Query and change the members of PostgreSQL databases."""
+"""Plan and change PostgreSQL databases."""

@@ -38,8 +38,15 @@ from ..deploy.previous_versions import plan_service_rollback, supply_rollback
 from ..deploy.wait import wait_for_services
 from ..facts.managers import reachable_managers
 from ..facts.paths import AGENT_ZIPAPP
-from ..health.databases import replicated_databases, services_json
-from ..health.queries import fetch_service_health, fetch_services_health, find_service, manager_remotes, with_member_statuses
+from ..health.postgres.status import replicated_databases, services_json
+from ..health.queries import (
+    fetch_service_health,
+    fetch_services_health,
+    find_service,
+    manager_remotes,
+    require_not_stopped,
+    with_member_statuses,
+)
 from ..health.services import ServiceHealth, maintenance_lines, restart_notes, summarize_places
 from ..health.views import job_run_lines, placement_backoff_lines, print_instance_table, print_service_table, waiting_lines
 from ..placement.capacity import check_change_fits
@@ -207,7 +214,7 @@ def restart(
     name = resolve_service(cluster, name, env)
     with Fleet(cluster) as fleet:
         state = fetch_restart_state(fleet, name)
-        stops.require_not_stopped(state.service)
+        require_not_stopped(state.service)
         hosts = ", ".join(summarize_places(instance.host for instance in state.service.instances))
         if hosts and state.in_place_reason and not state.members:
             print_message(f"Each instance of {name} stops before it starts again, because {state.in_place_reason}.")
@@ -395,7 +402,7 @@ def _select_instance(fleet: Fleet, name: str, place: str, *, needs_instance: boo
         raise InputError([message], f"inv service.exec {name} -- COMMAND")
     if spec and not (instances or needs_instance):
         return one_off.choose_worker(health.workload, spec, host), 1, spec
-    stops.require_not_stopped(service)
+    require_not_stopped(service)
     matching = [i for i in instances if host in ("", i.host) and slot in ("", str(i.slot))]
     if not matching:
         hint = f"it runs on {join_truncated((i.place for i in instances), 10)}" if instances else "inv service.list"

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.hosts import OperatorRequest
 
-from ..common.errors import HostError, InputError, OutdatedPlanError
+from ..common.errors import HostError, OutdatedPlanError
 from ..common.operator_name import operator_name
 from ..config.model.application import ApplicationState
 from ..console.activity import Activity
@@ -27,14 +27,6 @@ from .jobs import RESPONSE_TIMEOUT
 def new_request() -> OperatorRequest:
     """Return a request by this operator, at the current time."""
     return OperatorRequest(since=round(time.time()), requested_by=operator_name())
-
-
-def require_not_stopped(service: ServiceHealth) -> None:
-    """Raise InputError if a stop has left the service without instances."""
-    if service.is_stopped and not service.instances:
-        name, state = service.name, "suspended" if service.job else "stopped"
-        hint = f"to resume it: inv service.start {name}; to run a command: inv service.run {name} -- COMMAND"
-        raise InputError([f"{name} is {state}, and has no instance"], hint)
 
 
 def stop_services(fleet: Fleet, application: ApplicationState, names: Collection[str], command: str) -> None:

@@ -26,8 +26,8 @@ from .host_runs import HostRunError, run_on_host
 from .integrity import fetch_drills, fetch_status, report_restore
 from .model import COMMITTING_RESTORE, PERSISTENT_HOLDS, Placement
 from .operations import VolumeContext
+from .postgres import fetch_unchanged_database, start_generation
 from .repositories import fetch_policy, list_backups, load_keyring
-from .restore_members import fetch_unchanged_database, start_generation
 from .restore_plan import (
     NEWEST,
     Backup,

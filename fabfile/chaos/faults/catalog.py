@@ -8,7 +8,7 @@ from ...common.errors import InputError
 from ...common.formatting import quote_value
 from ...config.model.cluster import Role
 from ...config.yaml.schema import did_you_mean
-from . import databases, hosts, network, operator_actions, processes, resources
+from . import hosts, network, operator_actions, postgres, processes, resources
 from .model import Fault
 
 MAX_TTL = 3600  # maximum duration of a fault in seconds; the script on the host enforces the same limit
@@ -18,7 +18,7 @@ GAMEDAY_FAULTS: Mapping[str, Fault] = {
     for fault in (
         *processes.PROCESS_FAULTS,
         *operator_actions.DEPLOY_FAULTS,
-        databases.KILL_DATABASE,
+        postgres.KILL_DATABASE,
         *hosts.HOST_FAULTS,
         *network.NETWORK_FAULTS,
         *resources.RESOURCE_FAULTS,

@@ -19,12 +19,12 @@ from ...config.model.objective import Objective
 from ...consul_client import lock
 from ...health import queries
 from ...health.history import Trace
+from ...health.postgres.members import query_members
 from ...health.verify import fetch_trace
-from ...postgres.members import query_members
 from ...ssh.fleet import Fleet, for_each_host
 from ...ssh.remote import Remote
 from ...workspace.state import StateDirectory
-from ..faults import catalog, databases, targets
+from ..faults import catalog, postgres, targets
 from ..limits import Verdict
 from ..verdict.evaluate import decide_verdict, measurement_errors
 from ..verdict.record import DrillRecord, RequestStats, Sample, summarize_requests
@@ -32,8 +32,8 @@ from .drivers import AutoRevertDriver, FaultDriver, ManualRecoveryDriver, PowerS
 from .load import ROUTE_RATE, LoadGenerator, RequestSample
 from .operator_commands import OperatorCommands
 from .plan import DrillPlan
+from .postgres import RowWriter
 from .prober import Prober
-from .rows import RowWriter
 from .state import DrillRun, EventCallback
 from .waits import (
     SETTLE_TIMEOUT,
@@ -135,8 +135,8 @@ def _writing_rows(run: DrillRun, fleet: Fleet, database: str) -> Iterator[None]:
     """Write rows from a member outside the target. Raises RefusedError if the database has changed since the plan."""
     plan, members = run.plan, run.plan.databases[database]
     if database in plan.failovers:
-        leader = databases.require_leader(query_members(fleet, [member.spec for member in members]))
-        if leader.name != databases.require_leader(members).name:
+        leader = postgres.require_leader(query_members(fleet, [member.spec for member in members]))
+        if leader.name != postgres.require_leader(members).name:
             raise RefusedError(Refusal.CONCURRENT_CHANGE, f"{leader.name} has become the leader", "run the drill again")
     client = next(member for member in members if member.is_ready and member.host not in plan.target.hosts)
     run.add_event(elapsed_seconds(run), "phase", f"writing rows to {database}")

@@ -17,10 +17,10 @@ from ...common.scripts import load_python_script, load_shell_script
 from ...config.model.cluster import Cluster
 from ...config.model.service import Service, Services
 from ...facts.addresses import HostAddress
+from ...health.postgres.model import Member, find_leader
 from ...health.services import ServicesHealth
 from ...placement.outages import Cause, Effect, Outage
-from ...postgres.model import Member, find_leader
-from ..faults import bad_version, blast_radius, catalog, databases, targets
+from ..faults import bad_version, blast_radius, catalog, postgres, targets
 from ..faults.guarantees import GUARANTEES, Expectation, select_expectation
 from ..faults.model import Fault
 from ..faults.targets import Target
@@ -190,7 +190,7 @@ def plan_drill(
     cluster, health = state.cluster, state.services_health
     ineligible = _ineligible_services(fault, state)
     if fault.targets_leader:
-        target = databases.resolve_leader(request.target, state.databases)
+        target = postgres.resolve_leader(request.target, state.databases)
     else:
         target = _resolve_target(fault, request.target, values, state)
     drops_only_gossip = values.get("mode") == "udp"
@@ -252,7 +252,7 @@ def plan_drill(
 
 def _resolve_target(fault: Fault, spec: str, values: Mapping[str, str], state: ClusterState) -> Target:
     """Resolve `spec`, or the default target if it is empty. Raises like `plan_drill`."""
-    ineligible = _ineligible_services(fault, state) | databases.ineligible_services(fault, state.services)
+    ineligible = _ineligible_services(fault, state) | postgres.ineligible_services(fault, state.services)
     stateful = blast_radius.stateful_services(state.services)
     target = targets.resolve_target(
         fault,
@@ -317,7 +317,7 @@ def _cheapest_path(service: Service) -> str:
 def _with_failover_target(plan: DrillPlan, table: Mapping[str, DrillGuarantee]) -> DrillPlan:
     """Set the time that a failover may take: that of a database if one loses a member, or else that of a replica."""
     has_election = any(impact.cause is Cause.ELECTION for impact in plan.outage.impacts)
-    key = databases.KILL_DATABASE.name if has_election else "stop-host"
+    key = postgres.KILL_DATABASE.name if has_election else "stop-host"
     seconds, guarantee = table[key].recover_s or 0.0, plan.expectation.guarantee
     allowance = seconds - (GUARANTEES[key].recover_s or 0.0) + (START_ALLOWANCE if plan.failovers else 0.0)
     if allowance > 0 and plan.exempt_hosts and guarantee.recover_s:  # a replacement may be waiting for the database

@@ -19,9 +19,9 @@ from ...consul_client.api import Consul
 from ...consul_client.published_services import read_deployed_services
 from ...facts.addresses import resolve_addresses
 from ...facts.identity import read_identities
+from ...health.postgres.members import query_members
 from ...health.queries import fetch_consul_status, manager_remotes
 from ...network.timing import deployed_profile
-from ...postgres.members import query_members
 from ...ssh.fleet import Fleet
 from ...ssh.remote import Remote
 from ...workspace.state import StateDirectory

@@ -41,6 +41,7 @@ from ...facts.paths import IDENTITY_FILE
 from ...health.ownership import owner_duties, ownership_problems
 from ...health.queries import fetch_services_health
 from ...health.wait import SERVICE_READY_TIMEOUT, wait_until_converged
+from ...postgres.snapshots import with_present_layouts
 from ...ssh.fleet import Fleet, for_each_host
 from ...ssh.remote import Remote
 from ...state.operations import push_history, require_current_state
@@ -48,7 +49,6 @@ from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
 from ..repository_snapshots import download_repository_snapshot, list_repository_snapshots
 from ..restore import restore_snapshot, volumes_to_restore
-from ..restore_databases import with_present_layouts
 from ..restore_plan import describe_restore_changes, desired_services, snapshot_time, stored_epoch, withheld_applications
 
 NO_SNAPSHOT = "none"  # the SNAPSHOT argument that restores without a snapshot

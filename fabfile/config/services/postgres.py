@@ -1,36 +1,24 @@
-"""Turn an entry with `postgres` into ordinary services.
-
-The parser yields a single server for every database. A deploy chooses the hosts of a replicated one, and `with_layouts`
-then replaces that server with a proxy and three members.
-"""
+"""Validate an entry with `postgres`, and make it a single server. `postgres/expand.py` adds members during a deploy."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator
 from dataclasses import replace
 
-from nexus_agents.protocol.spec import CheckKind, ContainerOptions, Group, HealthCheck, Replicas
+from nexus_agents.protocol.spec import CheckKind, HealthCheck
 
 from ...common.errors import KeyPath, ValidationError
 from ..model import postgres
-from ..model.cluster import Cluster
-from ..model.image import ImageBuild
-from ..model.postgres import SERVER, Layout, PostgresSettings, apply_layout
-from ..model.service import Service, Services, VolumeBackup
-from .keys.image import database_data_directory
+from ..model.postgres import SERVER, PostgresSettings
+from ..model.service import Service, Services
 from .network_warnings import can_connect
 from .qualify import MAX_QUALIFIED_LENGTH
 
 POSTGRES_HINT = "see docs/guides/postgres.md"
 
-_DEFAULT_BACKUP = VolumeBackup(every=3600.0, keep=30 * 86400.0)
-_PROXY_MEMORY_MB = 128
 # Crash recovery can take long, and a restart would only begin it again.
 _SERVER_CHECK = HealthCheck(kind=CheckKind.EXEC, command=(*SERVER, "check"), interval=5.0, timeout=5.0, start_period=3600.0)
-_GROUP_CHECK = HealthCheck(
-    kind=CheckKind.HTTP, path=postgres.READY_PATH, port=postgres.STATUS_PORT, timeout=2.0, readiness_only=True
-)
 
 _MANAGED_PARAMETER = re.compile(
     r"port|listen_addresses|unix_socket_\w+|data_directory|(config|hba|ident|external_pid)_file|include(_\w+)?"
@@ -85,7 +73,7 @@ def find_database_errors(services: Services) -> Iterator[ValidationError]:
                 yield from (other.error_at(*problem) for problem in _conflicts(other, database))
 
 
-def _member_names(database: str) -> list[str]:
+def member_names_of(database: str) -> list[str]:
     return [f"{database}-{number}" for number in range(1, postgres.MEMBERS + 1)]
 
 
@@ -95,7 +83,7 @@ def _own_problems(database: Service) -> Iterator[tuple[KeyPath, str]]:
     for n, file in enumerate(database.files):
         if file.target.startswith("/docker-entrypoint-initdb.d"):
             yield ("files", n), "is not run with postgres; use a release command, or inv postgres.psql --admin < FILE"
-    if len(name := _member_names(database.name)[0]) > MAX_QUALIFIED_LENGTH:
+    if len(name := member_names_of(database.name)[0]) > MAX_QUALIFIED_LENGTH:
         yield (), f"the full name of its member {name} is longer than {MAX_QUALIFIED_LENGTH} characters; shorten it"
 
 
@@ -115,7 +103,7 @@ def _parameter_problems(settings: PostgresSettings) -> Iterator[tuple[KeyPath, s
 def _conflicts(service: Service, database: Service) -> Iterator[tuple[KeyPath, str]]:
     """Names are reserved with one member too, so that the database can grow."""
     name = database.short_name
-    for taken in sorted({*_member_names(name)} & {service.short_name, *service.aliases, service.hostname or ""}):
+    for taken in sorted({*member_names_of(name)} & {service.short_name, *service.aliases, service.hostname or ""}):
         yield (), f"the name {taken} is reserved for a member of the database {name}; choose another one"
     admin_secret = database.secrets[postgres.ADMIN_PASSWORD_VARIABLE]
     if service.postgres and service.secrets[postgres.PASSWORD_VARIABLE] == admin_secret:
@@ -126,70 +114,3 @@ def _conflicts(service: Service, database: Service) -> Iterator[tuple[KeyPath, s
             yield service.volume_key(volume), f"is the volume of the database {name}; use another one"
     if service.database == name and not can_connect(service, database):
         yield ("database",), f"{name} is on none of this service's networks; add a common one to networks"
-
-
-def with_default_backups(services: Services, cluster: Cluster) -> Services:
-    """Schedule dumps of each database whose volume has no `backup` setting, if the cluster has a repository."""
-
-    def schedule(service: Service) -> Service:
-        if not (cluster.backups and service.postgres) or service.volume_backups:
-            return service
-        return replace(service, volume_backups=dict.fromkeys(service.pinned_volumes, _DEFAULT_BACKUP))
-
-    return replace(services, entries=tuple(map(schedule, services)))
-
-
-def with_layouts(services: Services, layouts: Mapping[str, Layout]) -> Services:
-    """Replace each database that has a layout, by qualified name, with its proxy and its members."""
-    entries: list[Service] = []
-    for service in services:
-        if service.postgres and (layout := layouts.get(service.name)):
-            entries += (apply_layout(part, layout) for part in _replicate(service, service.postgres))
-        else:
-            entries.append(service)
-    return replace(services, entries=tuple(entries))
-
-
-def _replicate(server: Service, settings: PostgresSettings) -> Sequence[Service]:
-    network = f"members.{server.name}"  # no name in services.yml has a dot, so no other service can join it
-    identity = {postgres.NAME_VARIABLE: server.short_name}
-    member = replace(
-        server,
-        postgres=None,
-        image="nexus-postgres",
-        image_build=ImageBuild(context=postgres.TEMPLATES, args={"BASE": str(server.image)}, recipe=postgres.RECIPE),
-        env={**server.env, **identity},
-        options=replace(server.options, entrypoint=postgres.MEMBER_ENTRYPOINT),
-        check=_GROUP_CHECK,
-        drain_timeout=0.0,
-        networks=(network,),
-        aliases=(),
-        ports=(),
-    )
-    image_volume = str(database_data_directory(f"postgres:{settings.version}"))
-    proxy = Service(
-        name=server.name,
-        app=server.app,
-        engine=server.engine,
-        group=Group(name=server.name),
-        image=member.image,
-        image_build=member.image_build,
-        user="postgres",
-        env=identity,
-        options=ContainerOptions(entrypoint=postgres.PROXY_ENTRYPOINT, stop_signal="SIGTERM", tmpfs=(image_volume,)),
-        memory_mb=_PROXY_MEMORY_MB,
-        check=_GROUP_CHECK,
-        replicas=Replicas(all=True),
-        prefer_local=True,
-        member_labels=server.labels,
-        port=server.port,
-        target_port=server.target_port,
-        ports=server.ports,
-        networks=tuple(sorted((*server.networks, network))),
-        internal=server.internal,
-        aliases=server.aliases,
-        line=server.line,
-        key_lines=server.key_lines,
-    )
-    names = enumerate(_member_names(server.name), start=1)
-    return [proxy, *(replace(member, name=name, group=Group(name=server.name, member=number)) for number, name in names)]

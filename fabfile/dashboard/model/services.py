@@ -13,8 +13,8 @@ from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.formatting import format_local_time, with_count
 from ...config.model.postgres import VERSION_VARIABLE
-from ...health.databases import DatabaseHealth, MemberState, listed_services
 from ...health.jobs import JobHealth
+from ...health.postgres.status import DatabaseHealth, MemberState, listed_services
 from ...health.services import InstanceHealth, ServiceHealth
 from .hosts import Level
 from .state import EvaluatedState, Traffic

@@ -12,9 +12,9 @@ from ...doctor.model import ConsulMember, Diagnosis, Diagnostics
 from ...facts.diagnostics import ClockOffset, HostDiagnostics
 from ...health.history import LoggedEvent
 from ...health.model import ConsulStatus, evaluate_health
+from ...health.postgres.model import MemberStatus
 from ...health.services import ServicesHealth
 from ...placement.outages import predict_outages
-from ...postgres.model import MemberStatus
 
 _STATUS_MAX_AGE = 15.0  # seconds; a working manager answers a blocking query at least every 5 s
 

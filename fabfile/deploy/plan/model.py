@@ -28,8 +28,8 @@ from ...facts.addresses import HostAddress
 from ...facts.managers import reachable_managers, running_managers, stopped_managers
 from ...facts.model import Facts
 from ...network.timing import Distance
+from ...postgres.plan import DatabasePlan
 from ...volumes.risks import DataRisk
-from .databases import DatabasePlan
 from .diff import HostPlan
 from .hosts import desired_hosts
 from .waves import managers_joining_first

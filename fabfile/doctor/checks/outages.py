@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ...config.services.keys.image import database_data_directory
-from ...health.databases import replicated_databases
+from ...health.postgres.status import replicated_databases
 from ...health.problems import Severity
 from ...placement.dependencies import find_dependencies
 from ...placement.outages import Cause, describe_impacts

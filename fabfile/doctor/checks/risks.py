@@ -8,7 +8,7 @@ from nexus_agents.protocol.dns import managed_domains
 from nexus_agents.protocol.spec import CheckKind
 
 from ...config.model.cluster import Host
-from ...health.databases import listed_services
+from ...health.postgres.status import listed_services
 from ...health.problems import Severity
 from ..model import Check, Diagnostics, Issue
 

@@ -23,8 +23,8 @@ from ...console.output import confirm, print_errors, print_message
 from ...consul_client.published_services import read_deployed_services
 from ...deploy.container_data import fetch_instance_risks
 from ...deploy.data_risks import refuse_pending_risks, review_risks
-from ...deploy.member_moves import require_spare_members
 from ...deploy.operations import DeployRequest, apply_deploy, confirm_deploy, prepare_deploy, run_deploy
+from ...deploy.postgres import require_spare_members
 from ...ssh.fleet import Fleet
 from ...state.discovery import find_entry_points
 from ...volumes import commands as volume_commands

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 from fabfile.config.model.postgres import ENGINE, VERSION_VARIABLE, Layout, apply_layout
 from fabfile.consul_client.kv import KvEntry
+from fabfile.health.postgres.model import MemberStatus, Role, Standby
 from fabfile.health.services import ServicesHealth
 from fabfile.health.services_parser import parse_services_health
-from fabfile.postgres.model import MemberStatus, Role, Standby
 from nexus_agents.alerts.cluster_state import ClusterState
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment

@@ -11,10 +11,10 @@ from fabfile.common.resources import TEMPLATES_DIR
 from fabfile.config.model.image import WorkerBuild
 from fabfile.config.model.postgres import Layout
 from fabfile.config.model.service import Published
-from fabfile.config.services.postgres import with_layouts
 from fabfile.delivery import build_images, release
 from fabfile.delivery.file_contents import service_files_of
-from fabfile.deploy.database_passwords import with_passwords
+from fabfile.postgres.expand import with_layouts
+from fabfile.postgres.passwords import with_passwords
 from fabfile.ssh.fleet import Fleet
 from tests.support.samples.cluster import SECRETS, as_published, bare_facts, make_cluster
 from tests.support.samples.plans import parse_application

@@ -9,9 +9,9 @@ from itertools import count
 import pytest
 
 from fabfile.common.errors import HostError, InputError
+from fabfile.health.queries import require_not_stopped
 from fabfile.health.services_parser import KV_PREFIXES
 from fabfile.services.restart import RestartState, follow_restart, parse_restart_state
-from fabfile.services.stops import require_not_stopped
 from nexus_agents.orchestrator.restarts import FAILURE_RETENTION, RestartTracker
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.reports import InstanceState, WorkerReport

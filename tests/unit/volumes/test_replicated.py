@@ -10,7 +10,7 @@ import pytest
 
 from fabfile.common.errors import HostError
 from fabfile.common.refusals import Refusal
-from fabfile.volumes import restore_members
+from fabfile.volumes import postgres
 from fabfile.volumes.checks import plan_move, plan_removal
 from fabfile.volumes.model import list_volume_states
 from fabfile.volumes.rename import prepare_rename
@@ -123,7 +123,7 @@ def test_interrupted_restore_stays_held_and_can_be_repeated(
         raise HostError("w1", "the connection was lost")
 
     with monkeypatch.context() as patch:
-        patch.setattr(restore_members, step, disconnect)
+        patch.setattr(postgres, step, disconnect)
         patch.setattr("fabfile.volumes.operations.old_copy_suffix", lambda _: "replaced-earlier")
         assert run_cli("volume.restore", "data", file, "--yes")[0] == 1
     assert hosts.placement("data")["hold"]

@@ -16,7 +16,7 @@ from fabfile.chaos.verdict.record import DrillRecord, RequestStats, RowStats
 from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.service import Services
-from fabfile.postgres.model import Member, MemberStatus, Role
+from fabfile.health.postgres.model import Member, MemberStatus, Role
 from nexus_agents.protocol.spec import Group, Replicas
 from nexus_agents.protocol.timing import LAN, WAN
 from tests.support.refusals import refused

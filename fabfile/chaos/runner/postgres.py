@@ -12,8 +12,8 @@ from ...common.errors import NexusError, RefusedError
 from ...common.polling import Attempts
 from ...common.refusals import Refusal
 from ...common.scripts import PYTHON_BOOTSTRAP, bundle_python_script
-from ...postgres.members import run_in_member
-from ...postgres.model import Member
+from ...health.postgres.members import run_in_member
+from ...health.postgres.model import Member
 from ...ssh.fleet import Fleet
 from ..verdict.record import RowStats
 

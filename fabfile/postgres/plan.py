@@ -12,12 +12,12 @@ from nexus_agents.protocol.capacity import request_mb
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.spec import ServiceSpec
 
-from ...common.errors import RefusedError
-from ...common.refusals import Refusal
-from ...config.model.postgres import MEMBERS, VERSION_VARIABLE, Database, Layout
-from ...postgres.model import Member, find_leader
-from ...volumes.risks import DataRisk, RiskKind
-from ...volumes.seeds import Copy, next_generation
+from ..common.errors import RefusedError
+from ..common.refusals import Refusal
+from ..config.model.postgres import MEMBERS, VERSION_VARIABLE, Database, Layout
+from ..health.postgres.model import Member, find_leader
+from ..volumes.postgres import Copy, next_generation
+from ..volumes.risks import DataRisk, RiskKind
 
 _RUNBOOK = "docs/runbook/database-members-lost.md"
 

@@ -11,9 +11,13 @@ from fabfile.common.errors import RefusedError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.postgres import Layout, find_databases
 from fabfile.config.model.service import Published, Services, desired_services
-from fabfile.config.services.postgres import with_layouts
 from fabfile.delivery.plan import catalog_of
-from fabfile.deploy.plan.databases import (
+from fabfile.deploy.plan_file import _spec_input
+from fabfile.health.postgres.model import Member, MemberStatus, Role
+from fabfile.hosts.checks import Removal, check_member_architecture
+from fabfile.placement.capacity import Workload
+from fabfile.postgres.expand import with_layouts
+from fabfile.postgres.plan import (
     DatabasePlan,
     DatabaseState,
     Transition,
@@ -23,11 +27,7 @@ from fabfile.deploy.plan.databases import (
     check_version,
     plan_database,
 )
-from fabfile.deploy.plan_file import _spec_input
-from fabfile.hosts.checks import Removal, check_member_architecture
-from fabfile.placement.capacity import Workload
-from fabfile.postgres.model import Member, MemberStatus, Role
-from fabfile.volumes.seeds import Copy
+from fabfile.volumes.postgres import Copy
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.delivery import ArtifactKind, list_needs

@@ -11,7 +11,7 @@ from fabfile.common.errors import InputError
 from fabfile.config.model.secrets import Secrets
 from fabfile.config.model.service import Published, Services
 from fabfile.delivery.file_contents import with_secret_digests
-from fabfile.deploy.database_passwords import plan_passwords, store_passwords, with_passwords
+from fabfile.postgres.passwords import plan_passwords, store_passwords, with_passwords
 from fabfile.ssh.fleet import Fleet
 from fabfile.workspace.vault.service_secrets import require_secrets, set_secret
 from fabfile.workspace.vault.store import Vault

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any
 
-from ..common.formatting import format_bytes, sanitize_line
-from ..config.model.postgres import find_databases
-from ..postgres.model import Member, Standby, find_leader
-from .problems import Problem, ProblemKind
-from .services import HOST_DOWN_LABEL, ServiceHealth, ServicesHealth
+from ...common.formatting import format_bytes, sanitize_line
+from ...config.model.postgres import find_databases
+from ..problems import Problem, ProblemKind
+from ..services import HOST_DOWN_LABEL, ServiceHealth, ServicesHealth
+from .model import Member, Standby, find_leader
 
 
 class MemberState(Enum):

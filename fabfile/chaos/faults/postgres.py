@@ -9,7 +9,7 @@ from ...common.formatting import quote_value
 from ...common.refusals import Refusal
 from ...config.model.postgres import MEMBERS
 from ...config.model.service import Services
-from ...postgres.model import Member, find_leader
+from ...health.postgres.model import Member, find_leader
 from ..limits import DrillGuarantee
 from .model import Fault
 from .targets import Target

@@ -20,12 +20,11 @@ from ..console.names import project_app, resolve_service
 from ..console.output import confirm, print_message
 from ..consul_client.application_lock import application_lock
 from ..facts.paths import AGENT_ZIPAPP
-from ..health.databases import DatabaseHealth, MemberHealth, MemberState, replicated_databases
-from ..health.queries import fetch_services_health, find_service, manager_remotes, with_member_statuses
+from ..health.postgres.members import run_in_member
+from ..health.postgres.status import DatabaseHealth, MemberHealth, MemberState, replicated_databases
+from ..health.queries import fetch_services_health, find_service, manager_remotes, require_not_stopped, with_member_statuses
 from ..health.services import ServicesHealth
-from ..postgres.members import run_in_member
 from ..ssh.fleet import Fleet
-from .stops import require_not_stopped
 
 _SWITCHOVER_TIMEOUT = 120.0  # seconds, which include the old leader's shutdown checkpoint
 # patronictl reports the HTTP status only as text. After "503, Switchover status unknown", the leader may still move.

@@ -8,9 +8,9 @@ import pytest
 
 from fabfile.common.errors import InputError, NexusError
 from fabfile.common.refusals import Refusal
-from fabfile.health.databases import replicated_databases
-from fabfile.postgres.model import MemberStatus
-from fabfile.services.postgres import check_not_declined, plan_switchover, select_database
+from fabfile.health.postgres.model import MemberStatus
+from fabfile.health.postgres.status import replicated_databases
+from fabfile.postgres.commands import check_not_declined, plan_switchover, select_database
 from nexus_agents.protocol.applications import DEFAULT_APP
 from tests.support.messages import make_spec
 from tests.support.refusals import refused

@@ -11,11 +11,11 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.spec import ServiceSpec
 
-from ..common.errors import NexusError
-from ..config.model.postgres import MEMBER
-from ..ssh.errors import command_error
-from ..ssh.execute import CommandLimits
-from ..ssh.fleet import Fleet
+from ...common.errors import NexusError
+from ...config.model.postgres import MEMBER
+from ...ssh.errors import command_error
+from ...ssh.execute import CommandLimits
+from ...ssh.fleet import Fleet
 from .model import Member, MemberStatus
 
 STATUS_TIMEOUT = 8.0  # seconds, including the SSH login

@@ -13,7 +13,7 @@ from fabfile.consul_client.published_services import parse_published
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import encode
 from tests.unit.config.test_backups import BOTH
-from tests.unit.deploy.plan.test_databases import LAYOUT, ONE, ORDINARY, THREE, database
+from tests.unit.postgres.test_plan import LAYOUT, ONE, ORDINARY, THREE, database
 
 MOVED, REGROWN = Layout(LAYOUT.generation, ("w1", "", "w4")), database(Layout(60, LAYOUT.hosts))
 

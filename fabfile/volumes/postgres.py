@@ -2,19 +2,31 @@
 
 A member starts a generation only from a volume that has that generation's seed. Everything else ignores the seed, so a
 command that is interrupted before it publishes has changed nothing.
+
+A restored copy starts a new generation, which the other members join. An absent member needs no fence: it cannot commit
+alone, no proxy of the new generation uses it, and it sets its data aside when it returns.
 """
 
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
-from ..common.errors import HostError
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.volumes import members_by_host
+
+from ..common.errors import HostError, RefusedError
 from ..common.formatting import Reporter, sanitize_line
+from ..common.refusals import Refusal
+from ..config.model.postgres import Database, find_databases
+from ..consul_client.published_services import desired_services_value, fetch_published_services, parse_published
 from ..ssh.remote import Remote
-from .operations import VolumeUsers, old_copy_suffix, wait_until_unused
+from .operations import VolumeContext, VolumeUsers, old_copy_suffix, wait_until_unused
 from .transfer import run_volume_script
+
+_MAX_ATTEMPTS = 10  # to write the specs, whose key all applications share
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,3 +85,39 @@ def retire_copies(remotes: Iterable[Remote], volume: str, report: Reporter, serv
                 report(f"{remote.host.name}: the old copy is saved as {sanitize_line(line.removeprefix('saved '))}")
         except HostError as error:
             report(f"warning: an old copy of {volume} keeps its name: {error.first_line}")
+
+
+def fetch_unchanged_database(context: VolumeContext, volume: str) -> Database:
+    """Return the volume's database. Raises RefusedError if it has been deployed or restored since the survey."""
+    name = context.survey.group(volume)
+    database = find_databases(fetch_published_services(context.servers).services.values()).get(name)
+    if database is None or members_by_host(database.members, volume) != context.survey.members(volume):
+        raise _changed_error(name)
+    return database
+
+
+def start_generation(context: VolumeContext, volume: str, host: str) -> None:
+    """Make the host's copy the only current one. The caller holds the application's lock and the volume."""
+    database = fetch_unchanged_database(context, volume)
+    assert database.layout is not None  # noqa: S101  the volume has members
+    layout = replace(database.layout, generation=next_generation(time.time(), database.layout.generation))
+    write_seed(context.fleet[host], volume, layout.generation)
+    _publish(context, database.with_layout(layout))
+    others = [context.fleet[other] for other in context.survey.available_members(volume) if other != host]
+    retire_copies(others, volume, context.report, context.users(volume).services)
+
+
+def _publish(context: VolumeContext, database: Database) -> None:
+    for _ in range(_MAX_ATTEMPTS):
+        entry = context.kv_store.get(keys.DESIRED_SERVICES)
+        published = parse_published({entry.key: entry.value})
+        if database.name not in published.services:
+            break
+        specs = {**published.services, **{spec.name: spec for spec in database.specs}}
+        if context.kv_store.put(entry.key, desired_services_value(specs, published.unreadable), index=entry.index):
+            return
+    raise _changed_error(database.name)
+
+
+def _changed_error(name: str) -> RefusedError:
+    return RefusedError(Refusal.CONCURRENT_CHANGE, f"{name}: another process has changed it", "run the same command again")

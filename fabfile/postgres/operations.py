@@ -1,4 +1,4 @@
-"""Observe databases, and apply the changes to their members that `plan/databases.py` decides.
+"""Observe databases, and apply the changes to their members that `plan.py` decides.
 
 Publishing the specs is the only step that takes effect. A deploy that is interrupted before it leaves the data as it was.
 """
@@ -24,16 +24,16 @@ from ..config.model.service import Published, Service, Services
 from ..consul_client.kv import KvStore, Put
 from ..facts.managers import running_managers
 from ..facts.model import Facts
+from ..health.postgres.members import query_members, run_in_member
+from ..health.postgres.model import find_leader
 from ..health.queries import fetch_services_health
 from ..placement.capacity import Workload
-from ..postgres.members import query_members, run_in_member
-from ..postgres.model import find_leader
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
 from ..volumes.model import AWAITING_RESTORE, Placement
-from ..volumes.seeds import read_copy, retire_copies, write_seed
+from ..volumes.postgres import read_copy, retire_copies, write_seed
 from ..volumes.store import PlacementStore
-from .plan.databases import DatabasePlan, DatabaseState, Transition, Workers, check_version, plan_database
+from .plan import DatabasePlan, DatabaseState, Transition, Workers, check_version, plan_database
 
 _PAUSE_TIMEOUT = 15.0  # seconds for the leader to report the pause
 

@@ -17,11 +17,11 @@ from ..console.activity import Activity
 from ..console.output import print_message
 from ..consul_client.application_lock import application_lock
 from ..facts.managers import running_managers
-from ..postgres.members import query_members
+from ..health.postgres.members import query_members
+from ..postgres.operations import fetch_workers
+from ..postgres.plan import DatabasePlan, DatabaseState, check_members_can_leave, fill_vacancies
 from ..ssh.fleet import Fleet
-from ..volumes.seeds import retire_copies
-from .databases import fetch_workers
-from .plan.databases import DatabasePlan, DatabaseState, check_members_can_leave, fill_vacancies
+from ..volumes.postgres import retire_copies
 from .plan.model import ClusterPlan
 from .plan.observe import probe_hosts, read_under_lock
 from .progress_views import ConsoleProgress

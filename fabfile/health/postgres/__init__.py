@@ -1,0 +1,1 @@
+"""Observe the members of PostgreSQL databases."""
