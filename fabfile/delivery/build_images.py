@@ -26,7 +26,7 @@ from ..artifacts.project_paths import ProjectPaths
 from ..common.dockerfile import base_images
 from ..common.errors import NexusError
 from ..common.formatting import Reporter, join_truncated, sanitize_line
-from ..common.resources import TEMPLATES_DIR
+from ..common.resources import REMOTE_DIR
 from ..config.model.image import BuildInputs, ImageBuild, LocalImage, WorkerBuild, docker_arch
 from ..config.model.service import Service, Services
 from ..console.activity import collapsed_output
@@ -95,7 +95,7 @@ class ImageBuilder:
         """Return the ID of the build for each architecture, or for this machine's if there is none."""
         reference = service.image or ""
         if build.recipe:
-            return self._run_builds(service, build, TEMPLATES_DIR / build.context, architectures)
+            return self._run_builds(service, build, REMOTE_DIR / build.context, architectures)
         directory, context = check_context(build, self.directory, self.state, reference, self.report), None
         with suppress(NexusError):  # the build reports the error, if it needs that file
             context = read_context(build, directory)

@@ -10,7 +10,7 @@ from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY
 from nexus_agents.protocol.spec import FileMount, content_hash
 
 from ..common.formatting import Reporter
-from ..common.resources import TEMPLATES_DIR
+from ..common.resources import REMOTE_DIR
 from ..config.model import postgres
 from ..config.model.image import ResolvedImages
 from ..config.model.secrets import Secrets
@@ -78,7 +78,7 @@ def with_server_scripts(services: Services, published: Published) -> Services:
     """
     if not any(service.postgres for service in services):
         return services
-    content = (TEMPLATES_DIR / postgres.TEMPLATES / "server.sh").read_bytes()
+    content = (REMOTE_DIR / postgres.SOURCES / "server.sh").read_bytes()
     source = f"nexus-postgres-{postgres.RECIPE}.sh"
     current = FileMount(source=source, target=postgres.SERVER[-1], sha256=hashlib.sha256(content).hexdigest())
 

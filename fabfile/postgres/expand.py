@@ -51,7 +51,7 @@ def _replicate(server: Service, settings: PostgresSettings) -> Sequence[Service]
         server,
         postgres=None,
         image="nexus-postgres",
-        image_build=ImageBuild(context=postgres.TEMPLATES, args={"BASE": str(server.image)}, recipe=postgres.RECIPE),
+        image_build=ImageBuild(context=postgres.SOURCES, args={"BASE": str(server.image)}, recipe=postgres.RECIPE),
         env={**server.env, **identity},
         options=replace(server.options, entrypoint=postgres.MEMBER_ENTRYPOINT),
         check=_GROUP_CHECK,

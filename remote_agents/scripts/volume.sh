@@ -17,7 +17,7 @@
 #        volume.sh ROOT clean NAME       delete incoming copies that were never committed
 #        volume.sh ROOT seed NAME TEXT   write NAME/.nexus-seed for a database; TEXT that ends in `new` creates the volume
 #        volume.sh ROOT database NAME    print `version MAJOR` for PostgreSQL's data, `member GENERATION NAME` and
-#                                        `left GENERATION`; see templates/postgres/server.sh
+#                                        `left GENERATION`; see remote_agents/postgres/server.sh
 # Names that start with a dot are temporary. Only `commit`, `retire`, `rename` and `drop` change a volume, by renaming it
 # under a lock. If a commit is interrupted between its two renames, the next command finishes it.
 #

@@ -161,7 +161,8 @@ def test_only_the_kv_store_accesses_keys_and_transactions() -> None:
 def test_host_code_imports_only_bundled_libraries() -> None:
     """Hosts have the standard library, and the zipapp bundles dacite. A deploy installs the others on managers."""
     available = sys.stdlib_module_names | {"nexus_agents", "dacite"}
-    others = [(path, name) for path in sources(REMOTE) for name in top_level_imports(path) - available]
+    on_hosts = (path for path in sources(REMOTE) if path.parent != REMOTE / "postgres")  # that has its own image
+    others = [(path, name) for path in on_hosts for name in top_level_imports(path) - available]
     assert others == [
         (AGENTS / "protocol/stored_files.py", "cryptography"),
         (AGENTS / "records/rfc2136.py", "dns"),

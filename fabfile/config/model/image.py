@@ -26,7 +26,7 @@ class ImageBuild:
         dockerfile: The Dockerfile, relative to the context.
         target: The build stage, or empty for the last one.
         secrets: The name of the application's secret for each ID in `RUN --mount=type=secret,id=ID`.
-        recipe: If not 0, `context` is in Nexus Ops' templates, and a worker builds it. This number and `args` identify the
+        recipe: If not 0, `context` is in remote_agents/, and a worker builds it. This number and `args` identify the
             image instead of the files, so that it is the same for every operator and every version of Nexus Ops.
     """
 

@@ -1,4 +1,4 @@
-"""A PostgreSQL database as ordinary services, and the interface of the programs in templates/postgres.
+"""A PostgreSQL database as ordinary services, and the interface of the programs in remote_agents/postgres.
 
 One member is one service. Three members are a `Group`: a proxy with the database's name, and the services NAME-1 to NAME-3,
 which mount the same volume on different hosts. The published specs are the only record of where the members run.
@@ -18,7 +18,7 @@ PORT = 5432
 STATUS_PORT = 8009  # of members and proxies
 READY_PATH = "/ready"
 
-TEMPLATES = "postgres"  # the directory in templates/
+SOURCES = "postgres"  # the directory in remote_agents/
 # Deployed databases keep their programs until their `image` changes. Raising this number restarts them all at their next
 # deploy, so do it only if the earlier programs no longer work with the specs.
 RECIPE = 1

@@ -1,4 +1,4 @@
-"""What the members of a replicated database report. templates/postgres/member.py writes it, so it is untrusted input."""
+"""What the members of a replicated database report. remote_agents/postgres/member.py writes it, so it is untrusted input."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@ import shlex
 
 import pytest
 
-from fabfile.common.resources import TEMPLATES_DIR
+from fabfile.common.resources import REMOTE_DIR
 from tests.e2e.support.postgres import Postgres
 
 # Two members refuse connections, and the third never responds. Prints the statuses until its first check has timed out.
@@ -56,7 +56,7 @@ def run_with_proxy_config(database: Postgres, program: str, *arguments: str) -> 
     """Run a Python program whose first argument is the configuration, and return the words that it prints."""
     image = database.lab.run("w1", "docker images -q nexus.invalid/nexus-postgres").split()[0]
     options = [f"--add-host=db-{n}:127.0.0.{n}" for n in (1, 2, 3)] + ["-eNEXUS_PG_NAME=db", "-eNEXUS_PG_GENERATION=1"]
-    python = ["python3", "-c", program, (TEMPLATES_DIR / "postgres/haproxy.cfg").read_text(), *arguments]
+    python = ["python3", "-c", program, (REMOTE_DIR / "postgres/haproxy.cfg").read_text(), *arguments]
     command = ["docker", "run", "--rm", "--network=none", "--dns=127.0.0.1", *options, image, *python]
     return database.lab.run("w1", shlex.join(command)).split()
 

@@ -1,4 +1,4 @@
-"""templates/postgres/server.sh in the substitute image, on the local Docker."""
+"""remote_agents/postgres/server.sh in the substitute image, on the local Docker."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from fabfile.common.resources import TEMPLATES_DIR
+from fabfile.common.resources import REMOTE_DIR
 from tests.e2e.support.postgres import lab_docker
 from tests.e2e.support.postgres_image import build_substitute
 
@@ -26,7 +26,7 @@ refused() { timeout 60 bash /programs/server.sh "$1" 2>&1 | tail -n 1; }
 def shell(postgres_cluster: object) -> Shell:
     """Run a script in a new container, and return its stdout."""
     docker = lab_docker()
-    argv = ["docker", "run", "--rm", "--init", "--network=none", f"--volume={TEMPLATES_DIR / 'postgres'}:/programs:ro"]
+    argv = ["docker", "run", "--rm", "--init", "--network=none", f"--volume={REMOTE_DIR / 'postgres'}:/programs:ro"]
     argv += [build_substitute(docker), "bash", "-ec"]
 
     def run(script: str) -> str:

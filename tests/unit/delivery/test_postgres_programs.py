@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.common.resources import TEMPLATES_DIR
+from fabfile.common.resources import REMOTE_DIR
 from fabfile.config.model.image import WorkerBuild
 from fabfile.config.model.postgres import Layout
 from fabfile.config.model.service import Published
@@ -42,10 +42,10 @@ def test_proxy_and_members_share_one_build_on_a_worker() -> None:
 @pytest.mark.parametrize("members", [1, 3])
 def test_upgrade_of_nexus_ops_restarts_nothing(members: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     published = as_published(build("postgres:17.5", members, Published()).services)
-    shutil.copytree(TEMPLATES_DIR / "postgres", tmp_path / "postgres")
+    shutil.copytree(REMOTE_DIR / "postgres", tmp_path / "postgres")
     (tmp_path / "postgres/server.sh").write_text("upgraded")
     for module in (release, build_images):
-        monkeypatch.setattr(module, "TEMPLATES_DIR", tmp_path)
+        monkeypatch.setattr(module, "REMOTE_DIR", tmp_path)
 
     same = build("postgres:17.5", members, published).services
     assert as_published(same) == published

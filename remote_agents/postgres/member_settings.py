@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 from pathlib import Path
+from typing import Any
 
 NAME = os.environ["NEXUS_SERVICE"]
 MEMBERS = [f"{os.environ['NEXUS_PG_NAME']}-{number}" for number in (1, 2, 3)]
@@ -34,7 +35,7 @@ SHARED_NAMES = {
 SHARED_PARAMETERS = {name: value for name, value in PARAMETERS.items() if name in SHARED_NAMES}
 
 # Strict mode is enabled after the first copy. Until then, the founder takes writes alone, and no other member can lead.
-INITIAL_SHARED_CONFIG = {
+INITIAL_SHARED_CONFIG: dict[str, Any] = {
     "ttl": 20,  # Patroni's minimum
     "loop_wait": 1,
     "retry_timeout": 9,
@@ -49,7 +50,7 @@ INITIAL_SHARED_CONFIG = {
 _MAX_RETAINED_MB = 4096  # of the write-ahead log, for an absent member
 
 
-def patroni_config() -> dict:
+def patroni_config() -> dict[str, Any]:
     """Return the local configuration. It has no `bootstrap` section, so an empty member never creates a database."""
     login = {"username": ADMIN, "password": PASSWORD}
     retained_mb = min(_MAX_RETAINED_MB, (shutil.disk_usage(VOLUME).free >> 20) // 4)

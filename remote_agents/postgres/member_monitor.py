@@ -8,6 +8,7 @@ import subprocess
 import time
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
+from typing import Any
 
 import psycopg2
 from member_etcd import has_joined, read_config, request, update_config
@@ -54,7 +55,7 @@ class Status:
     is_paused: bool = False
     timeline: int = 0
     position: int = 0
-    standbys: list[dict] = field(default_factory=list)
+    standbys: list[dict[str, Any]] = field(default_factory=list)
     note: str = ""
     oldest_position: int = 0  # from which the leader can still stream
     needs_restart: bool = False
@@ -70,7 +71,7 @@ def _connect() -> psycopg2.extensions.connection:
     return connection
 
 
-def _patroni(path: str, body: dict | None = None, timeout: float = 2) -> dict:
+def _patroni(path: str, body: dict[str, Any] | None = None, timeout: float = 2) -> dict[str, Any]:
     return request("127.0.0.1", PATRONI_PORT, path, body, timeout=timeout, login=True)
 
 
@@ -159,12 +160,12 @@ class Monitor:
                 self._restart_for_parameters()
             time.sleep(INTERVAL)
 
-    def _query(self, sql: str) -> list[tuple]:
+    def _query(self, sql: str) -> list[Any]:
         if self._connection is None or self._connection.closed:
             self._connection = _connect()
         with self._connection.cursor() as cursor:
             cursor.execute(sql)
-            return cursor.fetchall()
+            return list(cursor.fetchall())
 
     def _observe(self) -> Status:
         try:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from typing import Any
 
 from patroni.__main__ import main
 from patroni.dcs.etcd3 import Etcd3Client, base64_decode, base64_encode
@@ -17,7 +18,7 @@ from patroni.dcs.etcd3 import Etcd3Client, base64_decode, base64_encode
 _call_rpc = Etcd3Client.call_rpc
 
 
-def _leader_creations(transaction: dict) -> Iterator[dict]:
+def _leader_creations(transaction: dict[str, Any]) -> Iterator[dict[str, Any]]:
     """Yield the transaction, or the nested ones, that create the leader key."""
     conditions = transaction.get("compare", ())
     if any(c["target"] == "CREATE" and base64_decode(c["key"]).endswith("/leader") for c in conditions):
@@ -26,14 +27,14 @@ def _leader_creations(transaction: dict) -> Iterator[dict]:
         yield from _leader_creations(request.get("request_txn", {}))
 
 
-def _read(client: Etcd3Client, key: str, retry: object) -> tuple[dict, str]:
+def _read(client: Etcd3Client, key: str, retry: object) -> tuple[dict[str, Any], str]:
     """Return the key's value and revision, as a quorum has them. A missing key has the revision 0."""
     for entry in _call_rpc(client, "/kv/range", {"key": base64_encode(key)}, retry).get("kvs", ()):
         return json.loads(base64_decode(entry.get("value", "")) or "{}"), entry["mod_revision"]
     return {}, "0"
 
 
-def _fenced_call_rpc(client: Etcd3Client, method: str, fields: dict, retry: object = None) -> dict:
+def _fenced_call_rpc(client: Etcd3Client, method: str, fields: dict[str, Any], retry: object = None) -> object:
     for transaction in _leader_creations(fields):
         put = transaction["success"][0]["request_put"]
         scope, name = base64_decode(put["key"]).removesuffix("/leader"), base64_decode(put["value"])

@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 from member_settings import ADMIN, GENERATION, NAME, PASSWORD, PEERS, SCOPE, STATUS_PORT, VOLUME
 
@@ -26,7 +27,9 @@ _ADMISSION = DIRECTORY / "admission.json"
 _CONFIG_KEY = base64.b64encode(f"/service/{SCOPE}/config".encode()).decode()
 
 
-def request(host: str, port: int, path: str, body: dict | None = None, *, timeout: float = 2, login: bool = False) -> dict:
+def request(
+    host: str, port: int, path: str, body: dict[str, Any] | None = None, *, timeout: float = 2, login: bool = False
+) -> dict[str, Any]:
     """Send a GET, or a POST with a `body`, and return the JSON response. `timeout` is in seconds."""
     connection = http.client.HTTPConnection(host, port, timeout=timeout)
     try:
@@ -43,7 +46,7 @@ def request(host: str, port: int, path: str, body: dict | None = None, *, timeou
         connection.close()
 
 
-def _etcd(path: str, **body: object) -> dict:
+def _etcd(path: str, **body: object) -> dict[str, Any]:
     return request("127.0.0.1", 2379, f"/v3/{path}", body)
 
 
@@ -94,7 +97,7 @@ def command() -> list[str]:
     return ["etcd", *(f"--{name}={value}" for name, value in options.items())]
 
 
-def _ask_peers(verb: str) -> dict:
+def _ask_peers(verb: str) -> dict[str, Any]:
     errors = []
     for peer in PEERS:
         try:
@@ -138,7 +141,7 @@ def forget_invalid_admission() -> None:
             _ADMISSION.unlink()
 
 
-def answer_peer(path: str, authorization: str) -> dict:
+def answer_peer(path: str, authorization: str) -> dict[str, Any]:
     """Handle `/admit`, `/promote` or `/identify`, followed by `/GENERATION/NAME`."""
     verb, _, subject = path[1:].partition("/")
     name = subject.rpartition("/")[2]
@@ -161,18 +164,18 @@ def answer_peer(path: str, authorization: str) -> dict:
     }
 
 
-def _read_config_entry() -> tuple[dict, str]:
+def _read_config_entry() -> tuple[dict[str, Any], str]:
     for entry in _etcd("kv/range", key=_CONFIG_KEY).get("kvs", ()):
         return json.loads(base64.b64decode(entry["value"])), entry["mod_revision"]
     return {}, "0"
 
 
-def read_config() -> dict:
+def read_config() -> dict[str, Any]:
     """Return Patroni's dynamic configuration, as a quorum has it."""
     return _read_config_entry()[0]
 
 
-def update_config(change: Callable[[dict], dict]) -> None:
+def update_config(change: Callable[[dict[str, Any]], dict[str, Any]]) -> None:
     """Change Patroni's dynamic configuration with compare-and-set. Unlike its API, this works before it has started."""
     config, revision = _read_config_entry()
     if (changed := change(config)) != config:

@@ -21,6 +21,7 @@ from dataclasses import asdict
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from socketserver import ThreadingTCPServer
+from typing import Any, cast
 
 import member_etcd as etcd
 from member_monitor import Monitor, stopped_status
@@ -82,17 +83,17 @@ def _start_thread(target: Callable[[], None]) -> threading.Thread:
     return thread
 
 
-def _pause(children: list[subprocess.Popen]) -> None:
+def _pause(children: list[subprocess.Popen[bytes]]) -> None:
     """Wait briefly. Raises SystemExit after a stop signal, or if a program has exited."""
     time.sleep(POLL_INTERVAL)
     if stopping.is_set():
         sys.exit(0)
     for child in children:
         if child.poll() is not None:
-            sys.exit(f"error: {child.args[0]} exited with code {child.returncode}")
+            sys.exit(f"error: {cast(list[str], child.args)[0]} exited with code {child.returncode}")
 
 
-def _retry(step: Callable[[], None], note: str, children: list[subprocess.Popen]) -> None:
+def _retry(step: Callable[[], None], note: str, children: list[subprocess.Popen[bytes]]) -> None:
     monitor.report(stopped_status(note))
     logged = set()
     while True:
@@ -108,7 +109,7 @@ def _retry(step: Callable[[], None], note: str, children: list[subprocess.Popen]
 def _share_parameters() -> None:
     """Store changed parameters. A member that restarts in its old version must not undo those of an update."""
 
-    def change(config: dict) -> dict:
+    def change(config: dict[str, Any]) -> dict[str, Any]:
         config = config or INITIAL_SHARED_CONFIG
         return {**config, "postgresql": {**config["postgresql"], "parameters": SHARED_PARAMETERS}}
 
@@ -126,7 +127,7 @@ def _set_aside_partial_copy() -> None:
         DATA.rename(partial)
 
 
-def _supervise(children: list[subprocess.Popen]) -> None:
+def _supervise(children: list[subprocess.Popen[bytes]]) -> None:
     if not etcd.has_joined():
         _retry(etcd.join, "it is waiting for a quorum to admit it", children)
     _set_aside_partial_copy()
@@ -143,7 +144,7 @@ def _supervise(children: list[subprocess.Popen]) -> None:
     sys.exit("error: the member's monitor has failed")
 
 
-def _stop(children: list[subprocess.Popen]) -> None:
+def _stop(children: list[subprocess.Popen[bytes]]) -> None:
     """Stop Patroni first, because a leader needs etcd to hand over."""
     stopping.set()
     if children and children[0].poll() is not None:  # a restart is faster than Patroni's attempts to reach it
@@ -166,7 +167,7 @@ def main(verb: str) -> None:
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: stopping.set())
     _start_thread(Server(("", STATUS_PORT), IsolatedHandler if verb == "isolated" else StatusHandler).serve_forever)
-    children: list[subprocess.Popen] = []
+    children: list[subprocess.Popen[bytes]] = []
     while verb == "isolated":
         _pause(children)
     try:
