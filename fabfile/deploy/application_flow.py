@@ -37,10 +37,8 @@ from ..delivery.transfer import wait_for_second_copies
 from ..facts.managers import reachable_managers, running_managers
 from ..facts.model import Facts
 from ..facts.service_files import app_of_path
-from ..postgres.expand import with_default_backups, with_layouts
 from ..postgres.operations import plan_databases, prepare_volumes, retire_former_members
-from ..postgres.passwords import plan_passwords, store_passwords, with_passwords
-from ..postgres.plan import check_members_can_update
+from ..postgres.passwords import store_passwords
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote, guarded_by
 from ..state.operations import require_current_state
@@ -76,32 +74,22 @@ def prepare_application(
         NexusError: A precondition or a build fails.
     """
     cluster, hosts = fleet.cluster, [host for host in fleet.cluster.hosts if host.name in facts]
-    services = with_domain_owners(with_default_backups(services, cluster), published)
-    passwords = plan_passwords(fleet, services, facts.keys(), published, secrets)
-    secrets = with_passwords(secrets, passwords)
-    databases = plan_databases(fleet, services, facts, published)
-    services = with_layouts(services, {database.name: database.layout for database in databases if database.layout})
-    placed = {database.volume: database.source for database in databases if database.source}
-    published = replace(published, volume_hosts={**published.volume_hosts, **placed})
-    check_application(cluster, services, facts, published)
-    docker_installs = plan_docker_installs(fleet, services, hosts, facts)
-    release = build_release(fleet, services, facts, published, secrets, print_message)
+    expanded = plan_databases(fleet, with_domain_owners(services, published), facts, published, secrets)
+    check_application(cluster, expanded.services, facts, expanded.published)
+    docker_installs = plan_docker_installs(fleet, expanded.services, hosts, facts)
+    release = build_release(fleet, expanded.services, facts, expanded.published, expanded.secrets, print_message)
     supply = Supply(
         docker_installs=docker_installs,
-        files=plan_service_files(cluster, facts, published, secrets, release.services),
-        artifacts=plan_delivery(fleet, facts.keys(), facts, published, release),
+        files=plan_service_files(cluster, facts, expanded.published, expanded.secrets, release.services),
+        artifacts=plan_delivery(fleet, facts.keys(), facts, expanded.published, release),
     )
     record, ancestry = describe_checkout(release.services, published.records.get(services.app, ApplicationRecord()))
-    plan = plan_application(cluster, release, published, facts=facts, secrets=secrets, record=record, supply=supply)
-    for database in databases:
-        check_members_can_update(database, plan.after.specs, published.versions.active if published.versions else ())
-    plan = replace(plan, databases=databases, changes=(*plan.changes, *(line for d in databases for line in d.lines())))
+    plan = plan_application(cluster, release, expanded, facts=facts, record=record, supply=supply)
     active = [service for service in services if service.name not in published.stops]
     failed = find_failed_releases(fleet.select(running_managers(cluster, facts)), active)
-    plan = replace(plan, ancestry=ancestry, failed_releases=tuple(f.service for f in failed), passwords=passwords)
-    print_warnings(application_warnings(cluster, plan, published, time.time()))
+    print_warnings(application_warnings(cluster, plan, expanded.published, time.time()))
     print_warnings(unavailable_warnings(supply.artifacts.unavailable), hidden_file_warnings(services))
-    return plan
+    return replace(plan, ancestry=ancestry, failed_releases=tuple(f.service for f in failed))
 
 
 def apply_application(
@@ -132,7 +120,7 @@ def apply_application(
         wait_for_second_copies(servers, plan.supply.artifacts.second_copies, print_message)
         return
     with application_lock(servers, plan.after.name, command, print_message) as lock:
-        store_passwords(fleet.cluster, plan.passwords)
+        store_passwords(fleet.cluster, plan.databases.passwords)
         _require_current(fleet, deploy, plan, lock)
         with progress.running():
             delivered = _deliver(fleet, servers, deploy, plan, progress)
@@ -144,7 +132,7 @@ def apply_application(
         except Exit:  # a failed version leaves files behind too
             _prune(fleet, deploy, delivered, lock, progress)
             raise
-        retire_former_members(fleet, plan.databases, print_message)
+        retire_former_members(fleet, plan.databases.plans, print_message)
         _prune(fleet, deploy, delivered, lock, progress)
     wait_for_second_copies(servers, plan.supply.artifacts.second_copies, print_message)
 
@@ -213,7 +201,9 @@ def _publish(
     first = plan.handover.interim or plan.after
     save_previous_versions(servers, first.specs, state.entries)
     with guarded_by(lock.check):
-        writes = prepare_volumes(fleet, servers, plan.databases, state.published, partial(progress.notice, "databases"))
+        writes = prepare_volumes(
+            fleet, servers, plan.databases.plans, state.published, partial(progress.notice, "databases")
+        )
     change = ApplicationChange(before=plan.before, after=first, services=plan.services, hosts=hosts, writes=writes)
     publish_application(fleet, servers, change, lock, state.entries)
 

@@ -182,8 +182,7 @@ def _with_effects(fleet: Fleet, plan: DeployPlan, read_only: bool) -> DeployPlan
         by_host = fetch_services_health(servers).workload.assignments if application.before.unreadable else {}
         replaced = replaced_specs(application, (spec for specs in by_host.values() for spec in specs.values()))
         in_containers = fetch_container_risks(fleet, plan.observed.facts, list(replaced))
-        of_members = (risk for database in application.databases for risk in database.risks)
-        plan = replace(plan, data_risks=(*plan.data_risks, *in_containers, *of_members))
+        plan = replace(plan, data_risks=(*plan.data_risks, *in_containers, *application.databases.risks))
     if read_only or (hosts and hosts.host_changes) or (application and (application.changes or application.retries)):
         workload = fetch_workload(servers, plan.observed)
         plan = replace(plan, placement_notes=check_placement(plan, after, workload))

@@ -20,6 +20,7 @@ from ..common.formatting import Reporter
 from ..common.polling import Attempts
 from ..common.refusals import Refusal
 from ..config.model.postgres import MEMBERS, VERSION_VARIABLE, Database, find_databases
+from ..config.model.secrets import Secrets
 from ..config.model.service import Published, Service, Services
 from ..consul_client.kv import KvStore, Put
 from ..facts.managers import running_managers
@@ -33,15 +34,18 @@ from ..ssh.remote import Remote
 from ..volumes.model import AWAITING_RESTORE, Placement
 from ..volumes.postgres import read_copy, retire_copies, write_seed
 from ..volumes.store import PlacementStore
-from .plan import DatabasePlan, DatabaseState, Transition, Workers, check_version, plan_database
+from .expand import with_default_backups, with_layouts
+from .passwords import plan_passwords, with_passwords
+from .plan import DatabaseChanges, DatabasePlan, DatabaseState, Transition, Workers, check_version, plan_database
 
 _PAUSE_TIMEOUT = 15.0  # seconds for the leader to report the pause
 
 
 def plan_databases(
-    fleet: Fleet, services: Services, facts: Mapping[str, Facts], published: Published
-) -> tuple[DatabasePlan, ...]:
+    fleet: Fleet, services: Services, facts: Mapping[str, Facts], published: Published, secrets: Secrets
+) -> DatabaseChanges:
     """Plan each database of services.yml. Changes no host, and raises NexusError if a change is impossible."""
+    passwords = plan_passwords(fleet, services, facts.keys(), published, secrets)
     databases = [(service, service.postgres) for service in services if service.postgres]
     is_replicated = any(settings.members == MEMBERS for _, settings in databases)
     workers = fetch_workers(fleet, facts if is_replicated else {}, published)
@@ -54,7 +58,14 @@ def plan_databases(
             _require_restartable(fleet.select(running_managers(fleet.cluster, facts)), plan, published)
         added = (plan.source, *plan.joining) if plan.transition is Transition.CREATE else plan.joining
         workers = workers.reserving(added, request_mb(service))
-    return tuple(plans)
+    placed = {plan.volume: plan.source for plan in plans if plan.source}
+    return DatabaseChanges(
+        services=with_layouts(with_default_backups(services, fleet.cluster), {p.name: p.layout for p in plans if p.layout}),
+        secrets=with_passwords(secrets, passwords),
+        published=replace(published, volume_hosts={**published.volume_hosts, **placed}),
+        passwords=passwords,
+        plans=tuple(plans),
+    )
 
 
 def _require_restartable(servers: Sequence[Remote], plan: DatabasePlan, published: Published) -> None:

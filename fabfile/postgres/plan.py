@@ -15,6 +15,8 @@ from nexus_agents.protocol.spec import ServiceSpec
 from ..common.errors import RefusedError
 from ..common.refusals import Refusal
 from ..config.model.postgres import MEMBERS, VERSION_VARIABLE, Database, Layout
+from ..config.model.secrets import Secrets
+from ..config.model.service import Published, Services
 from ..health.postgres.model import Member, find_leader
 from ..volumes.postgres import Copy, next_generation
 from ..volumes.risks import DataRisk, RiskKind
@@ -132,6 +134,34 @@ class DatabasePlan:
                     yield f"> {self.name}-{number} {effect}"
         if self.paused:
             yield f"> {self.name} resumes automatic failover"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DatabaseChanges:
+    """The result for all databases of an application, and the inputs of the deploy's later steps.
+
+    Attributes:
+        services: With proxies, members and default backups.
+        secrets: With `passwords`.
+        published: With the placements that the plans choose.
+        passwords: Those of new databases, by scoped name. The managers do not have them yet.
+    """
+
+    services: Services
+    secrets: Secrets
+    published: Published
+    passwords: Mapping[str, str] = field(default_factory=dict, repr=False)
+    plans: tuple[DatabasePlan, ...] = ()
+
+    @property
+    def risks(self) -> tuple[DataRisk, ...]:
+        return tuple(risk for plan in self.plans for risk in plan.risks)
+
+    def lines(self, specs: Mapping[str, ServiceSpec]) -> Iterator[str]:
+        """Describe the changes that lead to the final `specs`. Raises like `check_members_can_update`."""
+        for plan in self.plans:
+            check_members_can_update(plan, specs, self.published.versions.active if self.published.versions else ())
+            yield from plan.lines()
 
 
 def plan_database(spec: ServiceSpec, members: int, state: DatabaseState, workers: Workers, now: float) -> DatabasePlan:

@@ -20,7 +20,6 @@ from ...config.model.backups import diff_policies, with_volume_policies
 from ...config.model.cluster import Cluster
 from ...config.model.handover import plan_handover
 from ...config.model.record import ApplicationRecord
-from ...config.model.secrets import Secrets
 from ...config.model.service import Published, Services
 from ...config.model.service_diff import diff_services
 from ...config.services import warnings
@@ -29,6 +28,7 @@ from ...config.services.keys.certificates import find_expiring_certificates, fin
 from ...delivery.model import rollback_warnings
 from ...delivery.release import Release
 from ...facts.model import Facts
+from ...postgres.plan import DatabaseChanges
 from . import checks
 from .model import ApplicationPlan, Supply
 
@@ -63,15 +63,14 @@ def check_application(cluster: Cluster, services: Services, facts: Mapping[str, 
 def plan_application(
     cluster: Cluster,
     release: Release,
-    published: Published,
+    databases: DatabaseChanges,
     *,
     facts: Mapping[str, Facts],
-    secrets: Secrets,
     record: ApplicationRecord,
     supply: Supply,
 ) -> ApplicationPlan:
     """Compare a release with what its application has published. `record` describes this deploy."""
-    services = release.services
+    services, published = release.services, databases.published
     before = application_in(published, services.app)
     # After `volume.rename`, only the specs have the new name.
     record = replace(record, volumes=before.volumes, builds=release.images.inputs)
@@ -80,10 +79,10 @@ def plan_application(
     return ApplicationPlan(
         release=release,
         facts=facts,
-        secrets=secrets,
+        databases=databases,
         before=before,
         after=after,
-        changes=(*diff_services(published, services), *diff_settings(before, after)),
+        changes=(*diff_services(published, services), *diff_settings(before, after), *databases.lines(after.specs)),
         backup_changes=diff_policies(published.backups, policies),
         supply=supply,
         handover=plan_handover(before, after),

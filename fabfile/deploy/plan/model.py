@@ -28,7 +28,7 @@ from ...facts.addresses import HostAddress
 from ...facts.managers import reachable_managers, running_managers, stopped_managers
 from ...facts.model import Facts
 from ...network.timing import Distance
-from ...postgres.plan import DatabasePlan
+from ...postgres.plan import DatabaseChanges, DatabasePlan
 from ...volumes.risks import DataRisk
 from .diff import HostPlan
 from .hosts import desired_hosts
@@ -165,12 +165,11 @@ class ApplicationPlan:
         failed_releases: The services whose release command has failed, and runs again.
         ancestry: How the checkout relates to the deployed commit.
         handover: The routes that move to another service.
-        passwords: Those of new databases, by scoped name. `secrets` includes them, but the managers do not have them yet.
     """
 
     release: Release
     facts: Mapping[str, Facts]
-    secrets: Secrets
+    databases: DatabaseChanges
     before: ApplicationState
     after: ApplicationState
     changes: tuple[str, ...] = ()
@@ -180,8 +179,10 @@ class ApplicationPlan:
     failed_releases: tuple[str, ...] = ()
     ancestry: Ancestry = Ancestry.CURRENT
     handover: Handover = field(default_factory=Handover)
-    passwords: Mapping[str, str] = field(default_factory=dict, repr=False)
-    databases: tuple[DatabasePlan, ...] = ()
+
+    @property
+    def secrets(self) -> Secrets:
+        return self.databases.secrets
 
     @property
     def services(self) -> Services:

@@ -12,6 +12,7 @@ from fabfile.config.model.application import desired_application, with_applicati
 from fabfile.config.model.backups import with_repositories, with_volume_policies
 from fabfile.config.model.cluster import Cluster, Host
 from fabfile.config.model.record import ApplicationRecord
+from fabfile.config.model.secrets import Secrets
 from fabfile.config.model.service import Published, Services
 from fabfile.config.services.parser import parse_services
 from fabfile.delivery.model import SourceUpload
@@ -21,6 +22,7 @@ from fabfile.deploy.plan.application import plan_application
 from fabfile.deploy.plan.diff import HostPlan
 from fabfile.deploy.plan.model import ApplicationPlan, ClusterPlan, DeployPlan, Observation, Supply
 from fabfile.facts.model import Facts
+from fabfile.postgres.plan import DatabaseChanges
 from fabfile.ssh.fleet import Fleet
 from tests.support.samples.cluster import ADDRESSES, CLUSTER, SECRETS
 
@@ -37,7 +39,7 @@ def cluster_plan(facts: Mapping[str, Facts], host_plans: Mapping[str, HostPlan],
 def application_plan(services: Services, **fields: Any) -> ApplicationPlan:
     """Return the plan of an application's first deploy. `fields` are set on the result."""
     plan = plan_application(
-        CLUSTER, Release(services), Published(), facts={}, secrets=SECRETS, record=ApplicationRecord(), supply=Supply()
+        CLUSTER, Release(services), no_databases(Published(), SECRETS), facts={}, record=ApplicationRecord(), supply=Supply()
     )
     return replace(plan, **fields)
 
@@ -64,3 +66,7 @@ def source_uploads(services: Services, hosts: Iterable[Host], facts: Mapping[str
     """Return the sources that the first deploy of these packed services delivers, by host."""
     plan = plan_delivery(Fleet(replace(CLUSTER, hosts=tuple(hosts))), facts.keys(), facts, Published(), Release(services))
     return {host: sources for host in facts if (sources := plan.new_sources(host))}
+
+
+def no_databases(published: Published, secrets: Secrets) -> DatabaseChanges:
+    return DatabaseChanges(services=Services(), secrets=secrets, published=published)

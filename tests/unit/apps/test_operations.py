@@ -21,7 +21,7 @@ from fabfile.volumes.model import VolumeDirectory, VolumeSurvey
 from fabfile.workspace.vault.service_secrets import set_secret
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, SECRETS
-from tests.support.samples.plans import parse_application, published_applications
+from tests.support.samples.plans import no_databases, parse_application, published_applications
 
 
 def test_renamed_volume_still_belongs_to_the_removed_application() -> None:
@@ -29,7 +29,7 @@ def test_renamed_volume_still_belongs_to_the_removed_application() -> None:
     renamed = published_applications(parse_application("shop", db={"image": "db:1", "volumes": ["new:/data"]}))
     published = replace(renamed, records={"shop": record})
     plan = plan_application(
-        CLUSTER, Release(Services(app="shop")), published, facts={}, secrets=SECRETS, record=record, supply=Supply()
+        CLUSTER, Release(Services(app="shop")), no_databases(published, SECRETS), facts={}, record=record, supply=Supply()
     )
     assert "shop_new" in plan.after.volumes
 
@@ -88,6 +88,6 @@ def test_containers_without_a_published_spec_are_checked_for_data(name: str, ima
     running = [s.spec() for app in ("shop", "blog") for s in parse_application(app, web={"image": "web:1"})]
     services, withheld = parse_application("shop", **{name: {"image": image}}), Published(unreadable={"shop_web": "shop"})
     plan = plan_application(
-        CLUSTER, Release(services), withheld, facts={}, secrets=SECRETS, record=ApplicationRecord(), supply=Supply()
+        CLUSTER, Release(services), no_databases(withheld, SECRETS), facts={}, record=ApplicationRecord(), supply=Supply()
     )
     assert list(replaced_specs(plan, running)) == running[:count]

@@ -32,6 +32,7 @@ from nexus_agents.protocol.versions import ServiceVersions
 from tests.support.messages import make_spec
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, SECRETS, bare_facts
+from tests.support.samples.plans import no_databases
 
 FACTS = {
     "x1": bare_facts(docker="ready"),
@@ -76,7 +77,7 @@ class Project:
         specs = {service.name: service.spec() for service in resolved}
         versions = ServiceVersions(active=tuple(specs.values()), previous=tuple(self.published.services.values()))
         planned = plan_application(
-            cluster, release, self.published, facts=facts, secrets=SECRETS, record=ApplicationRecord(), supply=Supply()
+            cluster, release, no_databases(self.published, SECRETS), facts=facts, record=ApplicationRecord(), supply=Supply()
         )
         record = planned.after.record if planned.publishes else record_without_changes(planned) or planned.before.record
         self.published = Published(

@@ -20,7 +20,7 @@ from fabfile.state.inventory import check_hosts_listed
 from fabfile.workspace.services_file import parse_services_text
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, SECRETS
-from tests.support.samples.plans import parse_application, published_applications
+from tests.support.samples.plans import no_databases, parse_application, published_applications
 from tests.unit.workspace.test_git import clone, commit, git
 
 
@@ -36,7 +36,7 @@ class Deploys:
         services = parse_services_text(file.read_text(), file, environment=environment)
         record, ancestry = describe_checkout(services, published.records.get(services.app, ApplicationRecord()))
         plan = plan_application(
-            CLUSTER, Release(services), published, facts={}, secrets=SECRETS, record=record, supply=Supply()
+            CLUSTER, Release(services), no_databases(published, SECRETS), facts={}, record=record, supply=Supply()
         )
         plan = replace(plan, ancestry=ancestry)
         risks = application_checkout_risks(CLUSTER, plan, published)

@@ -37,7 +37,7 @@ from nexus_agents.protocol.spec import DesiredServices, VolumeMount
 from tests.support.messages import make_spec
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, SECRETS
-from tests.support.samples.plans import deploy_plan, parse_application, published_applications
+from tests.support.samples.plans import deploy_plan, no_databases, parse_application, published_applications
 from tests.unit.agents.orchestrator.test_network import HOSTS
 
 WEB = {"image": "web:1", "port": 80, "domain": "a.test"}
@@ -52,7 +52,7 @@ CLOSED = replace(
 def plan(**services: Any) -> ApplicationPlan:
     parsed = parse_application("shop", **services)
     return plan_application(
-        CLUSTER, Release(parsed), CLOSED, facts={}, secrets=SECRETS, record=ApplicationRecord(), supply=Supply()
+        CLUSTER, Release(parsed), no_databases(CLOSED, SECRETS), facts={}, record=ApplicationRecord(), supply=Supply()
     )
 
 
