@@ -32,7 +32,7 @@ START_ALLOWANCE = 15.0  # seconds for a replacement to start once its database h
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterState:
+class DrillInputs:
     """The state of a cluster at one point in time.
 
     Attributes:
@@ -178,7 +178,7 @@ class DrillPlan:
 
 
 def plan_drill(
-    fault: Fault, request: DrillRequest, state: ClusterState, table: Mapping[str, DrillGuarantee] = GUARANTEES
+    fault: Fault, request: DrillRequest, state: DrillInputs, table: Mapping[str, DrillGuarantee] = GUARANTEES
 ) -> DrillPlan:
     """Plan a drill for the given cluster state.
 
@@ -250,7 +250,7 @@ def plan_drill(
     return replace(plan, ttl=_resolve_ttl(plan, request.ttl))
 
 
-def _resolve_target(fault: Fault, spec: str, values: Mapping[str, str], state: ClusterState) -> Target:
+def _resolve_target(fault: Fault, spec: str, values: Mapping[str, str], state: DrillInputs) -> Target:
     """Resolve `spec`, or the default target if it is empty. Raises like `plan_drill`."""
     ineligible = _ineligible_services(fault, state) | postgres.ineligible_services(fault, state.services)
     stateful = blast_radius.stateful_services(state.services)
@@ -278,7 +278,7 @@ def _resolve_target(fault: Fault, spec: str, values: Mapping[str, str], state: C
     return target
 
 
-def _with_outage_probes(plan: DrillPlan, state: ClusterState, load: bool) -> DrillPlan:
+def _with_outage_probes(plan: DrillPlan, state: DrillInputs, load: bool) -> DrillPlan:
     """Add every route and replicated database. Without load, only a drill that targets a database writes rows."""
     writable = {
         name: members
@@ -326,7 +326,7 @@ def _with_failover_target(plan: DrillPlan, table: Mapping[str, DrillGuarantee]) 
     return replace(plan, failover_s=seconds)
 
 
-def _with_connections(plan: DrillPlan, state: ClusterState) -> DrillPlan:
+def _with_connections(plan: DrillPlan, state: DrillInputs) -> DrillPlan:
     """Add the services on the target. Prefers a client outside it, because a host without Consul never changes a route."""
     network, hosts = state.services_health.network, plan.target.hosts
     connections = {
@@ -357,14 +357,14 @@ def _with_restart_delay(plan: DrillPlan, services: Services) -> DrillPlan:
     return replace(plan, restart_after=delay)
 
 
-def _ineligible_services(fault: Fault, state: ClusterState) -> dict[str, str]:
+def _ineligible_services(fault: Fault, state: DrillInputs) -> dict[str, str]:
     """Return the services that the drill must not publish a bad version of, each with the reason."""
     if not fault.publishes_version:
         return {}
     return bad_version.ineligible_services(state.services, state.services_health, state.cluster, state.alive)
 
 
-def _default_target(fault: Fault, state: ClusterState, ineligible: Mapping[str, str]) -> str:
+def _default_target(fault: Fault, state: DrillInputs, ineligible: Mapping[str, str]) -> str:
     """Choose the target when the operator gave none.
 
     A bad version prefers a service with a domain. A data fault takes the first stateful service, and a container fault
@@ -423,7 +423,7 @@ def _resolve_ttl(plan: DrillPlan, requested: int | None) -> int:
     return requested
 
 
-def _select_load_target(target: Target, state: ClusterState, excluded: Sequence[str]) -> tuple[LoadTarget | None, str]:
+def _select_load_target(target: Target, state: DrillInputs, excluded: Sequence[str]) -> tuple[LoadTarget | None, str]:
     """Choose where to send requests, or return None and the reason why there is no load.
 
     Prefers the target service if it is public, then the service with the most passing instances, and never one of
@@ -448,7 +448,7 @@ def _balancer_address(target: Target, cluster: Cluster) -> str | None:
     return next((ip for ip in host.public if ":" not in ip), host.ssh) if host else None
 
 
-def _capacity_elsewhere(target: Target, state: ClusterState) -> dict[str, int]:
+def _capacity_elsewhere(target: Target, state: DrillInputs) -> dict[str, int]:
     elsewhere = [h for h in state.cluster.hosts if h.name not in target.hosts and state.alive.get(h.name, False)]
     return {s.name: sum(s.can_run_on(h) for h in elsewhere) * _instances_per_host(s) for s in state.services}
 

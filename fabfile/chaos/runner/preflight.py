@@ -25,14 +25,14 @@ from ...network.timing import deployed_profile
 from ...ssh.fleet import Fleet
 from ...ssh.remote import Remote
 from ...workspace.state import StateDirectory
-from .plan import ClusterState
+from .plan import DrillInputs
 from .prober import Observation, steady_state_problems
 
 _POLL_INTERVAL = 0.5  # seconds
 _LIST_CONTAINERS_ARGV = ["docker", "ps", "--format", "{{.Names}}"]
 
 
-def read_cluster_state(fleet: Fleet) -> ClusterState:
+def read_cluster_state(fleet: Fleet) -> DrillInputs:
     """Read the state that a drill is planned from.
 
     Raises:
@@ -53,7 +53,7 @@ def read_cluster_state(fleet: Fleet) -> ClusterState:
         raise RefusedError(Refusal.DRILLS_ON_HOLD, f"{hold}; nothing was injected", "inv chaos.unhold")
     facts, _ = fleet.probe()
     services = read_deployed_services(fleet.select(cluster.hosts_with_role("manager")))
-    return ClusterState(
+    return DrillInputs(
         cluster,
         status.services_health,
         status.leader,

@@ -22,7 +22,7 @@ from ..protocol.alerts import Condition, HostFacts, Incident, Notification, Noti
 from ..protocol.codec import decode, encode, to_data, wire
 from . import incidents, messages, no_leader, outbox
 from .certificates import CertificateMonitor
-from .cluster_state import ClusterState
+from .cluster_state import AlertInputs
 from .dispatcher import Dispatcher, deliver
 from .evaluator import Evaluator
 from .host_facts import collect_facts
@@ -68,7 +68,7 @@ class AlertAgent:
         self._facts_collected_at = self._facts_published_at = self._tried_at = self._isolated_at = float("-inf")
         self._published_facts: HostFacts | None = None
         self._systemd_responded_at = now()
-        self._muting_state = ClusterState()  # the last known silences, drains and pauses
+        self._muting_state = AlertInputs()  # the last known silences, drains and pauses
         self._unsent: Notification | None = None  # sent directly, and not yet accepted by every channel
         self._stopped = Event()
 
@@ -103,7 +103,7 @@ class AlertAgent:
         trees = [{"KV": {"Verb": "get-tree", "Key": key}} for key in (keys.ALERT_OUTBOX, *_MUTING_PREFIXES)]
         results = [result["KV"] for result in (self._consul.put("/v1/txn", trees) or {}).get("Results") or ()]
         entries = [entry for entry in results if entry["Key"].startswith(keys.ALERT_OUTBOX)]
-        self._muting_state = ClusterState(KvSnapshot(results, self._muting_state.values))
+        self._muting_state = AlertInputs(KvSnapshot(results, self._muting_state.values))
         self._dispatcher.update(entries)
         self._publish_facts()
         if self._evaluator:

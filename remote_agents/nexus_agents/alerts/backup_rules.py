@@ -8,7 +8,7 @@ from ..protocol.alerts import Condition
 from ..protocol.backup_health import evaluate_backups
 from ..protocol.backups import FindingKind
 from ..protocol.ownership import OwnershipState
-from .cluster_state import ClusterState
+from .cluster_state import AlertInputs
 from .messages import single_line
 from .rules import Rules
 
@@ -23,7 +23,7 @@ _CONSEQUENCES = {
 }
 
 
-def backup_conditions(cluster: ClusterState, rules: Rules, now: float) -> Iterator[Condition]:
+def backup_conditions(cluster: AlertInputs, rules: Rules, now: float) -> Iterator[Condition]:
     """Yield a condition for each finding, and each failed or overdue backup and drill.
 
     They name no host: the data is also at risk while its host is drained, dead or removed.

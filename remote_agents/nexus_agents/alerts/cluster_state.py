@@ -42,7 +42,7 @@ _KV_PREFIXES = (
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterState:
+class AlertInputs:
     """The input of the alert rules.
 
     Attributes:
@@ -76,7 +76,7 @@ class ClusterState:
         return next((spec.app for spec in self.desired.services.values() if volume in spec.pinned_volumes), "")
 
 
-def read_cluster_state(consul: Consul, certificates: ServedCertificates, previous: KvSnapshot | None = None) -> ClusterState:
+def read_cluster_state(consul: Consul, certificates: ServedCertificates, previous: KvSnapshot | None = None) -> AlertInputs:
     """Read the KV values in one transaction, then the health checks.
 
     Args:
@@ -93,7 +93,7 @@ def read_cluster_state(consul: Consul, certificates: ServedCertificates, previou
     values = KvSnapshot(entries, previous)
     lock = values.primary()
     primary = PrimaryLock(host=lock.host, epoch=lock.epoch) if lock else None
-    return ClusterState(values=values, alive=alive, primary=primary, certificates=certificates)
+    return AlertInputs(values=values, alive=alive, primary=primary, certificates=certificates)
 
 
 def current_reports(values: KvSnapshot, alive: Mapping[str, bool]) -> dict[str, WorkerReport]:
@@ -103,7 +103,7 @@ def current_reports(values: KvSnapshot, alive: Mapping[str, bool]) -> dict[str, 
     return {host: report for host, report in reports.items() if alive.get(host) and host not in stale}
 
 
-def service_instances(cluster: ClusterState) -> dict[str, list[AssignedInstance]]:
+def service_instances(cluster: AlertInputs) -> dict[str, list[AssignedInstance]]:
     """Return the assigned instances of each service."""
     values = cluster.values
     assignments = values.below(Assignment, keys.ASSIGNMENTS, keys.ASSIGNMENT_SUFFIX)
@@ -112,7 +112,7 @@ def service_instances(cluster: ClusterState) -> dict[str, list[AssignedInstance]
     return assigned_instances(assignments, reports, live, values.mapping(float, keys.STALE_REPORTS))
 
 
-def service_verdicts(cluster: ClusterState) -> dict[str, ServiceVerdict]:
+def service_verdicts(cluster: AlertInputs) -> dict[str, ServiceVerdict]:
     """Return the verdict of each desired service, sorted by name."""
     values, instances, stopped = cluster.values, service_instances(cluster), cluster.stopped
     scaled = values.mapping(int, keys.REPLICA_COUNTS)

@@ -8,12 +8,12 @@ from ..protocol import keys
 from ..protocol.alerts import Condition
 from ..protocol.delivery import Cause, DeliveryReport, HostNeeds
 from ..protocol.delivery_health import describe_gaps, find_gaps, group_gaps
-from .cluster_state import ClusterState
+from .cluster_state import AlertInputs
 from .messages import single_line
 from .rules import Rules
 
 
-def delivery_conditions(cluster: ClusterState, rules: Rules, now: float) -> Iterator[Condition]:
+def delivery_conditions(cluster: AlertInputs, rules: Rules, now: float) -> Iterator[Condition]:
     """Yield a condition per live host that reports a missing artifact. The rule `agent` covers one that does not report."""
     if "delivery" not in rules or cluster.primary is None:
         return

@@ -21,7 +21,7 @@ from ..protocol.leadership import Event, EventKind, PrimaryLock
 from . import outbox
 from .backup_rules import backup_conditions
 from .certificates import ServedCertificates
-from .cluster_state import ClusterState, read_cluster_state
+from .cluster_state import AlertInputs, read_cluster_state
 from .delivery_rule import delivery_conditions
 from .dispatcher import HEARTBEAT
 from .incidents import Incidents, due_notification, mark_notified, mark_pending, update_incidents
@@ -106,7 +106,7 @@ class Evaluator:
             self._values = cluster.values
             self._evaluate(cluster, messages)
 
-    def _evaluate(self, cluster: ClusterState, messages: Mapping[str, Notification]) -> None:
+    def _evaluate(self, cluster: AlertInputs, messages: Mapping[str, Notification]) -> None:
         at, state = wall_time(), cluster.values.get(AlertState, keys.ALERT_STATE) or AlertState()
         sent = state.sent_at
         previous = {name: incident for name, incident in state.incidents.items() if self._is_configured(incident.condition)}
@@ -144,7 +144,7 @@ class Evaluator:
                 cluster.values.index(keys.ALERT_STATE), replace(new_state, evaluator=self._host, updated_at=at), operations
             )
 
-    def _with_reaped_hosts(self, cluster: ClusterState, previous: Incidents, members: Sequence[str]) -> ClusterState:
+    def _with_reaped_hosts(self, cluster: AlertInputs, previous: Incidents, members: Sequence[str]) -> AlertInputs:
         """Mark as dead the hosts in hosts.yml that were members and are no longer in the catalog.
 
         Consul reaps a dead server after a while. After a power loss of the whole cluster, it immediately reaps every host
@@ -158,7 +158,7 @@ class Evaluator:
         """Return whether hosts.yml still has the condition's rule and host. If not, it is dropped silently."""
         return condition.rule in self._settings["rules"] and condition.host in ("", *self._settings["hosts"])
 
-    def _conditions(self, cluster: ClusterState, state: AlertState, previous: Incidents, at: float) -> Iterator[Condition]:
+    def _conditions(self, cluster: AlertInputs, state: AlertState, previous: Incidents, at: float) -> Iterator[Condition]:
         rules, primary = self._settings["rules"], state.primary
         primary_lost = primary is not None and not cluster.primary  # a new cluster has not had a primary yet
         conditions = (
@@ -189,7 +189,7 @@ class Evaluator:
             if error.code != 409:  # 409: another manager wrote first, and the next tick reads its state
                 raise
 
-    def _failover(self, cluster: ClusterState, previous: PrimaryLock | None) -> Iterable[Condition]:
+    def _failover(self, cluster: AlertInputs, previous: PrimaryLock | None) -> Iterable[Condition]:
         if not (previous and cluster.primary) or previous == cluster.primary:
             return ()
         prefix = keys.events_prefix(previous.epoch)
@@ -198,7 +198,7 @@ class Evaluator:
             previous, cluster.primary, any(event.kind is EventKind.RESIGNED for event in events.values())
         )
 
-    def _heartbeat(self, cluster: ClusterState, messages: Mapping[str, Notification], at: float) -> list[dict[str, Any]]:
+    def _heartbeat(self, cluster: AlertInputs, messages: Mapping[str, Notification], at: float) -> list[dict[str, Any]]:
         """Queue a heartbeat ping if one is due, there is a primary, and at least one channel delivers notifications."""
         stuck = outbox.is_stuck([m for key, m in messages.items() if key != keys.ALERT_HEARTBEAT], at)
         if (
@@ -222,7 +222,7 @@ class Evaluator:
         return [set_operation(keys.ALERT_HEARTBEAT, to_data(ping))]
 
 
-def _is_unobservable(condition: Condition, cluster: ClusterState) -> bool:
+def _is_unobservable(condition: Condition, cluster: AlertInputs) -> bool:
     """Return whether it is impossible to tell if the condition still holds.
 
     That is the case if its host is dead or missing from the catalog, or a load balancer does not respond to the probe.

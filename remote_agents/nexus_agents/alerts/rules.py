@@ -23,7 +23,7 @@ from ..protocol.service_health import AssignedInstance, Availability, failed_run
 from ..protocol.spec import ServiceSpec
 from ..protocol.timing import format_duration
 from .certificates import Certificate
-from .cluster_state import ClusterState, current_reports, service_instances, service_verdicts
+from .cluster_state import AlertInputs, current_reports, service_instances, service_verdicts
 from .incidents import Incidents
 from .messages import single_line
 
@@ -52,7 +52,7 @@ Roles = Mapping[str, Sequence[str]]  # the roles of every host in hosts.yml
 
 
 def cluster_conditions(
-    cluster: ClusterState, rules: Rules, roles: Roles, no_primary_since: float | None
+    cluster: AlertInputs, rules: Rules, roles: Roles, no_primary_since: float | None
 ) -> Iterator[Condition]:
     """Yield the conditions for a missing primary, dead hosts and a quorum at risk.
 
@@ -97,7 +97,7 @@ def _host_loss_impact(roles: Sequence[str]) -> str:
     return "; ".join(text for role, text in parts.items() if role in roles)
 
 
-def _quorum_conditions(cluster: ClusterState, roles: Roles, min_duration: float) -> Iterator[Condition]:
+def _quorum_conditions(cluster: AlertInputs, roles: Roles, min_duration: float) -> Iterator[Condition]:
     managers = sorted(name for name, host_roles in roles.items() if "manager" in host_roles and name in cluster.alive)
     dead = [name for name in managers if not cluster.alive[name]]
     alive_count, majority = len(managers) - len(dead), len(managers) // 2 + 1
@@ -138,7 +138,7 @@ def failover_conditions(previous: PrimaryLock, primary: PrimaryLock | None, hand
         )
 
 
-def dns_conditions(cluster: ClusterState, rules: Rules) -> Iterator[Condition]:
+def dns_conditions(cluster: AlertInputs, rules: Rules) -> Iterator[Condition]:
     """Yield one condition if any public DNS record is not maintained, since a provider's failure affects all of them."""
     hosts = cluster.values.get(DesiredHosts, keys.DESIRED_HOSTS)
     # The status outlives `dns` in hosts.yml, but the public addresses do not.
@@ -164,7 +164,7 @@ def dns_conditions(cluster: ClusterState, rules: Rules) -> Iterator[Condition]:
         )
 
 
-def service_conditions(cluster: ClusterState, rules: Rules, once_ready: Collection[str]) -> Iterator[Condition]:
+def service_conditions(cluster: AlertInputs, rules: Rules, once_ready: Collection[str]) -> Iterator[Condition]:
     """Yield the conditions for missing instances, crashes, and failed jobs, rollouts and release commands.
 
     Args:
@@ -192,7 +192,7 @@ def service_conditions(cluster: ClusterState, rules: Rules, once_ready: Collecti
             )
 
 
-def _shortage_conditions(cluster: ClusterState, min_duration: float, once_ready: Collection[str]) -> Iterator[Condition]:
+def _shortage_conditions(cluster: AlertInputs, min_duration: float, once_ready: Collection[str]) -> Iterator[Condition]:
     """Yield a condition per service that is degraded or down, unless a backup has stopped it."""
     instances, verdicts = service_instances(cluster), service_verdicts(cluster)
     for name, verdict in verdicts.items():
@@ -259,7 +259,7 @@ def _is_stopped_for_backup(instance: AssignedInstance) -> bool:
     return instance.is_observed and report.wait_reason is WaitReason.BACKUP and was_healthy
 
 
-def _shortage_action(cluster: ClusterState, name: str, instances: Sequence[AssignedInstance]) -> str:
+def _shortage_action(cluster: AlertInputs, name: str, instances: Sequence[AssignedInstance]) -> str:
     if reason := single_line(cluster.values.mapping(str, keys.BLOCKED_SERVICES).get(name, "")):
         return f"{name} {reason}"
     reports = current_reports(cluster.values, cluster.alive)
@@ -268,7 +268,7 @@ def _shortage_action(cluster: ClusterState, name: str, instances: Sequence[Assig
     return "workers restart failed instances; the primary tries other hosts"
 
 
-def _rollout_conditions(cluster: ClusterState, min_duration: float) -> Iterator[Condition]:
+def _rollout_conditions(cluster: AlertInputs, min_duration: float) -> Iterator[Condition]:
     """Yield a condition per service whose desired version has failed."""
     for name, rollout in cluster.values.below(Rollout, keys.ROLLOUTS).items():
         if rollout.has_failed and _is_desired(cluster, name, rollout.revision):
@@ -289,7 +289,7 @@ def _rollout_conditions(cluster: ClusterState, min_duration: float) -> Iterator[
             )
 
 
-def _job_conditions(cluster: ClusterState, min_duration: float) -> Iterator[Condition]:
+def _job_conditions(cluster: AlertInputs, min_duration: float) -> Iterator[Condition]:
     """Yield a condition per job that cannot be scheduled, or whose last run failed, timed out, was lost or was missed."""
     problems = {JobResult.FAILED: "failed", JobResult.LOST: "was lost", JobResult.MISSED: "missed a run"}
     stopped = cluster.stopped
@@ -316,20 +316,20 @@ def _job_conditions(cluster: ClusterState, min_duration: float) -> Iterator[Cond
         )
 
 
-def _is_desired(cluster: ClusterState, name: str, revision: str) -> bool:
+def _is_desired(cluster: AlertInputs, name: str, revision: str) -> bool:
     """Return whether `revision` is still desired. The record of a failed release command outlives a rollback."""
     spec = cluster.desired.services.get(name)
     return spec is not None and spec.revision == revision and name not in cluster.stopped
 
 
-def once_ready_services(cluster: ClusterState, previous: Collection[str]) -> list[str]:
+def once_ready_services(cluster: AlertInputs, previous: Collection[str]) -> list[str]:
     """Return the services that have had all their instances ready at least once since they were deployed."""
     unreadable = [entry.key for entry in cluster.desired.rejected if entry.key in previous]
     ready = [name for name, verdict in service_verdicts(cluster).items() if name in previous or not verdict.lacks_instances]
     return sorted([*unreadable, *ready])
 
 
-def _crash_conditions(cluster: ClusterState, min_duration: float) -> Iterator[Condition]:
+def _crash_conditions(cluster: AlertInputs, min_duration: float) -> Iterator[Condition]:
     for host, report in current_reports(cluster.values, cluster.alive).items():
         for name, instance in sorted(report.services.items()):
             if condition := _crash_condition(name, host, instance, min_duration):
@@ -362,7 +362,7 @@ def _crash_condition(name: str, host: str, report: InstanceReport, min_duration:
     )
 
 
-def host_conditions(cluster: ClusterState, rules: Rules, previous: Incidents, now: float) -> Iterator[Condition]:
+def host_conditions(cluster: AlertInputs, rules: Rules, previous: Incidents, now: float) -> Iterator[Condition]:
     """Yield the conditions for disks, agents, firewalls, snapshots and certificates.
 
     The facts of dead hosts are ignored because they are stale.

@@ -7,10 +7,10 @@ from collections.abc import Callable
 from ..protocol import keys
 from ..protocol.alerts import Condition, Silence
 from ..protocol.hosts import Drain, Pause, is_active
-from .cluster_state import ClusterState
+from .cluster_state import AlertInputs
 
 
-def mute_filter(cluster: ClusterState, managers: frozenset[str], now: float) -> Callable[[Condition], bool]:
+def mute_filter(cluster: AlertInputs, managers: frozenset[str], now: float) -> Callable[[Condition], bool]:
     """Return a predicate that tests whether a condition is muted at the Unix time `now`."""
     silences = [s for s in cluster.values.below(Silence, keys.SILENCES).values() if is_active(s.until, now)]
     in_maintenance = hosts_in_maintenance(cluster, now)
@@ -26,7 +26,7 @@ def mute_filter(cluster: ClusterState, managers: frozenset[str], now: float) -> 
     return is_muted
 
 
-def hosts_in_maintenance(cluster: ClusterState, now: float) -> set[str]:
+def hosts_in_maintenance(cluster: AlertInputs, now: float) -> set[str]:
     """Return the hosts that are drained or paused, except overdue ones. `keys.ALL_HOSTS` means the whole cluster."""
     drains = cluster.values.below(Drain, keys.HOST_REQUESTS, f"/{keys.DRAINED}")
     pauses = cluster.values.below(Pause, keys.HOST_REQUESTS, f"/{keys.PAUSED}")

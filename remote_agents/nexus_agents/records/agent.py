@@ -32,7 +32,7 @@ from .ownership import record_type
 from .probes import BalancerMonitor
 from .publisher import DomainClient, Publisher, Targets, ZonePublisher
 from .selection import select_balancers
-from .store import WATCHED_PATHS, ClusterState, Store
+from .store import WATCHED_PATHS, RecordInputs, Store
 
 PROBE_INTERVAL = 2.0  # seconds
 REFRESH_INTERVAL = 30.0  # seconds between unconditional fetches, in case a change was missed
@@ -59,11 +59,11 @@ def _client_factory(settings: DnsSettings) -> Callable[[str], DomainClient]:
     return partial(CloudflareClient, settings, {})
 
 
-def _public_addresses(state: ClusterState, names: Iterable[str]) -> tuple[str, ...]:
+def _public_addresses(state: RecordInputs, names: Iterable[str]) -> tuple[str, ...]:
     return tuple(sorted({address for name in names for address in state.balancers[name].public_addresses}))
 
 
-def _with_ipv4(addresses: tuple[str, ...], state: ClusterState, balancers: Mapping[str, BalancerState]) -> tuple[str, ...]:
+def _with_ipv4(addresses: tuple[str, ...], state: RecordInputs, balancers: Mapping[str, BalancerState]) -> tuple[str, ...]:
     """Add the best IPv4 addresses if there is none. Many clients need one, and resolvers cache its absence for long."""
     if any(record_type(address) == "A" for address in addresses):
         return addresses
@@ -75,7 +75,7 @@ def _with_ipv4(addresses: tuple[str, ...], state: ClusterState, balancers: Mappi
 class Term:
     """The agent's work during one leadership term. It continues from the previous term's status."""
 
-    def __init__(self, settings: AgentSettings, store: Store, state: ClusterState, clock: Callable[[], float]) -> None:
+    def __init__(self, settings: AgentSettings, store: Store, state: RecordInputs, clock: Callable[[], float]) -> None:
         self.lock, self.fencing_epoch = state.lock, state.fencing_epoch
         self._dns, self._store, self._clock = settings.dns, store, clock
         self._written = state.status or DnsStatus(host=self.lock.host, epoch=self.lock.epoch, at=0)
@@ -84,7 +84,7 @@ class Term:
         self._monitor = BalancerMonitor(settings.http_port, settings.https_port, self._written.balancers)
         self._publisher: Publisher | None = None
 
-    def reconcile(self, state: ClusterState) -> None:
+    def reconcile(self, state: RecordInputs) -> None:
         """Probe the load balancers, update the records and write the status. Raises ConsulError."""
         desired = self._desired_domains(state)
         self._monitor.probe({n: host.address for n, host in state.balancers.items()}, state.alive, desired, self._clock())
@@ -103,14 +103,14 @@ class Term:
             self._domains = {n: replace(d, state=RecordState.NO_BALANCER, detail="") for n, d in self._domains.items()}
         self._write_status(balancers)
 
-    def _desired_domains(self, state: ClusterState) -> list[str]:
+    def _desired_domains(self, state: RecordInputs) -> list[str]:
         domains = [domain for route in state.routes.routes for domain in route.domains] if state.routes else []
         if state.routes is None or state.routes.rejected:  # an unreadable route is not a removed one
             domains += self._domains
         return managed_domains(domains, self._dns.zones)
 
     def _targets(
-        self, state: ClusterState, balancers: Mapping[str, BalancerState], selected: list[str], desired: Iterable[str]
+        self, state: RecordInputs, balancers: Mapping[str, BalancerState], selected: list[str], desired: Iterable[str]
     ) -> Targets:
         records: dict[str, tuple[str, ...]] = dict.fromkeys(self._domains, ())
         serves_all = set(selected)
@@ -174,7 +174,7 @@ class RecordsAgent:
 
     def __init__(self, consul: Consul, settings: AgentSettings, clock: Callable[[], float] = now) -> None:
         self._settings, self._store, self._clock = settings, Store(consul, settings.host), clock
-        self._state: ClusterState | None = None
+        self._state: RecordInputs | None = None
         self._term: Term | None = None
         self._fetch_at = 0.0
 

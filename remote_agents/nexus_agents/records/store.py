@@ -19,7 +19,7 @@ WATCHED_PATHS = (_CHECKS, *(f"/v1/kv/{key}{'?recurse' if key.endswith('/') else 
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ClusterState:
+class RecordInputs:
     """What the agent on the primary's host acts on."""
 
     lock: PrimaryLock
@@ -38,7 +38,7 @@ class Store:
         self._consul, self._host = consul, host
         self._snapshot = KvSnapshot()
 
-    def fetch(self) -> ClusterState | None:
+    def fetch(self) -> RecordInputs | None:
         """Return the state, or None if this host is not the primary or the cluster is not the owner. Raises ConsulError."""
         self._snapshot = snapshot = self._read(*_INPUT_KEYS, keys.DNS_STATUS)
         lock, desired = snapshot.primary(), snapshot.get(DesiredHosts, keys.DESIRED_HOSTS)
@@ -46,7 +46,7 @@ class Store:
             return None
         checks = self._consul.get(f"{_CHECKS}?consistent")[1] or ()
         hosts = desired.hosts if desired else {}
-        return ClusterState(
+        return RecordInputs(
             lock=lock,
             fencing_epoch=snapshot.ownership().fencing_epoch(lock.epoch),
             balancers={name: host for name, host in hosts.items() if "loadbalancer" in host.roles and host.public_addresses},

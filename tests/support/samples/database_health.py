@@ -9,7 +9,7 @@ from fabfile.consul_client.kv import KvEntry
 from fabfile.health.postgres.model import MemberStatus, Role, Standby
 from fabfile.health.services import ServicesHealth
 from fabfile.health.services_parser import parse_services_health
-from nexus_agents.alerts.cluster_state import ClusterState
+from nexus_agents.alerts.cluster_state import AlertInputs
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import encode
@@ -71,7 +71,7 @@ def database_health(states: str = "ready ready ready", *statuses: MemberStatus) 
     return replace(health, primary="m1", member_statuses={f"db-{n}": status for n, status in enumerate(statuses, 1)})
 
 
-def database_cluster_state(states: str, failing_proxy: str = "") -> ClusterState:
+def database_cluster_state(states: str, failing_proxy: str = "") -> AlertInputs:
     """Return what the alerts agent reads. The proxy on the host `failing_proxy` fails its check."""
     values, alive = _consul(states, failing_proxy)
-    return ClusterState(kv_snapshot(values), alive=alive)
+    return AlertInputs(kv_snapshot(values), alive=alive)

@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from fabfile.chaos.faults.catalog import ALL_FAULTS
-from fabfile.chaos.runner.plan import ClusterState, DrillPlan, DrillRequest, plan_drill
+from fabfile.chaos.runner.plan import DrillInputs, DrillPlan, DrillRequest, plan_drill
 from fabfile.config.services.parser import parse_services
 from fabfile.facts.addresses import HostAddress
 from fabfile.health.services import InstanceHealth, ServiceHealth, ServicesHealth
@@ -37,7 +37,7 @@ SERVICES = parse_services(
     "services:\n  api: {image: api:1, port: 8081}\n  web: {command: [web], port: 8080, replicas: 3, domain: web.test}\n",
     Path("services.yml"),
 )
-SNAPSHOT = ClusterState(
+SNAPSHOT = DrillInputs(
     CLUSTER, HEALTHY, "m2", ALIVE, {h.name: HostAddress("10.0.0.1", "10.0.0.1") for h in CLUSTER.hosts}, SERVICES, "1.22"
 )
 # The same cluster with a database that is pinned to w1 by its volume.
@@ -54,7 +54,7 @@ WITH_VOLUMES = replace(
 )
 
 
-def with_workload(state: ClusterState) -> ClusterState:
+def with_workload(state: DrillInputs) -> DrillInputs:
     """Add the workload that matches the state's hosts and instances."""
     health, hosts = state.services_health, state.cluster.hosts
     instances = [(s.name, instance) for s in health.services for instance in s.instances]
@@ -72,5 +72,5 @@ def with_workload(state: ClusterState) -> ClusterState:
     return replace(state, services_health=replace(health, workload=workload))
 
 
-def plan(name: str, target: str = "", snapshot: ClusterState = SNAPSHOT, **options: object) -> DrillPlan:
+def plan(name: str, target: str = "", snapshot: DrillInputs = SNAPSHOT, **options: object) -> DrillPlan:
     return plan_drill(ALL_FAULTS[name], DrillRequest(target, **options), with_workload(snapshot))  # type: ignore[arg-type]

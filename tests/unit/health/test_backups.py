@@ -12,7 +12,7 @@ from fabfile.doctor.diagnose import diagnose
 from fabfile.doctor.model import Diagnostics
 from fabfile.health.backups import backup_rows
 from nexus_agents.alerts.backup_rules import backup_conditions
-from nexus_agents.alerts.cluster_state import ClusterState
+from nexus_agents.alerts.cluster_state import AlertInputs
 from nexus_agents.common.consul import KvSnapshot
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.alerts import Condition
@@ -69,7 +69,7 @@ def diagnostics(values: dict[str, Any]) -> Diagnostics:
 
 
 def alerts(values: dict[str, Any], now: float = NOW) -> dict[str, Condition]:
-    cluster = ClusterState(values=KvSnapshot(kv_entries(values)))
+    cluster = AlertInputs(values=KvSnapshot(kv_entries(values)))
     return {c.id: c for c in backup_conditions(cluster, {"backup": 10, "restore_drill": 0}, now)}
 
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from nexus_agents.alerts.certificates import Certificate
-from nexus_agents.alerts.cluster_state import ClusterState
+from nexus_agents.alerts.cluster_state import AlertInputs
 from nexus_agents.alerts.incidents import DueIncidents, due_notification, mark_notified, update_incidents
 from nexus_agents.alerts.messages import format_message
 from nexus_agents.alerts.rules import dns_conditions, host_conditions, service_conditions
@@ -44,7 +44,7 @@ def test_replicas_all_service_is_down_without_live_workers(
 ) -> None:
     desired = DesiredServices(services={"web": make_spec(replicas=Replicas(all=True))})
     report = WorkerReport(services={"web": InstanceReport(state=InstanceState.RUNNING, passing=True)})
-    cluster = ClusterState(
+    cluster = AlertInputs(
         kv_snapshot({keys.DESIRED_SERVICES: desired, keys.report_key("w1"): report, **values}),
         alive={"w1": bool(passing), "w2": False},
     )
@@ -63,7 +63,7 @@ def test_replicas_all_service_is_down_without_live_workers(
     ],
 )
 def test_expiring_or_missing_certificate_raises_a_condition(served: Certificate | None, expected: list[str]) -> None:
-    conditions = host_conditions(ClusterState(certificates={"lb1 a.org": served}), {"certificate": 14 * DAY}, {}, 48 * DAY)
+    conditions = host_conditions(AlertInputs(certificates={"lb1 a.org": served}), {"certificate": 14 * DAY}, {}, 48 * DAY)
     assert [condition.action for condition in conditions] == expected
 
 
@@ -86,7 +86,7 @@ def test_unmaintained_dns_records_raise_one_condition(
         keys.DESIRED_HOSTS: DesiredHosts(range="10.77.0.0/16", hosts={"lb1": balancer}),
         keys.DNS_STATUS: DnsStatus(host="m1", epoch=epoch, at=1, domains=domains),
     }
-    cluster = ClusterState(kv_snapshot(values), primary=PrimaryLock(host="m1", epoch=3))
+    cluster = AlertInputs(kv_snapshot(values), primary=PrimaryLock(host="m1", epoch=3))
     assert [condition.id for condition in dns_conditions(cluster, {"dns": 60})] == expected
 
 
@@ -96,7 +96,7 @@ def test_unmaintained_dns_records_raise_one_condition(
 )
 def test_job_alert_names_the_last_conclusive_run(newest: JobResult, text: str) -> None:
     state = JobState(history=(PastRun(due=2, result=newest), PastRun(due=1, result=JobResult.LOST)))
-    cluster = ClusterState(kv_snapshot({keys.job_key("report"): state}))
+    cluster = AlertInputs(kv_snapshot({keys.job_key("report"): state}))
     assert [condition.text for condition in service_conditions(cluster, {"job": 0}, [])] == [text]
 
 
@@ -104,14 +104,14 @@ def test_job_alert_names_the_last_conclusive_run(newest: JobResult, text: str) -
 def test_stop_for_a_backup_is_not_an_outage(host: str, failures: int, is_down: bool) -> None:
     report = WorkerReport(services={"web": InstanceReport(revision="r1", wait_reason=WaitReason.BACKUP, failures=failures)})
     values = {keys.DESIRED_SERVICES: DesiredServices(services={"web": make_spec()}), keys.report_key(host): report}
-    cluster = ClusterState(kv_snapshot({**ASSIGNED, **values}), alive={"w1": True, host: True})
+    cluster = AlertInputs(kv_snapshot({**ASSIGNED, **values}), alive={"w1": True, host: True})
     assert any(service_conditions(cluster, {"service_short": 60}, ["web"])) == is_down
 
 
 @pytest.mark.parametrize("app", ["default", "shop"])
 def test_notification_names_the_application_of_a_service(app: str) -> None:
     desired = DesiredServices(services={"shop_web": make_spec("shop_web", app=app)})
-    cluster = ClusterState(kv_snapshot({keys.DESIRED_SERVICES: desired}))
+    cluster = AlertInputs(kv_snapshot({keys.DESIRED_SERVICES: desired}))
     [condition] = service_conditions(cluster, {"service_short": 60}, [])
     message = format_message("prod", DueIncidents([Incident(condition=condition, since=0)], [], []), "m1", 0)
     assert (message.apps, "Application: " in message.text) == ((app,), app == "shop")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nexus_agents.alerts.cluster_state import ClusterState
+from nexus_agents.alerts.cluster_state import AlertInputs
 from nexus_agents.alerts.rules import cluster_conditions
 from nexus_agents.alerts.silences import mute_filter
 from nexus_agents.protocol import keys
@@ -27,7 +27,7 @@ NOW = 10_000.0
 )
 def test_dead_host_is_muted_until_its_drain_or_pause_expires(kind: str, value: object, expected: list[str]) -> None:
     """A manual drain has no deadline, so it mutes the host indefinitely."""
-    cluster = ClusterState(
+    cluster = AlertInputs(
         values=kv_snapshot({f"{keys.HOST_REQUESTS}m3/{kind}": value}), alive={"m1": True, "m2": True, "m3": False}
     )
     is_muted = mute_filter(cluster, frozenset(MANAGERS), NOW)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from fabfile.health.delivery import gap_problems
-from nexus_agents.alerts.cluster_state import ClusterState
+from nexus_agents.alerts.cluster_state import AlertInputs
 from nexus_agents.alerts.delivery_rule import delivery_conditions
 from nexus_agents.common.consul import ConsulError
 from nexus_agents.orchestrator.delivery import (
@@ -153,5 +153,5 @@ def test_status_and_the_alert_agree(artifact: str, cause: Cause, has_holder: boo
     [problem] = gap_problems([gap])
     assert (gap.is_tolerated, problem.host, "\x1b" in problem.line) == (not is_problem, "w1", False)
     values = {keys.delivery_needs_key("w1"): RECORDS["w1"], **{keys.delivery_report_key(h): r for h, r in reports.items()}}
-    cluster = ClusterState(kv_snapshot(values), {"w1": True}, PrimaryLock(host="m1", epoch=1))
+    cluster = AlertInputs(kv_snapshot(values), {"w1": True}, PrimaryLock(host="m1", epoch=1))
     assert [c.id for c in delivery_conditions(cluster, {"delivery": 300}, 0)] == ["delivery:w1"] * is_problem

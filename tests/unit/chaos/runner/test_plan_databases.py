@@ -9,7 +9,7 @@ import pytest
 from fabfile.chaos.faults.catalog import ALL_FAULTS
 from fabfile.chaos.operations import cluster_guarantees
 from fabfile.chaos.runner.execute import _final_verdict
-from fabfile.chaos.runner.plan import ClusterState, DrillRequest, plan_drill
+from fabfile.chaos.runner.plan import DrillInputs, DrillRequest, plan_drill
 from fabfile.chaos.runner.state import DrillRun
 from fabfile.chaos.verdict.measures import build_measures
 from fabfile.chaos.verdict.record import DrillRecord, RequestStats, RowStats
@@ -29,7 +29,7 @@ LEADER = MemberStatus(role=Role.LEADER, is_ready=True, is_writable=True)
 STANDBY = MemberStatus(role=Role.STANDBY, is_ready=True)
 
 
-def with_database(*statuses: MemberStatus | None) -> ClusterState:
+def with_database(*statuses: MemberStatus | None) -> DrillInputs:
     """Return a cluster with one member on each of HOSTS, and a service that uses the database."""
     container, web = SERVICES
     proxy = replace(container, name="db", group=Group(name="db"), replicas=Replicas(all=True))

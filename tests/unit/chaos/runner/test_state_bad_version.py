@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from fabfile.chaos.runner.execute import _final_verdict
-from fabfile.chaos.runner.plan import ClusterState
+from fabfile.chaos.runner.plan import DrillInputs
 from fabfile.chaos.runner.state import DrillRun
 from fabfile.chaos.verdict.record import RequestStats
 from fabfile.common.errors import InputError
@@ -27,7 +27,7 @@ CONVERGED = services_health(service("web", 2, "m1", "w1"))
 REASON = "this version cannot start (exited, 1/FAILURE)"
 
 
-def cluster_with(entry: str, *hosts: str) -> ClusterState:
+def cluster_with(entry: str, *hosts: str) -> DrillInputs:
     services = parse_services(f"services:\n  web: {entry}\n", SNAPSHOT.cluster.source)
     return replace(SNAPSHOT, services=services, services_health=services_health(service("web", len(hosts), *hosts)))
 
