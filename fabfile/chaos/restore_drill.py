@@ -14,7 +14,6 @@ from typing import Any
 
 from nexus_agents.protocol import backups, keys
 from nexus_agents.protocol.backups import DrillResult, FailureReason
-from nexus_agents.protocol.capacity import can_run_on, request_mb
 from nexus_agents.protocol.restores import DrillRequest, StoredBackup
 from nexus_agents.protocol.spec import CheckKind, ServiceSpec
 from nexus_agents.protocol.timing import format_duration
@@ -24,6 +23,7 @@ from ..common.formatting import format_seconds, sanitize_line
 from ..common.refusals import Refusal
 from ..health.queries import fetch_services_health
 from ..placement.capacity import Workload
+from ..placement.workers import Mismatch, find_mismatch
 from ..volumes.checks import require_host, require_placement
 from ..volumes.host_runs import describe_failure, run_on_host
 from ..volumes.model import VolumeSurvey
@@ -98,26 +98,19 @@ def choose_worker(workload: Workload, survey: VolumeSurvey, spec: ServiceSpec, h
     members = survey.members(spec.pinned_volumes[0]) if spec.is_member else {}
 
     def obstacle(name: str) -> str:
-        host = workload.hosts.get(name)
-        if host is None or "worker" not in host.roles:
-            return "is not a deployed worker"
+        host, free = workload.hosts.get(name), workload.free_mb(name)
+        mismatch = find_mismatch(replace(spec, labels={}) if name in (holder, *members) else spec, name, host, free)
+        if mismatch is Mismatch.ROLE:
+            return mismatch.describe(spec, host, free)
         if name in survey.unavailable or name not in survey.free:
             return survey.unavailable.get(name, "is not in the inventory")
         if name in workload.drained:
             return "is drained"
         if members and name not in members:
             return "has no member of the database"
-        if name not in (holder, *members) and not spec.labels.items() <= host.labels.items():
-            return f"does not have the labels of {spec.name}"
-        if not can_run_on(spec.architectures, host.architecture):
-            return f"is {host.architecture}, on which {spec.name} cannot run"
-        if host.allocatable_mb is not None and (free := host.allocatable_mb - workload.requested_mb(name)) < request_mb(
-            spec
-        ):
-            return f"has {max(free, 0)} MiB of memory free, but the copy needs {request_mb(spec)} MiB"
-        return ""
+        return mismatch.describe(spec, host, free) if mismatch else ""
 
-    names = [requested] if requested else sorted(name for name, host in workload.hosts.items() if "worker" in host.roles)
+    names = [requested] if requested else sorted(workload.workers_for())
     if not (suitable := [name for name in names if not obstacle(name)]):
         lines = [f"cannot run a copy of {spec.name}", *(sanitize_line(f"{name} {obstacle(name)}") for name in names)]
         raise RefusedError(Refusal.NO_CAPACITY, "\n".join(lines), "omit --host" if requested else "inv add-worker ADDRESS")

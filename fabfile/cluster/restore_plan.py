@@ -21,6 +21,7 @@ from dataclasses import replace
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment, ReleaseAssignment, ReleaseRecord, ReleaseState
 from nexus_agents.protocol.backups import BackupPolicies
+from nexus_agents.protocol.capacity import missing_labels
 from nexus_agents.protocol.codec import encode, try_decode
 from nexus_agents.protocol.jobs import JobState
 from nexus_agents.protocol.keys import DESIRED_SERVICES, EVENTS, REPORTS, ROOT
@@ -291,9 +292,9 @@ def _volume_placements(values: KeyValues, running: Mapping[str, Specs], ahead: I
 def _has_labels_for(volume: str, host: str, values: KeyValues) -> bool:
     """Return whether the host has the labels of every published service that mounts the volume."""
     inventory = parse_published(values).hosts
-    labels = {"host": host, **(inventory.hosts[host].labels if inventory and host in inventory.hosts else {})}
+    labels = inventory.hosts[host].labels if inventory and host in inventory.hosts else {}
     users = (spec for spec in desired_services(values).values() if any(v.source == volume for v in spec.volumes))
-    return all(spec.labels.items() <= labels.items() for spec in users)
+    return not any(missing_labels(spec.labels, host, labels) for spec in users)
 
 
 def disputed_volumes(values: KeyValues) -> list[str]:

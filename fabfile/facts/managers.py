@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 
 from ..common.errors import RefusedError
 from ..common.refusals import Refusal
-from ..config.model.cluster import Cluster, Host
+from ..config.model.cluster import Cluster, Host, majority
 from .identity import hosts_losing_role, read_identities
 from .model import Facts
 
@@ -73,7 +73,7 @@ def check_quorum_preserved(cluster: Cluster, facts: Mapping[str, Facts], selecte
     staying = [h for h in cluster.hosts_with_role("manager") if h.name in deployed and deployed[h.name].had_role("manager")]
     servers = len(demoted) + len(unreachable) + len(staying)
     remaining = len(running_managers(cluster, facts))
-    if remaining < servers // 2 + 1:
+    if remaining < majority(servers):
         raise RefusedError(
             Refusal.QUORUM_AT_RISK,
             f"demoting {', '.join(leaving)} would leave {remaining} of {servers} managers running, which is not a majority",

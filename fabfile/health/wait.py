@@ -15,6 +15,7 @@ from nexus_agents.protocol.rollouts import RolloutState
 from ..common.errors import HostError
 from ..common.formatting import join_truncated
 from ..common.scripts import load_shell_script
+from ..config.model.cluster import majority
 from ..ssh.fleet import Fleet
 from .postgres.status import DatabaseHealth, replicated_databases
 from .queries import fetch_services_health, manager_remotes
@@ -143,7 +144,7 @@ def _obstacles(database: DatabaseHealth) -> list[str]:
     if broken := [m.name for m in database.missing if not m.is_absent and _is_stuck(m.service)]:
         return broken
     absent = [member for member in database.members if member.is_absent]
-    has_quorum = 2 * len(absent) < len(database.members)
+    has_quorum = len(database.members) - len(absent) >= majority(len(database.members))
     return [] if has_quorum else [f"{member.name} ({member.label})" for member in absent]
 
 

@@ -13,14 +13,15 @@ from nexus_agents.protocol.hosts import DrainPurpose
 
 from ..common.errors import InputError, RefusedError
 from ..common.refusals import Refusal
-from ..config.model.cluster import Cluster, Host
+from ..config.model.cluster import Cluster, Host, majority
 from ..config.model.postgres import Database
 from ..consul_client.quorum import Quorum
 from ..deploy.plan.waves import Wave
 from ..facts.identity import HostIdentity, read_identities
 from ..facts.managers import describe_fault_tolerance, running_managers
 from ..facts.model import Facts
-from ..placement.capacity import Shortages, Workload, describe_shortages
+from ..placement.capacity import Workload
+from ..placement.outages import Cause, Effect, Outage, describe_impacts, unmovable_services
 
 CERTIFICATE_NOTE = "the old certificate, as Consul cannot revoke it. If it may have leaked: inv secrets.rotate certs"
 REMOVAL_DRAIN_REASON = "it leaves the cluster"
@@ -42,7 +43,7 @@ class Removal:
         replacement_address: The new machine's address, if `host.replace` has already drained the host.
         command: The command that removes the host, as typed. Empty means `host.remove`.
         per_host_volumes: Volumes of services with `replicas: all`, of which each worker has its own.
-        shortages: The services that do not fit on the other workers.
+        outage: What happens to the services without the host.
         backed_up: The volumes of a dead host that have scheduled backups.
         restores: The host on which to restore each of them, if that was requested or is offered.
         broken: The services that were already unhealthy for another reason than this host.
@@ -62,7 +63,7 @@ class Removal:
     replacement_address: str | None = None
     command: str = ""
     per_host_volumes: tuple[str, ...] = ()
-    shortages: Shortages = field(default_factory=dict)
+    outage: Outage = field(default_factory=Outage)
     workload: Workload = field(default_factory=Workload, compare=False, repr=False)
     backed_up: tuple[str, ...] = ()
     restores: Mapping[str, str] = field(default_factory=dict)
@@ -142,24 +143,27 @@ def check_not_backup_destination(cluster: Cluster, host: Host) -> None:
             )
 
 
-def check_last_balancer(removal: Removal, public_services: Collection[str]) -> None:
-    """Raise RefusedError if the host is the last load balancer and `public_services` (those with a domain) need it."""
-    if public_services and not removal.dead and tuple(removal.cluster.hosts_with_role("loadbalancer")) == (removal.host,):
-        raise RefusedError(
-            Refusal.OUTAGE_RISK,
-            f"{removal.host.name} is the only load balancer: {', '.join(public_services)} would be unreachable",
-            f"first run inv host.add ADDRESS --roles loadbalancer, or use {removal.command_line} --allow-downtime",
-        )
+def check_no_downtime(removal: Removal) -> None:
+    """Raise RefusedError if services need this live host as their load balancer, or as a worker."""
+    if removal.dead:
+        return
+    if impacts := removal.outage.caused_by(Cause.BALANCER):
+        reason, remedy = Refusal.OUTAGE_RISK, "run inv host.add ADDRESS --roles loadbalancer"
+    elif impacts := removal.outage.caused_by(Cause.WORKER, Cause.CAPACITY):
+        reason, remedy = Refusal.NO_CAPACITY, impacts[0].remedy
+    else:
+        return
+    lines = (f"without {removal.host.name}, {line}" for line, _ in describe_impacts(impacts))
+    raise RefusedError(reason, "\n".join(lines), f"first {remedy}; or use {removal.command_line} --allow-downtime")
 
 
-def check_remaining_capacity(removal: Removal) -> None:
-    """Raise RefusedError if the instances of a live host do not fit on the other workers."""
-    if removal.shortages and not removal.dead:
-        raise RefusedError(
-            Refusal.NO_CAPACITY,
-            "\n".join(f"without {removal.host.name}, {line}" for line in describe_shortages(removal.shortages)),
-            f"first run inv add-worker ADDRESS, or use {removal.command_line} --allow-downtime",
-        )
+def check_drainable(workload: Workload, hosts: Collection[str]) -> None:
+    """Raise RefusedError if the drain of one of these hosts would not finish without --allow-downtime."""
+    if found := [(host, impact) for host in hosts for impact in unmovable_services(workload, host)]:
+        lines = (f"{host} cannot be drained: {impact.service} cannot move, as {impact.reason}" for host, impact in found)
+        remedy = Cause.WORKER.remedy if found[0][1].cause is Cause.WORKER else "move the volume: inv volume.move"
+        hint = f"--allow-downtime temporarily stops services that cannot move; or first {remedy}"
+        raise RefusedError(Refusal.HOST_HAS_SERVICES, "\n".join(lines), hint)
 
 
 def check_unlisted_removal(cluster: Cluster, name: str, alive: bool | None, drained_for: DrainPurpose | None) -> None:
@@ -192,7 +196,7 @@ def _check_quorum(removal: Removal, quorum: Quorum) -> None:
     """Require a healthy majority both before the removal, to commit it, and after it."""
     name, healthy = removal.host.name, quorum.healthy - {removal.host.name}
     voters = len(quorum.healthy) + len(quorum.unhealthy)
-    if len(quorum.healthy) < quorum.majority or len(healthy) < (voters - 1) // 2 + 1:
+    if len(quorum.healthy) < quorum.majority or len(healthy) < majority(voters - 1):
         unhealthy = "; ".join(f"{other} {reason}" for other, reason in sorted(quorum.unhealthy.items()) if other != name)
         raise RefusedError(
             Refusal.QUORUM_AT_RISK,
@@ -235,13 +239,11 @@ def _waiting_services_note(users: Collection[str]) -> str:
 def describe_role_effects(removal: Removal) -> Iterator[tuple[str, str]]:
     """Yield (topic, description) pairs for the effects on services, data, the quorum and users."""
     host, cluster = removal.host, removal.cluster
-    if removal.services:
-        services = ", ".join(removal.services)
-        yield (
-            "services",
-            f"{services}: {'already moved, or will be soon' if removal.dead else 'started elsewhere before stopping here'}",
-        )
-    for line in describe_shortages(removal.shortages):
+    stuck = removal.outage.caused_by(Cause.WORKER, Cause.CAPACITY, Cause.VOLUME, Cause.POSTGRES)
+    if moving := ", ".join(sorted({*removal.services} - {i.service for i in stuck if i.effect is Effect.DOWN})):
+        how = "already moved, or will be soon" if removal.dead else "started elsewhere before stopping here"
+        yield "services", f"{moving}: {how}"
+    for line, _ in describe_impacts(removal.outage.caused_by(Cause.WORKER, Cause.CAPACITY)):
         yield "capacity", f"without {host.name}, {line}"
     fate = "is lost with it" if removal.dead else "stays on its disk"
     for volume, users in sorted(removal.volumes.items()):
@@ -390,7 +392,7 @@ def check_destroy_quorum(cluster: Cluster, facts: Mapping[str, Facts], selected:
         return
     servers = len(leaving) + sum(h.has_role("manager") for h in remaining)
     running = sum(h in remaining for h in running_managers(cluster, facts))
-    if running < servers // 2 + 1:
+    if running < majority(servers):
         raise RefusedError(
             Refusal.QUORUM_AT_RISK,
             f"without {', '.join(leaving)}, {running} of {servers} managers would be running: no majority, so the rest of "

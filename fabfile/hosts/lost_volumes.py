@@ -56,12 +56,7 @@ def _choose_worker(workload: Workload, volume: str) -> str:
     group = colocated_volumes(workload.specs.values(), volume)
     specs = [spec for spec in workload.specs.values() if not named_volumes(spec).isdisjoint(group)]
     before = workload.forecast()
-    workers = [
-        name
-        for name, host in sorted(workload.hosts.items())
-        if "worker" in host.roles and name not in workload.dead | workload.drained
-        if all(spec.labels.items() <= host.labels.items() for spec in specs)
-    ]
+    workers = sorted(workload.workers_for(*specs) - workload.dead - workload.drained)
     if started := [name for name in workers if name in map(workload.volume_hosts.get, group)]:
         return started[0]
     for name in sorted(workers, key=lambda name: -before.free_mb.get(name, 0)):

@@ -29,7 +29,7 @@ from ..deploy.rollout import gates
 from ..facts.identity import read_identities
 from ..facts.managers import running_managers
 from ..health.queries import fetch_services_health, manager_remotes
-from ..placement.capacity import shortages_without
+from ..placement.outages import predict_drain
 from ..ssh.errors import command_error
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
@@ -106,7 +106,7 @@ def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, comm
         tuple(sorted({name for spec in specs for name in named_volumes(spec, "per-host")}))
         if host.has_role("worker")
         else (),
-        shortages=shortages_without(health.workload, host.name),
+        outage=predict_drain(health.workload, host.name),
         workload=health.workload,
         broken=broken_elsewhere(health.services, host.name),
         databases=databases,

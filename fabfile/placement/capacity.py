@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from nexus_agents.orchestrator.placement.forecast import Forecast, forecast
-from nexus_agents.protocol.capacity import Shortage, ShortageReason, can_run_on, request_mb
+from nexus_agents.protocol.capacity import Shortage, ShortageReason, request_mb
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import ServiceSpec
@@ -15,6 +16,7 @@ from nexus_agents.protocol.spec import ServiceSpec
 from ..common.errors import RefusedError
 from ..common.formatting import sanitize_line
 from ..common.refusals import Refusal
+from .workers import find_mismatch
 
 Shortages = Mapping[str, Shortage]  # by service
 
@@ -86,6 +88,16 @@ class Workload:
         """Return the total request of the instances that are assigned to a host."""
         return sum(map(request_mb, self.assignments.get(host, {}).values()))
 
+    def free_mb(self, name: str) -> float:
+        """Return the memory that a host has left. It is infinite if its size is not published."""
+        size = self.hosts[name].allocatable_mb if name in self.hosts else None
+        return math.inf if size is None else size - self.requested_mb(name)
+
+    def workers_for(self, *specs: ServiceSpec) -> set[str]:
+        """Return the workers with the labels and the architecture for all `specs`, even if they are dead or full."""
+        workers = {name: host for name, host in self.hosts.items() if "worker" in host.roles}
+        return {name for name, host in workers.items() if not any(find_mismatch(spec, name, host) for spec in specs)}
+
     def overcommitted(self) -> dict[str, str]:
         """Describe each live host whose instances request more than it offers, as after an upgrade or a resize."""
         return {
@@ -139,10 +151,8 @@ def blocking_environments(workload: Workload) -> tuple[list[str], dict[str, int]
     blocked = [production[name] for name in added_shortages(without, workload.forecast().shortages) if name in production]
 
     def could_use(spec: ServiceSpec, name: str) -> bool:
-        host = workload.hosts[name]
-        has_labels = spec.labels.items() <= {"host": name, **host.labels}.items()
         has_data = all(workload.volume_hosts.get(volume, name) == name for volume in spec.pinned_volumes)
-        return has_labels and has_data and can_run_on(spec.architectures, host.architecture)
+        return has_data and not find_mismatch(spec, name, workload.hosts[name])
 
     held = Counter[str]()
     for name in sorted(workload.hosts.keys() - workload.dead - workload.drained):
@@ -163,9 +173,7 @@ def _has_ample_capacity(workload: Workload, failed: str, free_mb: Mapping[str, i
 
     def can_take(name: str, spec: ServiceSpec) -> bool:
         return (
-            free_mb[name] >= displaced_mb + request_mb(spec)
-            and spec.labels.items() <= others[name].labels.items()
-            and can_run_on(spec.architectures, others[name].architecture)
+            not find_mismatch(spec, name, others[name], free_mb[name] - displaced_mb)
             and all(workload.volume_hosts.get(volume) in (name, failed) for volume in spec.pinned_volumes)
             and (spec.replicas.all or not spec.is_one_per_host or spec.name not in services[name])
         )

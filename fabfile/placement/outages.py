@@ -1,4 +1,4 @@
-"""Predict what stops if a host fails. `doctor`, the dashboard, plans and drills share this answer."""
+"""Predict what stops if a host fails. `doctor`, the dashboard, plans, host commands and drills share this answer."""
 
 from __future__ import annotations
 
@@ -8,17 +8,19 @@ from enum import Enum, IntEnum
 from typing import Any
 
 from nexus_agents.protocol.applications import short_name
-from nexus_agents.protocol.capacity import Shortage, can_run_on, request_mb
+from nexus_agents.protocol.capacity import Shortage
 from nexus_agents.protocol.delivery import is_eligible
 from nexus_agents.protocol.delivery_health import Gap
 from nexus_agents.protocol.service_health import desired_count
 from nexus_agents.protocol.spec import ServiceSpec, member_names
 
 from ..common.formatting import join_truncated, sanitize_line
+from ..config.model.cluster import majority
 from ..config.model.service import writes_data
 from ..config.services.keys.image import database_data_directory
 from .capacity import Shortages, Workload, failover_shortages, shortage_hint, shortages_without
 from .dependencies import find_dependencies
+from .workers import find_mismatch
 
 _MAX_NAMED = 6  # services per sentence, and hosts per row
 
@@ -100,6 +102,9 @@ class Outage:
         """Return the most severe effect on a service, given its qualified name."""
         return max((impact.effect for impact in self.impacts if impact.service == service), default=Effect.NONE)
 
+    def caused_by(self, *causes: Cause) -> list[Impact]:
+        return [impact for impact in self.impacts if impact.cause in causes]
+
     @property
     def shortages(self) -> Shortages:
         return {impact.service: impact.shortage for impact in self.impacts if impact.shortage}
@@ -128,6 +133,20 @@ def predict_outage(workload: Workload, hosts: Collection[str], gaps: Collection[
     return _Failure(workload, frozenset(hosts), gaps, shortages_without(workload, *hosts), dependencies).predict()
 
 
+def predict_drain(workload: Workload, host: str) -> Outage:
+    """Return what happens if a host is drained and then stops. The caller checks the quorum, and that nothing is paused."""
+    unpaused, dependencies = replace(workload, paused=frozenset()), find_dependencies(workload.specs, workload.routes)
+    return _Failure(unpaused, frozenset({host}), (), shortages_without(workload, host), dependencies, True).predict()
+
+
+def unmovable_services(workload: Workload, host: str) -> list[Impact]:
+    """Return the services that keep a drain from emptying the host: those with a volume there or no other worker."""
+    assigned = {s.name for s in workload.assignments.get(host, {}).values() if not (s.replicas.all or s.is_job_run)}
+    impacts = predict_drain(workload, host).caused_by(Cause.VOLUME, Cause.POSTGRES, Cause.WORKER)
+    serving = (i for i in impacts if i.cause is not Cause.WORKER or (i.service, host) not in workload.unready)
+    return [impact for impact in serving if impact.service in assigned]
+
+
 @dataclass(frozen=True, slots=True)
 class _Failure:
     """The loss of the hosts `failed`, after which `shortages` would not fit."""
@@ -137,10 +156,11 @@ class _Failure:
     gaps: Collection[Gap]
     shortages: Shortages
     dependencies: Mapping[str, Collection[str]]
+    is_drain: bool = False  # the managers keep running
 
     def predict(self) -> Outage:
         specs = [spec for _, spec in sorted(self.workload.specs.items()) if self._is_active(spec)]
-        if self.workload.hosts.keys() <= self.failed:
+        if self.workload.hosts.keys() <= self.failed and not self.is_drain:
             return Outage(tuple(_impact(spec, Effect.DOWN, Cause.ONLY_HOST) for spec in specs), loses_quorum=True)
         impacts = [impact for spec in specs if (impact := self._on_database(spec) if spec.group else self._on_service(spec))]
         impacts += self._on_dependents(specs, impacts)
@@ -163,7 +183,7 @@ class _Failure:
 
     def _has_quorum(self) -> bool:
         managers = self._with_role("manager")
-        return not managers or len(self._surviving(managers)) > len(managers) // 2
+        return self.is_drain or not managers or len(self._surviving(managers)) >= majority(len(managers))
 
     def _loses_quorum(self) -> bool:
         return bool(self._with_role("manager") & self.failed) and not self._has_quorum()
@@ -177,7 +197,7 @@ class _Failure:
         members = member_names(self.workload.specs, proxy.name)
         if not any(self.workload.hosts_of(member) & self.failed for member in members):
             return None
-        if sum(map(self._is_served_elsewhere, members)) <= len(members) // 2:
+        if sum(map(self._is_served_elsewhere, members)) < majority(len(members)):
             return _impact(proxy, Effect.DOWN, Cause.MEMBERS)
         return _impact(proxy, Effect.FAILOVER, Cause.ELECTION)
 
@@ -217,18 +237,15 @@ class _Failure:
             return _impact(spec, Effect.DOWN, Cause.WORKER)
         if workers <= workload.paused or workload.hosts_of(spec.name) & self.failed & workload.paused:
             return _impact(spec, Effect.DOWN, Cause.PAUSED)
-        suitable = {name for name in workers - workload.paused if self._can_start(spec, name)}
+        suitable = {
+            n for n in workers - workload.paused if not find_mismatch(spec, n, workload.hosts[n], workload.free_mb(n))
+        }
         if suitable and all(self._lacks_version(spec, name) for name in suitable):
             return _impact(spec, Effect.DOWN, Cause.VERSION, ", ".join(sorted(suitable)))
         if shortage:
             effect = Effect.DOWN if shortage.instances >= self._count(spec) else Effect.FAILOVER
             return replace(_impact(spec, effect, Cause.CAPACITY), shortage=shortage)
         return None
-
-    def _can_start(self, spec: ServiceSpec, name: str) -> bool:
-        host = self.workload.hosts[name]
-        fits = host.allocatable_mb is None or self.workload.requested_mb(name) + request_mb(spec) <= host.allocatable_mb
-        return fits and can_run_on(spec.architectures, host.architecture)
 
     def _lacks_version(self, spec: ServiceSpec, host: str) -> bool:
         """A gap names only one of the services that share an image."""

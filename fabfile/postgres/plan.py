@@ -8,12 +8,13 @@ from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 
 from nexus_agents.protocol.applications import short_name
-from nexus_agents.protocol.capacity import request_mb
+from nexus_agents.protocol.capacity import missing_labels, request_mb
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ..common.errors import RefusedError
 from ..common.refusals import Refusal
+from ..config.model.cluster import majority
 from ..config.model.postgres import MEMBERS, VERSION_VARIABLE, Database, Layout
 from ..config.model.secrets import Secrets
 from ..config.model.service import Published, Services
@@ -44,7 +45,7 @@ class Workers:
 
     def candidates(self, labels: Mapping[str, str]) -> list[str]:
         """Return the available workers with these labels. Those with the most free memory come first."""
-        matching = (name for name in self.free_mb if labels.items() <= {"host": name, **self.hosts[name].labels}.items())
+        matching = (name for name in self.free_mb if not missing_labels(labels, name, self.hosts[name].labels))
         return sorted(matching, key=lambda name: (-self.free_mb[name], name))
 
     def architectures(self, names: Collection[str]) -> set[str]:
@@ -231,7 +232,7 @@ def check_members_can_update(plan: DatabasePlan, specs: Mapping[str, ServiceSpec
     """
     ready = [member for member in plan.state.members if member.is_ready]
     stays_vacant = plan.layout is not None and not all(plan.layout.hosts)
-    if not stays_vacant or len(ready) < MEMBERS - 1:
+    if not stays_vacant or len(ready) < majority(MEMBERS):
         return
     known = {(spec.name, spec.revision) for spec in (*active, *(member.spec for member in ready))}
     if any((member.name, specs[member.name].revision) not in known for member in ready):
@@ -248,7 +249,7 @@ def check_members_can_leave(name: str, members: Sequence[Member], hosts: Collect
     That also protects an unready member, which may have the last copy.
     """
     leaving, staying = [m for m in members if m.host in hosts], [m for m in members if m.host not in hosts]
-    if leaving and sum(member.is_ready for member in staying) < MEMBERS - 1:
+    if leaving and sum(member.is_ready for member in staying) < majority(MEMBERS):
         causes = [f"{m.name} is {'not ready' if m.host else 'vacant'}" for m in staying if not m.is_ready]
         raise RefusedError(
             Refusal.QUORUM_AT_RISK,

@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.capacity import can_run_on
 from nexus_agents.protocol.spec import Replicas, ServiceSpec
 from nexus_agents.protocol.volumes import VolumePlacement
 
@@ -31,12 +30,7 @@ def choose_worker(workload: Workload, spec: ServiceSpec, requested: str) -> str:
     if spec.pinned_volumes and not spec.replicas.all:
         hosts = _volume_hosts(workload, spec)
     else:
-        hosts = {
-            name
-            for name, host in workload.hosts.items()
-            if "worker" in host.roles and spec.labels.items() <= {"host": name, **host.labels}.items()
-            if can_run_on(spec.architectures, host.architecture)
-        }
+        hosts = workload.workers_for(spec)
         has_local_data = any(writes_data(mount) and not mount.shared for mount in spec.volumes)
         if has_local_data and len(hosts) > 1 and not requested:
             hint = f"choose one with --host: {', '.join(sorted(hosts))}"

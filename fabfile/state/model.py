@@ -12,6 +12,7 @@ from typing import Any
 
 from ..common.errors import RefusedError
 from ..common.refusals import Refusal
+from ..config.model.cluster import majority
 from ..config.model.record import Commit
 from ..config.model.secrets import Secrets
 
@@ -98,10 +99,6 @@ class ClusterState:
 
 def known_hosts_name(hostname: str, port: int) -> str:
     return hostname if port == 22 else f"[{hostname}]:{port}"
-
-
-def majority(count: int) -> int:
-    return count // 2 + 1
 
 
 def newest_version(copies: Mapping[str, ClusterState], cached: ClusterState | None) -> ClusterState | None:

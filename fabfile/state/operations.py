@@ -17,7 +17,7 @@ from secrets import token_hex
 from ..common.errors import HostError, NexusError, RefusedError
 from ..common.paths import display_path
 from ..common.refusals import Refusal
-from ..config.model.cluster import Cluster, Host
+from ..config.model.cluster import Cluster, Host, majority
 from ..config.model.record import Ancestry
 from ..config.model.secrets import Secrets
 from ..facts.identity import check_incarnation, check_secrets_current, read_identities
@@ -27,7 +27,7 @@ from ..workspace.vault.store import Vault
 from .cache import DEPLOY_FILES, HISTORY_FILES, cache_state, read_cached_state, read_local_records, read_local_secrets
 from .copies import Copy, CopyChangedError, CopyReader, delete_copy, write_copy
 from .inventory import as_successor, compare_inventory, describe_inventory, record_match
-from .model import NO_VERSION, STATE_FILE, ClusterState, has_same_keys, majority, newest_version
+from .model import NO_VERSION, STATE_FILE, ClusterState, has_same_keys, newest_version
 
 _WRITE_ATTEMPTS = 8
 _SLOW_MANAGER_TIMEOUT = 1.0  # seconds that a write waits for the other managers once a majority has answered

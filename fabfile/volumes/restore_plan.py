@@ -25,7 +25,7 @@ from nexus_agents.protocol.timing import format_duration
 from ..common.errors import InputError, RefusedError
 from ..common.formatting import format_bytes, format_local_time, quote_value, sanitize_line
 from ..common.refusals import Refusal
-from ..config.model.cluster import Cluster
+from ..config.model.cluster import Cluster, majority
 from ..config.model.postgres import MEMBERS
 from ..placement.capacity import Workload, check_change_fits
 from .checks import free_space_errors, require_host, require_single_host, target_host_errors
@@ -265,7 +265,7 @@ def _choose_member(
 
 def lacks_quorum(survey: VolumeSurvey, name: str) -> bool:
     """Return whether the volume is replicated, and too few members are available for it to have a standby."""
-    return bool(survey.group(name)) and len(survey.available_members(name)) <= MEMBERS // 2
+    return bool(survey.group(name)) and len(survey.available_members(name)) < majority(MEMBERS)
 
 
 def absent_member_warnings(survey: VolumeSurvey, name: str) -> list[str]:

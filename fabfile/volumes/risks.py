@@ -13,6 +13,7 @@ from itertools import combinations_with_replacement
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.backups import BackupPolicies
+from nexus_agents.protocol.capacity import missing_labels
 from nexus_agents.protocol.codec import StrEnum, try_decode
 from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.spec import DesiredServices, Replicas, ServiceSpec, VolumeMount
@@ -97,7 +98,7 @@ class DataState:
         pinned = {host for name in spec.pinned_volumes if (host := self.volume_hosts.get(name))}
         if pinned and not spec.replicas.all:
             return pinned
-        return {name for name, labels in self.workers.items() if spec.labels.items() <= {"host": name, **labels}.items()}
+        return {name for name, labels in self.workers.items() if not missing_labels(spec.labels, name, labels)}
 
 
 def parse_data_state(values: Mapping[str, bytes]) -> DataState:

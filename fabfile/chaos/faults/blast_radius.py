@@ -17,7 +17,7 @@ from dataclasses import replace
 
 from nexus_agents.protocol.delivery_health import Gap
 
-from ...config.model.cluster import Cluster
+from ...config.model.cluster import Cluster, majority
 from ...config.model.service import Service, Services
 from ...health.postgres.model import Member
 from ...health.services import ServiceHealth, ServicesHealth
@@ -40,7 +40,7 @@ def predict(fault: Fault, target: Target, workload: Workload, gaps: Collection[G
     if fault.targets_instance or "instances" not in fault.losses:
         return Outage()
     outage = predict_outage(workload, target.hosts, gaps)
-    return outage if fault.loses_host else Outage(tuple(i for i in outage.impacts if i.cause is Cause.MEMBERS))
+    return outage if fault.loses_host else Outage(tuple(outage.caused_by(Cause.MEMBERS)))
 
 
 def refusal_reasons(
@@ -93,7 +93,7 @@ def _hosts_with_role(cluster: Cluster, role: str, names: frozenset[str]) -> list
 
 def _check_quorum(fault: Fault, targeted: frozenset[str], remaining: frozenset[str], cluster: Cluster) -> Iterator[str]:
     managers = cluster.hosts_with_role("manager")
-    needed = len(managers) // 2 + 1
+    needed = majority(len(managers))
     count = len(_hosts_with_role(cluster, "manager", remaining))
     if not any(h.name in targeted for h in managers) or count >= needed or (fault.recovers_in_place and len(managers) == 1):
         return

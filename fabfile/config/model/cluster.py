@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Literal, get_args
 
+from nexus_agents.protocol.capacity import missing_labels
 from nexus_agents.protocol.dns import DnsSettings
 
 from .network import DEFAULT_RANGE, LAB_RANGE
@@ -61,9 +62,7 @@ class Host:
         return role in self.roles
 
     def missing_labels(self, labels: Mapping[str, str]) -> dict[str, str]:
-        """Return those of `labels` that the host lacks. Every host also has the implicit label `host`, set to its name."""
-        host_labels = {"host": self.name, **self.labels}
-        return {key: value for key, value in labels.items() if host_labels.get(key) != value}
+        return missing_labels(labels, self.name, self.labels)
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,3 +230,8 @@ class Cluster:
 
     def hosts_with_role(self, role: Role) -> tuple[Host, ...]:
         return tuple(h for h in self.hosts if h.has_role(role))
+
+
+def majority(count: int) -> int:
+    """Return the size of a quorum of `count` managers or members."""
+    return count // 2 + 1

@@ -8,6 +8,7 @@ from enum import Enum
 from typing import Any
 
 from ...common.formatting import format_bytes, sanitize_line
+from ...config.model.cluster import majority
 from ...config.model.postgres import find_databases
 from ..problems import Problem, ProblemKind
 from ..services import HOST_DOWN_LABEL, ServiceHealth, ServicesHealth
@@ -120,7 +121,7 @@ class DatabaseHealth:
 
     @property
     def is_down_for_lack_of_members(self) -> bool:
-        return not (self.is_stopped or self.is_writable) and len(self.missing) > self.ready
+        return not (self.is_stopped or self.is_writable) and self.ready < majority(len(self.members))
 
     def problems(self) -> Iterator[Problem]:
         """Yield what makes it unhealthy. A member on a drained host is missing on purpose, like any other instance."""

@@ -26,10 +26,11 @@ from ...health.maintenance import DrainedHost
 from ...health.queries import fetch_services_health, manager_remotes
 from ...health.services import ServicesHealth
 from ...lab.power import find_power_switch
-from ...placement.capacity import describe_shortages, shortages_without
+from ...placement.outages import Cause, describe_impacts, predict_drain
 from ...ssh.fleet import Fleet
 from ...ssh.remote import Remote
 from .. import drain as hosts_drain
+from ..checks import check_drainable
 from ..drain import evacuate, require_host
 from ..maintenance.model import HostBaseline, PackageStatus, deferred_units, describe_deferred
 from ..maintenance.reboot import PowerOn, reboot_drained_host
@@ -37,7 +38,6 @@ from ..maintenance.rolling import (
     RollingOperation,
     RollingPlan,
     plan_rolling,
-    refuse_pinned_services,
     rolling_notes,
     run_rolling,
 )
@@ -80,7 +80,7 @@ def drain(
     host = require_host(cluster, name)
     with Fleet(cluster) as fleet:
         health = fetch_services_health(manager_remotes(fleet))
-        for line in describe_shortages(shortages_without(health.workload, name)):
+        for line, _ in describe_impacts(predict_drain(health.workload, name).caused_by(Cause.WORKER, Cause.CAPACITY)):
             print_message(f"warning: without {name}, {line}")
         accepted = review_risks(fetch_instance_risks(fleet, health.workload, hosts=[name]), accept_risk, yes=yes, json=json)
         confirm(f"Drain {name}{accepted}? {_describe_drain(health, host, allow_downtime)}", yes)
@@ -254,7 +254,7 @@ def _confirm_and_run(
 ) -> None:
     """Confirm the plan of the command `host.VERB`, and run `work` on each drained host."""
     if not allow_downtime:
-        refuse_pinned_services(plan)
+        check_drainable(plan.workload, plan.to_drain)
     for line in rolling_notes(fleet, plan):
         print_message(line)
     suffix = ", one at a time" if len(plan.order) > 1 else ""

@@ -35,9 +35,9 @@ from .. import replace as hosts_replace
 from ..add import NewHost, add_to_cluster
 from ..checks import (
     Removal,
-    check_last_balancer,
+    check_drainable,
+    check_no_downtime,
     check_not_backup_destination,
-    check_remaining_capacity,
     check_removal,
     check_unlisted_removal,
     removal_for_replacement,
@@ -195,8 +195,7 @@ def remove(
         check_removal(removal)
         require_spare_members(fleet, removal.databases, () if removal.dead else [name])
         if not allow_downtime:
-            check_last_balancer(removal, [service.name for service in services if service.all_routes])
-            check_remaining_capacity(removal)
+            check_no_downtime(removal)
         remove_host(cluster.source, name, write=False)  # fail before the drain if hosts.yml cannot be edited
         refuse_pending_risks(fleet, leaving=name)
         show_removal(removal)
@@ -323,6 +322,7 @@ def replace(
         if removal:
             check_removal(removal)
             require_spare_members(fleet, removal.databases, () if removal.dead else [name])
+            check_drainable(removal.workload, () if removal.dead or allow_downtime else [name])
             refuse_pending_risks(fleet, leaving=name)
             hosts_replace.show_replacement(removal, new, edits)
             risks = () if removal.dead else fetch_instance_risks(fleet, removal.workload, hosts=[name])

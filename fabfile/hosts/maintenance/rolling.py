@@ -59,7 +59,7 @@ class RollingPlan:
         diagnostics: The diagnostics of the reachable hosts.
         resumed: Whether the plan continues an interrupted run.
         unhealthy: The services that were unhealthy before the operation, which does not wait for them.
-        pinned: (host, service) for each service that a drain cannot move, because its volume is on that host.
+        to_drain: The hosts that an operator has not drained already.
     """
 
     order: tuple[Host, ...]
@@ -67,7 +67,7 @@ class RollingPlan:
     diagnostics: Mapping[str, HostDiagnostics]
     resumed: bool
     unhealthy: tuple[str, ...] = ()
-    pinned: tuple[tuple[str, str], ...] = ()
+    to_drain: tuple[str, ...] = ()
     workload: Workload = field(default_factory=Workload)
 
 
@@ -135,26 +135,8 @@ def plan_rolling(fleet: Fleet, selected: Collection[Host], command: str, needs_w
         resumed=bool(pending),
         workload=health.consul.services_health.workload,
         unhealthy=tuple(service.name for service in services if awaited.get(service.name) != service.revision),
-        pinned=_pinned_services(health.consul.services_health, [name for name, b in baselines.items() if not b.drained]),
+        to_drain=tuple(name for name, baseline in baselines.items() if not baseline.drained),
     )
-
-
-def _pinned_services(health: ServicesHealth, hosts: Collection[str]) -> tuple[tuple[str, str], ...]:
-    pinned = {
-        (host, spec.name)
-        for host in hosts
-        for spec in health.workload.assignments.get(host, {}).values()
-        if spec.pinned_volumes and not (spec.replicas.all or spec.is_job_run)
-    }
-    return tuple(sorted(pinned))
-
-
-def refuse_pinned_services(plan: RollingPlan) -> None:
-    """Raise RefusedError if a drain would fail on a volume, before any host is drained."""
-    if plan.pinned:
-        problems = "; ".join(f"{host} cannot be drained: {service} has a volume there" for host, service in plan.pinned)
-        hint = "--allow-downtime temporarily stops services that cannot move; or move the volume first: inv volume.move"
-        raise RefusedError(Refusal.HOST_HAS_SERVICES, problems, hint)
 
 
 def _drained_by_owner(health: ServicesHealth, command: str) -> tuple[set[str], set[str]]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
 from .codec import LENIENT, OPTIONAL, StrEnum
@@ -28,6 +28,11 @@ def allocatable_mb(total_mb: int, roles: Collection[str]) -> int:
 def request_mb(spec: ServiceSpec) -> int:
     """Return the memory that placement counts for one instance, job run or release command."""
     return spec.memory_mb or DEFAULT_REQUEST_MB
+
+
+def missing_labels(required: Mapping[str, str], host: str, labels: Mapping[str, str]) -> dict[str, str]:
+    """Return the `required` labels that a host lacks. Besides its `labels`, it has the label `host`, set to its name."""
+    return {key: value for key, value in required.items() if labels.get(key, host if key == "host" else None) != value}
 
 
 def can_run_on(architectures: Collection[str], architecture: str | None) -> bool:

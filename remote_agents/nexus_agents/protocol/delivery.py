@@ -170,7 +170,7 @@ def parse_catalog(values: Mapping[str, bytes]) -> Catalog | None:
 
 def is_eligible(spec: ServiceSpec, name: str, host: ClusterHost, volume_hosts: Mapping[str, str]) -> bool:
     """Return whether the host is a worker that has the service's labels or stores one of its volumes."""
-    has_labels = spec.labels.items() <= {"host": name, **host.labels}.items()
+    has_labels = not capacity.missing_labels(spec.labels, name, host.labels)
     has_data = not spec.is_member and any(volume_hosts.get(volume.source) == name for volume in spec.volumes)
     return "worker" in host.roles and (has_labels or has_data)
 

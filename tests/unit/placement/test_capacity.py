@@ -15,9 +15,9 @@ from fabfile.config.model.record import ApplicationRecord
 from fabfile.doctor.diagnose import diagnose
 from fabfile.health.problems import Severity
 from fabfile.health.services import ServicesHealth, maintenance_lines
-from fabfile.hosts.checks import Removal, check_remaining_capacity
+from fabfile.hosts.checks import Removal, check_no_downtime
 from fabfile.placement.capacity import check_change_fits, failover_shortages, shortages_without
-from fabfile.placement.outages import predict_outages
+from fabfile.placement.outages import predict_drain, predict_outages
 from nexus_agents.protocol.applications import environment_names
 from nexus_agents.protocol.capacity import ShortageReason
 from nexus_agents.protocol.codec import to_data
@@ -118,11 +118,11 @@ def test_doctor_reports_waiting_instances_and_overcommitted_hosts() -> None:
 
 @pytest.mark.parametrize("drained", [frozenset(), frozenset({"big"})])
 def test_needed_host_is_removed_only_if_it_is_dead(drained: frozenset[str]) -> None:
-    shortages = shortages_without(running(sized("web", 300, 3), drained=drained), "big")
-    removal = Removal(CLUSTER, CLUSTER.host("w1"), shortages=shortages)
+    outage = predict_drain(running(sized("web", 300, 3), drained=drained), "big")
+    removal = Removal(CLUSTER, CLUSTER.host("w1"), outage=outage)
     with refused(Refusal.NO_CAPACITY, naming="300 MiB"):
-        check_remaining_capacity(removal)
-    check_remaining_capacity(replace(removal, dead=True))
+        check_no_downtime(removal)
+    check_no_downtime(replace(removal, dead=True))
 
 
 @pytest.mark.parametrize("change", [{"memory_mb": 600}, {"architectures": ("arm64",)}])

@@ -11,7 +11,7 @@ from dataclasses import replace
 from ...protocol import keys
 from ...protocol.assignments import Assignment
 from ...protocol.backups import CLOCK_TOLERANCE, BackupPolicy, DrillAssignment, DrillResult, Failure, FailureReason
-from ...protocol.capacity import can_run_on, request_mb
+from ...protocol.capacity import can_run_on, missing_labels, request_mb
 from ...protocol.hosts import Pause, is_active
 from ...protocol.spec import ServiceSpec
 from ...protocol.volumes import members_by_host
@@ -124,7 +124,7 @@ def _choose_host(state: State, volume: str, available: Mapping[str, ServiceSpec]
 
     def may_run(name: str) -> bool:
         host, spec = state.hosts[name], available[name]
-        has_labels = spec.labels.items() <= {"host": name, **host.labels}.items()
+        has_labels = not missing_labels(spec.labels, name, host.labels)
         return name == holder or (has_labels and can_run_on(spec.architectures, host.architecture))
 
     def rank(name: str) -> tuple[bool, bool, bool, int, str]:

@@ -122,7 +122,7 @@ class MemberPlanner:
         member, worker = placement.desired, self._observed.workers[host]
         if worker.paused:
             return None
-        if member.count == 0 or not member.labels.items() <= worker.labels.items() or name != member.name:
+        if member.count == 0 or not worker.has_labels(member.labels) or name != member.name:
             return _remove(name, host, revision, "no longer desired on this worker")
         if worker.drained:
             return _remove(name, host, revision, "the worker is drained")

@@ -12,7 +12,7 @@ from typing import Literal
 
 from ...protocol import keys
 from ...protocol.applications import DEFAULT_APP
-from ...protocol.capacity import DEFAULT_REQUEST_MB, Shortage, can_run_on, request_mb
+from ...protocol.capacity import DEFAULT_REQUEST_MB, Shortage, can_run_on, missing_labels, request_mb
 from ...protocol.hosts import RemainingService
 from ...protocol.network import ClusterHost
 from ...protocol.reports import InstanceReport, InstanceState
@@ -53,8 +53,10 @@ class Worker:
     @classmethod
     def from_host(cls, name: str, host: ClusterHost) -> Worker:
         """Return a live worker with the properties that the operator has published."""
-        labels = {"host": name, **host.labels}
-        return cls(name, True, labels, architecture=host.architecture, allocatable_mb=host.allocatable_mb)
+        return cls(name, True, host.labels, architecture=host.architecture, allocatable_mb=host.allocatable_mb)
+
+    def has_labels(self, required: Mapping[str, str]) -> bool:
+        return not (required and missing_labels(required, self.name, self.labels))
 
     @property
     def is_usable(self) -> bool:
@@ -207,7 +209,7 @@ class DesiredService:
 
     def matches(self, worker: Worker) -> bool:
         """Return whether the worker has the service's labels and one of its architectures."""
-        return self.labels.items() <= worker.labels.items() and can_run_on(self.architectures, worker.architecture)
+        return worker.has_labels(self.labels) and can_run_on(self.architectures, worker.architecture)
 
 
 def desired_services(specs: Mapping[str, ServiceSpec], counts: Mapping[str, int]) -> dict[str, DesiredService]:

@@ -45,7 +45,7 @@ def find_shortage(placement: ServicePlacement, observed: ObservedState, memory: 
     missing = placement.count - len(taken)
     if missing <= 0 and placement.eligible and not old:
         return None
-    usable = [w for w in observed.workers.values() if w.is_usable and service.labels.items() <= w.labels.items()]
+    usable = [w for w in observed.workers.values() if w.is_usable and w.has_labels(service.labels)]
     candidates = [w.name for w in usable if service.matches(w) and (service.stackable or w.name not in taken)]
     full = {host: memory.free(host) for host in candidates if host in placement.full or not memory.capacity(service, host)}
     if missing > 0 and full:

@@ -98,10 +98,10 @@ class VolumePlanner:
         actions = (*removals, *self._local_steps(service, data_host, local))
         if actions and (shortage := self._shortage(service, actions[-1])):
             return replace(self._make_plan(service, data_host, "", actions[:-1]), shortage=shortage)
-        missing_labels = " ".join(f"{k}={v}" for k, v in sorted(service.labels.items()) if worker.labels.get(k) != v)
+        missing = " ".join(f"{k}={v}" for k, v in sorted(service.labels.items()) if not worker.has_labels({k: v}))
         note = (
-            f"{service.name} stays on {data_host}, which has its data and lacks {missing_labels}: inv volume.move"
-            if missing_labels
+            f"{service.name} stays on {data_host}, which has its data and lacks {missing}: inv volume.move"
+            if missing
             else ""
         )
         return self._make_plan(service, data_host, "", actions, note)
@@ -225,7 +225,7 @@ class VolumePlanner:
             return best
         usable = [worker for worker in observed.workers.values() if worker.is_usable]
         needed_mb = sum(service.request_mb for service in group if service.count)
-        candidates = [w for w in usable if all(s.labels.items() <= w.labels.items() for s in group if s.count)]
+        candidates = [w for w in usable if all(w.has_labels(s.labels) for s in group if s.count)]
         peers = [s for s in self._desired.values() if s.volumes and s.app == group[0].app and s not in group]
         peer_hosts = {peer.name: self._expected_hosts(peer) for peer in peers}
         unplaced = [peer for peer in peers if peer.count and not peer_hosts[peer.name]]
@@ -274,8 +274,7 @@ class VolumePlanner:
         return {
             host
             for host, worker in self._observed.workers.items()
-            if host in hosts
-            and (self._count_assigned(group, host) or all(s.labels.items() <= worker.labels.items() for s in group))
+            if host in hosts and (self._count_assigned(group, host) or all(worker.has_labels(s.labels) for s in group))
         }
 
     def _count_assigned(self, group: list[DesiredService], host: str) -> int:
@@ -289,7 +288,7 @@ class VolumePlanner:
         worker = self._observed.workers.get(host)
         if worker is None:
             return (True,)
-        has_labels = all(s.labels.items() <= worker.labels.items() for s in group if s.count)
+        has_labels = all(worker.has_labels(s.labels) for s in group if s.count)
         return False, not has_labels, not worker.alive, not self._count_assigned(group, host), worker.drained
 
 

@@ -259,7 +259,7 @@ def _has_other_host(spec: ServiceSpec, avoided: Collection[str], observed: Obser
     return not (spec.replicas.all or spec.pinned_volumes or spec.is_host_bound) and any(
         worker.reachable
         and not (worker.drained or worker.paused or host in avoided)
-        and spec.labels.items() <= worker.labels.items()
+        and worker.has_labels(spec.labels)
         and can_run_on(spec.architectures, worker.architecture)
         and not (spec.is_one_per_host and observed.assigned(spec.name, host))
         for host, worker in observed.workers.items()

@@ -307,7 +307,7 @@ def test_volume_refuses_before_any_host_is_drained(fake_cluster: FakeCluster, ca
     )
     assert run_reboot() == 1
     assert (fake_cluster.completed, fake_cluster.saved_state) == ([], b"")
-    assert "error: w2 cannot be drained: db has a volume there\n" in capsys.readouterr().err
+    assert "error: w2 cannot be drained: db cannot move" in capsys.readouterr().err
     assert run_reboot(allow_downtime=True) == 0
 
 
