@@ -16,7 +16,6 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import encode, try_decode
 from nexus_agents.protocol.delivery import ArtifactKind, Cause, DeliveryReport, Need
 from nexus_agents.protocol.peers import (
-    EXIT_UNSUPPORTED,
     Fetch,
     FetchError,
     Fetches,
@@ -30,11 +29,10 @@ from nexus_agents.protocol.peers import (
 from ..common.errors import HostError, MultipleErrors, NexusError
 from ..common.formatting import Reporter, format_bytes, sanitize_line
 from ..common.polling import Attempts
-from ..config.model.image import LocalImage, WorkerBuild
+from ..config.model.image import LocalImage
 from ..consul_client.api import live_members, query_first_server
 from ..consul_client.kv import KvStore
 from ..facts.paths import AGENT_ZIPAPP
-from ..network.packages import install_on_host
 from ..ssh.errors import command_error
 from ..ssh.execute import CommandLimits, CommandResult
 from ..ssh.fleet import Fleet, for_each_host
@@ -54,10 +52,6 @@ _RETRY_PERIOD = 20.0  # seconds for which a host may fail to fetch, since its or
 
 class _DiskFullError(HostError):
     """A receiver has no space for an artifact, so an upload would fail too."""
-
-
-class _OldAgentsError(HostError):
-    """The receiver or its origin has the agents of 0.3.0, which cannot copy between hosts."""
 
 
 def deliver(fleet: Fleet, plan: DeliveryPlan, addresses: Mapping[str, str], progress: ProgressListener) -> Variants:
@@ -124,17 +118,7 @@ class _Distribution:
                 if transfer.is_required:  # the deploy fails anyway
                     return self.errors
             self._upload(local, self.pending)
-        elif local:
-            self._build_with_old_agents(local)
         return self.errors
-
-    def _build_with_old_agents(self, build: WorkerBuild) -> None:
-        """Repeat the build where old agents prevent a copy. An application's repository cannot upgrade them."""
-        for host in (host for host in self.pending if isinstance(self.errors[host], _OldAgentsError)):
-            if build.needs_buildkit:
-                install_on_host(self.fleet[host], ("docker", "buildx"))
-            build_on_worker(self.fleet[host], self.transfer.artifact.name, build, self.progress)
-            del self.errors[host]
 
     def _is_lost(self, host: str) -> bool:
         """A host that has died must not cost a connection timeout for each further artifact."""
@@ -173,8 +157,7 @@ class _Distribution:
 
         def work(remote: Remote) -> str:
             if not origins:
-                kind = _OldAgentsError if isinstance(refusals[0], _OldAgentsError) else HostError
-                raise kind(remote.host.name, f"cannot fetch the {self._title} from {refusals[0]}", refusals[0].hint)
+                raise HostError(remote.host.name, f"cannot fetch the {self._title} from {refusals[0]}", refusals[0].hint)
             return self._receive(remote, tuple(origins.values()))
 
         def on_result(remote: Remote, result: str | HostError) -> None:
@@ -233,9 +216,6 @@ class _Distribution:
 
 
 def _check(remote: Remote, result: CommandResult) -> None:
-    if result.code == EXIT_UNSUPPORTED and not result.stdout:
-        reason = "its agents are too old to copy between hosts"
-        raise _OldAgentsError(remote.host.name, reason, "upgrade them: inv deploy --hosts all")
     if result.code:
         raise command_error(remote.host, result)
 
@@ -243,7 +223,7 @@ def _check(remote: Remote, result: CommandResult) -> None:
 def wait_for_second_copies(servers: Sequence[Remote], needs: Sequence[Need], report: Reporter) -> None:
     """Wait until one of the hosts that this machine cannot reach has fetched each artifact, which must be published.
 
-    Hosts that are down are not awaited, and neither are those of 0.3.0, which do not report.
+    Hosts that are down are not awaited.
 
     Raises:
         NexusError: No such host has an artifact in time.

@@ -7,7 +7,8 @@ from dataclasses import replace
 from invoke.context import Context
 from invoke.exceptions import Exit
 
-from ..common.errors import HostError, InputError
+from ..common.errors import HostError, InputError, RefusedError
+from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host
 from ..console.command import command
 from ..console.inputs import load_inventory, load_with_services, require_hosts_file, select_hosts
@@ -16,16 +17,15 @@ from ..console.output import confirm, print_errors, print_json, print_message, p
 from ..consul_client.application_lock import destroy_session, fetch_application_holders
 from ..consul_client.lock import revoke_cluster_lock
 from ..consul_client.lock_holders import describe_cluster_lock
-from ..consul_client.published_services import read_deployed_services
 from ..facts.diagnostics import ClockOffset
-from ..facts.managers import running_managers
 from ..facts.model import Facts
+from ..facts.paths import AGENT_ZIPAPP, STORE_DIRECTORY
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.queries import measure_clock_offset
 from ..state.cache import read_cached_state
 from ..state.inventory import find_undeployed_edits
 from . import plan_file
-from .agent_support import refuse_rollback_without_groups
+from .agent_versions import find_outdated
 from .data_risks import accept_risks, describe_accepted, host_rollback_risks
 from .operations import DeployRequest, apply_deploy, confirm_deploy, prepare_deploy, refuse_dropped_hosts, run_deploy
 from .plan.model import DeployPlan, Observation
@@ -227,8 +227,11 @@ def rollback(
             if host.name not in deploy_plan.host_plans:
                 print_message(f"{host.name}: no previous generation")
         refuse_unlisted_primary(fleet, deploy_plan)
-        deployed = read_deployed_services(fleet.select(running_managers(cluster, facts)))
-        refuse_rollback_without_groups(fleet, deploy_plan, deployed)
+        for name, plan in deploy_plan.host_plans.items():
+            agents = next((change.desired for change in plan.files if change.path == AGENT_ZIPAPP), None)
+            if agents and find_outdated([fleet[name]], STORE_DIRECTORY + agents.sha256):
+                message = f"the previous agents of {name} are too old for this cluster; nothing was changed"
+                raise RefusedError(Refusal.ROLLBACK_UNSUPPORTED, message, "fix the cause, then run inv deploy")
         risks = tuple(host_rollback_risks(deploy_plan.host_plans.values()))
         progress.plan(DeployPlan(cluster, Observation(facts, errors), deploy_plan, data_risks=risks), diffs=True)
         accept_risks(risks, parse_comma_list("--accept-risk", accept_risk), yes=yes)

@@ -36,7 +36,7 @@ from ..state.operations import push_inventory
 from ..workspace.state import REPLICATED_FILE
 from ..workspace.vault.service_secrets import require_secrets
 from ..workspace.vault.store import Vault
-from .agent_support import require_group_support, require_sharing_support
+from .agent_versions import refuse_outdated, require_supported_cluster
 from .application_flow import apply_application, prepare_application
 from .checkouts import application_checkout_risks
 from .cluster_flow import apply_cluster, prepare_cluster
@@ -112,13 +112,13 @@ def prepare_deploy(fleet: Fleet, request: DeployRequest, *, read_only: bool = Fa
     required = (request.hosts or ()) if request.required_hosts is None else request.required_hosts
     observed = observe_cluster(fleet, required, print_message, app=app, read_only=read_only)
     print_warnings(f"{error.message} (skipped)" for error in observed.unreachable)
+    outdated = require_supported_cluster(fleet, observed.facts)
     hosts = application = None
     if request.hosts is not None:
         hosts = prepare_cluster(fleet, observed, request.hosts, removed_host=request.removed_host, except_app=app)
     if request.services is not None:
+        refuse_outdated(outdated - {host.name for host in request.hosts or ()})
         application = _prepare_application(fleet, observed, request.services, hosts)
-        require_group_support(fleet, application, hosts)
-        require_sharing_support(fleet, application, hosts)
         if awaited := application.with_members(request.awaited):
             application = replace(application, rollouts={n: r for n, r in application.rollouts.items() if n in awaited})
     moves = plan_moves(fleet, hosts, published_after(hosts, observed.published), app) if hosts else ()

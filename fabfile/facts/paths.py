@@ -206,8 +206,6 @@ MANAGED_SERVICE_UNITS = (
     ALERTS_UNIT,
 )
 MANAGED_UNITS = (*MANAGED_SERVICE_UNITS, *MANAGED_TIMERS)
-# Hosts that 0.3.0 has deployed lack these, so they must be active only if the host's manifest has them.
-RECENT_UNITS = (DELIVERY_UNIT, FILES_SOCKET, PEER_SOCKET)
 # The additional units are not managed, but they have managed drop-ins or, like firewalld, can block cluster traffic.
 PROBED_UNITS = (*MANAGED_UNITS, "nftables.service", *XTABLES_UNITS, FIREWALLD_UNIT)
 # These lists already include their unit files.
@@ -300,4 +298,7 @@ def expected_units(
         METRICS_UNIT,
         *records_units(host, dns),
         *((ALERTS_UNIT,) if alerts else ()),
+        *((PEER_SOCKET,) if router_units(host) else ()),
+        *delivery_units(host, mesh),
+        *file_service_units(host, mesh),
     )

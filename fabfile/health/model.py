@@ -19,7 +19,7 @@ from ..config.model.cluster import Cluster, Host
 from ..facts.firewalls import blocking_firewalls
 from ..facts.identity import read_identities
 from ..facts.model import Facts, LeftoverFault, UnmanagedFirewall
-from ..facts.paths import DELIVERY_UNIT, RECENT_UNITS, backup_units, expected_units
+from ..facts.paths import DELIVERY_UNIT, backup_units, expected_units
 from ..network.timing import deployed_profile
 from .backups import backup_problems, backups_json
 from .delivery import gap_problems
@@ -244,7 +244,6 @@ def _host_health(
     membership = _membership(host, consul)
     if facts is None:
         return HostHealth(host, False, None, membership, dict.fromkeys(unit_names, "unknown"), failure)
-    unit_names += tuple(unit.name for unit in facts.manifest.units if unit.name in RECENT_UNITS)
     units = {name: facts.units[name].state if name in facts.units else "absent" for name in unit_names}
     failures = agent_failures(facts)
     missing_kinds = {gap.artifact.kind for gap in consul.gaps if gap.host == host.name and gap.is_current}

@@ -25,6 +25,7 @@ from ..consul_client import lock
 from ..consul_client.api import Consul, member_liveness, query_first_server
 from ..consul_client.kv import KvStore
 from ..consul_client.published_services import publish_hosts, read_published_hosts, read_published_services
+from ..deploy.agent_versions import require_supported_cluster
 from ..deploy.rollout import gates
 from ..facts.identity import read_identities
 from ..facts.managers import running_managers
@@ -71,6 +72,7 @@ def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, comm
         HostError: No manager is reachable.
     """
     facts, errors = fleet.probe()
+    require_supported_cluster(fleet, facts)
     ssh_error = next((error.short_reason for error in errors if error.host == host.name), "")
     servers = fleet.select(running_managers(fleet.cluster, facts))
     specs = (read_published_services(servers) or Published()).services.values()

@@ -11,7 +11,7 @@ from nexus_agents.protocol.volumes import VolumePlacement
 from ..common.errors import InputError
 from ..config.model.service import VOLUMES_DIRECTORY, writes_data
 from ..consul_client.kv import KvStore, Put
-from ..deploy.agent_support import require_current_agents
+from ..deploy.agent_versions import find_outdated, refuse_outdated
 from ..health.queries import manager_remotes
 from ..placement.capacity import Workload
 from ..ssh.errors import command_error
@@ -53,7 +53,7 @@ def _volume_hosts(workload: Workload, spec: ServiceSpec) -> set[str]:
 
 def prepare_worker(fleet: Fleet, spec: ServiceSpec, host: str) -> None:
     """Create the volumes that were never used, as before a job's first run. Raises InputError if one is unavailable."""
-    require_current_agents([fleet[host]])
+    refuse_outdated(find_outdated([fleet[host]]))
     servers = manager_remotes(fleet)
     store, placements = KvStore(servers), PlacementStore(servers).all()
     for volume in () if spec.replicas.all else spec.pinned_volumes:

@@ -16,7 +16,7 @@ from ..console.output import print_message
 from ..consul_client.application_lock import application_lock
 from ..consul_client.kv import Delete, KvStore, Put
 from ..consul_client.published_services import fetch_published_services
-from ..deploy.agent_support import require_current_agents
+from ..deploy.agent_versions import find_outdated, refuse_outdated
 from ..health.queries import manager_remotes
 from ..health.services import ServiceHealth
 from ..health.wait import poll_services
@@ -37,7 +37,7 @@ def stop_services(fleet: Fleet, application: ApplicationState, names: Collection
         HostError: The stop is recorded, but has not taken effect in time.
     """
     servers = manager_remotes(fleet)
-    require_current_agents(servers)
+    refuse_outdated(find_outdated(servers))
     with application_lock(servers, application.name, command, print_message) as lock:
         published = fetch_published_services(servers)
         if not published.services.keys() >= set(names):

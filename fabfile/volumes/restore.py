@@ -197,9 +197,6 @@ def _stage(context: VolumeContext, restore: Restore, copy_id: str, content: Iter
     if request.source is None and file.kind is not request.kind:
         problem = "the backup is incomplete or corrupt, or was not written by volume.backup"
         raise InputError([problem], "nothing was changed")
-    if request.writers and request.source is None and not result.checked_owners:
-        problem = f"the agents on {restore.host} are outdated, so files from another environment may not be writable"
-        context.report(f"warning: {problem}; inv deploy --hosts all updates them")
     for warning in result.warnings:
         context.report(f"warning: {sanitize_line(warning)}")
 

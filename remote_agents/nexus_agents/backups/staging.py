@@ -79,7 +79,7 @@ def stage(volume: str, request: bytes, progress: Progress) -> StageResult:
             warnings += [f"only {volume} is restored; the copy could not write to {source}" for source in unwritten]
         progress.step("writing to disk")
         workspace.keep(staged.copy_id)
-    return StageResult(warnings=tuple(warnings), checked_owners=True)
+    return StageResult(warnings=tuple(warnings))
 
 
 def host_name() -> str:

@@ -42,7 +42,7 @@ def find_gaps(
 ) -> list[Gap]:
     """Return what the hosts lack, given their records and reports by name.
 
-    Agents of 0.3.0 write no report, and a primary of 0.3.0 leaves the records of an earlier `epoch`. Neither is a gap.
+    A host that has not reported yet has no gaps, and neither has one whose record is from an earlier `epoch`.
     """
     present = {host: frozenset(report.present) for host, report in reports.items()}
     gaps = []

@@ -13,7 +13,6 @@ from .delivery import PEER_PORT, Artifact
 
 IMAGES_SCRIPT = "/usr/local/lib/nexus/images.sh"
 GRANT_SECONDS = 7200  # the lifetime of an operator's grants; a transfer that has started may take longer
-EXIT_UNSUPPORTED = 2  # agents of 0.3.0 lack both subcommands; python3 exits with the same code if there are no agents
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -39,7 +39,6 @@ class StageResult:
     """A complete incoming copy."""
 
     warnings: tuple[str, ...] = ()  # for display
-    checked_owners: bool = field(default=False, metadata=OPTIONAL)  # the agents of 0.3.0 ignore `writers`
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,7 +15,8 @@ from .codec import (
 )
 from .hosts import OperatorRequest
 
-# Agents of 0.3.0 ignore `owner`. This invalid entry in `allow_from` makes them omit the route, not serve it unrestricted.
+# A load balancer that missed two upgrades can return with agents that ignore `owner`. This invalid entry in `allow_from`
+# makes them omit the route, not serve it unrestricted.
 GUEST_MARKER = "owner"
 
 

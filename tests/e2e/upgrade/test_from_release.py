@@ -5,14 +5,12 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-import pytest
-
 from fabfile.chaos.runner.load import LoadGenerator, LoadTarget, fetch, make_tls_context
+from fabfile.common.version import PREVIOUS_RELEASE
 from tests.e2e.support.backups import REPOSITORIES, write_project
 from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.cluster_state import running_instances
 from tests.e2e.support.lab import Lab, eventually
-from tests.e2e.support.postgres import DB
 from tests.e2e.upgrade.shop import ORDER, SQL, backup_ids, create_shop, order_count
 from tests.e2e.upgrade.store import STORE, WRITE, served_note
 from tests.support.toolkit_releases import RELEASE_COMMITS, checked_out
@@ -25,6 +23,7 @@ _ROLES = {
     "w2": ["worker"],
     "lb1": ["loadbalancer"],
 }
+OLDER, PREVIOUS = (RELEASE_COMMITS[f"{PREVIOUS_RELEASE[0]}.{PREVIOUS_RELEASE[1] - age}.0"] for age in (1, 0))
 _SITE = LoadTarget("127.0.7.6", "web.lab.test")
 
 
@@ -51,12 +50,25 @@ def backup_id(output: str) -> str:
     return str(json.JSONDecoder().raw_decode(output)[0]["backups"][0]["id"])
 
 
-@pytest.mark.parametrize("release", RELEASE_COMMITS)
-def test_upgrade_restarts_no_instance_and_keeps_the_stored_data(baseline: Baseline, tmp_path: Path, release: str) -> None:
+def test_older_cluster_is_refused_but_a_host_that_missed_an_upgrade_catches_up(baseline: Baseline, tmp_path: Path) -> None:
+    lab = baseline.new_nodes()
+    write_project(lab, roles={"m1": ["manager"], "w1": ["worker"]}, backups={}, services={})
+    with checked_out(OLDER, tmp_path / "older") as older:
+        lab.deploy_from(older)
+    assert "cannot upgrade" in lab.inv("deploy", "--yes").stderr
+    with checked_out(PREVIOUS, tmp_path / "previous") as previous:
+        lab.inv_from(previous, "deploy", "--hosts", "m1", "--yes")
+    assert "the agents on w1 are too old" in lab.inv("service.deploy", "--yes").stderr
+    lab.deploy()
+    lab.wait_healthy()
+    assert "too old" in lab.inv("host.rollback", "--hosts", "w1", "--yes").stderr
+
+
+def test_upgrade_restarts_no_instance_and_keeps_the_stored_data(baseline: Baseline, tmp_path: Path) -> None:
     lab, secret, snapshot = baseline.new_nodes(), tmp_path / "secret", str(tmp_path / "cluster.snap")
     secret.touch(0o600)
     secret.write_text("swordfish")
-    with checked_out(RELEASE_COMMITS[release], tmp_path / "toolkit") as old:
+    with checked_out(PREVIOUS, tmp_path / "toolkit") as old:
         write_version(lab, "one")
         lab.inv_from(old, "secrets.set", "WORD", "--file", str(secret))
         lab.deploy_from(old)
@@ -73,10 +85,6 @@ def test_upgrade_restarts_no_instance_and_keeps_the_stored_data(baseline: Baseli
         lab.inv_from(old, "snapshot.save", snapshot)
 
     before = processes(lab)
-    if release == "0.3.0":  # its agents would restart all members at once
-        write_version(lab, "two", db=DB)
-        assert "too old for the members of db" in lab.inv("service.deploy", "--yes").stderr
-        write_version(lab, "two")
     with LoadGenerator(_SITE, rate=20) as reads, LoadGenerator(ORDER, rate=5) as writes:
         eventually(lambda: len(writes.samples) >= 5)
         lab.deploy()

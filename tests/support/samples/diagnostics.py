@@ -26,7 +26,9 @@ CLUSTER = make_cluster(
     m1="manager", m2="manager", m3="manager", w1="worker", w2="worker", lb1="loadbalancer", lb2="loadbalancer"
 )
 UNITS = {f"{name}.service": active() for name in ("nexus-firewall", "nexus-network", "nexus-mesh", "consul", "caddy")}
-UNITS["nexus-upstreams.service"] = active()
+UNITS |= dict.fromkeys(
+    ("nexus-upstreams.service", "nexus-delivery.service", "nexus-peer.socket", "nexus-files.socket"), active()
+)
 UNITS |= {f"nexus-{agent}.service": active() for agent in (*AGENT_BY_ROLE.values(), "router", "dns", "metrics")}
 FACTS = bare_facts(units=UNITS, current="g1", now=NOW)
 HOST_DIAGNOSTICS = HostDiagnostics((Disk("/", 100 * GB, 50 * GB, 1000, 900),), 4 * GB, 2 * GB)

@@ -24,7 +24,7 @@ from fabfile.ssh.execute import CommandResult
 from fabfile.ssh.fleet import Fleet
 from nexus_agents.protocol.codec import decode, encode
 from nexus_agents.protocol.delivery import Cause, DeliveryReport, Missing
-from nexus_agents.protocol.peers import EXIT_UNSUPPORTED, FailedAttempt, FetchError, Fetches, FetchEvent, FetchState
+from nexus_agents.protocol.peers import FailedAttempt, FetchError, Fetches, FetchEvent, FetchState
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.protocol.versions import ServiceVersions
 from tests.support.messages import make_spec
@@ -34,7 +34,7 @@ WORKERS = tuple(Host(name, name, ("worker",)) for name in ("w1", "w2", "w3"))
 
 
 class ScriptedHost:
-    """A host whose `fault` is a FetchError, "old" for agents of 0.3.0, or "dies" after it has received an upload."""
+    """A host whose `fault` is a FetchError, "broken" for corrupt agents, or "dies" after it has received an upload."""
 
     is_disconnected, seconds_since_failure = False, 0.0
 
@@ -44,8 +44,8 @@ class ScriptedHost:
     def run(self, argv: list[str], stdin: list[bytes], on_line: Any = None, **_: Any) -> CommandResult:
         if self.fault == "dies":
             raise HostError(self.host.name, "connection lost")
-        if self.fault == "old":
-            return CommandResult(EXIT_UNSUPPORTED, b"", "")
+        if self.fault == "broken":
+            return CommandResult(2, b"", "")
         for fetch in decode(Fetches, stdin[0]).fetches if argv[-1] == "fetch" else ():
             event = FetchEvent(artifact=fetch.artifact, state=FetchState.INSTALLED, origin=fetch.origins[0].host)
             if self.fault:
@@ -108,8 +108,8 @@ def built(version: str, **fields: Any) -> ServiceSpec:
         ({}, ["w1"]),
         ({"w3": FetchError.CORRUPT}, ["w1", "w3"]),
         ({"w2": FetchError.UNREACHABLE}, ["w1", "w2"]),
-        ({"w2": "old"}, ["w1", "w2"]),
-        ({"w1": "old"}, ["w1", "w2", "w3"]),
+        ({"w2": "broken"}, ["w1", "w2"]),
+        ({"w1": "broken"}, ["w1", "w2", "w3"]),
         ({"w1": "dies"}, ["w1", "w2", "w3"]),
     ],
 )
@@ -193,20 +193,15 @@ def test_second_copy_is_required_of_a_host_that_is_up(
     assert len(reports) == (0 if is_up else 2)
 
 
-@pytest.mark.parametrize(
-    ("host", "fault", "builders"), [("w1", "old", ["w1", "w2", "w3"]), ("w3", "old", ["w1", "w3"]), ("w3", "dies", ["w1"])]
-)
-def test_build_on_a_worker_is_repeated_only_for_old_agents(
-    fleet: ScriptedFleet, monkeypatch: pytest.MonkeyPatch, host: str, fault: str, builders: list[str]
-) -> None:
+def test_build_on_a_worker_is_not_repeated_if_a_copy_fails(fleet: ScriptedFleet, monkeypatch: pytest.MonkeyPatch) -> None:
     needs, built_on = tuple(entry.need for entry in fleet.plan(built("inputs-1")).unavailable), []
     monkeypatch.setattr(transfer, "build_on_worker", lambda remote, *_: built_on.append(remote.host.name))
     monkeypatch.setattr(transfer, "read_content_digest", lambda *_: "digest")
-    fleet[host].fault, build = fault, Mock(WorkerBuild, needs_buildkit=False)
+    fleet["w3"].fault, build = "dies", Mock(WorkerBuild, needs_buildkit=False)
     planned = Transfer(artifact=needs[0].artifact, needs=needs, holders=("w1",), local=build, builder="w1", is_required=True)
-    with nullcontext() if fault == "old" else pytest.raises(MultipleErrors):
+    with pytest.raises(MultipleErrors):
         fleet.run(planned)
-    assert built_on == builders
+    assert built_on == ["w1"]
 
 
 def test_small_published_source_comes_from_a_host_that_has_it(fleet: ScriptedFleet) -> None:

@@ -24,7 +24,7 @@ from tests.support.samples.cluster import active, bare_facts, desired_manifest, 
 CLUSTER = make_cluster(m1="manager", m2="manager worker", m3="manager", lb1="loadbalancer")
 NAMES = [h.name for h in CLUSTER.hosts]
 UNITS = dict.fromkeys(("nexus-firewall.service", NETWORK_UNIT, MESH_UNIT, "consul.service", "caddy.service"), active())
-UNITS["nexus-peer.socket"] = UNITS["nexus-delivery.service"] = active()
+UNITS["nexus-files.socket"] = UNITS["nexus-peer.socket"] = UNITS["nexus-delivery.service"] = active()
 UNITS |= {f"nexus-{agent}.service": active() for agent in (*AGENT_BY_ROLE.values(), "metrics", "router", "dns", "upstreams")}
 SERVING = ServicesHealth(primary="m3", epoch=7)
 HEALTHY = ConsulStatus("m1", "m2", ("m1", "m2", "m3"), dict.fromkeys(NAMES, True), {"web": (2, 2), "api": (1, 1)}, SERVING)
@@ -150,7 +150,7 @@ def test_unreachable_host_is_reported_once() -> None:
     health = evaluate(facts=all_facts(m3=None), m3="192.0.2.3:22 is closed")
     assert health.problems == ("m3: 192.0.2.3:22 is closed",)
     units = ("nexus-firewall.service", "consul.service", "nexus-orchestrator.service", "nexus-metrics.service")
-    assert health.hosts[2].units == dict.fromkeys((*units, NETWORK_UNIT, MESH_UNIT), "unknown")
+    assert health.hosts[2].units == dict.fromkeys((*units, NETWORK_UNIT, MESH_UNIT, "nexus-files.socket"), "unknown")
     assert health.hosts[2].consul == "alive"
     assert evaluate(facts=all_facts(m3=None)).problems == ("m3: unreachable",)
 
@@ -183,6 +183,9 @@ def test_json_has_documented_keys() -> None:
             "nexus-orchestrator.service": "active",
             "nexus-worker.service": "active",
             "nexus-metrics.service": "active",
+            "nexus-peer.socket": "active",
+            "nexus-delivery.service": "active",
+            "nexus-files.socket": "active",
         },
         "agent_errors": {},
     }

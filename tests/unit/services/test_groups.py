@@ -2,37 +2,27 @@
 
 from __future__ import annotations
 
-import subprocess
-import zipfile
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import count
-from pathlib import Path
-from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
 from fabfile.common.errors import HostError, InputError
-from fabfile.common.refusals import Refusal
 from fabfile.config.model.application import application_in
 from fabfile.config.model.service import Published
 from fabfile.config.model.versions import find_rollback_blocker
 from fabfile.consul_client.kv import Put
-from fabfile.deploy.agent_support import refuse_rollback_without_groups, require_group_support
 from fabfile.deploy.publish import ApplicationChange, plan_writes
-from fabfile.facts.paths import AGENT_ZIPAPP
 from fabfile.health.services import maintenance_lines
 from fabfile.hosts.maintenance.checks import healthy_revisions
 from fabfile.services.changes import whole_service, with_replicas
 from fabfile.services.restart import RestartState, follow_members, parse_restart_state
-from nexus_agents.orchestrator.placement import members
-from nexus_agents.protocol import keys, stops
+from nexus_agents.protocol import keys
 from nexus_agents.protocol.hosts import Drain, OperatorRequest
 from nexus_agents.protocol.rollouts import RestartRequest
 from nexus_agents.protocol.spec import Replicas, ServiceSpec
 from tests.support.consul.kv_entries import from_api
-from tests.support.refusals import refused
 from tests.unit.agents.orchestrator import test_network
 from tests.unit.agents.orchestrator.test_dependencies import report, start
 from tests.unit.agents.orchestrator.test_groups import MEMBERS, PROXY, SINGLE, revisions
@@ -108,22 +98,3 @@ def test_database_is_not_scaled(spec: ServiceSpec) -> None:
 def test_rollback_crosses_no_adoption_or_generation() -> None:
     assert find_rollback_blocker(replace(SINGLE, engine="postgres"), SINGLE)
     assert find_rollback_blocker(SINGLE, replace(SINGLE, group=PROXY.group))
-
-
-def test_old_agents_are_refused_unless_the_deploy_upgrades_them(tmp_path: Path) -> None:
-    path, remote, plan = tmp_path / "agents.pyz", Mock(), Mock(after=APPLICATION, facts={"m2": None})
-    remote.host.name = "m2"
-    remote.run = lambda argv: Mock(code=subprocess.call([*argv[:-1], path]))
-    fleet: Any = {"m2": remote}
-    with zipfile.ZipFile(path, "w") as archive:
-        archive.write(stops.__file__)
-    with refused(Refusal.NOT_DEPLOYED, naming="m2"):
-        require_group_support(fleet, plan, None)
-    require_group_support(fleet, plan, Mock(host_plans={"m2": None}))
-    rollback = Mock(host_plans={"m2": Mock(files=[Mock(path=AGENT_ZIPAPP, desired=Mock(sha256="0"))])})
-    refuse_rollback_without_groups(fleet, rollback, [SINGLE])
-    with refused(Refusal.ROLLBACK_UNSUPPORTED, naming="m2"):
-        refuse_rollback_without_groups(fleet, rollback, MEMBERS)
-    with zipfile.ZipFile(path, "a") as archive:
-        archive.write(members.__file__)
-    require_group_support(fleet, plan, None)

@@ -2,25 +2,19 @@
 
 from __future__ import annotations
 
-import subprocess
-import zipfile
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
 from fabfile.cluster.restore_plan import merge_keys
 from fabfile.common.errors import InputError
-from fabfile.common.refusals import Refusal
 from fabfile.config.model.application import application_in, with_application
 from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Published
 from fabfile.consul_client.kv import Delete
 from fabfile.consul_client.published_services import parse_published
 from fabfile.delivery.release import Release
-from fabfile.deploy.agent_support import require_current_agents
 from fabfile.deploy.plan.application import plan_application
 from fabfile.deploy.plan.model import ApplicationPlan, Supply
 from fabfile.deploy.publish import ApplicationChange, plan_writes
@@ -29,13 +23,12 @@ from fabfile.health.endpoints import endpoint_lines
 from fabfile.placement.capacity import Workload
 from fabfile.services.changes import with_maintenance
 from fabfile.services.one_off import choose_worker
-from nexus_agents.protocol import keys, stops
+from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.hosts import OperatorRequest
 from nexus_agents.protocol.routes import RouteTable
 from nexus_agents.protocol.spec import DesiredServices, VolumeMount
 from tests.support.messages import make_spec
-from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, SECRETS
 from tests.support.samples.plans import deploy_plan, no_databases, parse_application, published_applications
 from tests.unit.agents.orchestrator.test_network import HOSTS
@@ -94,18 +87,6 @@ def stored(published: Published) -> dict[str, bytes]:
 def test_restore_keeps_the_current_overrides_except_on_new_managers(current: Published | None, snapshot: Published) -> None:
     restored = parse_published(merge_keys(stored(current) if current else {}, stored(snapshot), {}))
     assert restored == (current or snapshot)
-
-
-def test_agents_that_would_ignore_a_stop_are_refused(tmp_path: Path) -> None:
-    path, remote = tmp_path / "agents.pyz", Mock()
-    remote.host.name = "m2"
-    remote.run = lambda argv: Mock(code=subprocess.call([*argv[:-1], path]))
-    zipfile.ZipFile(path, "w").close()
-    with refused(Refusal.NOT_DEPLOYED, naming="m2"):
-        require_current_agents([remote])
-    with zipfile.ZipFile(path, "a") as archive:
-        archive.write(stops.__file__)
-    require_current_agents([remote])
 
 
 def test_run_uses_only_the_host_of_the_volume() -> None:

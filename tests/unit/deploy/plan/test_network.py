@@ -13,13 +13,15 @@ from fabfile.deploy.plan.network import links_to_test, network_only_plan
 from fabfile.facts.addresses import HostAddress
 from fabfile.facts.model import Facts
 from fabfile.facts.paths import (
+    DELIVERY_UNIT,
+    FILES_SOCKET,
     FIREWALL_PATHS,
     FIREWALL_UNIT,
     MESH_PEERS_FILE,
     MESH_UNIT,
     NETWORK_PATHS,
     NETWORK_UNIT,
-    RECENT_UNITS,
+    PEER_SOCKET,
 )
 from tests.support.samples.cluster import (
     ADDRESSES,
@@ -146,7 +148,7 @@ def test_network_pass_reaches_the_desired_generation_if_nothing_else_differs(
     if desired is MOVED:
         assert (part.desired.id, rest.is_empty) == (whole.desired.id, True)
     else:  # the units for delivery depend on which hosts exist
-        assert {unit.name for unit in rest.units} <= set(RECENT_UNITS)
+        assert {unit.name for unit in rest.units} <= {DELIVERY_UNIT, FILES_SOCKET, PEER_SOCKET}
 
 
 def test_network_pass_leaves_other_changes_to_the_waves() -> None:

@@ -1,0 +1,58 @@
+"""The compatibility rule, with real builds of the agents."""
+
+from __future__ import annotations
+
+import gzip
+import subprocess
+import sys
+from pathlib import Path
+from unittest.mock import MagicMock, Mock
+
+import pytest
+
+from fabfile.artifacts import agents
+from fabfile.common.refusals import Refusal
+from fabfile.common.version import PREVIOUS_RELEASE, VERSION
+from fabfile.config.model.cluster import Host
+from fabfile.deploy.agent_versions import refuse_outdated, require_supported_cluster
+from fabfile.facts.paths import AGENT_ZIPAPP
+from tests.support.refusals import refused
+
+PREVIOUS = "{}.{}.0".format(*PREVIOUS_RELEASE)
+
+
+def check(directory: Path, **versions: str) -> frozenset[str]:
+    """Check a cluster whose hosts have agents of these versions. An empty version is a corrupt file."""
+    remotes, facts = {}, {}
+    for name, version in versions.items():
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(agents, "VERSION", version)
+            program = agents.build_agents(directory)
+        (path := directory / name).write_bytes(gzip.decompress(program.compressed_path.read_bytes()) if version else b"(")
+        result = subprocess.run([sys.executable, "-I", path, "--version"], capture_output=True, check=False)
+        remotes[name] = Mock(host=Host(name, name, ()), run=Mock(return_value=result))
+        facts[name] = Mock(files={AGENT_ZIPAPP: program})
+    fleet = MagicMock()
+    fleet.__getitem__.side_effect = remotes.get
+    fleet.cluster.hosts_with_role.return_value = [remote.host for name, remote in remotes.items() if name[0] == "m"]
+    return require_supported_cluster(fleet, facts)
+
+
+def test_previous_release_is_one_minor_version_behind() -> None:
+    major, minor = map(int, VERSION.split(".")[:2])
+    assert minor == 0 or (major, minor - 1) == PREVIOUS_RELEASE
+
+
+def test_older_cluster_is_refused(tmp_path: Path) -> None:
+    with refused(Refusal.AGENTS_TOO_OLD, naming="0.3"):
+        check(tmp_path, m1="0.3.0", w1=PREVIOUS)
+
+
+def test_hosts_that_missed_an_upgrade_block_only_applications(tmp_path: Path) -> None:
+    outdated = check(tmp_path, m1="0.3.0", m2=PREVIOUS, w1="0.3.0")
+    with refused(Refusal.AGENTS_TOO_OLD, naming="m1, w1"):
+        refuse_outdated(outdated)
+
+
+def test_corrupt_agents_do_not_block_their_repair(tmp_path: Path) -> None:
+    assert not check(tmp_path, m1="")
