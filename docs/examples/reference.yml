@@ -137,7 +137,7 @@ hosts:
     port: 2222
     key: ~/.ssh/m1_ed25519
     gateway: none
-    # The preferred primary; at most one manager. `nexus promote` changes the primary later.
+    # The preferred primary; at most one manager. `nexus host.promote` changes the primary later.
     # Default: the first manager to acquire the lock.
     primary: true
     # Overrides the cluster's setting for this host.

@@ -16,10 +16,12 @@ from ..console import output
 from ..console.options import describe_negative_number, suggest_option
 
 _MIN_SIMILARITY = 0.75  # allows two swapped letters in a word of four
-# Commands of Docker Compose and Heroku, for which the most similar name is not the equivalent.
+# Commands of other tools and of earlier releases, for which the most similar name is not the equivalent.
 _COMMON_GUESSES = {
     "version": "--version",
     "up": "deploy",
+    "ui": "consul-ui or dashboard",
+    "promote": "host.promote or postgres.switchover",
     "ps": "service.list",
     **{verb: f"service.{verb}" for verb in ("exec", "restart", "run", "scale")},
 }
@@ -75,7 +77,7 @@ def _translate_parse_error(error: ParseError, commands: Iterable[str], options: 
         if word.startswith("-"):
             problem = f"{command or output.program_name} {quote_value(word)}: unknown option"
             return _error_with_suggestion(problem, suggest_option(word, options), hint)
-        if command == "rollback":
+        if command == "host.rollback":
             hint = f"to roll back a service: inv service.rollback {quote_value(word)}; for hosts, use --hosts"
         if command:
             note = "run one command at a time" if word in commands else ""

@@ -26,8 +26,8 @@ program_name = "inv"  # cli.program sets this to "nexus" in an installed copy
 # A command or a group must follow, because a host, a service or the operator's own build tool can also be named `inv`.
 _SUGGESTED_COMMAND = re.compile(
     r"(?<![\w./-])(\./)?inv (?=(--help|--list|add-worker|alerts|app|audit|bench|chaos|consul|dashboard|demo|deploy|destroy"
-    r"|detect|docs|doctor|events|host|init|lab|logs|metrics|outdated|pause|plan|postgres|promote|resume|rollback|secrets|service"
-    r"|snapshot|status|takeover|test|trust|ui|unlock|upgrade|verify|volume)(?![\w-]))"
+    r"|consul-ui|detect|docs|doctor|events|host|init|lab|logs|metrics|outdated|pause|plan|postgres|resume|secrets|service"
+    r"|snapshot|status|takeover|test|trust|unlock|upgrade|verify|volume)(?![\w-]))"
 )
 environment = ""  # the running command's --env
 # Without --env, these would act on the application itself, which is usually production.

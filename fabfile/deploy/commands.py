@@ -240,7 +240,7 @@ def rollback(
             return
         confirm(f"Restore the previous generation on {', '.join(deploy_plan.host_plans)}{describe_accepted(risks)}?", yes)
         with progress.running():
-            roll_out(fleet, deploy_plan, f"rollback --hosts {hosts}", progress)
+            roll_out(fleet, deploy_plan, f"host.rollback --hosts {hosts}", progress)
     print_message(
         f"rolled back: {', '.join(deploy_plan.host_plans)} ({progress.seconds:.1f} s); the next deploy would undo this"
     )

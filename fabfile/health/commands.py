@@ -1,4 +1,4 @@
-"""The `status`, `verify`, `promote` and `events` commands."""
+"""The `status`, `verify`, `host.promote` and `events` commands."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def promote(c: Context, host: str, inventory_: str = "", yes: bool = False, debu
     names = [h.name for h in cluster.hosts_with_role("manager")]
     if host not in names:
         message = f"{host} is not a manager of {cluster.name} (managers: {', '.join(names)})"
-        raise InputError([message], f"inv promote {names[0]}")
+        raise InputError([message], f"inv host.promote {names[0]}")
     with Fleet(cluster) as fleet:
         health = fetch_services_health(manager_remotes(fleet))
         if health.primary == host:

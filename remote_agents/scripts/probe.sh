@@ -288,7 +288,7 @@ managed_paths() {
   sed -n 's/^file	\([^	]*\)	.*/\1/p' "$state/current/manifest"
 }
 
-# Print the manifest that `inv rollback` would restore, and add its small files to the archive so that the CLI can show a diff.
+# Print the manifest that `inv host.rollback` would restore, and add its small files to the archive so that the CLI can show a diff.
 previous_generation() {
   [ -f "$state/previous/manifest" ] || return 0
   sed 's/^/previous-manifest /' "$state/previous/manifest"

@@ -196,7 +196,7 @@ def test_host_rollback_restores_the_previous_generation(cluster: Lab, tmp_path: 
     changed = with_metrics_from(cluster, tmp_path)
     changed.inv_ok("deploy", "--hosts", "w1", "--yes")
     assert cluster.run("w1", checksum) != before
-    assert "metrics" in changed.inv_ok("rollback", "--hosts", "w1", "--yes")
+    assert "metrics" in changed.inv_ok("host.rollback", "--hosts", "w1", "--yes")
     assert cluster.run("w1", checksum) == before
     cluster.eventually("m1", "consul members | grep '^w1 .*alive'")
 

@@ -74,7 +74,7 @@ _DEPLOY = (
     Entry("app.list", "List the applications and their commits", [""]),
     Entry("app.remove", "Remove an application or an environment", ["shop", "shop-pr-12 --volumes --yes"]),
     Entry("verify", "Run end-to-end checks on the cluster", ["", "--history"], {1: "a check failed"}),
-    Entry("rollback", "Restore the hosts' previous configuration", ["--hosts w1"]),
+    Entry("host.rollback", "Restore the hosts' previous configuration", ["--hosts w1"]),
     Entry("unlock", "Take the lock from a command that hangs", [""]),
 )
 
@@ -218,14 +218,14 @@ _CLUSTER = (
     Entry("upgrade", "Upgrade Consul or Caddy", ["consul 1.22.7", "caddy './caddy-{arch}'"]),
     Entry("pause", "Pause placing and moving instances", ["--for 30m --reason 'network maintenance'", "w1"]),
     Entry("resume", "End a pause", ["", "w1"]),
-    Entry("promote", "Make another manager the primary", ["m2"]),
+    Entry("host.promote", "Make another manager the primary", ["m2"]),
     Entry("snapshot.save", "Save the cluster state to an encrypted file", ["prod.snap"]),
     Entry("snapshot.list", "List the stored snapshots", [""]),
     Entry("snapshot.get", "Download a stored snapshot", ["20260131T090000Z-m1-scheduled.snap prod.snap"]),
     Entry("snapshot.restore", "Restore the cluster state from a snapshot", ["prod.snap", "latest"]),
     Entry("takeover", "Let a recovered cluster write backups and DNS", [""]),
     Entry("consul", "Run a Consul CLI command", ["-- members -detailed"], remainder="-- COMMAND..."),
-    Entry("ui", "Forward Consul's UI to a local port", ["", "--host m2 --port 8501"]),
+    Entry("consul-ui", "Forward Consul's UI to a local port", ["", "--host m2 --port 8501"]),
     Entry("destroy", "Remove Nexus Ops from the hosts", ["--dry-run", ""], values={"cluster": "NAME"}),
 )
 

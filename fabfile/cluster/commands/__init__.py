@@ -1,1 +1,1 @@
-"""The `consul`, `ui`, `secrets.*`, `snapshot.*` and `upgrade` commands."""
+"""The `consul`, `consul-ui`, `secrets.*`, `snapshot.*` and `upgrade` commands."""

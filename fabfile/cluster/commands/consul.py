@@ -1,4 +1,4 @@
-"""The `ui` and `consul` commands: access Consul through an SSH tunnel."""
+"""The `consul-ui` and `consul` commands: access Consul through an SSH tunnel."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from ...workspace.state import SECRETS_FILE
 
 
 @command(help={"port": "local port (default: 8500, or the next free one)", "host": "manager to connect to (default: any)"})
-def ui(c: Context, host: str = "", port: int = 0, inventory_: str = "", debug: bool = False) -> None:
+def consul_ui(c: Context, host: str = "", port: int = 0, inventory_: str = "", debug: bool = False) -> None:
     """Forward Consul's UI and API to a local port over SSH, until Ctrl-C."""
     cluster = load_inventory(inventory_)
     if any(h.name == host and not h.has_role("manager") for h in cluster.hosts):
@@ -36,7 +36,7 @@ def ui(c: Context, host: str = "", port: int = 0, inventory_: str = "", debug: b
         except KeyboardInterrupt:
             print_message("closed")
             return
-    raise RefusedError(Refusal.HOST_UNREACHABLE, "the connection was lost", "run inv ui again")
+    raise RefusedError(Refusal.HOST_UNREACHABLE, "the connection was lost", "run inv consul-ui again")
 
 
 def _find_free_port(requested: int) -> int:

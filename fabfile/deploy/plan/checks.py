@@ -152,7 +152,7 @@ def check_primary(cluster: Cluster, primary: str | None, running: Sequence[str] 
         raise RefusedError(
             Refusal.PRIMARY_DEMOTED,
             f"{primary} is the primary, but {cluster.source.name} removes its manager role",
-            f"run inv promote {other}, then run this command again",
+            f"run inv host.promote {other}, then run this command again",
         )
     raise RefusedError(
         Refusal.UNLISTED_PRIMARY,

@@ -63,7 +63,7 @@ def resolve_cluster(
 
 
 def resolve_rollback(cluster: Cluster, selected: Collection[Host], facts: Mapping[str, Facts]) -> ClusterPlan:
-    """Return the plan of `inv rollback`. Raises RefusedError if a host cannot return to its previous generation."""
+    """Return the plan of `inv host.rollback`. Raises RefusedError if a host cannot return to its previous generation."""
     check_identity(cluster, facts)
     plans = plan_rollback(cluster, selected, facts)
     addresses = resolve_addresses(cluster, facts, StateDirectory(cluster.state).addresses())

@@ -110,7 +110,7 @@ def _describe_state_after_disconnect(remote: Remote, plan: HostPlan) -> str:
 
 def _failure_hint(remote: Remote, output: list[str]) -> str:
     if any(line.startswith("step put") or line.startswith("step drop") for line in output):
-        return f"fix the cause and deploy again, or roll back: inv rollback --hosts {remote.host.name}"
+        return f"fix the cause and deploy again, or roll back: inv host.rollback --hosts {remote.host.name}"
     return "fix the cause and deploy again"
 
 

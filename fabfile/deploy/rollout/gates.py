@@ -58,7 +58,7 @@ def wait_for_unit(
     raise ApplyError(
         host,
         f"{unit} is still unhealthy after {timeout:.0f} s: {problem}",
-        hint or f"fix the cause and deploy again, or roll back: inv rollback --hosts {host}",
+        hint or f"fix the cause and deploy again, or roll back: inv host.rollback --hosts {host}",
         fetch_unit_log(remote, unit),
     )
 

@@ -55,7 +55,7 @@ fails unless it gets a complete response with a status below 400 within 15 s.
 - The primary's host is the Raft leader only where the row says so. "partitioned": all packets between it and the other
   managers are dropped for at least 15 s, while workers and SSH can still reach it.
 - "original design": the description that this project started from, an `install.sh` run manually on each machine.
-- The guarantees for a partition, for `inv promote` and for recovery within 60 s after all managers were stopped are
+- The guarantees for a partition, for `inv host.promote` and for recovery within 60 s after all managers were stopped are
   additions to that design. Zero failed requests are guaranteed only when a worker host dies; otherwise they are just
   counted. "target met": the median is within the target, and no run exceeds the guarantee.
 """

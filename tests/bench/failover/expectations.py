@@ -90,7 +90,7 @@ EXPECTATIONS = (
     Expectation("worker-off", BACK, "worker host powered on: no duplicate left"),
     *_PRIMARY,
     *(replace(row, scenario=row.scenario + LEADER, fault=f"{row.fault}; also Raft leader") for row in _PRIMARY),
-    Expectation("promote", MAIN, "inv promote: the named manager acts", "not specified", "2 s", 2, 0.5),
+    Expectation("promote", MAIN, "inv host.promote: the named manager acts", "not specified", "2 s", 2, 0.5),
     Expectation(
         "kill-consul",
         MAIN,

@@ -124,7 +124,7 @@ def _format(lock: Lock) -> str:
 
 
 def handover(lab: LabCluster) -> Measurement:
-    """Time a promotion as `inv promote` requests it, observed through the third manager."""
+    """Time a promotion as `inv host.promote` requests it, observed through the third manager."""
     host, epoch = lab.watcher().lock()
     successor = next(name for name in lab.managers if name != host)
     since, watcher = last_election(lab.primary_actions()), lab.watcher(host, successor)

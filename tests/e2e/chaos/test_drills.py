@@ -120,7 +120,7 @@ def test_bad_release_fails_no_request_and_is_reverted(steady_lab: Lab) -> None:
 
 def test_partition_drill_passes_on_the_primary(steady_lab: Lab) -> None:
     """A standby takes over, and the isolated primary never acts."""
-    steady_lab.inv_ok("promote", "m2", "--yes")  # a host without instances
+    steady_lab.inv_ok("host.promote", "m2", "--yes")  # a host without instances
     record = run_drill(steady_lab, "partition", "--target", "primary")
     assert (record["guarantee_key"], record["leadership_violations"]) == ("partition-primary", [])
     assert record["primaries"][-1]["epoch"] > record["primaries"][0]["epoch"]

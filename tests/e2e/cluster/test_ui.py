@@ -12,7 +12,7 @@ from tests.e2e.support.lab import Lab, eventually
 
 
 def test_ui_forwards_consuls_api_to_a_local_port(services_lab: Lab) -> None:
-    """The port is closed when `inv ui` exits."""
+    """The port is closed when `inv consul-ui` exits."""
 
     def leader() -> str:
         try:
@@ -21,7 +21,7 @@ def test_ui_forwards_consuls_api_to_a_local_port(services_lab: Lab) -> None:
         except OSError as error:
             return repr(error)
 
-    process = services_lab.start_inv("ui", "--port", "18500")
+    process = services_lab.start_inv("consul-ui", "--port", "18500")
     try:
         eventually(lambda: ":8300" in leader(), describe=leader)
     finally:

@@ -183,7 +183,7 @@ def test_demotion_and_destroy_remove_a_running_file_service(cluster: Lab, baseli
     baseline.destroyed = True
     leftovers = f"ls {shlex.join(FILES_PATHS)}; find /etc/systemd -name 'nexus-files*'; ss -Hltn sport {FILE_PORT}"
     assert request(cluster, "w1", token_of(cluster, "w1"), address=cluster.mesh_address("m3")) == 200
-    cluster.inv_ok("promote", "m1", "--yes")  # the primary cannot be demoted
+    cluster.inv_ok("host.promote", "m1", "--yes")  # the primary cannot be demoted
     settings = yaml.safe_load(cluster.inventory.read_text())
     settings["hosts"]["m3"]["roles"] = ["worker"]
     cluster.inventory.write_text(yaml.safe_dump(settings, sort_keys=False))

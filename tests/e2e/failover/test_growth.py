@@ -40,7 +40,7 @@ def test_fourth_manager_joins_and_the_primary_leaves_without_a_failed_request(fr
         assert "4 managers with m4: 1 may fail, as with 3" in output
         assert voters(lab) == {"m1", "m2", "m3", "m4"}
         lab.wait_healthy()
-        lab.inv_ok("promote", "m3", "--yes")
+        lab.inv_ok("host.promote", "m3", "--yes")
         lab.inv_ok("host.remove", "m3", "--yes", timeout=300)
         assert voters(lab) == {"m1", "m2", "m4"}
         lab.wait_healthy()

@@ -108,7 +108,7 @@ def test_consul_rejects_a_write_fenced_with_an_old_epoch(services_lab: Lab) -> N
 
     before = epoch_index()
     assert check_index_status(before) == 200
-    lab.inv_ok("promote", next(m for m in MANAGERS if m != primary(lab)[0]), "--yes")
+    lab.inv_ok("host.promote", next(m for m in MANAGERS if m != primary(lab)[0]), "--yes")
     assert epoch_index() > before
     assert (check_index_status(before), check_index_status(epoch_index())) == (409, 200)
 

@@ -171,10 +171,10 @@ def test_promote_transfers_the_primary_role_in_one_epoch(services_lab: Lab) -> N
     before, epoch = primary(services_lab)
     candidate = next(m for m in MANAGERS if m != before)
     eventually(lambda: f'"Node":"{candidate}"' in passing_instances(services_lab, "nexus-orchestrator"))
-    services_lab.inv_ok("promote", candidate, "--yes")
+    services_lab.inv_ok("host.promote", candidate, "--yes")
     assert primary(services_lab) == (candidate, epoch + 1)
-    assert "already" in services_lab.inv_ok("promote", candidate, "--yes")
-    assert services_lab.inv("promote", "w1", "--yes").returncode == 1
+    assert "already" in services_lab.inv_ok("host.promote", candidate, "--yes")
+    assert services_lab.inv("host.promote", "w1", "--yes").returncode == 1
     assert history_violations(services_lab) == ()
 
 
@@ -187,7 +187,7 @@ def test_primary_keeps_writing_after_the_raft_leader_fails(services_lab: Lab) ->
     """The Raft leader, which is not on the primary's host, stops responding. Heartbeats resume under the next leader."""
     leader = services_lab.status()["raft_leader"]
     if primary(services_lab)[0] == leader:
-        services_lab.inv_ok("promote", next(m for m in MANAGERS if m != leader), "--yes")
+        services_lab.inv_ok("host.promote", next(m for m in MANAGERS if m != leader), "--yes")
     heartbeats: set[str] = set()
     services_lab.run(leader, "systemctl kill -s STOP consul")
     try:
@@ -243,7 +243,7 @@ def test_agents_run_under_another_python_version(services_lab: Lab, tmp_path: Pa
         for unit in units:
             python_versions.run_unit_with(services_lab, "m1", unit, python)
         eventually(lambda: primary(services_lab)[0] != "")
-        services_lab.inv_ok("promote", "m1", "--yes")
+        services_lab.inv_ok("host.promote", "m1", "--yes")
         services_lab.inv_ok("service.scale", "hello", "3", "--yes")
         pid = running_pids(services_lab, "hello")["m1"]
         services_lab.run("m1", f"kill -9 {pid}")

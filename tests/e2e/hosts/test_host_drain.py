@@ -39,7 +39,7 @@ def test_drain_empties_worker_and_loses_no_request(services_lab: Lab) -> None:
 def test_replicas_gather_on_the_last_worker_and_spread_again(services_lab: Lab) -> None:
     """The last worker keeps the services that cannot move. The drained primary hands over and is not reelected."""
     lab = services_lab
-    lab.inv_ok("promote", "m1", "--yes")
+    lab.inv_ok("host.promote", "m1", "--yes")
     with LoadGenerator(HELLO, rate=10) as load:
         lab.inv_ok("host.drain", "m1", "--yes")
         successor = lab.status()["primary"]

@@ -31,7 +31,7 @@ def test_update_upgrades_packages_reboots_and_loses_no_request(services_lab: Lab
 def test_killed_reboot_of_the_primary_resumes_and_loses_no_request(services_lab: Lab) -> None:
     """Only the primary requires a reboot. It hands over first, and is undrained once it is healthy again."""
     lab, reboot = services_lab, ("host.reboot", "all", "--if-required", "--yes")
-    lab.inv_ok("promote", "m1", "--yes")
+    lab.inv_ok("host.promote", "m1", "--yes")
     before = {host: boot_id(lab, host) for host in HOSTS}
     lab.run("m1", "touch /run/reboot-required")
     with LoadGenerator(HELLO, rate=10) as load:

@@ -135,7 +135,7 @@ def test_replaced_worker_keeps_its_name_and_loses_no_request(services_lab: Lab) 
 def test_replaced_primary_hands_over_and_can_take_its_name_back(services_lab: Lab) -> None:
     """The new machine takes over the mesh address, so no other Consul agent restarts. The second replacement is killed."""
     lab, before, pids = services_lab, services_lab.inventory.read_text(), consul_pids(services_lab)
-    lab.inv_ok("promote", "m3", "--yes")
+    lab.inv_ok("host.promote", "m3", "--yes")
     with LoadGenerator(HELLO, rate=10) as load:
         output = lab.inv_ok("host.replace", "m3", "127.0.7.7", "--yes", "--fingerprint", fingerprint(lab, "spare"))
         assert (voters(lab), member_node(lab, "m3")) == ({"m1", "m2", "m3"}, "spare")

@@ -57,7 +57,7 @@ def test_remove_dead_worker_locks_it_out(services_lab: Lab) -> None:
 def test_remove_dead_primary_manager_loses_no_request(services_lab: Lab) -> None:
     """The two remaining managers keep the quorum."""
     lab = services_lab
-    lab.inv_ok("promote", "m3", "--yes")
+    lab.inv_ok("host.promote", "m3", "--yes")
     with LoadGenerator(HELLO, rate=10) as load:
         lab.run("m3", "systemctl stop ssh.socket ssh; systemctl kill --signal=STOP consul 'nexus-*'", check=False)
         wait_until_failed(lab, "m3")

@@ -34,7 +34,7 @@ def newest_epoch(history: str) -> int:
 
 def test_browser_shows_a_failover(cluster: Lab) -> None:
     """The primary's host loses power. The page shows the unreachable host, the new primary and the recovery."""
-    cluster.inv_ok("promote", "m2", "--yes")  # m1 may run a service's only instance, which would block the drill
+    cluster.inv_ok("host.promote", "m2", "--yes")  # m1 may run a service's only instance, which would block the drill
     with dashboard(cluster) as url, browser.open_browser() as page:
         browser.open_page(page, url, "")
         browser.wait_until(lambda: "Healthy" in browser.text(page, "#headline"), LIMIT)

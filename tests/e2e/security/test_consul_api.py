@@ -161,7 +161,7 @@ def test_impostor_on_port_8500_receives_no_request(lab: Lab) -> None:
         lab.eventually("m1", "curl -s -o /dev/null http://127.0.0.1:8500/control")
         lab.run("m1", "systemctl stop consul; systemctl restart nexus-worker nexus-metrics")
         assert lab.inv("consul", "--host", "m1", "--", "members").returncode != 0
-        assert "socket is unreachable" in lab.inv("ui", "--host", "m1").stderr
+        assert "socket is unreachable" in lab.inv("consul-ui", "--host", "m1").stderr
         lab.run("m1", "systemctl start consul")
         lab.wait_healthy()
         log = lab.run("m1", "journalctl -o cat _SYSTEMD_INVOCATION_ID=$(systemctl show -P InvocationID impostor)")

@@ -15,7 +15,7 @@ _ROLES = {"m1": ["manager", "worker", "loadbalancer"]}
 _COMMANDS = (
     "status",
     "deploy --yes",
-    "rollback --yes",
+    "host.rollback --yes",
     "service.restart store --yes",
     "secrets.rotate tokens --yes",
     "host.exec m1 -- touch /etc/nexus/changed",

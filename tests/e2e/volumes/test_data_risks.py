@@ -86,7 +86,7 @@ def test_saved_plan_does_not_accept_shorter_retention(cluster: Lab, tmp_path: Pa
 def test_rollbacks_are_checked(cluster: Lab) -> None:
     configure(cluster, path="/srv/moved", db=store(target="/srv/new"))
     cluster.inv_ok("deploy", "--yes", "--accept-risk", "detach:db:data,repository:nearby")
-    assert_refused(cluster, "backup-host:m1", "rollback", "--hosts", "m1")
+    assert_refused(cluster, "backup-host:m1", "host.rollback", "--hosts", "m1")
     assert_refused(cluster, "detach:db:data", "service.rollback", "db")
     cluster.inv_ok("service.rollback", "db", "--yes", "--accept-risk", "detach:db:data")
     assert cluster.data_risks() == []

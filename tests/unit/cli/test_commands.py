@@ -30,6 +30,7 @@ from fabfile.hosts.commands import membership
 from fabfile.monitoring.logs import service_logs
 from fabfile.services import commands as services_commands
 from fabfile.ssh.fleet import Fleet
+from tests.support.cli_types import RunCli
 from tests.support.samples.cluster import bare_facts
 from tests.support.samples.plans import application_plan
 
@@ -94,7 +95,7 @@ def run_command(directory: Path, capsys: pytest.CaptureFixture[str]) -> Callable
     ("command_line", "flag"),
     [
         ("events --lines all", "--lines all"),
-        ("ui --port x", "--port x"),
+        ("consul-ui --port x", "--port x"),
         ("chaos.report --last=x", "--last x"),
         ("chaos.gameday --repeat x", "--repeat x"),
         ("bench.deploy --runs x", "--runs x"),
@@ -142,13 +143,13 @@ def test_out_of_range_integer_is_rejected_with_its_range(
 
 
 def test_ui_rejects_an_out_of_range_port(run_command: Callable[..., tuple[int, list[str]]]) -> None:
-    assert run_command("ui", "--port", "99999")[1][0] == "error: --port 99999 is out of range (1-65535)"
+    assert run_command("consul-ui", "--port", "99999")[1][0] == "error: --port 99999 is out of range (1-65535)"
 
 
 def test_ui_refuses_a_host_that_is_not_a_manager(run_command: Callable[..., tuple[int, list[str]]]) -> None:
     """The browser would send the management token through that host."""
     Path("hosts.yml").write_text(HOSTS.replace("}}", "}, w1: {ssh: 192.0.2.2, roles: [worker]}}"))
-    code, lines = run_command("ui", "--host", "w1")
+    code, lines = run_command("consul-ui", "--host", "w1")
     assert code == 1
     assert lines[0].startswith("error: --host: w1 is not a manager")
 
@@ -189,7 +190,7 @@ def test_list_with_an_empty_item_is_rejected(run_command: Callable[..., tuple[in
         ("version", "version: unknown command; did you mean --version?", "inv --list"),
         ("restart web", "restart: unknown command; did you mean service.restart?", "inv --list"),
         (
-            "rollback web",
+            "host.rollback web",
             "web: unexpected argument for rollback",
             "to roll back a service: inv service.rollback web; for hosts, use --hosts",
         ),
@@ -215,7 +216,7 @@ def test_list_with_an_empty_item_is_rejected(run_command: Callable[..., tuple[in
             "add-worker --nmae: unknown option; did you mean --name?",
             "inv --help add-worker",
         ),
-        ("promote", "promote: HOST is required", "inv --help promote"),
+        ("host.promote", "host.promote: HOST is required", "inv --help host.promote"),
         ("service.scale web", "service.scale: COUNT is required", "inv --help service.scale"),
         ("service.scale", "service.scale: NAME and COUNT are required", "inv --help service.scale"),
         ("service.scale web abc", "COUNT abc: must be a number of instances", "inv service.scale web 3"),
@@ -241,7 +242,7 @@ def test_usage_error_has_a_suggestion_and_a_hint(
         "service.scale web --help",
         "service.scale web 3 --help",
         "service.logs -h",
-        "promote --help",
+        "host.promote --help",
         "add-worker h --help",
         "secrets.rotate --yes --help",
         "consul --help",
@@ -513,7 +514,7 @@ def test_scaling_a_job_is_refused(
     assert (code, output[0]) == (1, "error: tick is a job: it runs on a schedule and has no replicas")
 
 
-@pytest.mark.parametrize("name", ["web", "promote"])
+@pytest.mark.parametrize("name", ["web", "host.promote"])
 def test_logs_takes_a_service_name(run_command: Callable[..., tuple[int, list[str]]], name: str) -> None:
     invalid = ("logs", "--since", "soon")  # fails after parsing, before any connection
     assert run_command(*invalid, name) == run_command(*invalid, "--service", name)
@@ -560,3 +561,10 @@ def test_optional_argument_may_have_the_name_of_a_command(name: str, word: str) 
 
 def test_help_shows_a_remainder_for_the_commands_that_accept_one() -> None:
     assert {entry.name for topic in TOPICS for entry in topic.entries if entry.remainder} == REMAINDER_COMMANDS
+
+
+@pytest.mark.parametrize(("old", "new"), [("rollback", "host.rollback"), ("promote", "host.promote"), ("ui", "consul-ui")])
+def test_old_name_gets_a_hint(run_cli: RunCli, old: str, new: str) -> None:
+    code, _, err = run_cli(old)
+    assert code != 0
+    assert f"{old}: unknown command; did you mean {new}" in err

@@ -1,4 +1,4 @@
-"""`promote` when another manager wins the election, or the primary declines."""
+"""`host.promote` when another manager wins the election, or the primary declines."""
 
 from __future__ import annotations
 

@@ -78,7 +78,7 @@ def test_hostile_inventory_is_refused(site: Site, old: bytes, new: bytes) -> Non
         "host.remove w1",
         "host.replace w1",
         "destroy",
-        "rollback",
+        "host.rollback",
         "secrets.rotate gossip",
         "upgrade consul 1.22.7",
     ],

@@ -1,4 +1,4 @@
-"""Handle an operator's request for a different primary (`inv promote`).
+"""Handle an operator's request for a different primary (`inv host.promote`).
 
 The requested manager first confirms that it is ready, by adding its session to the request through the Raft leader.
 Only then does the primary resign. This prevents a handover to a manager that Consul considers alive but that cannot

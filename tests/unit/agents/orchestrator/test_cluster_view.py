@@ -686,7 +686,7 @@ def test_a_primary_that_lost_its_lock_writes_nothing(tmp_path: Path) -> None:
 
 
 def test_promoted_primary_deletes_the_request_and_continues(tmp_path: Path) -> None:
-    """Once the host named by `inv promote` is primary, the key is deleted, so that no host hands over again."""
+    """Once the host named by `inv host.promote` is primary, the key is deleted, so that no host hands over again."""
     store = FakeStore({keys.PROMOTION: {"host": "m1"}})
     orchestrator = make_primary(store, tmp_path, {"web": spec()}, promotion=[entry(keys.PROMOTION, {"host": "m1"})])
     orchestrator._act_as_primary()

@@ -60,7 +60,7 @@ def test_removing_manager_role_from_primary_is_refused() -> None:
     """The hint suggests promoting another manager, not restoring the role."""
     with refused(Refusal.PRIMARY_DEMOTED, naming=("w1", "hosts.yml")) as caught:
         check_primary(CLUSTER, "w1", ["mw1", "m1"])
-    assert caught.value.hint == "run inv promote mw1, then run this command again"
+    assert caught.value.hint == "run inv host.promote mw1, then run this command again"
 
 
 def test_removing_worker_role_is_refused_while_services_run() -> None:
