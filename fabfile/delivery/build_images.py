@@ -95,17 +95,18 @@ class ImageBuilder:
         """Return the ID of the build for each architecture, or for this machine's if there is none."""
         reference = service.image or ""
         if build.recipe:
-            return self._run_builds(service, build, REMOTE_DIR / build.context, architectures)
+            return self._run_builds(service, build, REMOTE_DIR / build.context, architectures, None)
         directory, context = check_context(build, self.directory, self.state, reference, self.report), None
         with suppress(NexusError):  # the build reports the error, if it needs that file
             context = read_context(build, directory)
-        builds = self._run_builds(service, build, directory, architectures)
+        builds = self._run_builds(service, build, directory, architectures, context)
+        is_unedited = cache(lambda: read_context(build, directory) == context)  # during the build
         for arch, built in builds.items():
             if not (context and (inputs := self._read_inputs(reference, build, context, arch))):
                 continue
             if known := self._find_equivalent(service, inputs, arch, built):
                 builds[arch] = known
-            elif read_context(build, directory) == context:  # no file was edited during the build
+            elif is_unedited():
                 self.inputs[built] = inputs
         return builds
 
@@ -138,10 +139,15 @@ class ImageBuilder:
         return None
 
     def _run_builds(
-        self, service: Service, build: ImageBuild, directory: Path, architectures: Collection[str]
+        self,
+        service: Service,
+        build: ImageBuild,
+        directory: Path,
+        architectures: Collection[str],
+        known: BuildContext | None,
     ) -> dict[str, str]:
         reference = service.image or ""
-        context = cache(lambda: read_context(build, directory))
+        context = cache(lambda: known or read_context(build, directory))
         buildkit, secrets = needs_buildkit(build, directory), self._secrets_of(build)
         prefix = model.worker_repository(reference, self.app) + WORKER_BUILD_TAG
         on_workers = {name for builds in self.variants.values() for name in builds.values() if name.startswith(prefix)}
