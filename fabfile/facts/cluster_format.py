@@ -16,16 +16,7 @@ from .paths import IDENTITY_FILE
 
 # Increase it only together with a migration from the released formats. Identity files without a number have format 0.
 CLUSTER_FORMAT = 2
-_CARRY_OVER_STEPS = """carry the data over (docs/guides/carry-over.md)
-with the version that deployed the cluster:
-  1. inv volume.backup NAME FILE, for each volume
-  2. inv secrets.export FILE
-  3. inv destroy, which retains the volumes
-then with this version:
-  4. inv secrets.import FILE
-  5. inv deploy; if it finds backups: inv snapshot.restore none
-  6. inv volume.restore NAME FILE, if a volume is missing
-  7. inv takeover, which starts backups and DNS updates"""
+_CARRY_OVER_HINT = "carry the data over: docs/guides/carry-over.md"
 
 
 def check_cluster_format(host: Host, identity: bytes) -> None:
@@ -47,7 +38,7 @@ def check_cluster_format(host: Host, identity: bytes) -> None:
         raise HostError(host.name, f"{IDENTITY_FILE} is corrupt", hint)
     if found == CLUSTER_FORMAT:
         return
-    age, hint = ("an older", _CARRY_OVER_STEPS) if found < CLUSTER_FORMAT else ("a newer", "upgrade Nexus Ops")
+    age, hint = ("an older", _CARRY_OVER_HINT) if found < CLUSTER_FORMAT else ("a newer", "upgrade Nexus Ops")
     reason = f"deployed by {age} version of Nexus Ops (format {found}, not {CLUSTER_FORMAT})"
     if host.has_role("manager"):
         raise RefusedError(Refusal.CLUSTER_FORMAT, f"{host.name}: {reason}", hint)

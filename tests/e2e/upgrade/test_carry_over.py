@@ -30,7 +30,7 @@ def assert_refused(lab: Lab) -> None:
         result = lab.inv(*command.split())
         assert result.returncode != 0, command
         assert "deployed by an older version" in result.stderr, (command, result.stdout, result.stderr)
-        assert "volume.backup NAME FILE" in result.stderr, command
+        assert "carry-over" in result.stderr, command
     assert (lab.run("m1", checksums), lab.secrets()) == before
 
 
