@@ -182,11 +182,6 @@ def _has_ample_capacity(workload: Workload, failed: str, free_mb: Mapping[str, i
     return all(any(can_take(name, spec) for name in others) for spec in affected)
 
 
-def describe_shortages(shortages: Shortages) -> list[str]:
-    """Return a line for each service, with the numbers."""
-    return [sanitize_line(f"{name} would not fit: {shortage.describe()}") for name, shortage in shortages.items()]
-
-
 def describe_memory_owners(workload: Workload, shortage: Shortage) -> str:
     """Return a suffix such as `; on w1, the application shop has 512 MiB`, or "" if there is only one application."""
     if shortage.reason is not ShortageReason.MEMORY or len({spec.app for spec in workload.specs.values()}) < 2:
@@ -212,6 +207,6 @@ def shortage_hint(shortages: Shortages) -> str:
 def check_change_fits(before: Workload, after: Workload) -> None:
     """Raise RefusedError if a change leaves instances without a worker even while all hosts are available."""
     if added := added_shortages(before.recovered().forecast().shortages, after.recovered().forecast().shortages):
-        owners = (describe_memory_owners(after.recovered(), shortage) for shortage in added.values())
-        lines = (line + suffix for line, suffix in zip(describe_shortages(added), owners, strict=True))
+        reasons = {name: s.describe() + describe_memory_owners(after.recovered(), s) for name, s in added.items()}
+        lines = (sanitize_line(f"{name} would not fit: {reason}") for name, reason in reasons.items())
         raise RefusedError(Refusal.NO_CAPACITY, "\n".join(lines), shortage_hint(added))

@@ -130,11 +130,6 @@ def is_stateful(service: Service) -> bool:
     return not service.replicas.all and any(volume.is_pinned for volume in service.volumes)
 
 
-def stateful_services(services: Services) -> frozenset[str]:
-    """Return the names of the services whose data is on a single host."""
-    return frozenset(service.name for service in services if is_stateful(service))
-
-
 def stopped_stateful_services(
     fault: Fault, target: Target, services: Services, services_health: ServicesHealth
 ) -> tuple[str, ...]:

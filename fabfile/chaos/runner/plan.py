@@ -253,7 +253,7 @@ def plan_drill(
 def _resolve_target(fault: Fault, spec: str, values: Mapping[str, str], state: DrillInputs) -> Target:
     """Resolve `spec`, or the default target if it is empty. Raises like `plan_drill`."""
     ineligible = _ineligible_services(fault, state) | postgres.ineligible_services(fault, state.services)
-    stateful = blast_radius.stateful_services(state.services)
+    stateful = frozenset(service.name for service in state.services if blast_radius.is_stateful(service))
     target = targets.resolve_target(
         fault,
         spec or _default_target(fault, state, ineligible),

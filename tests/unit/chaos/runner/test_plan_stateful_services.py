@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from fabfile.chaos.faults.blast_radius import stateful_services
+from fabfile.chaos.faults.blast_radius import is_stateful
 from fabfile.chaos.runner.execute import _final_verdict
 from fabfile.chaos.verdict.record import RequestStats
 from fabfile.common.refusals import Refusal
@@ -111,4 +111,4 @@ def test_global_service_shared_volume_and_bind_mount_are_not_stateful() -> None:
         "  bind: {command: [a], volumes: ['/srv/media:/media']}\n"
         "  db: {command: [a], volumes: ['db:/srv/a']}\n"
     )
-    assert stateful_services(parse_services(text, WITH_VOLUMES.cluster.source)) == {"db"}
+    assert {s.name for s in parse_services(text, WITH_VOLUMES.cluster.source) if is_stateful(s)} == {"db"}
