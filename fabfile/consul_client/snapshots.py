@@ -27,7 +27,7 @@ from ..common.formatting import format_file_timestamp
 from ..common.refusals import Refusal
 from ..common.scripts import RUN_SCRIPT_FROM_STDIN, load_shell_script
 from ..config.model.secrets import Secrets
-from ..ssh.errors import command_error
+from ..ssh.errors import checked
 from ..ssh.execute import CommandLimits
 from ..ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
 from ..ssh.remote import Remote
@@ -204,9 +204,7 @@ def store_snapshot(managers: Sequence[Remote], secrets: Secrets, reason: str, ar
     argv = _script_argv("store", name, str(MAX_SNAPSHOTS_PER_REASON), str(len(encrypted)))
 
     def send(remote: Remote) -> None:
-        result = remote.run(argv, [load_shell_script("snapshot").encode(), encrypted], limit=_TRANSFER_LIMITS)
-        if result.code:
-            raise command_error(remote.host, result)
+        checked(remote.host, remote.run(argv, [load_shell_script("snapshot").encode(), encrypted], limit=_TRANSFER_LIMITS))
 
     return name, for_each_host(managers, send, limit=MAX_PARALLEL_UPLOADS)[1]
 
@@ -253,6 +251,5 @@ def download_snapshot(remote: Remote, name: str) -> bytes:
     result = remote.run(
         _script_argv("get", name), [load_shell_script("snapshot").encode()], limit=_TRANSFER_LIMITS, repeat=True
     )
-    if result.code:
-        raise command_error(remote.host, result)
+    checked(remote.host, result)
     return result.stdout

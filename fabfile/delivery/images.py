@@ -28,7 +28,7 @@ from ..config.model.image import LocalImage, WorkerBuild, docker_arch
 from ..config.model.service import Published, Services
 from ..facts.model import Facts
 from ..facts.paths import AGENT_ZIPAPP
-from ..ssh.errors import command_error
+from ..ssh.errors import checked, command_error
 from ..ssh.execute import CommandLimits, CommandResult
 from ..ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
 from ..ssh.remote import Remote
@@ -60,8 +60,7 @@ def find_missing_images(
 def read_content_digest(remote: Remote, name: str) -> str:
     """Return the digest against which other hosts verify this host's image. Raises HostError."""
     result = remote.run(["docker", "image", "inspect", "--", name], timeout=_DOCKER_TIMEOUT, repeat=True)
-    if result.code:
-        raise command_error(remote.host, result)
+    checked(remote.host, result)
     with parsing_host_data(remote.host.name, f"the image {name}"):
         return content_digest(json.loads(result.stdout)[0])
 

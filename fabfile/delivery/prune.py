@@ -18,7 +18,7 @@ from ..artifacts.source_store import SourceStore
 from ..common.scripts import load_shell_script
 from ..config.model.service import Published
 from ..facts.model import Facts
-from ..ssh.errors import command_error
+from ..ssh.errors import checked
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
 from .model import has_unneeded_sources, sources_of, stored_checksums
@@ -76,9 +76,7 @@ def prune_unused(
 def _run_scripts(remote: Remote, scripts: Mapping[str, Sequence[str]]) -> list[str]:
     """Run shell scripts with their arguments as one command, and return the output lines. Raises HostError."""
     commands = (shlex.join(["sh", "-c", load_shell_script(name), name, "", *args]) for name, args in scripts.items())
-    result = remote.run(["sh", "-c", " && ".join(commands)], timeout=_PRUNE_TIMEOUT)
-    if result.code:
-        raise command_error(remote.host, result)
+    result = checked(remote.host, remote.run(["sh", "-c", " && ".join(commands)], timeout=_PRUNE_TIMEOUT))
     return result.stdout.decode("utf-8", "replace").splitlines()
 
 

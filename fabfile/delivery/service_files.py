@@ -19,7 +19,7 @@ from ..config.model.secrets import Secrets
 from ..config.model.service import Published
 from ..consul_client.service_files import delete_other_files, read_files, store_files
 from ..facts.service_files import app_of_path
-from ..ssh.errors import command_error
+from ..ssh.errors import checked
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
 from .file_plan import ServiceFilesPlan, list_needed_files
@@ -100,5 +100,4 @@ def _run(remote: Remote, verb: str, request: object) -> None:
     result = remote.run(
         argv, [bundle_python_script("service_files", "common.service_files"), json.dumps(request).encode()], repeat=True
     )
-    if result.code != 0:
-        raise command_error(remote.host, result)
+    checked(remote.host, result)

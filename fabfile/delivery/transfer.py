@@ -33,8 +33,8 @@ from ..config.model.image import LocalImage
 from ..consul_client.api import live_members, query_first_server
 from ..consul_client.kv import KvStore
 from ..facts.paths import AGENT_ZIPAPP
-from ..ssh.errors import command_error
-from ..ssh.execute import CommandLimits, CommandResult
+from ..ssh.errors import checked
+from ..ssh.execute import CommandLimits
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
 from .images import build_on_worker, read_content_digest, upload_image
@@ -182,7 +182,7 @@ class _Distribution:
             raise HostError(remote.host.name, "the connection was lost")
         receivers = tuple(self.addresses[host] for host in self.pending)
         grant = Grant(artifact=self.transfer.artifact, ticket=secrets.token_hex(16), addresses=receivers)
-        _check(remote, remote.run(["python3", "-I", AGENT_ZIPAPP, "grant"], [encode(Grants((grant,)))], repeat=True))
+        checked(remote.host, remote.run(["python3", "-I", AGENT_ZIPAPP, "grant"], [encode(Grants((grant,)))], repeat=True))
         return Origin(host=remote.host.name, address=self.addresses[remote.host.name], ticket=grant.ticket)
 
     def _receive(self, remote: Remote, origins: tuple[Origin, ...]) -> str:
@@ -201,7 +201,7 @@ class _Distribution:
         active = local.active_sha256 if isinstance(local, SourceUpload) else ""
         request = encode(Fetches((Fetch(artifact=self.transfer.artifact, origins=origins, active=active),)))
         argv = ["python3", "-I", AGENT_ZIPAPP, "fetch"]
-        _check(remote, remote.run(argv, [request], on_line=on_line, limit=_FETCH_LIMIT, repeat=True))
+        checked(remote.host, remote.run(argv, [request], on_line=on_line, limit=_FETCH_LIMIT, repeat=True))
         failures = events[-1].failures if events else ()
         causes = "; ".join(sanitize_line(f"from {failure.origin}: {failure.detail}") for failure in failures)
         problem = f"cannot fetch the {self._title} {causes}".strip()
@@ -213,11 +213,6 @@ class _Distribution:
             hint = "no service was changed; free disk space on the host, then run the command again"
             raise _DiskFullError(host, f"not enough disk space for the {self._title}", hint)
         raise HostError(host, problem, "no service was changed; check the hosts and the mesh: inv doctor")
-
-
-def _check(remote: Remote, result: CommandResult) -> None:
-    if result.code:
-        raise command_error(remote.host, result)
 
 
 def wait_for_second_copies(servers: Sequence[Remote], needs: Sequence[Need], report: Reporter) -> None:

@@ -15,7 +15,7 @@ from ..common.scripts import load_python_script
 from ..console.output import print_warnings
 from ..facts.model import Facts
 from ..placement.capacity import Workload
-from ..ssh.errors import command_error
+from ..ssh.errors import checked
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
 from ..volumes.risks import DataRisk, RiskKind
@@ -134,9 +134,7 @@ def upload_warnings(services: Mapping[str, str], found: Findings) -> Iterator[st
 def _find_data(remote: Remote, containers: list[str]) -> dict[str, ContainerData]:
     """Return the data by container. Raises HostError."""
     script = f"{load_python_script('find_databases')}\nmain({containers!r})\n"
-    result = remote.run(["python3", "-I", "-"], [script.encode()], repeat=True)
-    if result.code:
-        raise command_error(remote.host, result)
+    result = checked(remote.host, remote.run(["python3", "-I", "-"], [script.encode()], repeat=True))
     with parsing_host_data(remote.host.name, "the list of databases"):
         return {
             _printable(name): ContainerData(**{kind: tuple(map(_printable, paths)) for kind, paths in data.items()})

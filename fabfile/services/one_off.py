@@ -14,7 +14,7 @@ from ..consul_client.kv import KvStore, Put
 from ..deploy.agent_versions import find_outdated, refuse_outdated
 from ..health.queries import manager_remotes
 from ..placement.capacity import Workload
-from ..ssh.errors import command_error
+from ..ssh.errors import checked
 from ..ssh.fleet import Fleet
 from ..volumes.store import PlacementStore
 
@@ -65,7 +65,6 @@ def prepare_worker(fleet: Fleet, spec: ServiceSpec, host: str) -> None:
             continue
         if placement or has_data:
             raise InputError([f"the host of the volume {volume} is unknown"], "inv volume.list")
-        if (result := fleet[host].run(["mkdir", "-p", "-m", "0755", f"{VOLUMES_DIRECTORY}/{volume}"])).code:
-            raise command_error(fleet[host].host, result)
+        checked(fleet[host].host, fleet[host].run(["mkdir", "-p", "-m", "0755", f"{VOLUMES_DIRECTORY}/{volume}"]))
         record = Put(keys.volume_key(volume), VolumePlacement(host=host), index=0)
         store.transact((record, Put(keys.volume_marker_key(host, volume), True)))

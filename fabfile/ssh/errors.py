@@ -229,6 +229,13 @@ def _missing_file_error(host: Host, file: str) -> HostError:
     return HostError(host.name, f"{file}: no such file", "check IdentityFile and ProxyCommand in ssh_config")
 
 
+def checked(host: Host, result: CommandResult) -> CommandResult:
+    """Return the result of a command that succeeded. Otherwise raise its `command_error`."""
+    if result.code:
+        raise command_error(host, result)
+    return result
+
+
 def command_error(host: Host, result: CommandResult) -> HostError:
     """Build the error for a failed command from its last line of stderr, with a hint for sudo and disk space errors."""
     lines = result.stderr.strip().splitlines()

@@ -11,7 +11,7 @@ from ..common.formatting import quote_value
 from ..config.yaml.schema import did_you_mean
 from ..facts.diagnostics import ClockOffset
 from ..facts.model import UnitFact
-from .errors import command_error
+from .errors import checked
 from .fleet import for_each_host
 from .remote import Remote
 
@@ -23,9 +23,7 @@ _SERVICE_SUFFIX = ".service"
 def query_unit(remote: Remote, unit: str) -> tuple[str, UnitFact]:
     """Return the unit's full name and state. A unit that does not exist has the state `absent`."""
     argv = ["systemctl", "show", "--property=Id,LoadState,ActiveState,SubState", "--", unit]
-    result = remote.run(argv, repeat=True)
-    if result.code:
-        raise command_error(remote.host, result)
+    result = checked(remote.host, remote.run(argv, repeat=True))
     values = dict(line.partition("=")[::2] for line in result.stdout.decode("utf-8", "replace").splitlines())
     with parsing_host_data(remote.host.name, f"the systemd status of {quote_value(unit)}"):
         return values["Id"], UnitFact(values["LoadState"], values["ActiveState"], values["SubState"], enabled=False)

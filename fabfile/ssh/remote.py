@@ -31,7 +31,7 @@ from ..facts.paths import IDENTITY_FILE
 from ..workspace.state import StateDirectory
 from .connect import CONNECT_TIMEOUT, Connector, close_hops, open_channel
 from .consul_http import HttpClient, open_relay, relay_argv
-from .errors import command_error, translate_ssh_error
+from .errors import checked, command_error, translate_ssh_error
 from .execute import (
     CommandLimits,
     CommandNotStartedError,
@@ -292,8 +292,7 @@ class Remote:
     ) -> CommandResult:
         """Run a shell script (see `common.scripts`) like `run`, sending it on stdin. Raises HostError if it fails."""
         result = self.run(["sh", "-s", "--", *args], [text.encode()], timeout, repeat=repeat, check_format=check_format)
-        if result.code != 0:
-            raise command_error(self.host, result)
+        checked(self.host, result)
         return result
 
     def open_consul_tunnel(self) -> Channel:

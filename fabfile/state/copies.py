@@ -14,7 +14,7 @@ from pyrage import encrypt, x25519
 
 from ..common.errors import HostError
 from ..common.scripts import RUN_SCRIPT_FROM_STDIN, load_shell_script
-from ..ssh.errors import command_error
+from ..ssh.errors import checked
 from ..ssh.remote import Remote
 from ..workspace.vault.credentials import snapshot_public_key
 from .cache import parse_state, serialize_state
@@ -108,8 +108,7 @@ def write_copy(old: Copy, state: ClusterState) -> None:
     result = remote.run(argv, [script, content])
     if result.code == _EXIT_CHANGED:
         raise CopyChangedError
-    if result.code:
-        raise command_error(remote.host, result)
+    checked(remote.host, result)
 
 
 def _seal(state: ClusterState) -> bytes:

@@ -43,7 +43,7 @@ from ...network.timing import (
     describe_profile,
     distances_of,
 )
-from ...ssh.errors import command_error
+from ...ssh.errors import checked
 from ...ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
 from ...ssh.remote import Remote
 from ...state.operations import ClusterVault, push_history
@@ -320,9 +320,7 @@ def _stops_orchestrator(host_plan: HostPlan) -> bool:
 
 
 def _retire_orchestrator(remote: Remote) -> None:
-    result = remote.run(["systemctl", "stop", _ORCHESTRATOR_UNIT])
-    if result.code != 0:
-        raise command_error(remote.host, result)
+    checked(remote.host, remote.run(["systemctl", "stop", _ORCHESTRATOR_UNIT]))
     consul = Consul(remote, remote.tokens.select("orchestrator"))
     try:
         with parsing_host_data(remote.host.name, "Consul's list of services"):

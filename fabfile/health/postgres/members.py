@@ -13,7 +13,7 @@ from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.errors import NexusError
 from ...config.model.postgres import MEMBER
-from ...ssh.errors import command_error
+from ...ssh.errors import checked
 from ...ssh.execute import CommandLimits
 from ...ssh.fleet import Fleet
 from .model import Member, MemberStatus
@@ -64,6 +64,5 @@ def run_in_member(
     remote = fleet[member.host]
     command = ["docker", "exec", "--interactive", keys.instance_id(member.name), *argv]
     result = remote.run(command, stdin, on_line=on_line, limit=CommandLimits(idle_timeout=timeout, total_timeout=timeout))
-    if result.code:
-        raise command_error(remote.host, result)
+    checked(remote.host, result)
     return result.stdout.decode("utf-8", "replace")
