@@ -6,9 +6,12 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from nexus_agents.protocol.delivery import PEER_PORT
+from nexus_agents.protocol.peers import IMAGES_SCRIPT
 from nexus_agents.protocol.timing import LAN, TimingProfile
 
 from ...artifacts.model import AgentProgram, Artifact, Program
+from ...common.scripts import load_shell_script
 from ...common.templates import render_template
 from ...config.model.cluster import Cluster, Host
 from ...config.model.secrets import Secrets
@@ -20,10 +23,17 @@ from ...facts.model import UnmanagedChain
 from ...facts.paths import (
     CADDY_BINARY,
     CADDYFILE,
+    FIREWALL_CHECK_TIMER,
+    FIREWALL_CHECK_UNIT_FILE,
     IDENTITY_FILE,
     MESH_PEERS_FILE,
     NEEDRESTART_FILE,
+    PEER_SOCKET,
+    PEER_UNIT,
     SERVICES_SLICE_FILE,
+    SNAPSHOT_SCRIPT,
+    SNAPSHOT_TIMER,
+    SNAPSHOT_TOKEN_FILE,
     SYSTEMD_DIRECTORY,
     UPSTREAMS_UNIT,
     delivery_units,
@@ -31,6 +41,7 @@ from ...facts.paths import (
     router_units,
 )
 from ...network.peers import Vantage, list_peers, render_peers
+from ...workspace.vault.credentials import snapshot_public_key
 from . import agents
 from .agents import alerts_manifest, records_manifest
 from .backups import BackupContext, backup_manifests
@@ -38,8 +49,8 @@ from .consul import consul_manifest, consul_view
 from .file_service import file_service_manifest
 from .firewall import cluster_addresses, firewall_manifest, firewall_view
 from .network import NetworkView, network_manifest, router_manifest
-from .peers import peer_manifest
-from .timers import firewall_check_manifest, snapshots_manifest
+
+_FIRST_SNAPSHOT_DELAY = 60  # seconds from the start of the timer to the first manager's first snapshot
 
 
 @dataclass(frozen=True, slots=True)
@@ -214,3 +225,70 @@ def _caddy_manifest(context: ClusterContext, artifact: Artifact) -> Manifest:
             Unit("caddy.service", compute_stamp((binary.sha256, unit.sha256)), compute_stamp((config.sha256,))),
         ),
     )
+
+
+@dataclass(frozen=True, slots=True)
+class PeerView:
+    """Template context of the units: the cluster's name and range, and the host's mesh address."""
+
+    name: str
+    network: str
+    address: str
+    port: int = PEER_PORT
+
+
+def peer_manifest(cluster: Cluster, address: str) -> Manifest:
+    """Return the units, and the script that loads fetched images. Each connection starts the current agents."""
+    view = PeerView(cluster.name, cluster.network, address)
+    socket, service = (
+        text_file(SYSTEMD_DIRECTORY + unit, render_template(f"systemd/{unit}.j2", view)) for unit in (PEER_SOCKET, PEER_UNIT)
+    )
+    script = text_file(IMAGES_SCRIPT, load_shell_script("images"), "0755")
+    return Manifest(files=(script, service, socket), units=(Unit(PEER_SOCKET, compute_stamp((socket.sha256,))),))
+
+
+def firewall_check_manifest(cluster: Cluster) -> Manifest:
+    """Return the timer that checks the firewall for the alerts agent, which has no privileges to list the rules."""
+    service = text_file(FIREWALL_CHECK_UNIT_FILE, render_template("systemd/nexus-firewall-check.service.j2", cluster))
+    timer = text_file(
+        SYSTEMD_DIRECTORY + FIREWALL_CHECK_TIMER, render_template("systemd/nexus-firewall-check.timer.j2", cluster)
+    )
+    return Manifest(files=(service, timer), units=(Unit(FIREWALL_CHECK_TIMER, compute_stamp((timer.sha256,))),))
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotTimerView:
+    """Template context of the snapshot units.
+
+    Attributes:
+        name: The cluster's name.
+        first: Seconds from the start of the timer to the first snapshot.
+        every: Seconds between snapshots.
+        keep: The number of snapshots to retain.
+        recipient: The public key that snapshots are encrypted to.
+    """
+
+    name: str
+    first: int
+    every: int
+    keep: int
+    recipient: str
+
+
+def snapshots_manifest(cluster: Cluster, host: Host, secrets: Secrets) -> Manifest:
+    """Return a manager's snapshot script, token and timer.
+
+    Every manager takes its own snapshots, so none is copied between hosts and no primary is required.
+    """
+    managers = [manager.name for manager in cluster.hosts_with_role("manager")]
+    every = round(cluster.snapshots.every)
+    first = _FIRST_SNAPSHOT_DELAY + every * managers.index(host.name) // len(managers)
+    view = SnapshotTimerView(cluster.name, first, every, cluster.snapshots.keep, snapshot_public_key(secrets))
+    timer = text_file(SYSTEMD_DIRECTORY + SNAPSHOT_TIMER, render_template("systemd/nexus-snapshot.timer.j2", view))
+    files = (
+        text_file(SNAPSHOT_SCRIPT, load_shell_script("snapshot"), "0755"),
+        text_file(SNAPSHOT_TOKEN_FILE, secrets.tokens[f"snapshot/{host.name}"].secret + "\n", "0600"),
+        text_file(f"{SYSTEMD_DIRECTORY}nexus-snapshot.service", render_template("systemd/nexus-snapshot.service.j2", view)),
+        timer,
+    )
+    return Manifest(files=files, units=(Unit(SNAPSHOT_TIMER, compute_stamp((timer.sha256,))),))

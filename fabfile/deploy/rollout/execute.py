@@ -7,13 +7,13 @@ synced as early as possible. A second probe must then find no remaining differen
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
 from nexus_agents.protocol.monitoring import ConsulAccess
-from nexus_agents.protocol.timing import LAN
+from nexus_agents.protocol.timing import LAN, TimingProfile
 
 from ...common.errors import ApplyError, HostError, MultipleErrors, parsing_host_data
 from ...common.formatting import pluralize
@@ -55,9 +55,10 @@ from ..plan.model import ClusterPlan
 from ..plan.waves import plan_waves
 from . import apply
 from .apply import apply_plan, upload_size
-from .autopilot import configure_autopilot
 from .gates import WaveGates, find_leader, has_leader
 from .new_managers import seed_epoch
+
+_PATH = "/v1/operator/autopilot/configuration"
 
 TOKEN_TIMEOUT = 35.0  # seconds; Consul caches an unknown token for 5, and an agent reports a failed call for 30
 _TOKEN_POLL_INTERVAL = 0.5
@@ -348,3 +349,22 @@ def wait_for_tokens(fleet: Fleet, facts: Mapping[str, Facts], progress: Progress
 
 def _hosts_with_rejected_tokens(facts: Mapping[str, Facts]) -> list[str]:
     return sorted(name for name, fact in facts.items() if ConsulAccess.DENIED in agent_failures(fact).values())
+
+
+def configure_autopilot(servers: Iterable[Remote], profile: TimingProfile, managers: int) -> bool:
+    """Set the contact threshold, and the number of `managers` below which dead servers are not removed.
+
+    Consul reads them from its file only when a cluster bootstraps. Returns False if no server accepts the change.
+    """
+    settings = {"LastContactThreshold": f"{profile.last_contact:g}s", "MinQuorum": managers}
+
+    def update(consul: Consul) -> bool | None:
+        if not consul.status.leader():  # the request would wait for one
+            return None
+        consul.request("PUT", _PATH, consul.request("GET", _PATH) | settings)
+        return True
+
+    try:
+        return query_first_server(servers, update)
+    except HostError:
+        return False
