@@ -52,7 +52,9 @@ def backup_id(output: str) -> str:
 
 def test_older_cluster_is_refused_but_a_host_that_missed_an_upgrade_catches_up(baseline: Baseline, tmp_path: Path) -> None:
     lab = baseline.new_nodes()
-    write_project(lab, roles={"m1": ["manager"], "w1": ["worker"]}, backups={}, services={})
+    write_project(
+        lab, roles={"m1": ["manager"], "w1": ["worker"]}, backups={}, services={"idle": {"command": ["sleep", "infinity"]}}
+    )
     with checked_out(OLDER, tmp_path / "older") as older:
         lab.deploy_from(older)
     assert "cannot upgrade" in lab.inv("deploy", "--yes").stderr

@@ -36,10 +36,10 @@ def cluster_plan(facts: Mapping[str, Facts], host_plans: Mapping[str, HostPlan],
     return replace(ClusterPlan(CLUSTER, facts, ADDRESSES, host_plans, SECRETS), **fields)
 
 
-def application_plan(services: Services, **fields: Any) -> ApplicationPlan:
+def application_plan(services: Services, secrets: Secrets = SECRETS, **fields: Any) -> ApplicationPlan:
     """Return the plan of an application's first deploy. `fields` are set on the result."""
     plan = plan_application(
-        CLUSTER, Release(services), no_databases(Published(), SECRETS), facts={}, record=ApplicationRecord(), supply=Supply()
+        CLUSTER, Release(services), no_databases(Published(), secrets), facts={}, record=ApplicationRecord(), supply=Supply()
     )
     return replace(plan, **fields)
 

@@ -191,7 +191,7 @@ def test_list_with_an_empty_item_is_rejected(run_command: Callable[..., tuple[in
         ("restart web", "restart: unknown command; did you mean service.restart?", "inv --list"),
         (
             "host.rollback web",
-            "web: unexpected argument for rollback",
+            "web: unexpected argument for host.rollback",
             "to roll back a service: inv service.rollback web; for hosts, use --hosts",
         ),
         (

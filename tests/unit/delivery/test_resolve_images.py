@@ -97,6 +97,7 @@ def dockers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[DockerP
     for program in ("systemctl", "nft"):
         (remote_dir / program).symlink_to("/bin/true")
     (local_dir / "Dockerfile").write_text("FROM scratch\n")
+    (local_dir / ".dockerignore").write_text("log\n")  # each call of docker appends to it
     (local_dir / "image.json").write_text(json.dumps(IMAGE))
     monkeypatch.setenv("PATH", f"{local_dir}:/usr/bin:/bin")
     monkeypatch.setattr(

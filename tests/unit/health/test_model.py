@@ -309,7 +309,7 @@ def test_missing_artifact_is_a_problem_only_on_a_host_with_the_delivery_agent() 
     artifact = Artifact(ArtifactKind.SOURCE, "web/aa", "aa", service="web")
     gap = Gap(host="m2", artifact=artifact, is_current=True, is_tolerated=False, cause=Cause.DISK_FULL, detail="")
     consul = replace(HEALTHY, gaps=(gap,))
-    assert evaluate(consul).problems == ()
+    assert evaluate(replace(HEALTHY, gaps=(replace(gap, host="m3"),))).problems == ()
     health = evaluate(consul, all_facts(m2=facts_for(desired_manifest("w1"))))
     assert (ProblemKind.VERSION_MISSING, "m2") in [(problem.kind, problem.host) for problem in health.typed_problems]
     assert json.loads(json.dumps(health.json()))["missing_artifacts"][0]["cause"] == "disk-full"

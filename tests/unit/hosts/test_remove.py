@@ -21,7 +21,10 @@ from fabfile.hosts import remove
 from fabfile.hosts.checks import Removal
 from fabfile.hosts.clean import CleanResult
 from fabfile.hosts.commands import membership
+from fabfile.placement.capacity import Workload
+from fabfile.placement.outages import predict_drain
 from nexus_agents.protocol.hosts import DrainPurpose
+from nexus_agents.protocol.network import ClusterHost
 from tests.support.cli_types import RunCli
 
 HOSTS = """cluster: c
@@ -76,7 +79,13 @@ def steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeSteps:
     monkeypatch.delenv("NEXUS_HOSTS", raising=False)
 
     def plan_removal(fleet: FakeFleet, host: Host, dead: bool, leave: bool) -> Removal:
-        return Removal(fleet.cluster, host, dead, leave_volumes=leave, quorum=Quorum(frozenset({"m1"}), {}))
+        workload = Workload(
+            hosts={h.name: ClusterHost(address="198.19.1.1", roles=h.roles) for h in fleet.cluster.hosts},
+            specs={service.name: service.spec() for service in fake.deployed},
+            routes=[route for service in fake.deployed for route in service.route_entries()],
+        )
+        quorum, outage = Quorum(frozenset({"m1"}), {}), predict_drain(workload, host.name)
+        return Removal(fleet.cluster, host, dead, leave_volumes=leave, quorum=quorum, outage=outage)
 
     monkeypatch.setattr("fabfile.hosts.commands.membership.Fleet", FakeFleet)
     monkeypatch.setattr("fabfile.hosts.commands.membership.plan_removal", plan_removal)
@@ -202,5 +211,5 @@ def test_removing_only_balancer_requires_allow_downtime(steps: FakeSteps, run_cl
         "services: {web: {command: run, port: 8080, domain: example.org}}\n", Path("services.yml")
     )
     code, _, err = run_cli("host.remove", "lb1", "--yes")
-    assert (code, "web would be unreachable" in err, steps.completed) == (1, True, [])
+    assert (code, "web would stop" in err, steps.completed) == (1, True, [])
     assert run_cli("host.remove", "lb1", "--yes", "--allow-downtime")[0] == 0

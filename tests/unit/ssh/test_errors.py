@@ -13,7 +13,7 @@ from invoke.context import Context
 from invoke.exceptions import Exit
 from paramiko import AuthenticationException, ChannelException, SSHException
 
-from fabfile.cluster.commands.consul import ui
+from fabfile.cluster.commands.consul import consul_ui
 from fabfile.common.errors import HostError
 from fabfile.config.model.cluster import Cluster, Host, SshDefaults
 from fabfile.health.commands import events, promote
@@ -116,7 +116,12 @@ def test_consul_commands_report_an_unreachable_ssh_port(
     )
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("NEXUS_HOSTS", raising=False)
-    commands = (lambda: list_(Context()), lambda: events(Context()), lambda: promote(Context(), "m1"), lambda: ui(Context()))
+    commands = (
+        lambda: list_(Context()),
+        lambda: events(Context()),
+        lambda: promote(Context(), "m1"),
+        lambda: consul_ui(Context()),
+    )
     for command in commands:
         with pytest.raises(Exit):
             command()

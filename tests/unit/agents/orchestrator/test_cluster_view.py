@@ -93,7 +93,8 @@ def test_workers_and_labels_come_from_the_operator() -> None:
         "mw1": ClusterHost(address="198.19.2.1", roles=("manager", "worker"), labels={"zone": "a"}),
     }
     workers = WorkerLiveness().workers(hosts, [alive("m1"), alive("mw1"), alive("unlisted")], 0.0)
-    assert workers == {"mw1": Worker("mw1", True, {"host": "mw1", "zone": "a"})}
+    assert workers == {"mw1": Worker("mw1", True, {"zone": "a"})}
+    assert workers["mw1"].has_labels({"host": "mw1", "zone": "a"})
 
 
 def test_a_worker_without_a_serf_check_is_not_alive() -> None:

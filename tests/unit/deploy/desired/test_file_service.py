@@ -34,7 +34,7 @@ def test_demoted_manager_loses_the_file_service() -> None:
     assert {unit.name: unit.action for unit in plan.units}[FILES_SOCKET] is UnitAction.STOP
 
 
-def test_missing_socket_is_a_problem_only_once_it_was_deployed() -> None:
+def test_missing_socket_is_a_problem() -> None:
     assert evaluate().problems == ()
-    deployed = replace(all_facts()["m1"], manifest=desired_manifest("m1"))
+    deployed = replace(all_facts()["m1"], units={})
     assert f"m1: {FILES_SOCKET} is absent" in evaluate(facts=all_facts(m1=deployed)).problems

@@ -302,8 +302,10 @@ def test_volume_refuses_before_any_host_is_drained(fake_cluster: FakeCluster, ca
     """A job's run ends, and with `replicas: all` each worker has its own data, so neither is refused."""
     volumes = (VolumeMount(source="data", target="/data"),)
     cache, job = make_spec("cache", volumes=volumes, replicas=Replicas(all=True)), make_spec("job", volumes=volumes)
+    db = make_spec("db", volumes=volumes)
     fake_cluster.workload = Workload(
-        assignments={"w1": {"cache": cache, "job": job.for_run("1")}, "w2": {"db": make_spec("db", volumes=volumes)}}
+        specs={"cache": cache, "job": job, "db": db},
+        assignments={"w1": {"cache": cache, "job": job.for_run("1")}, "w2": {"db": db}},
     )
     assert run_reboot() == 1
     assert (fake_cluster.completed, fake_cluster.saved_state) == ([], b"")
