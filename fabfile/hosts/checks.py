@@ -161,7 +161,7 @@ def check_drainable(workload: Workload, hosts: Collection[str]) -> None:
     """Raise RefusedError if the drain of one of these hosts would not finish without --allow-downtime."""
     if found := [(host, impact) for host in hosts for impact in unmovable_services(workload, host)]:
         lines = (f"{host} cannot be drained: {impact.service} cannot move, as {impact.reason}" for host, impact in found)
-        remedy = Cause.WORKER.remedy if found[0][1].cause is Cause.WORKER else "move the volume: inv volume.move"
+        remedy = "move the volume: inv volume.move" if found[0][1].subject else found[0][1].remedy
         hint = f"--allow-downtime temporarily stops services that cannot move; or first {remedy}"
         raise RefusedError(Refusal.HOST_HAS_SERVICES, "\n".join(lines), hint)
 

@@ -91,7 +91,7 @@ def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, comm
         and identity.host in ("", host.name)
     )
     key_changed = any(isinstance(error, HostKeyError) for error in errors if error.host == host.name)
-    grouped = {spec.name for spec in specs if spec.group}
+    unmoved = {spec.name for spec in specs if spec.group or spec.replicas.all}
     return Removal(
         fleet.cluster,
         host,
@@ -101,7 +101,7 @@ def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, comm
         gates.fetch_stable_quorum(servers),
         volumes,
         leave_volumes,
-        tuple(s.name for s in health.services if s.name not in grouped and any(i.host == host.name for i in s.instances)),
+        tuple(s.name for s in health.services if s.name not in unmoved and any(i.host == host.name for i in s.instances)),
         key_changed or (host.name in facts and not identity_matches),
         drained.replacement_address if drained else None,
         command,

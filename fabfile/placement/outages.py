@@ -135,16 +135,16 @@ def predict_outage(workload: Workload, hosts: Collection[str], gaps: Collection[
 
 def predict_drain(workload: Workload, host: str) -> Outage:
     """Return what happens if a host is drained and then stops. The caller checks the quorum, and that nothing is paused."""
-    unpaused, dependencies = replace(workload, paused=frozenset()), find_dependencies(workload.specs, workload.routes)
-    return _Failure(unpaused, frozenset({host}), (), shortages_without(workload, host), dependencies, True).predict()
+    resumed = replace(workload, paused=frozenset(), stopped=frozenset())  # a stopped service will need a host again
+    dependencies = find_dependencies(workload.specs, workload.routes)
+    return _Failure(resumed, frozenset({host}), (), shortages_without(workload, host), dependencies, True).predict()
 
 
 def unmovable_services(workload: Workload, host: str) -> list[Impact]:
     """Return the services that keep a drain from emptying the host: those with a volume there or no other worker."""
-    assigned = {s.name for s in workload.assignments.get(host, {}).values() if not (s.replicas.all or s.is_job_run)}
-    impacts = predict_drain(workload, host).caused_by(Cause.VOLUME, Cause.POSTGRES, Cause.WORKER)
-    serving = (i for i in impacts if i.cause is not Cause.WORKER or (i.service, host) not in workload.unready)
-    return [impact for impact in serving if impact.service in assigned]
+    assigned = {spec.name for spec in workload.assignments.get(host, {}).values() if not spec.is_job_run}
+    impacts = predict_drain(workload, host).caused_by(Cause.VOLUME, Cause.POSTGRES, Cause.WORKER, Cause.CAPACITY)
+    return [impact for impact in impacts if impact.service in assigned and impact.effect is Effect.DOWN]
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,8 +224,8 @@ class _Failure:
         return desired_count(spec, self.workload.counts.get(spec.name)) or 1
 
     def _eligible(self, spec: ServiceSpec) -> set[str]:
-        workload = self.workload
-        return {name for name, host in workload.hosts.items() if is_eligible(spec, name, host, workload.volume_hosts)}
+        pinned = {volume: self.workload.volume_hosts.get(volume, "") for volume in spec.pinned_volumes}
+        return {name for name, host in self.workload.hosts.items() if is_eligible(spec, name, host, pinned)}
 
     def _find_obstacle(self, spec: ServiceSpec) -> Impact | None:
         """Return what prevents the service from starting on the remaining workers, if anything."""

@@ -5,7 +5,6 @@ Publishing the specs is the only step that takes effect. A deploy that is interr
 
 from __future__ import annotations
 
-import math
 import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
@@ -87,8 +86,7 @@ def fetch_workers(fleet: Fleet, facts: Mapping[str, Facts], published: Published
         with suppress(HostError):  # the cluster flow may have yet to start Consul
             workload = fetch_services_health(servers).workload
     available = (hosts.keys() & facts.keys()) - workload.drained
-    sizes = {name: hosts[name].allocatable_mb or math.inf for name in available}
-    return Workers(hosts=hosts, free_mb={name: size - workload.requested_mb(name) for name, size in sizes.items()})
+    return Workers(hosts=hosts, free_mb={name: replace(workload, hosts=hosts).free_mb(name) for name in available})
 
 
 def _observe(

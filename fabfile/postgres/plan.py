@@ -158,7 +158,7 @@ class DatabaseChanges:
     def risks(self) -> tuple[DataRisk, ...]:
         return tuple(risk for plan in self.plans for risk in plan.risks)
 
-    def lines(self, specs: Mapping[str, ServiceSpec]) -> Iterator[str]:
+    def check_and_describe(self, specs: Mapping[str, ServiceSpec]) -> Iterator[str]:
         """Describe the changes that lead to the final `specs`. Raises like `check_members_can_update`."""
         for plan in self.plans:
             check_members_can_update(plan, specs, self.published.versions.active if self.published.versions else ())

@@ -82,7 +82,11 @@ def plan_application(
         databases=databases,
         before=before,
         after=after,
-        changes=(*diff_services(published, services), *diff_settings(before, after), *databases.lines(after.specs)),
+        changes=(
+            *diff_services(published, services),
+            *diff_settings(before, after),
+            *databases.check_and_describe(after.specs),
+        ),
         backup_changes=diff_policies(published.backups, policies),
         supply=supply,
         handover=plan_handover(before, after),

@@ -58,7 +58,7 @@ from .apply import apply_plan, upload_size
 from .gates import WaveGates, find_leader, has_leader
 from .new_managers import seed_epoch
 
-_PATH = "/v1/operator/autopilot/configuration"
+_AUTOPILOT_PATH = "/v1/operator/autopilot/configuration"
 
 TOKEN_TIMEOUT = 35.0  # seconds; Consul caches an unknown token for 5, and an agent reports a failed call for 30
 _TOKEN_POLL_INTERVAL = 0.5
@@ -361,7 +361,7 @@ def configure_autopilot(servers: Iterable[Remote], profile: TimingProfile, manag
     def update(consul: Consul) -> bool | None:
         if not consul.status.leader():  # the request would wait for one
             return None
-        consul.request("PUT", _PATH, consul.request("GET", _PATH) | settings)
+        consul.request("PUT", _AUTOPILOT_PATH, consul.request("GET", _AUTOPILOT_PATH) | settings)
         return True
 
     try:

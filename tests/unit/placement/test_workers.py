@@ -14,11 +14,12 @@ from fabfile.hosts.lost_volumes import plan_restores
 from fabfile.placement.capacity import Workload
 from fabfile.placement.outages import predict_drain
 from fabfile.volumes.model import VolumeSurvey
-from nexus_agents.protocol.spec import VolumeMount
+from nexus_agents.protocol.spec import Replicas, VolumeMount
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER
 from tests.support.samples.workloads import HOSTS, SERVERS, running, sized
 
+SHARED = VolumeMount(source="nfs", target="/nfs", shared=True)
 DB = sized("db", 10, labels={"host": "s2"}, volumes=(VolumeMount(source="data", target="/data"),))
 
 
@@ -34,8 +35,12 @@ def removal_of_big(workload: Workload) -> Removal:
         running(sized("web", 10, labels={"host": "big"})),
         running(sized("web", 10), drained=frozenset({"s1"}), dead=frozenset({"s2"})),
         running(sized("web", 10), hosts={"big": SERVERS["big"]}),
+        running(sized("web", 2000)),
+        running(sized("web", 10, architectures=("arm64",))),
+        running(sized("web", 10, labels={"host": "big"}, replicas=Replicas(all=True))),
+        running(sized("web", 10, labels={"host": "big"}, volumes=(SHARED,)), volume_hosts={"nfs": "s1"}),
     ],
-    ids=["label", "host label", "others unavailable", "only host"],
+    ids=["label", "host label", "others unavailable", "only host", "memory", "architecture", "all", "shared volume"],
 )
 def test_impossible_move_is_refused_before_the_drain(workload: Workload) -> None:
     with refused(Refusal.NO_CAPACITY, naming="web"):
@@ -43,6 +48,11 @@ def test_impossible_move_is_refused_before_the_drain(workload: Workload) -> None
     with refused(Refusal.HOST_HAS_SERVICES, naming="web"):
         check_drainable(workload, ["big"])
     assert "services" not in dict(describe_role_effects(removal_of_big(workload)))
+
+
+def test_stopped_service_still_needs_its_host() -> None:
+    with refused(Refusal.NO_CAPACITY, naming="web"):
+        check_no_downtime(removal_of_big(running(sized("web", 2000), stopped=frozenset({"web"}))))
 
 
 def test_one_of_two_managers_can_be_drained() -> None:

@@ -25,6 +25,7 @@ from fabfile.hosts.maintenance import reboot, rolling, update
 from fabfile.hosts.maintenance.model import HostBaseline, PackageStatus, PackageUpdate, RollingState, parse_rolling_state
 from fabfile.placement.capacity import Workload
 from nexus_agents.protocol.hosts import DrainPurpose
+from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.spec import Replicas, VolumeMount
 from tests.support.messages import make_spec
 
@@ -304,6 +305,7 @@ def test_volume_refuses_before_any_host_is_drained(fake_cluster: FakeCluster, ca
     cache, job = make_spec("cache", volumes=volumes, replicas=Replicas(all=True)), make_spec("job", volumes=volumes)
     db = make_spec("db", volumes=volumes)
     fake_cluster.workload = Workload(
+        hosts=dict.fromkeys(("w1", "w2"), ClusterHost(address="198.19.1.1", roles=("worker",))),
         specs={"cache": cache, "job": job, "db": db},
         assignments={"w1": {"cache": cache, "job": job.for_run("1")}, "w2": {"db": db}},
     )
