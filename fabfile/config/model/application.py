@@ -183,6 +183,7 @@ def _rebuild_service(spec: ServiceSpec, application: ApplicationState) -> Servic
         volume_backups=backups,
         volume_writers=settings.writers,
         slo=settings.slo,
+        has_default_check=spec.route_check is not None,
     )
 
 

@@ -23,6 +23,7 @@ from nexus_agents.protocol.spec import (
     DesiredServices,
     NetworkMode,
     PortProtocol,
+    RouteCheck,
     ServiceSpec,
     VolumeMount,
 )
@@ -92,9 +93,11 @@ class Service(ServiceSpec):
     revision: str = field(default="", init=False)
     routed: bool = field(default=False, init=False)
     check_host: str | None = field(default=None, init=False)
+    route_check: RouteCheck | None = field(default=None, init=False)
     in_place: bool = field(default=False, init=False)
     exclusive: bool = field(default=False, init=False)
 
+    has_default_check: bool = False  # services.yml names no kind of check
     update: UpdateOrder | None = None  # None selects the default; `in_place` has the result
     route: ServiceRoute | None = None  # from `domain` and the keys that go with it
     routes: tuple[ServiceRoute, ...] = ()  # additional routes
@@ -124,9 +127,17 @@ class Service(ServiceSpec):
         object.__setattr__(self, "routed", bool(self.all_routes))
         hosts = (route.probe_host for route in self.all_routes if route.port is None and route.probe_host)
         object.__setattr__(self, "check_host", next(hosts, None) if self.check.kind == CheckKind.HTTP else None)
+        object.__setattr__(self, "route_check", self._route_check())
         object.__setattr__(self, "in_place", bool(self.stop_first_reason))
         object.__setattr__(self, "exclusive", self.update is UpdateOrder.STOP_FIRST)
         object.__setattr__(self, "revision", _as_message(ServiceSpec, self).with_computed_revision().revision)
+
+    def _route_check(self) -> RouteCheck | None:
+        """Return the request for the first route that is not gRPC, as the instance would receive it."""
+        for route in self.all_routes if self.has_default_check and self.port else ():
+            if (port := route.port or self.port) and port not in self.h2c_ports:
+                return RouteCheck(path="/" if route.strip else route.path, port=port, host=route.probe_host)
+        return None
 
     def spec(self) -> ServiceSpec:
         """Return the spec to publish."""

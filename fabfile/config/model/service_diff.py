@@ -26,6 +26,7 @@ _INTERNAL_FIELDS = (
     "exclusive",
     "awaited_releases",
     "check_host",
+    "route_check",
     "routed",
     "home_paths",
     "rolled_back_from",
@@ -123,6 +124,9 @@ def _describe_change(before: ServiceSpec, after: ServiceSpec, service: Service) 
         return f"future updates are {_describe_order(after, service)}"
     if any(getattr(before, name) != getattr(after, name) for name in (*_ROLLOUT_FIELDS, "shared_build")):
         return "rollout settings"
+    before = replace(before, route_check=after.route_check)
+    if before == after:
+        return f"future updates request {after.route_check.path}" if after.route_check else "rollout settings"
     if replace(before, routed=after.routed) == after:
         return "it has a route" if after.routed else "it has no route"
     only_check_host = replace(before, routed=after.routed, check_host=after.check_host) == after

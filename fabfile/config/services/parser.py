@@ -337,9 +337,11 @@ def _build_service(name: str, service: Mapping[str, Any], networks: Mapping[str,
         values["replicas"] = Replicas(min=0, max=0)
         if "timeout" in values:
             values["schedule"] = replace(values["schedule"], timeout=values.pop("timeout"))
-    values.setdefault("check", HealthCheck(kind=CheckKind.TTL if service.get("port") is None else CheckKind.TCP))
     values = routes.with_main_route(values)
     check = None if short_form else tree.value["services"][name].get("check")
+    if not health.names_kind(check):
+        kind = CheckKind.TTL if service.get("port") is None else CheckKind.TCP
+        values |= {"check": replace(values.get("check", HealthCheck(kind=kind)), kind=kind), "has_default_check": True}
     values["restart_after"] = health.declared_restart_after(check) or rollout.default_restart_after(values)
     return Service(
         name=name,

@@ -13,7 +13,7 @@ import re
 import socket
 import ssl
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from urllib.parse import quote, urljoin, urlsplit
 
 from ..protocol.codec import StrEnum
@@ -51,6 +51,7 @@ class CheckResult:
     output: str = ""
     reach: Reach = Reach.INSTANCE
     timed_out: bool = False
+    status: int = field(default=0, compare=False)  # of the last HTTP response
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,11 +89,11 @@ def probe(target: Target) -> CheckResult:
                     return CheckResult(True)
                 status, reason, location = _get(sock, target, deadline)
             if 200 <= status < 300 or (target.h2c and status in _REDIRECTS):
-                return CheckResult(True)
+                return CheckResult(True, status=status)
             if status not in _REDIRECTS or not location:
-                return CheckResult(False, f"{label}: {status} {reason}".rstrip())
+                return CheckResult(False, f"{label}: {status} {reason}".rstrip(), status=status)
             if (redirected := _redirect_target(target, location)) is None:
-                return CheckResult(True)
+                return CheckResult(True, status=status)
             target = redirected
     except OSError as error:
         timed_out = isinstance(error, TimeoutError)
@@ -101,7 +102,7 @@ def probe(target: Target) -> CheckResult:
         return CheckResult(False, f"{label}: {text.lower()}", Reach.INSTANCE if connected else _reach(error), timed_out)
     except ValueError:  # its message may quote the response, which may contain a secret
         return CheckResult(False, f"{label}: invalid HTTP response")
-    return CheckResult(False, f"{label}: stopped after {MAX_REQUESTS} redirects")
+    return CheckResult(False, f"{label}: stopped after {MAX_REQUESTS} redirects", status=status)
 
 
 def is_probe(address: str, port: int) -> bool:

@@ -50,7 +50,7 @@ from .release_commands import IndexedRelease, ReleaseStep, next_release_step, re
 from .restarts import RestartTracker, apply_restarts
 from .rollouts.store import RolloutStore
 from .rollouts.tracker import RolloutInputs, RolloutTracker, assigned_instances
-from .rollouts.versions import network_specs, reverted_specs
+from .rollouts.versions import network_specs, reverted_specs, route_check_specs
 from .stale_reports import ReportAges, avoid_stale_hosts
 from .volume_store import (
     backfill_operations,
@@ -233,9 +233,9 @@ class PrimaryLoop:
         ready = {name: spec for name, spec in specs.items() if name not in held and name not in stopped}
         if self._track_rollouts(published.services, ready, observed, reports):
             inputs = replace(inputs, published=network_specs(published, self._rollouts.records, self._assignments, reports))
-        reverted = reverted_specs(published.services, self._rollouts.records)
-        specs, held = specs | reverted, held - reverted.keys()
-        counts = {name: count for name, count in counts.items() if name not in reverted or reverted[name].replicas.cpu}
+        adjusted = reverted_specs(published.services, records := self._rollouts.records) | route_check_specs(ready, records)
+        specs, held = specs | adjusted, held - adjusted.keys()
+        counts = {name: count for name, count in counts.items() if name not in adjusted or adjusted[name].replicas.cpu}
         with_jobs = {name: replace(s, held=name in held) for name, s in desired_services(specs, counts | stopped).items()}
         desired = {name: service for name, service in with_jobs.items() if not specs[name].is_job}
         specs, desired = apply_restarts(self._view.restart_requests(), specs, desired, self._assignments)

@@ -88,6 +88,9 @@ class InstanceReport:
     passing: bool | None = field(default=None, metadata=wire(omit=True, lenient=True))
     check_output: str = field(default="", metadata=wire(omit=True, lenient=True, clean=short_text))  # of a failing check
     check_timed_out: bool = field(default=False, metadata=wire(omit=True, lenient=True))  # it may only be busy
+    check_status: int = field(default=0, metadata=wire(omit=True, lenient=True))  # the HTTP status of a failing check
+    # `route_check_for` -> the HTTP status with which this previous version has answered, or 0 if it has not.
+    route_statuses: Mapping[str, int] = field(default_factory=dict, metadata=wire(omit=True, lenient=True))
     drilled: bool = field(default=False, metadata=wire(omit=True, lenient=True))  # a drill's fault affects its process
     # The progress of an image pull, in the state PULLING. Both are 0 until Docker has listed the layers.
     pulled_layers: int = field(default=0, metadata=wire(omit=True, lenient=True))

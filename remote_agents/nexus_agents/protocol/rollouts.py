@@ -10,6 +10,8 @@ from .keys import service_of
 from .spec import ServiceSpec
 
 HEALTHY_DEADLINE = 60.0  # seconds for a started instance to pass its check, unless its start_period is longer
+ROUTE_CHECK_TIMEOUT = 10.0  # seconds for a response; many applications load their code on the first request
+SERVER_ERRORS = (500, 502)  # the statuses that show a broken version; 503 and 504 are often temporary or intended
 MONITOR_PERIOD = 60.0  # seconds after the last instance was replaced in which a failure still reverts the version
 
 
@@ -20,6 +22,14 @@ class RolloutState(StrEnum):
     MONITORING = "monitoring"  # all instances run the new version, for less than MONITOR_PERIOD
     REVERTED = "reverted"  # the previous version is the one to run, until the next deploy
     FAILED = "failed"  # and not reverted, for example with `auto_revert: false`
+
+
+class RouteCheckState(StrEnum):
+    """Whether the new instances of a rollout must pass their spec's `route_check`."""
+
+    OFF = "off"
+    PENDING = "pending"  # the update waits for the previous version's answer
+    REQUIRED = "required"  # the previous version has answered below 500
 
 
 class FailureCause(StrEnum):
@@ -40,6 +50,7 @@ class RolloutFailure:
     host: str
     instance: str
     detail: str = field(default="", metadata=wire(lenient=True, clean=short_text))  # for display only
+    status: int = field(default=0, metadata=wire(omit=True, lenient=True))  # of the HTTP response that failed the check
 
     def describe(self) -> str:
         """Return a clause such as `web.2 on w1 crashed: exit code 1`."""
@@ -67,6 +78,7 @@ class Rollout:
     failure: RolloutFailure | None = field(default=None, metadata=wire(omit=True, lenient=True))
     # Whether its revert extends to the services with the same code. Records of 0.3.0 lack it, so an upgrade reverts nothing.
     linked: bool = field(default=False, metadata=OPTIONAL)
+    route_check: RouteCheckState = field(default=RouteCheckState.OFF, metadata=wire(omit=True, lenient=True))
 
     @property
     def reverted_with(self) -> str:
@@ -86,7 +98,8 @@ class Rollout:
 
     def retried(self) -> Rollout:
         """Return the record that makes the primary try the revision again."""
-        return replace(self, state=RolloutState.UPDATING, failure=None)
+        route_check = RouteCheckState.PENDING if self.route_check is RouteCheckState.REQUIRED else self.route_check
+        return replace(self, state=RolloutState.UPDATING, failure=None, route_check=route_check)
 
     def reverted_spec(self, desired: ServiceSpec) -> ServiceSpec:
         """Return `previous` with the desired replicas, unless they would give it instances with empty volumes."""

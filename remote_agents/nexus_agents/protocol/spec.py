@@ -64,6 +64,15 @@ class HealthCheck(Extensible):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class RouteCheck(Extensible):
+    """The request with which an update compares two versions of a service that has only the default check."""
+
+    path: str
+    port: int  # as clients specify it
+    host: str = ""  # the Host header
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Replicas(Extensible):
     """How many instances run. `all` means one on every matching worker, and overrides `min` and `max`."""
 
@@ -191,6 +200,8 @@ UNVERSIONED_KEYS = frozenset(
         "schedule",
         "static_sha256",
         "check_host",
+        "route_check",
+        "route_check_for",
         "routed",
         "in_place",
         "exclusive",
@@ -237,6 +248,7 @@ class ServiceSpec(Extensible):
     replicas: Replicas = field(default_factory=Replicas)
     labels: Mapping[str, str] = field(default_factory=dict)  # a worker must have all of them
     check_host: str | None = field(default=None, metadata=OPTIONAL)  # the Host header of an HTTP check
+    route_check: RouteCheck | None = field(default=None, metadata=OPTIONAL)
     routed: bool = field(default=False, metadata=OPTIONAL)  # load balancers send it requests, which a drain waits for
     in_place: bool = field(default=False, metadata=OPTIONAL)  # stop-first: two versions never run on a host at once
     exclusive: bool = field(default=False, metadata=OPTIONAL)  # a move to another host is stop-first too
@@ -289,6 +301,9 @@ class ServiceSpec(Extensible):
     slot: int = field(default=1, metadata=OPTIONAL)  # only in assignments: distinguishes the instances on one host
     address: str | None = field(default=None, metadata=OPTIONAL)  # only in assignments, in the mode CLUSTER
     restart_id: str = field(default="", metadata=OPTIONAL)  # only in assignments: the `RestartRequest` that it satisfies
+    # Only in assignments: the revision whose rollout needs `route_check`. An instance of that revision is not ready before
+    # it has answered. One of the previous version only reports its status.
+    route_check_for: str = field(default="", metadata=OPTIONAL)
 
     @property
     def instance(self) -> str:
@@ -332,7 +347,7 @@ class ServiceSpec(Extensible):
 
     def unassigned(self) -> ServiceSpec:
         """Return an assigned spec without the fields that distinguish its instance from the others."""
-        return replace(self, slot=1, address=None, restart_id="")
+        return replace(self, slot=1, address=None, restart_id="", route_check_for="")
 
     @property
     def waits_for_others(self) -> bool:

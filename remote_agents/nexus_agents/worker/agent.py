@@ -359,6 +359,8 @@ class WorkerAgent:
             passing=None if spec and spec.is_job_run else passing,
             check_output=self._checks.output(name)[:MAX_REASON_LENGTH],
             check_timed_out=self._checks.has_timed_out(name),
+            check_status=self._checks.failed_status(name),
+            route_statuses=self._checks.route_statuses(name),
             drilled=self._restarts.is_drilled(name),
             run=self._job_runs.report(name) if spec and spec.is_job_run else None,
             anonymous_volumes=tuple(self._anonymous_volumes.get(spec)) if spec and is_running else (),

@@ -61,7 +61,8 @@ class Reporter(Thread):
             name: (s.state, s.revision, s.address, s.passing, s.check_timed_out, s.drilled, s.failures, s.recent_restarts)
             for name, s in report.services.items()
         }
-        states = (report.epoch, report.index, services, report.releases)
+        statuses = [(s.check_status, s.route_statuses) for s in report.services.values()]
+        states = (report.epoch, report.index, services, statuses, report.releases)
         if states != self._states:
             self._states = states
             self._due.set()

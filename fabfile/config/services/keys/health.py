@@ -99,7 +99,7 @@ _CHECK_SCHEMA = Schema(schema.schema_for_keys(CHECK_KEYS, suggestions.suggest_ch
 
 @validator({"anyOf": [{"enum": ["tcp", "ttl"]}, {"type": "string", "pattern": "^/"}]})
 def validate_health_check(value: object) -> HealthCheck:
-    """Validate a mapping with exactly one of http, tcp, exec and ttl, or a short form: `/health`, `tcp` or `ttl`."""
+    """Validate a mapping with at most one of http, tcp, exec and ttl, or a short form: `/health`, `tcp` or `ttl`."""
     if isinstance(value, str):
         if value.startswith("/"):
             return HealthCheck(kind=CheckKind.HTTP, path=_validate_check_path(value))
@@ -109,13 +109,8 @@ def validate_health_check(value: object) -> HealthCheck:
         raise Invalid("is not a check; use a path such as /health, tcp, ttl, or a mapping with http, tcp, exec or ttl")
     kinds = [kind for kind in CheckKind if kind in value]
     errors: list[Invalid] = []
-    # An unknown key is probably a misspelled check type, and it gets its own error.
-    if len(kinds) > 1 or (not kinds and {key.name for key in CHECK_KEYS}.issuperset(value)):
-        errors.append(
-            schema.MessageOnlyError(
-                f"has {' and '.join(kinds)}; use only one" if kinds else "requires one of http, tcp, exec or ttl"
-            )
-        )
+    if len(kinds) > 1:
+        errors.append(schema.MessageOnlyError(f"has {' and '.join(kinds)}; use only one"))
     try:
         values = _CHECK_SCHEMA(value)
     except MultipleInvalid as e:
@@ -125,7 +120,12 @@ def validate_health_check(value: object) -> HealthCheck:
     durations = {key: values[key] for key in ("interval", "timeout", "start_period") if key in values}
     if "exec" in values:
         return HealthCheck(kind=CheckKind.EXEC, command=tuple(values["exec"]), **{**_EXEC_CHECK_DEFAULTS, **durations})
-    return HealthCheck(kind=kinds[0], path=values.get("http", ""), **durations)
+    return HealthCheck(kind=kinds[0] if kinds else CheckKind.TTL, path=values.get("http", ""), **durations)
+
+
+def names_kind(check: object) -> bool:
+    """Return whether a valid `check`, as written, selects a kind. Otherwise it at most adjusts the default check."""
+    return isinstance(check, str) or (isinstance(check, dict) and any(kind in check for kind in CheckKind))
 
 
 def declared_restart_after(check: object) -> float | None:
@@ -166,8 +166,8 @@ CHECK_KEY = Key(
     "check",
     validate_health_check,
     "the [health check](../guides/health-checks.md) of each instance",
-    "`tcp` with a port, otherwise `ttl`",
-    range="one of `http`, `tcp`, `exec`, `ttl`",
+    "`tcp` with a port, otherwise `ttl`; an update also requests the route",
+    range="at most one of `http`, `tcp`, `exec`, `ttl`",
     keys=CHECK_KEYS,
 )
 

@@ -133,8 +133,9 @@ def _find_failure(history: _History, instance: AssignedInstance, now: float) -> 
         return None
 
     def failed(cause: FailureCause, detail: str, *, at_start: bool) -> InstanceFailure:
+        status = report.check_status
         return InstanceFailure(
-            RolloutFailure(cause=cause, host=instance.host, instance=spec.instance, detail=detail), at_start
+            RolloutFailure(cause=cause, host=instance.host, instance=spec.instance, detail=detail, status=status), at_start
         )
 
     starts, crashes, unplanned = (n - old for n, old in zip(_exit_counts(instance.own_report), history.ignored, strict=True))

@@ -14,7 +14,16 @@ from dataclasses import dataclass, field, replace
 from ...protocol import keys
 from ...protocol.capacity import can_run_on
 from ...protocol.leadership import Event, EventKind
-from ...protocol.rollouts import MONITOR_PERIOD, FailureCause, Rollout, RolloutFailure, RolloutState, code_of
+from ...protocol.rollouts import (
+    MONITOR_PERIOD,
+    ROUTE_CHECK_TIMEOUT,
+    FailureCause,
+    Rollout,
+    RolloutFailure,
+    RolloutState,
+    RouteCheckState,
+    code_of,
+)
 from ...protocol.spec import ServiceSpec
 from ..assignments import Assignments, Specs
 from ..placement.backoff import MAX_PER_SERVICE
@@ -68,6 +77,7 @@ class _Attempt:
     detector: FailureDetector
     complete_since: float | None = None
     moving_since: float | None = None
+    pending_since: float | None = None  # of the route check
     host_failure: RolloutFailure | None = None  # the last failure that was attributed to its host
 
 
@@ -160,9 +170,12 @@ class RolloutTracker:
         if previous.revision == spec.revision:
             # Until the abandoned version is gone, only the record shows which of the two is the good one.
             return None if all(i.spec.revision == spec.revision for i in instances) else superseded
-        return Rollout(
+        record = Rollout(
             revision=spec.revision, state=RolloutState.UPDATING, previous=previous, linked=changes_code(previous, spec)
         )
+        has_answered = superseded and superseded.route_check is RouteCheckState.REQUIRED
+        is_checked = spec.route_check and (has_answered or _can_compare(previous, instances))
+        return _with_route_check(record, spec, instances, 0.0) if is_checked else record
 
     def _working_spec(self, instances: Instances) -> ServiceSpec | None:
         """Return the spec with the most healthy instances. A revert can place it anywhere, so it must be verified."""
@@ -182,6 +195,9 @@ class RolloutTracker:
             # A new primary continues its predecessor's attempt, so the exits that it finds count.
             self._attempts[key] = _Attempt(FailureDetector(() if self._is_first_cycle else new))
         attempt = self._attempts[key]
+        if record.route_check is RouteCheckState.PENDING and not record.has_failed:
+            attempt.pending_since = now if attempt.pending_since is None else attempt.pending_since
+            return _with_route_check(record, spec, instances, now - attempt.pending_since)
         if _lacks_dependency(spec, inputs) and record.state is RolloutState.MONITORING:
             attempt.detector = FailureDetector(new)  # the previous version would fail too
         failures, is_complete = attempt.detector.update(new, now), _is_complete(spec.revision, instances)
@@ -206,6 +222,24 @@ class RolloutTracker:
             if now - attempt.complete_since < MONITOR_PERIOD or (attempt.detector.has_suspects and not failures)
             else None
         )
+
+
+def _can_compare(previous: ServiceSpec, instances: Instances) -> bool:
+    """Return whether the previous version can stay the one to run while it is queried."""
+    return any(i.is_up for i in instances) and all(i.spec.revision == previous.revision for i in instances)
+
+
+def _with_route_check(record: Rollout, spec: ServiceSpec, instances: Instances, waited: float) -> Rollout:
+    """Evaluate the answers of the previous version, which was queried `waited` seconds ago."""
+    statuses = [i.own_report.route_statuses.get(spec.revision) for i in instances if i.own_report and i.is_up]
+    # Another version runs only after an earlier attempt, which the previous one has answered.
+    if any(i.spec.revision != record.previous.revision for i in instances) or any(0 < (s or 0) < 500 for s in statuses):
+        state = RouteCheckState.REQUIRED
+    elif spec.route_check and None in statuses and waited < 1.5 * ROUTE_CHECK_TIMEOUT:
+        state = RouteCheckState.PENDING
+    else:
+        state = RouteCheckState.OFF
+    return record if state is record.route_check else replace(record, route_check=state)
 
 
 def _is_complete(revision: str, instances: Instances) -> bool:

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from ...protocol import keys
 from ...protocol.applications import short_name
-from ...protocol.rollouts import Rollout, RolloutState
+from ...protocol.rollouts import Rollout, RolloutState, RouteCheckState
 from ...protocol.spec import DesiredServices, NetworkMode, ServiceSpec
 from ..assignments import Assignments, Specs
 from ..placement.model import InstanceReports
@@ -21,6 +21,17 @@ def reverted_specs(published: Specs, records: Mapping[str, Rollout]) -> dict[str
         for name, record in records.items()
         if record.state is RolloutState.REVERTED and (spec := published.get(name))
     }
+
+
+def route_check_specs(ready: Specs, records: Mapping[str, Rollout]) -> dict[str, ServiceSpec]:
+    """Return the specs that request a route check: first of the previous version, and then of the new one."""
+    specs = {}
+    for name, record in records.items():
+        spec, is_active = ready.get(name), record.state in (RolloutState.UPDATING, RolloutState.FAILED)
+        if spec and spec.revision == record.revision and is_active and record.route_check is not RouteCheckState.OFF:
+            version = record.previous if record.route_check is RouteCheckState.PENDING else spec
+            specs[name] = replace(version, route_check=spec.route_check, route_check_for=spec.revision)
+    return specs
 
 
 def network_specs(

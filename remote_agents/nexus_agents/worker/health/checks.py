@@ -15,6 +15,7 @@ from ...common import probes
 from ...common.probes import CheckResult, Reach, Target
 from ...common.runtime import Event, Thread, now
 from ...protocol.codec import try_decode
+from ...protocol.rollouts import HEALTHY_DEADLINE, ROUTE_CHECK_TIMEOUT, SERVER_ERRORS
 from ...protocol.spec import CheckKind, HealthCheck, NetworkMode, ServiceSpec
 from ..instance_records import InstanceRecords
 from ..lifecycle import Unit
@@ -34,6 +35,8 @@ class Check:
     settings: HealthCheck
     target: Target | None = None
     in_container: bool = False
+    route: Target | None = None  # see `ServiceSpec.route_check_for`
+    route_for: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,6 +56,17 @@ def build_check(spec: ServiceSpec, host_address: str) -> Check:
     """Return the check of an instance. `host_address` is the host's mesh address, for instances without their own."""
     settings, port = spec.check, spec.check.port or spec.port
     check = Check(revision=spec.revision, settings=settings, in_container=spec.image is not None)
+    if (route := spec.route_check) and spec.route_check_for:
+        ports = {mapping.host: mapping.container for mapping in spec.ports} | {spec.port or 0: spec.target_port}
+        request = Target(
+            address=spec.address or host_address,
+            port=(ports.get(route.port) if spec.address else None) or route.port,
+            timeout=ROUTE_CHECK_TIMEOUT,
+            path=route.path,
+            https=route.port in spec.https_ports,
+            host=route.host or None,
+        )
+        check = replace(check, route=request, route_for=spec.route_check_for)
     if settings.kind not in (CheckKind.HTTP, CheckKind.TCP) or port is None or spec.network is NetworkMode.NONE:
         return check
     target = Target(
@@ -77,12 +91,26 @@ def next_delay(check: Check, passed: bool, starting_for: float | None) -> float:
     return interval if passed else RETRY_INTERVAL
 
 
+def check_route(route: Target, settings: HealthCheck, age: float, last_status: int) -> CheckResult:
+    """Request the route of a new instance whose port is open. `age` is the seconds since it started.
+
+    Only a server error may outlast the start period. Anything else that is not a pass, such as a timeout, keeps the
+    instance waiting for a while, because many servers open their port before they have loaded the application.
+    """
+    is_late = age >= max(HEALTHY_DEADLINE, settings.start_period or 0.0) - 2 * route.timeout
+    result = probes.probe(
+        replace(route, timeout=settings.timeout) if is_late and last_status not in SERVER_ERRORS else route
+    )
+    return CheckResult(True) if 0 < result.status < 500 or (is_late and result.status not in SERVER_ERRORS) else result
+
+
 class _Runner:
     """The check of one process, whose `pid` is 0 if the instance is not running. `result` is None until it is known."""
 
     def __init__(self, name: str, check: Check, pid: int, result: CheckResult | None, on_change: Callable[[], None]) -> None:
         self.check, self.pid, self.result = check, pid, result
         self.seconds: float | None = None  # the duration of the last probe, if it passed
+        self.route_statuses: Mapping[str, int] = {}
         self._name, self._on_change, self._stopped = name, on_change, Event()
         self._result_file = ProcessCheck(name, check.revision, check.settings)
         self._is_periodic = bool(pid and (check.target or check.settings.kind is CheckKind.EXEC))
@@ -96,20 +124,31 @@ class _Runner:
     def start(self) -> None:
         if self._is_periodic:
             Thread(target=self._run, name=f"check {self._name}", daemon=True).start()
+        if self.pid and self.check.route and self.check.route_for != self.check.revision:
+            Thread(target=self._report_route, args=(self.check.route,), name=f"route {self._name}", daemon=True).start()
 
     def stop(self) -> None:
         self._stopped.set()
+
+    def _report_route(self, route: Target) -> None:
+        self.route_statuses = {self.check.route_for: probes.probe(route).status}
+        self._on_change()
 
     def _run(self) -> None:
         started, has_passed = now(), self.passed
         while not self._stopped.is_set():
             passed_before, began = self.passed, now()
-            self.result = self._check_once() or self.result
+            result = self._check_once()
+            route = self.check.route if self.check.route_for == self.check.revision and not has_passed else None
+            if route and result and result.passed:
+                result = check_route(route, self.check.settings, began - started, self.result.status if self.result else 0)
+            self.result = result or self.result
             self.seconds = now() - began if self.passed and self.check.target else None
             has_passed |= self.passed
             if self.passed != passed_before:
                 self._on_change()
-            self._stopped.wait(next_delay(self.check, self.passed, None if has_passed else now() - started))
+            has_started = has_passed or (route and result and result.status)  # each error may send an e-mail
+            self._stopped.wait(next_delay(self.check, self.passed, None if has_started else now() - started))
 
     def _check_once(self) -> CheckResult | None:
         if self.check.target:
@@ -172,6 +211,16 @@ class HealthChecks:
         """Return why the instance's check fails, or an empty string."""
         runner = self._runners.get(name)
         return runner.result.output if runner and runner.result else ""
+
+    def failed_status(self, name: str) -> int:
+        """Return the HTTP status with which the instance's check fails, or 0."""
+        runner = self._runners.get(name)
+        return runner.result.status if runner and runner.result and not runner.passed else 0
+
+    def route_statuses(self, name: str) -> Mapping[str, int]:
+        """Return `InstanceReport.route_statuses`."""
+        runner = self._runners.get(name)
+        return runner.route_statuses if runner else {}
 
     def has_timed_out(self, name: str) -> bool:
         """Return whether the instance's check fails by a timeout, as opposed to an error."""

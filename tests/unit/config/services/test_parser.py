@@ -82,6 +82,7 @@ def test_argv_shorthand_gets_documented_defaults() -> None:
     assert web == Service(
         name="web",
         check=HealthCheck(kind=CheckKind.TTL),
+        has_default_check=True,
         command=("python3", "-m", "http.server", "8080"),
         network=NetworkMode.HOST,
     )
@@ -375,7 +376,6 @@ def test_empty_services_mapping_is_valid() -> None:
         (RUN | {"check": "http"}, "check: http is not a check; use a path such as /health, tcp, ttl, or a mapping with"),
         (RUN | {"check": True}, "check: true is not a check"),
         (RUN | {"check": ["ttl"]}, "check: a list is not a check"),
-        (RUN | {"check": {}}, "check: requires one of http, tcp, exec or ttl"),
         (RUN | {"check": {"ttl": True, "tcp": True}, "port": 1}, "check: has tcp and ttl; use only one"),
         (RUN | {"check": {"ttl": False}}, "check.ttl: false is not supported; use true, or remove the key"),
         (RUN | {"check": {"ttl": True, "intervall": 1}}, "check.intervall: unknown key; did you mean interval?"),
@@ -590,8 +590,8 @@ def test_placement_or_route_setting_is_published_without_a_new_revision(change: 
     "default",
     [
         {"target_port": 8080},
-        {"check": "tcp"},
-        {"check": {"tcp": True, "interval": "2000ms", "timeout": 1.0}},
+        {"check": {}},
+        {"check": {"interval": "2000ms", "timeout": 1.0}},
         {"env": {}},
         {"stop_timeout": "10s"},
         {"replicas": 1},
