@@ -24,11 +24,8 @@ from ..console.inputs import load_inventory
 from ..console.output import confirm, print_message, print_warnings
 from ..facts.identity import read_identities
 from ..facts.managers import running_managers
-from ..health.dns_wait import report_records
-from ..health.endpoints import endpoint_lines
 from ..health.queries import fetch_services_health
-from ..health.url_checks import UrlFinding, UrlProblem, check_urls, served_routes, url_targets
-from ..health.wait import poll_services
+from ..health.url_checks import UrlFinding
 from ..ssh.fleet import Fleet
 from ..state.cache import read_cached_state
 from ..state.inventory import check_hosts_listed
@@ -42,7 +39,8 @@ from .checkouts import application_checkout_risks
 from .cluster_flow import apply_cluster, prepare_cluster
 from .container_data import fetch_container_risks, replaced_specs
 from .data_risks import accept_risks, describe_accepted, find_deploy_risks
-from .plan.dns import diff_records, route_domains
+from .outcome import check_application_works, is_failure
+from .plan.dns import diff_records
 from .plan.hosts import with_published_roles
 from .plan.model import ApplicationPlan, ClusterPlan, DeployPlan, Observation
 from .plan.observe import fetch_adoptions, fetch_workload, observe_cluster
@@ -227,7 +225,7 @@ def apply_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> None
 
     Raises:
         OutdatedPlanError: Another command got in between. The affected flow has changed nothing.
-        Exit: A service did not become ready, or its URL responds with a server error.
+        Exit: A service is down or did not become ready, or its URL responds with a server error.
         NexusError: Another step failed.
     """
     progress, unpublished = request.progress, None
@@ -241,12 +239,11 @@ def apply_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> None
         apply_moves(fleet, plan.hosts, plan.moves, request.command, progress)
     if application := plan.application:
         apply_application(fleet, plan, application, request.command, progress, hosts=unpublished, awaited=request.awaited)
-        if plan.has_changes:
-            findings = _check_endpoints(fleet, application, has_stops=any(o.is_stop for o in plan.overrides))
-        elif application.failed_releases or application.updated_services:
-            return
-    print_message(f"{_describe_result(plan, findings)} ({progress.seconds:.1f} s)")
-    if application and any(_is_failure(application, finding) for finding in findings):
+        findings = check_application_works(fleet, application, request.awaited, has_changes=plan.has_changes)
+    has_failed = bool(application and any(is_failure(application, finding) for finding in findings))
+    if plan.has_changes or not (application and application.affects_services):  # a retry has reported its own result
+        print_message(f"{_describe_result(plan, findings)} ({progress.seconds:.1f} s)")
+    if has_failed:
         raise Exit(code=1)
 
 
@@ -260,35 +257,13 @@ def _subject(plan: DeployPlan) -> str:
 
 def _describe_result(plan: DeployPlan, findings: Collection[UrlFinding]) -> str:
     count = len(plan.hosts.host_plans if plan.hosts else plan.observed.facts)
+    urls = {(finding.target.route.domain, finding.target.route.path) for finding in findings}
+    problem = f"but {pluralize(len(urls), 'URL')} did not pass the check" if urls else ""
     if plan.has_changes:
         changed = f"{len(plan.changed_hosts)} of {count} hosts" if plan.hosts and plan.changed_hosts else _subject(plan)
-        if urls := {(finding.target.route.domain, finding.target.route.path) for finding in findings}:
-            return f"deployed: {changed} changed, but {pluralize(len(urls), 'URL')} did not pass the check"
-        return f"deployed: {changed} changed, verified"
+        return f"deployed: {changed} changed, {problem or 'verified'}"
+    if problem:
+        return f"nothing changed, {problem}"
     if plan.hosts:
         return f"nothing changed: {pluralize(count, 'host')} match{'es' * (count == 1)} {plan.cluster.source.name}"
     return "nothing changed: the cluster matches services.yml"
-
-
-def _check_endpoints(fleet: Fleet, plan: ApplicationPlan, *, has_stops: bool) -> list[UrlFinding]:
-    """Print the URLs and ports, request the URLs of the services that are not stopped, and print and return the problems."""
-    cluster = fleet.cluster
-    if cluster.dns and (domains := route_domains(plan.after.routes, cluster.dns.zones)):
-        report_records(poll_services(fleet), cluster.dns, domains, print_message)
-    if lines := endpoint_lines(cluster, plan.services, plan.after.routes):
-        print_message("".join(f"\n  {line}" for line in lines) + "\n")
-    services = next(poll_services(fleet)).services if has_stops else ()
-    routes = served_routes(plan.after.routes, plan.after.specs, {s.name for s in services if s.is_stopped or s.deferred_by})
-    findings = check_urls(url_targets(cluster, plan.facts, routes, plan.before.routes))
-    for finding in findings:
-        print_message(f"{'error' if _is_failure(plan, finding) else 'warning'}: {finding.line}")
-    return findings
-
-
-def _is_failure(plan: ApplicationPlan, finding: UrlFinding) -> bool:
-    """Return whether a service that this deploy has changed is broken for everyone.
-
-    Every other problem can be intended, or depend on where the operator is, and must not fail each deploy of a pipeline.
-    """
-    is_changed = finding.target.is_new or finding.target.route.service in plan.updated_services
-    return is_changed and finding.problem is UrlProblem.SERVER_ERROR

@@ -57,6 +57,7 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
         "_prepare_application": fake.prepare_application,
         "retry_rollouts": fake.retry,
         "wait_for_services": fake.wait,
+        "check_application_works": lambda *_, **__: [],
     }
     fakes["Fleet"].return_value.__enter__.return_value.cluster = cluster
     for module in (deploy_commands, deploy_operations, cluster_flow, application_flow, observe):

@@ -1,0 +1,82 @@
+"""End a deploy by checking that the application works, whether or not anything has changed."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.service_health import Availability
+
+from ..console.output import print_message
+from ..health.dns_wait import report_records
+from ..health.endpoints import endpoint_lines
+from ..health.services import ServicesHealth
+from ..health.url_checks import UrlFinding, UrlProblem, check_urls, served_routes, url_targets
+from ..health.wait import poll_services
+from ..placement.dependencies import find_dependencies
+from ..ssh.fleet import Fleet
+from .failure_log import print_failure_log
+from .plan.dns import route_domains
+from .plan.model import ApplicationPlan
+from .wait import wait_for_services
+
+
+def check_application_works(
+    fleet: Fleet, plan: ApplicationPlan, named: Collection[str], *, has_changes: bool
+) -> list[UrlFinding]:
+    """Check the services and request their URLs. Print and return the problems of the URLs.
+
+    Args:
+        named: If the command names services, the others count only if it has updated them.
+        has_changes: Also print the URLs, and the problems that cannot fail a deploy, such as those of DNS.
+
+    Raises:
+        Exit: A service is down, and does not recover.
+    """
+    if not plan.after.specs:
+        return []
+    cluster, health = fleet.cluster, next(poll_services(fleet))
+    names = {*(named or plan.after.specs), *plan.updated_services}
+    if down := down_services(health) & names:  # it may only be restarting, and the wait explains a failure
+        wait_for_services(fleet, plan.services, down)
+    if has_changes and cluster.dns and (domains := route_domains(plan.after.routes, cluster.dns.zones)):
+        report_records(poll_services(fleet), cluster.dns, domains, print_message)
+    if has_changes and (lines := endpoint_lines(cluster, plan.services, plan.after.routes)):
+        print_message("".join(f"\n  {line}" for line in lines) + "\n")
+    routes = [route for route in served_routes(plan.after.routes, plan.after.specs, _idle(health)) if route.service in names]
+    findings = check_urls(url_targets(cluster, plan.facts, routes, plan.before.routes))
+    findings = [finding for finding in findings if has_changes or finding.problem is UrlProblem.SERVER_ERROR]
+    for finding in findings:
+        print_message(f"{'error' if is_failure(plan, finding) else 'warning'}: {finding.line}")
+    failed = {finding.target.route.service for finding in findings if is_failure(plan, finding)}
+    for service in (service for service in health.services if service.name in failed):
+        if instance := next((i for i in service.instances if i.current and i.passing), None):
+            print_failure_log(fleet, instance.host, keys.instance_name(service.name, instance.slot), service.revision)
+    return findings
+
+
+def down_services(health: ServicesHealth) -> set[str]:
+    """Return the services of which no instance serves, except for a stop or maintenance. A database counts as one."""
+    members = {name for name, spec in health.workload.specs.items() if spec.is_member}
+    down = {s.name for s in health.services if s.verdict.availability is Availability.DOWN and not s.overrides}
+    return down - members - _idle(health)
+
+
+def _idle(health: ServicesHealth) -> set[str]:
+    """Return the services that are stopped, and those that need one of them, even indirectly."""
+    idle = {service.name for service in health.services if service.is_stopped or service.deferred_by}
+    dependencies = find_dependencies(health.workload.specs, health.workload.routes) if idle else {}
+    while dependents := {name for name, needed in dependencies.items() if needed & idle} - idle:
+        idle |= dependents
+    return idle
+
+
+def is_failure(plan: ApplicationPlan, finding: UrlFinding) -> bool:
+    """Return whether the URL is broken for everyone. For an unchanged service, an explicit check takes precedence.
+
+    Every other problem can be intended, or depend on where the operator is, and must not fail each deploy of a pipeline.
+    """
+    name = finding.target.route.service
+    is_changed = finding.target.is_new or name in plan.updated_services
+    is_unchecked = any(service.name == name and service.route_check for service in plan.services)
+    return finding.problem is UrlProblem.SERVER_ERROR and (is_changed or is_unchecked)
