@@ -14,6 +14,7 @@ from ..common.errors import InputError
 from ..common.formatting import quote_value
 from ..console import output
 from ..console.options import describe_negative_number, suggest_option
+from .help.topics import TOPICS
 
 _MIN_SIMILARITY = 0.75  # allows two swapped letters in a word of four
 # Commands of other tools and of earlier releases, for which the most similar name is not the equivalent.
@@ -74,6 +75,9 @@ def _translate_parse_error(error: ParseError, commands: Iterable[str], options: 
     message, command = str(error), getattr(error.context, "name", None)
     hint = f"inv --help {command}" if command else "inv --list"
     if (word := _unknown_word(error)) is not None:
+        if entry := next((e for topic in TOPICS for e in topic.entries if e.name == command and e.remainder), None):
+            example = next(text for text in entry.examples if "-- " in text)
+            hint = f"the program's arguments follow --, as in: inv {command} {example}"
         if word.startswith("-"):
             problem = f"{command or output.program_name} {quote_value(word)}: unknown option"
             return _error_with_suggestion(problem, suggest_option(word, options), hint)

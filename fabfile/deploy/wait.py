@@ -13,6 +13,7 @@ from invoke.exceptions import Exit
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.rollouts import FailureCause, Rollout, RolloutState
+from nexus_agents.protocol.spec import CheckKind
 
 from ..common.formatting import sanitize_line
 from ..config.model.service import Service, Services, startup_allowance
@@ -189,14 +190,27 @@ def _report_failed_version(fleet: Fleet, service: ServiceHealth, record: Rollout
             print_failure_log(fleet, failure.host, failure.instance, record.revision)
     for line in _outcome_lines(service, record, configured):
         _print_wrapped(line)
-    if failure and failure.cause is FailureCause.NEVER_HEALTHY:
-        if configured and configured.port:
-            print_message(f"hint: it must listen on 0.0.0.0:{configured.target_port or configured.port}")
-        print_message("hint: a slow start needs a longer check.start_period")
+    if failure and configured and failure.cause is FailureCause.NEVER_HEALTHY:
+        for hint in start_hints(configured, failure.status):
+            _print_wrapped(f"hint: {hint}")
     print_message(f"hint: full log: inv service.logs {name}")
     print_message("hint: fix the cause and deploy again; an unchanged deploy retries this version")
     if not service.is_reverted:
         _print_rollback_hint(fleet, name)
+
+
+def start_hints(service: Service, status: int) -> Iterator[str]:
+    """Yield the likely remedies for a check that never passed. `status` is its HTTP status, or 0 without a response."""
+    check = service.check
+    if not status and check.kind in (CheckKind.TCP, CheckKind.HTTP):
+        yield f"it must listen on 0.0.0.0:{service.target_port or service.port}"
+    if status in (0, 503):
+        period = f"start_period: {min(60, max(5, round((check.start_period or 0) / 30)))}m"
+        kind = {CheckKind.HTTP: f'http: "{check.path}", ', CheckKind.TCP: "tcp: true, "}.get(check.kind)
+        if service.has_default_check or kind:
+            yield f"for a slow start, set check: {{{'' if service.has_default_check else kind}{period}}}"
+        else:
+            yield f"for a slow start, add `{period}` to check"
 
 
 def _outcome_lines(service: ServiceHealth, record: Rollout, configured: Service | None) -> Iterator[str]:
@@ -206,7 +220,8 @@ def _outcome_lines(service: ServiceHealth, record: Rollout, configured: Service 
         old = sum(i.passing and not i.current for i in service.instances)
         yield f"{reason}. Instances serving: {old} of the previous version, {service.passing - old} of this one."
         return
-    if service.is_converged:
+    # A program that crashes after it has opened its port passes for a moment.
+    if service.is_converged and any(i.passing and not (i.restarts and i.restarts.crash_loop) for i in service.instances):
         yield f"The previous version ({record.previous.revision}) is serving."
     else:
         yield f"The previous version ({record.previous.revision}) is NOT ready."
@@ -253,7 +268,8 @@ def _report_not_ready(fleet: Fleet, observer: _Observer, desired: set[str]) -> N
     failing = {i.host for service in pending for i in service.instances if i.check_output}
     probes, _ = probe_routers([fleet[host] for host in sorted(failing) if host in fleet.remotes], health.network)
     for problem in find_loopback_listeners(health.network, probes):
-        print_message(f"hint: {problem.text}")
+        if problem.values["name"] in not_ready:
+            print_message(f"hint: {problem.text}")
     if "all" in health.paused:
         return
     for service in pending:

@@ -92,7 +92,7 @@ class InstanceHealth:
     @property
     def stuck(self) -> bool:
         """Whether it needs an operator. Waiting for its network or for a volume handover does not count."""
-        if self.restarts and self.restarts.crash_loop and not self.current:
+        if not self.current and (self.state is InstanceState.CRASH_LOOP or (self.restarts and self.restarts.crash_loop)):
             return False  # the rollout replaces it in its turn
         blocked = self.state in (InstanceState.CRASH_LOOP, InstanceState.PULL_FAILED, InstanceState.WAITING)
         return blocked and self.wait_reason not in (

@@ -568,3 +568,10 @@ def test_old_name_gets_a_hint(run_cli: RunCli, old: str, new: str) -> None:
     code, _, err = run_cli(old)
     assert code != 0
     assert f"{old}: unknown command; did you mean {new}" in err
+
+
+@pytest.mark.parametrize(
+    "command", ["service.exec web", "service.run web", "host.exec w1", "host.shell w1", "postgres.psql db", "consul"]
+)
+def test_hint_for_a_program_shows_the_separator(run_cli: RunCli, command: str) -> None:
+    assert "follow --" in run_cli(*command.split(), "python", "manage.py", "shell")[2]

@@ -248,3 +248,13 @@ def test_revert_names_the_volume_that_is_no_longer_mounted(
     with pytest.raises(Exit):
         wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), services, {"web"}, updated={"web"})
     assert ("/data" in capsys.readouterr().err) is warns
+
+
+@pytest.mark.parametrize("check", ["", "check: {http: /up}", "check: {tcp: true}"])
+def test_suggested_check_is_valid_and_keeps_its_kind(check: str) -> None:
+    template = "services:\n  web:\n    command: a\n    port: 8000\n    domain: a.example.org\n    "
+    (before,) = parse_services(template + check, Path("services.yml"))
+    (hint,) = deploy_wait.start_hints(before, 503)
+    (after,) = parse_services(template + hint.partition("set ")[2], Path("services.yml"))
+    assert (after.check, after.route_check) == (replace(before.check, start_period=300), before.route_check)
+    assert not list(deploy_wait.start_hints(before, 500))

@@ -30,6 +30,7 @@ _ALLOWED_KEYS = (
 )
 # What `init` of 0.3.0 wrote. The built-in equivalents replace them, so that adding one key adopts such a database.
 _SUPERSEDED = {
+    "init": False,
     "port": PORT,
     "check": {"exec": ["pg_isready", "-h", "127.0.0.1"]},
     "backup": ["pg_dump", "-U", "app", "--clean", "--if-exists"],

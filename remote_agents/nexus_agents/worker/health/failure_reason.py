@@ -14,6 +14,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
+from ...common.runtime import wall_time
 from ...protocol.keys import unit_name
 from ...protocol.reports import InstanceState
 from ..files.secret_masking import make_masker
@@ -113,6 +114,7 @@ class FailureReasons:
     def __init__(self) -> None:
         self._reasons: dict[str, Reason] = {}
         self._due: set[str] = set()
+        self._since: dict[str, float] = {}  # in the journal's microseconds; earlier entries are from another revision
         self._lookups_left = MAX_LOOKUPS_PER_TICK
 
     def reset_budget(self) -> None:
@@ -120,6 +122,7 @@ class FailureReasons:
         self._lookups_left = MAX_LOOKUPS_PER_TICK
 
     def forget(self, instance: str) -> None:
+        self._since[instance] = wall_time() * 1e6
         self._reasons.pop(instance, None)
 
     def set_start_error(self, instance: str, error: str) -> None:
@@ -154,7 +157,9 @@ class FailureReasons:
         if instance in self._due and self._lookups_left > 0:
             self._lookups_left -= 1
             self._due.discard(instance)
-            self._reasons[instance] = explain(read_log(instance), running=is_hung)
+            since = self._since.get(instance, 0.0)
+            entries = [entry for entry in read_log(instance) if float(entry.get("__REALTIME_TIMESTAMP", since)) >= since]
+            self._reasons[instance] = explain(entries, running=is_hung)
         reason = self._reasons.get(instance, Reason())
         note = ": ".join(filter(None, (evaluation.note, reason.text)))
         if check_output and not reason.exited and (killed or history.critical_since is not None):
