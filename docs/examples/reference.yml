@@ -93,7 +93,7 @@ alerts:
   # All rules are enabled by default, with these thresholds. `false` disables a rule.
   rules:
     {no_primary: 15s, host_dead: 10s, quorum: 10s, service_short: 60s, agent: 60s, disk: 85, certificate: 336h, snapshot: 3h,
-     delivery: 300s,
+     delivery: 300s, server_errors: 30s,
      failover: true, loop: true, release: true, rollout: true, job: true, firewall: 2m, dns: 60s,
      backup: 10s, restore_drill: true}
 

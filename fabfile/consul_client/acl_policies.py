@@ -121,7 +121,8 @@ def token_rules(name: str, managers: Collection[str]) -> Mapping[str, Any]:
         }
     if kind in ("router", "balancer"):  # reads the network state and the hosts' health, and confirms the table's version
         prefixes = {keys.NETWORK: _READ, **({keys.ROUTING: _READ} if kind == "balancer" else {})}
-        return {**_READ_NODES, "key_prefix": prefixes, "key": {keys.confirmation_key(host, kind): _WRITE}}
+        written = (keys.confirmation_key(host, kind), *([keys.RESPONSES + host] if kind == "balancer" else []))
+        return {**_READ_NODES, "key_prefix": prefixes, "key": dict.fromkeys(written, _WRITE)}
     if kind == "delivery":  # reads what its own host needs, and reports what it has
         return {"key": {keys.delivery_needs_key(host): _READ, keys.delivery_report_key(host): _WRITE}}
     if kind == "alerts":  # every host sends notifications and reports its facts; managers also evaluate the alert rules

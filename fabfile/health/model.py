@@ -154,7 +154,9 @@ class ClusterHealth:
     def typed_notes(self) -> tuple[Problem, ...]:
         """The notes with their kinds and fields."""
         services = self.consul.services_health
+        errors = ({"name": s.name, "what": s.server_errors.describe()} for s in services.services if s.server_errors)
         return (
+            *(Problem(ProblemKind.SERVER_ERRORS, values) for values in errors),
             *(Problem.plain(ProblemKind.OTHER, line) for line in maintenance_lines(services)),
             *(_rollout_problem(service) for service in services.services if service.rollout_note),
             *(_instance_problem(service.name, note) for service in services.services for note in service.restart_notes()),

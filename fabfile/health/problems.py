@@ -169,6 +169,13 @@ class ProblemKind(Enum):
         "{what}",
         "if this lasts, run inv deploy\ninv host.logs {hosts} --unit nexus-delivery\ndocs/concepts/delivery.md",
     )
+    SERVER_ERRORS = ProblemSpec(
+        "server errors",
+        "no service answers most of its requests with 5xx",
+        Severity.RISK,
+        "service {name} {what}",
+        "inv service.logs {name}\ndocs/runbook/http-errors.md",
+    )
     ROLLOUT_FAILED = ProblemSpec(
         "rollout",
         "no service's latest version has failed or was reverted",

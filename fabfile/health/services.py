@@ -14,6 +14,7 @@ from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.dns import DnsStatus
 from nexus_agents.protocol.ownership import ORIGINAL, Ownership
 from nexus_agents.protocol.reports import InstanceState, WaitReason
+from nexus_agents.protocol.responses import ResponseCount
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.service_health import ServiceVerdict, evaluate_service
 
@@ -155,6 +156,7 @@ class ServiceHealth:
         is_stop_applied: Whether the primary treats it as stopped.
         is_release_deferred: Whether it is stopped, and the release command of its version has yet to succeed.
         deferred_by: The stopped service that its new version waits for, or empty.
+        server_errors: Its recent responses, if most of them had a 5xx status.
         active_hosts: The live hosts that are assigned, or still report, an instance, a run or its release command.
         unconfirmed_hosts: Likewise, the hosts that are down.
     """
@@ -182,6 +184,7 @@ class ServiceHealth:
     is_stop_applied: bool = False
     is_release_deferred: bool = False
     deferred_by: str = ""
+    server_errors: ResponseCount | None = None
     active_hosts: tuple[str, ...] = field(default=(), compare=False)
     unconfirmed_hosts: tuple[str, ...] = field(default=(), compare=False)
 
@@ -304,6 +307,7 @@ class ServiceHealth:
             "placement_failures": [{"host": host, "reason": reason} for host, reason in self.backoff_hosts],
             "waiting_reason": self.waiting_reason or self.postponed_reason or self.deferral_note or None,
             **({"overrides": [override.json() for override in self.overrides]} if self.overrides else {}),
+            **({"server_errors": to_data(self.server_errors)} if self.server_errors else {}),
             **({"shortage": to_data(self.shortage)} if self.shortage else {}),
             **({"rollout": _rollout_json(self.rollout)} if self.rollout else {}),
             **({"job": self.job.json()} if self.job else {}),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, TypeVar
 
@@ -16,8 +16,10 @@ from nexus_agents.protocol.delivery import Cause, DeliveryReport
 from nexus_agents.protocol.dns import DnsStatus
 from nexus_agents.protocol.hosts import HostRequestStatus
 from nexus_agents.protocol.leadership import PrimaryLock
+from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.ownership import ORIGINAL, Ownership
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, WorkerReport, stale_hosts
+from nexus_agents.protocol.responses import RecentResponses, ResponseCount, failing_services
 from nexus_agents.protocol.routes import RouteTable
 from nexus_agents.protocol.service_health import AssignedInstance, as_count, assigned_instances, desired_count
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
@@ -66,6 +68,7 @@ KV_PREFIXES = (
     keys.OWNERSHIP,
     keys.ADDRESS_LEDGER,
     keys.DELIVERY_REPORTS,
+    keys.RESPONSES,
 )
 _STALE_NOTE = "its health is unknown, because nexus-worker has stopped reporting"
 
@@ -116,6 +119,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
     overrides = list_overrides(desired.services, routes.routes if routes else (), stops)
     applied = try_from_data(StopStatus, values.get(keys.STOP_STATUS)) or StopStatus()
     idle, occupied = stops.keys() | applied.unstarted, _hosts_by_service(assignments, reports, values)
+    failing = _failing_services(values, live)
     for name in sorted({*_names(desired), *instances}):
         update = updates.get(name, Update())
         spec, reason = update.spec, sanitize_line(waiting.get(name, ""))
@@ -148,6 +152,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
                 is_stop_applied=name in applied.stopped,
                 is_release_deferred=name in stops and not update.rollout and _needs_release(spec, release),
                 deferred_by=sanitize_line(deferral.stopped) if deferral else "",
+                server_errors=None if any(override.service == name for override in overrides) else failing.get(name),
                 active_hosts=tuple(sorted(occupied[name] & live)),
                 unconfirmed_hosts=tuple(sorted(occupied[name] - live)),
             )
@@ -290,3 +295,10 @@ def _held_volume(spec: ServiceSpec | None, volumes: Mapping[str, VolumePlacement
 def live_hosts(checks: Sequence[Mapping[str, Any]]) -> set[str]:
     """Return the hosts that pass Consul's gossip check, given all health checks."""
     return {c["Node"] for c in checks if c["CheckID"] == "serfHealth" and c["Status"] == "passing"}
+
+
+def _failing_services(values: Mapping[str, Any], live: Collection[str]) -> dict[str, ResponseCount]:
+    listed = try_from_data(DesiredHosts, values.get(keys.DESIRED_HOSTS))
+    balancers = (name for name, host in (listed.hosts if listed else {}).items() if "loadbalancer" in host.roles)
+    reports = (try_from_data(RecentResponses, values.get(keys.RESPONSES + name)) for name in balancers if name in live)
+    return failing_services(filter(None, reports))

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 
 from rich.text import Text
 
-from ..common.formatting import pluralize, sanitize_line
+from ..common.formatting import join_truncated, pluralize, sanitize_line
 from ..console.output import print_table, substitute_program_name
 from ..console.terminal import create_console
 from ..network.timing import describe_profile
@@ -39,6 +39,9 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
     elif problems:
         _print_verdict(health, "NOT healthy", "bold red", pluralize(len(problems), "problem"))
         _print_problems(health, problems, limit=len(problems) if verbose else _MAX_PROBLEMS)
+    elif failing := [service.name for service in services.services if service.server_errors]:
+        _print_verdict(health, "running with errors", "bold yellow", f"most requests to {join_truncated(failing, 3)} fail")
+        print_wrapped("hint: ", f"inv service.logs {failing[0]}", "cyan")
     else:
         counts = f"{pluralize(len(health.hosts), 'host')}, {pluralize(len(listed_services(services)), 'service')}"
         _print_verdict(health, "healthy", "bold green", f"{counts}, primary {services.primary}")

@@ -344,6 +344,7 @@ def delete_host_keys(name: str, others: Sequence[Remote]) -> None:
         store.delete_prefix(f"{prefix}{name}/")
     store.delete(keys.metrics_key(name))
     store.delete(keys.delivery_report_key(name))  # the primary deletes its needs
+    store.delete(keys.RESPONSES + name)
     for volume in left_behind:
         store.put(keys.volume_marker_key(name, volume), True)
     store.delete_prefix(f"{keys.HOST_REQUESTS}{name}/")  # last, because the drain marks the removal as unfinished

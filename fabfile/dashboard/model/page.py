@@ -119,7 +119,8 @@ def _headline(
         text = "Nothing is deployed yet" if len(undeployed) == len(hosts) else f"{', '.join(undeployed)}: not deployed yet"
         return "off", text
     if not problems:
-        return "ok", "Healthy"
+        has_errors = any(row.state is ServiceState.ERRORS for row in services)
+        return ("warn", "; ".join(_headline_problems(evaluated, hosts, services))) if has_errors else ("ok", "Healthy")
     summary = "; ".join(_headline_problems(evaluated, hosts, services)) or problems[0].line
     return "bad" if problems[0].severity <= Severity.BROKEN else "warn", summary
 
@@ -133,9 +134,9 @@ def _headline_problems(
         yield "No quorum: services keep running, but failover is unavailable"
     elif status.server and not status.services_health.primary:
         yield "No primary: services keep running, but failover is unavailable"
-    for state, adjective in ((ServiceState.DOWN, "down"), (ServiceState.DEGRADED, "degraded")):
+    for state in (ServiceState.DOWN, ServiceState.ERRORS, ServiceState.DEGRADED):
         if names := [row.name for row in services if row.state is state]:
-            yield f"{_join_names(names)} {'is' if len(names) == 1 else 'are'} {adjective}"
+            yield f"{_join_names(names)} {'is' if len(names) == 1 else 'are'} {state.value}"
     if unreachable := [card.name for card in hosts if card.state is HostState.UNREACHABLE]:
         yield f"{_join_names(unreachable)} {'is' if len(unreachable) == 1 else 'are'} unreachable"
     if status.backups and (names := [name for name, volume in status.backups.volumes.items() if volume.state.is_problem]):

@@ -28,6 +28,7 @@ class ServiceState(Enum):
     REVERTED = "reverted"
     UPDATE_FAILED = "update failed"
     DEGRADED = "degraded"
+    ERRORS = "returning errors"
     DOWN = "down"
     STOPPED = "stopped"
     SUSPENDED = "suspended"
@@ -162,6 +163,8 @@ def _service_status(service: ServiceHealth) -> tuple[Level, ServiceState]:
         return "bad", ServiceState.DOWN
     if availability is Availability.DEGRADED or service.waiting_reason:
         return "bad", ServiceState.DEGRADED
+    if service.server_errors:
+        return "bad", ServiceState.ERRORS
     if service.rollout and service.rollout.has_failed:
         return "warn", ServiceState.REVERTED if service.is_reverted else ServiceState.UPDATE_FAILED
     is_current = service.is_converged and not service.postponed_reason
@@ -175,6 +178,8 @@ def _instance_status(instance: InstanceHealth) -> str:
 
 
 def _service_notes(service: ServiceHealth) -> Iterator[str]:
+    if service.server_errors:
+        yield service.server_errors.describe()
     if service.rollout_note:
         yield service.rollout_note
     if service.waiting_reason:

@@ -26,6 +26,7 @@ from .delivery_rule import delivery_conditions
 from .dispatcher import HEARTBEAT
 from .incidents import Incidents, due_notification, mark_notified, mark_pending, update_incidents
 from .messages import format_message
+from .response_rule import response_conditions
 from .rules import (
     CERTIFICATE_ID_PREFIX,
     cluster_conditions,
@@ -165,6 +166,7 @@ class Evaluator:
             *cluster_conditions(cluster, rules, self._settings["hosts"], self._no_primary_since if primary_lost else None),
             *self._failover(cluster, primary),
             *service_conditions(cluster, rules, state.once_ready),
+            *response_conditions(cluster, rules),
             *dns_conditions(cluster, rules),
             *delivery_conditions(cluster, rules, at),
             *host_conditions(cluster, rules, previous, at),

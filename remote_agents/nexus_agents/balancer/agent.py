@@ -7,7 +7,8 @@ answer a stale query with 200 and an empty list, which would remove all upstream
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +20,7 @@ from ..common.runtime import Thread, now
 from ..common.stats import StatsExporter
 from ..common.watch import watch_ticks
 from ..protocol import keys
-from ..protocol.codec import try_from_data, valid_entries
+from ..protocol.codec import to_data, try_from_data, valid_entries
 from ..protocol.monitoring import BalancerStats, TrafficStats
 from ..protocol.routes import Route, RouteTable
 from .caddy.admin import CaddyAdmin, CaddyUnreachableError
@@ -27,7 +28,7 @@ from .caddy.config import validate_routes
 from .instance_checks import Check, http_check
 from .publisher import BalancerInput, Publisher
 from .route_versions import RouteHistory, can_serve, record_routes, serving_route
-from .traffic import TrafficCounter
+from .traffic import ResponseWindow, TrafficCounter
 from .upstream_dns import RUNTIME_DIR, watch_dns_server
 from .upstreams import Instance, candidate_endpoints, instance_at, upstream_groups
 
@@ -94,6 +95,7 @@ class BalancerAgent:
         self._consul, self._publisher, self._last_good = consul, publisher, last_good
         self._input: BalancerInput | None = None
         self._history: RouteHistory = {}
+        self._idle: set[str] = set()
         self._confirmation = Confirmation(consul, host, "balancer")
         self._fetch_at = 0.0  # the latest time for the next fetch
         self._last_error: str | None = None  # the type of the last fetch's error; None if it succeeded
@@ -110,6 +112,8 @@ class BalancerAgent:
         at = now()
         if changed or at >= self._fetch_at:
             self._fetch(at)
+        assigned = (self._input and self._input.assigned) or ()
+        self._idle.update({r.service for r in self.routes() if r.maintenance_page is not None or r.service not in assigned})
         good = None if self._input is None else self._publisher.publish(self._input, at)
         if good is not None and self._last_good.save(good) and good.version is not None:
             self._confirmation.confirm(good.version)
@@ -117,6 +121,11 @@ class BalancerAgent:
     def routes(self) -> Sequence[Route]:
         """Return the most recently fetched routes, which are not validated."""
         return self._input.routes if self._input else []
+
+    def take_serving(self) -> set[str]:
+        """Return the routed services that were neither stopped nor in maintenance since the last call. Thread-safe."""
+        idle, self._idle = self._idle, set()
+        return {route.service for route in self.routes()} - idle
 
     def _read_input(self) -> BalancerInput:
         """Return the current input. Raises ConsulError or NoRoutesError."""
@@ -157,6 +166,24 @@ def caddy_metrics(caddy: CaddyAdmin) -> str:
         return ""
 
 
+def _stats_collector(
+    settings: Mapping[str, Any], balancer: BalancerAgent, caddy: CaddyAdmin, consul: Consul
+) -> Callable[[], BalancerStats]:
+    """Return a function that counts the new requests, and also stores the recent counts in Consul."""
+    counter, window = TrafficCounter(settings["access_log"], balancer.routes), ResponseWindow()
+    key = keys.RESPONSES + settings["host"]
+
+    def collect() -> BalancerStats:
+        traffic = valid_entries(TrafficStats, counter.stats())
+        recent = to_data(window.update(traffic, balancer.take_serving(), now()))
+        with suppress(ConsulError):
+            if consul.read(key)[1] != recent:
+                consul.put(f"/v1/kv/{key}", recent)
+        return BalancerStats(traffic=traffic, caddy=caddy_metrics(caddy))
+
+    return collect
+
+
 def main(settings: Mapping[str, Any], token: str | None) -> int:
     """Run the agent forever.
 
@@ -172,11 +199,9 @@ def main(settings: Mapping[str, Any], token: str | None) -> int:
     balancer.restore()
     Thread(target=watch_dns_server, args=(Path(settings.get("runtime") or RUNTIME_DIR),), daemon=True).start()
     if settings.get("stats_dir"):
-        traffic = TrafficCounter(settings["access_log"], balancer.routes)
-        StatsExporter(
-            settings["stats_dir"],
-            lambda: BalancerStats(traffic=valid_entries(TrafficStats, traffic.stats()), caddy=caddy_metrics(caddy)),
-        ).start()
+        # Not a clone: during an upgrade, the token may lack this permission, which must not mark the agent as failing.
+        own_client = Consul(token, settings.get("consul", SOCKET))
+        StatsExporter(settings["stats_dir"], _stats_collector(settings, balancer, caddy, own_client)).start()
     notify("READY=1")
     ticks = watch_ticks(consul, (*WATCHED_PATHS, f"/v1/kv/{keys.ROUTES}"), POLL_INTERVAL)
     while True:

@@ -7,11 +7,14 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, BinaryIO
 
 from ..protocol import routes as protocol_routes
 from ..protocol.applications import DEFAULT_APP
+from ..protocol.monitoring import TrafficStats
+from ..protocol.responses import WINDOW, RecentResponses, ResponseCount
 from .caddy.config import validate_routes
 from .routes import CATCH_ALL, HEALTH_PATH, Route, domain_matches, order_routes
 
@@ -102,6 +105,26 @@ class TrafficCounter:
         file.seek(start + len(complete) + (1 if complete else 0))
         lines = complete.split(b"\n")[1 if start > begin else 0 :] if complete else []
         return lines, max((end - begin) / MAX_READ_BYTES, 1.0)
+
+
+class ResponseWindow:
+    """Turns the totals of `TrafficCounter` into counts for the last WINDOW."""
+
+    def __init__(self) -> None:
+        self._samples: dict[str, deque[tuple[float, ResponseCount]]] = {}
+
+    def update(self, traffic: Mapping[str, TrafficStats], serving: Collection[str], at: float) -> RecentResponses:
+        """Add a sample at the monotonic time `at`. The window of a service starts again when it returns to `serving`."""
+        self._samples = {name: self._samples.get(name, deque()) for name in serving}
+        counts = {}
+        for name, samples in self._samples.items():
+            codes = traffic[name].codes if name in traffic else {}
+            samples.append((at, total := ResponseCount(sum(codes.values()) - codes.get("none", 0), codes.get("5xx", 0))))
+            while at - samples[0][0] > WINDOW:
+                samples.popleft()
+            if (first := samples[0][1]) != total:
+                counts[name] = ResponseCount(total.requests - first.requests, total.errors - first.errors)
+        return RecentResponses(services=counts)
 
 
 class _ServiceCounter:

@@ -44,6 +44,7 @@ NETWORK = "nexus/network/"  # readable by all routers and balancers
 NETWORK_TABLE = "nexus/network/table"  # network.NetworkTable
 INSTANCE_HEALTH = "nexus/network/health/"  # network.HostHealth
 CONFIRMATIONS = "nexus/confirmed/"  # network.TableVersion
+RESPONSES = "nexus/responses/"  # responses.RecentResponses, by load balancer
 ADDRESS_LEDGER = "nexus/addresses"  # network.AddressLedger
 
 DELIVERY = "nexus/delivery/"

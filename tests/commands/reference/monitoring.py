@@ -32,6 +32,7 @@ _ALERT_RESPONSES = {
     "snapshot": ("no", "read `nexus host.logs HOST --unit nexus-snapshot`"),
     "agent": ("no", "run `nexus doctor`"),
     "delivery": ("no", "see [Delivery](../concepts/delivery.md#if-a-host-cannot-catch-up)"),
+    "server_errors": ("no", "see [HTTP errors](../runbook/http-errors.md)"),
     "dns": ("no", "see [DNS records](../runbook/dns-records.md)"),
     "firewall": ("no", "see [Drift](../runbook/drift.md)"),
     "backup": (

@@ -112,6 +112,7 @@ def test_kv_prefixes_cover_keys_written_by_agents() -> None:
         keys.OWNERSHIP,
         keys.ADDRESS_LEDGER,
         keys.delivery_report_key("w1"),
+        keys.RESPONSES + "lb1",
     )
     assert [[p for p in KV_PREFIXES if key.startswith(p)] for key in agent_keys] == [[p] for p in KV_PREFIXES]
 

@@ -10,6 +10,7 @@ from nexus_agents.alerts.certificates import Certificate
 from nexus_agents.alerts.cluster_state import AlertInputs
 from nexus_agents.alerts.incidents import DueIncidents, due_notification, mark_notified, update_incidents
 from nexus_agents.alerts.messages import format_message
+from nexus_agents.alerts.response_rule import response_conditions
 from nexus_agents.alerts.rules import dns_conditions, host_conditions, service_conditions
 from nexus_agents.alerts.silences import mute_filter
 from nexus_agents.protocol import keys
@@ -21,6 +22,7 @@ from nexus_agents.protocol.jobs import JobResult, JobState, PastRun
 from nexus_agents.protocol.leadership import PrimaryLock
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, WaitReason, WorkerReport
+from nexus_agents.protocol.responses import RecentResponses, ResponseCount
 from nexus_agents.protocol.spec import DesiredServices, Replicas
 from tests.support.kv_snapshots import kv_snapshot
 from tests.support.messages import make_spec
@@ -147,3 +149,15 @@ def test_database_outage_ends_with_its_writes_even_if_one_proxy_returns_last() -
     cluster = database_cluster_state("ready ready ready", failing_proxy=HOSTS[0])
     [condition] = service_conditions(cluster, {"service_short": 60}, cluster.desired.services)
     assert condition.resolved_text.startswith("database db takes writes again")
+
+
+@pytest.mark.parametrize(("is_alive", "expected"), [(True, ["server_errors:web"]), (False, [])])
+def test_server_errors_count_only_at_live_load_balancers(is_alive: bool, expected: list[str]) -> None:
+    hosts = {"lb1": ClusterHost(address="10.77.1.1", roles=("loadbalancer",))}
+    values = {
+        keys.DESIRED_SERVICES: DesiredServices(services={"web": make_spec()}),
+        keys.DESIRED_HOSTS: DesiredHosts(range="10.77.0.0/16", hosts=hosts),
+        keys.RESPONSES + "lb1": RecentResponses(services={"web": ResponseCount(30, 20)}),
+    }
+    cluster = AlertInputs(kv_snapshot(values), alive={"lb1": is_alive})
+    assert [condition.id for condition in response_conditions(cluster, {"server_errors": 0})] == expected
