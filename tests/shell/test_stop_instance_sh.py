@@ -50,6 +50,17 @@ def test_every_process_gets_the_signal(program: str, lines: list[str]) -> None:
     assert stop(program) == (lines, "")
 
 
+def test_program_with_a_handler_lets_its_child_finish() -> None:
+    worker = """
+signal.signal(signal.SIGTERM, lambda *_: job.stdin.close())
+signal.pthread_sigmask(signal.SIG_SETMASK, [])
+job = subprocess.Popen(["sh", "-c", "cat; sleep 0.5"], stdin=subprocess.PIPE)
+print("ready", flush=True)
+print(job.wait(), flush=True)
+"""
+    assert stop(worker) == (["0"], "")
+
+
 def test_process_is_killed_after_the_timeout() -> None:
     _, errors = stop("await_signal('app'); signal.pause()", seconds=1)
     assert "SIGKILL" in errors

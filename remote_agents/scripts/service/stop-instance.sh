@@ -7,6 +7,7 @@
 #
 # systemd and Docker kill what remains when the main process exits, and `sh -c` exits at once without forwarding the signal.
 # A program that manages its children must stop them in its own order, so these get the signal only if they outlive it:
+#   - all children of a program that handles SIGTERM, unless it is a shell;
 #   - the workers that it has forked, as in PostgreSQL, nginx, gunicorn and Celery;
 #   - all children of an image's own init system;
 #   - all children if the signal is not SIGTERM, because it can mean something else to another program.
@@ -35,13 +36,15 @@ set_cutoff() { cutoff=$(read_process self && echo "$started"); }   # the start o
 
 children_of() { cat "/proc/$1"/task/*/children 2>/dev/null || :; }
 
+traps_sigterm() { grep -qs '^SigCgt:.*[4-7c-f]...$' "/proc/$1/status"; }
+
 kind_of() {
   program=$(readlink "/proc/$1/exe" 2>/dev/null) || :
   case "${program##*/}" in
     sh | dash | ash | bash | zsh | ksh | mksh | busybox) echo shell ;;
     docker-init | tini | tini-static) echo forwarder ;;
     dumb-init) echo manager ;;
-    *) if [ "$1" = "$init" ] || [ "$signal" != TERM ]; then echo manager; else echo program; fi ;;
+    *) if [ "$1" = "$init" ] || [ "$signal" != TERM ] || traps_sigterm "$1"; then echo manager; else echo program; fi ;;
   esac
 }
 
@@ -113,8 +116,6 @@ stop_command() {
   done
   stop_collected "$1"
 }
-
-traps_sigterm() { grep -qs '^SigCgt:.*[4-7c-f]...$' "/proc/$1/status"; }
 
 stop_container() {
   state=$(docker container inspect --format '{{.State.Pid}} {{.Config.StopSignal}}' "$2" 2>/dev/null) || return 0
