@@ -48,6 +48,7 @@ from ..workspace.vault.store import Vault
 from .checkouts import describe_checkout, record_without_changes
 from .data_risks import refuse_unplanned_risks
 from .handover import finish_handover
+from .host_paths import check_host_paths
 from .plan.application import application_warnings, check_application, plan_application, with_completed_release
 from .plan.model import ApplicationPlan, DeployPlan, Supply
 from .plan.observe import read_under_lock
@@ -76,6 +77,7 @@ def prepare_application(
     cluster, hosts = fleet.cluster, [host for host in fleet.cluster.hosts if host.name in facts]
     expanded = plan_databases(fleet, with_domain_owners(services, published), facts, published, secrets)
     check_application(cluster, expanded.services, facts, expanded.published)
+    absent_paths = check_host_paths(fleet, services, facts, published)
     docker_installs = plan_docker_installs(fleet, expanded.services, hosts, facts)
     release = build_release(fleet, expanded.services, facts, expanded.published, expanded.secrets, print_message)
     supply = Supply(
@@ -89,7 +91,7 @@ def prepare_application(
     failed = find_failed_releases(fleet.select(running_managers(cluster, facts)), active)
     print_warnings(application_warnings(cluster, plan, expanded.published, time.time()))
     print_warnings(unavailable_warnings(supply.artifacts.unavailable), hidden_file_warnings(services))
-    return replace(plan, ancestry=ancestry, failed_releases=tuple(f.service for f in failed))
+    return replace(plan, ancestry=ancestry, failed_releases=tuple(f.service for f in failed), absent_paths=absent_paths)
 
 
 def apply_application(

@@ -49,25 +49,27 @@ def _fetch_risks(servers: Iterable[Remote], change: Callable[[DataState], DataSt
     Raises:
         RefusedError: No server responds.
     """
-    if (values := read_key_trees(servers, STATE_PREFIXES)) is None:
-        raise RefusedError(Refusal.NO_LEADER, "cannot check for data risks, because no manager responds", "inv status")
-    return _risks_in(values, change)
-
-
-def _risks_in(values: Mapping[str, bytes], change: Callable[[DataState], DataState]) -> tuple[DataRisk, ...]:
-    current = parse_data_state(values)
+    current = parse_data_state(_read_state(servers))
     return find_data_risks(current, change(current))
 
 
-def _after_deploy(plan: DeployPlan, current: DataState) -> DataState:
+def _read_state(servers: Iterable[Remote]) -> Mapping[str, bytes]:
+    if (values := read_key_trees(servers, STATE_PREFIXES)) is None:
+        raise RefusedError(Refusal.NO_LEADER, "cannot check for data risks, because no manager responds", "inv status")
+    return values
+
+
+def _deploy_risks(plan: DeployPlan, values: Mapping[str, bytes]) -> tuple[DataRisk, ...]:
+    application = plan.application
+    current = replace(parse_data_state(values), absent_paths=application.absent_paths if application else frozenset())
     state = with_cluster(current, plan.cluster) if plan.hosts else current
-    return with_services(state, plan.cluster, plan.application.services) if plan.application else state
+    return find_data_risks(current, with_services(state, plan.cluster, application.services) if application else state)
 
 
 def find_deploy_risks(plan: DeployPlan) -> tuple[DataRisk, ...]:
     """Return the risks for a plan. A deploy must be able to start Consul, so an unreadable cluster counts as empty."""
     outdated = hosts_checkout_risks(plan.cluster) if plan.hosts and plan.hosts.has_changes else ()
-    return (*_risks_in(plan.observed.values, partial(_after_deploy, plan)), *outdated)
+    return (*_deploy_risks(plan, plan.observed.values), *outdated)
 
 
 def refuse_outdated_hosts(cluster: Cluster) -> None:
@@ -118,8 +120,7 @@ def refuse_unplanned_risks(servers: Iterable[Remote], plan: DeployPlan, values: 
 
     Call it under a lock, before publishing. `values` are the KV values, if they have just been read.
     """
-    change = partial(_after_deploy, plan)
-    risks = _fetch_risks(servers, change) if values is None else _risks_in(values, change)
+    risks = _deploy_risks(plan, _read_state(servers) if values is None else values)
     if unplanned := [risk for risk in risks if risk not in plan.data_risks]:
         raise _refusal(unplanned, "the services and backup policies were not published; review them with inv plan")
 
@@ -146,6 +147,11 @@ def host_rollback_risks(plans: Iterable[HostPlan]) -> Iterator[DataRisk]:
             yield DataRisk(RiskKind.BACKUP_HOST, (plan.host,), message, "change hosts.yml and deploy instead")
 
 
+def may_not_occur(risk_id: str) -> bool:
+    """Return whether the ID may be accepted in advance. A scan can fail in one run and succeed in the next."""
+    return risk_id.startswith(f"{RiskKind.UNSCANNED.value}:")
+
+
 def accept_risks(risks: Sequence[DataRisk], named: Collection[str] | None, *, yes: bool) -> None:
     """Return once the operator has named every risk, in `--accept-risk` or at a prompt.
 
@@ -154,11 +160,11 @@ def accept_risks(risks: Sequence[DataRisk], named: Collection[str] | None, *, ye
         yes: The value of `--yes`, which disables the prompts and accepts nothing.
 
     Raises:
-        InputError: An ID matches no risk, so a script cannot accept future ones.
+        InputError: An ID matches no risk, so a script cannot accept future ones. See `may_not_occur`.
         RefusedError: A risk was not accepted.
     """
     ids = [risk.id for risk in risks]
-    if unknown := [name for name in named or () if name not in ids]:
+    if unknown := [name for name in named or () if name not in ids and not may_not_occur(name)]:
         hint = f"its data risks are: {', '.join(ids)}" if ids else "it has no data risks; omit the option"
         raise InputError([f"--accept-risk {quote_value(name)}: not a risk of this change" for name in unknown], hint)
     if not (pending := [risk for risk in risks if risk.id not in (named or ())]):

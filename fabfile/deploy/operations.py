@@ -30,6 +30,7 @@ from ..ssh.fleet import Fleet
 from ..state.cache import read_cached_state
 from ..state.inventory import check_hosts_listed
 from ..state.operations import push_inventory
+from ..volumes.risks import parse_data_state
 from ..workspace.state import REPLICATED_FILE
 from ..workspace.vault.service_secrets import require_secrets
 from ..workspace.vault.store import Vault
@@ -38,7 +39,7 @@ from .application_flow import apply_application, prepare_application
 from .checkouts import application_checkout_risks
 from .cluster_flow import apply_cluster, prepare_cluster
 from .container_data import fetch_container_risks, replaced_specs
-from .data_risks import accept_risks, describe_accepted, find_deploy_risks
+from .data_risks import accept_risks, describe_accepted, find_deploy_risks, may_not_occur
 from .outcome import check_application_works, is_failure
 from .plan.dns import diff_records
 from .plan.hosts import with_published_roles
@@ -87,7 +88,8 @@ def run_deploy(cluster: Cluster, request: DeployRequest) -> None:
             with Fleet(cluster) as fleet:
                 plan = prepare_deploy(fleet, request)
                 if accepted:  # those that have been applied in the meantime are no longer risks
-                    request = replace(request, accepted_risks={*accepted} & {risk.id for risk in plan.data_risks})
+                    found = {risk.id for risk in plan.data_risks}
+                    request = replace(request, accepted_risks={r for r in accepted if r in found or may_not_occur(r)})
                 accepted = request.accepted_risks
                 confirm_deploy(fleet, plan, request)
                 return apply_deploy(fleet, plan, request)
@@ -179,7 +181,8 @@ def _with_effects(fleet: Fleet, plan: DeployPlan, read_only: bool) -> DeployPlan
     if application:  # the retry of a failed version replaces containers too
         by_host = fetch_services_health(servers).workload.assignments if application.before.unreadable else {}
         replaced = replaced_specs(application, (spec for specs in by_host.values() for spec in specs.values()))
-        in_containers = fetch_container_risks(fleet, plan.observed.facts, list(replaced))
+        assigned = parse_data_state(plan.observed.values).assigned_hosts
+        in_containers = fetch_container_risks(fleet, plan.observed.facts, list(replaced), assigned)
         plan = replace(plan, data_risks=(*plan.data_risks, *in_containers, *application.databases.risks))
     if read_only or (hosts and hosts.host_changes) or (application and (application.changes or application.retries)):
         workload = fetch_workload(servers, plan.observed)

@@ -322,14 +322,15 @@ def rollback(
         servers = fleet.select(reachable_managers(cluster, facts)) or manager_remotes(fleet)
         planned = query_first_server(servers, lambda consul: plan_service_rollback(consul, name))
         services = read_deployed_services(servers)
+        workload = fetch_services_health(manager_remotes(fleet)).workload
+        replaced, assigned = [planned.application.specs[name]], {name: workload.hosts_of(name)}
         risks = () if planned.is_running else fetch_spec_risks(servers, planned.spec, services)
-        risks += () if planned.is_running else fetch_container_risks(fleet, facts, [planned.application.specs[name]])
+        risks += () if planned.is_running else fetch_container_risks(fleet, facts, replaced, assigned)
         accepted = review_risks(risks, accept_risk, yes=yes)
         if planned.is_running:
             print_message(f"{name} was reverted and already runs the previous version")
             confirm("Keep that version, so that deploys do not retry the failed one?", yes)
         else:
-            workload = fetch_services_health(manager_remotes(fleet)).workload
             check_change_fits(workload, workload.with_spec(planned.spec))
             print_message(f"{name} will roll back to the previous version; changes: {', '.join(planned.changed_keys)}")
             for other in planned.services_with_same_code:

@@ -36,6 +36,7 @@ class RiskKind(StrEnum):
     DETACH = "detach"
     SHARE = "share"
     NO_VOLUME = "no-volume"  # a container that is replaced has a database outside every volume
+    UNSCANNED = "unscanned"  # the search for such a database has failed
     STALE_COPY = "stale-copy"  # a database continues from a copy that may lack commits
     ARCHITECTURES = "architectures"  # a database's members differ in architecture
     BACKUP_OFF = "backup-off"
@@ -83,6 +84,7 @@ class DataState:
         volume_hosts: Each volume that has a record -> its host, which is empty if the record is corrupt.
         assigned_hosts: The hosts that currently have an instance, by service.
         writers: The services that may write to the same data, by host path. Only services.yml declares them.
+        absent_paths: The host paths that are known to exist on no worker.
     """
 
     specs: Mapping[str, ServiceSpec] = field(default_factory=dict)
@@ -92,6 +94,7 @@ class DataState:
     assigned_hosts: Mapping[str, set[str]] = field(default_factory=dict)
     writers: Mapping[str, set[str]] = field(default_factory=dict)
     stopped: frozenset[str] = frozenset()
+    absent_paths: frozenset[str] = frozenset()
 
     def possible_hosts(self, spec: ServiceSpec) -> set[str]:
         """Return the workers that may run a service. The host of its volume overrides its labels."""
@@ -173,7 +176,7 @@ def _without_members(state: DataState) -> DataState:
 
 def _data_mounts(spec: ServiceSpec, state: DataState) -> Iterator[VolumeMount]:
     """Yield the mounts that hold a service's data. A volume that it only reads counts if no service writes to it."""
-    for mount in spec.volumes:
+    for mount in (mount for mount in spec.volumes if mount.source not in state.absent_paths):
         if mount.is_pinned and not (spec.replicas.all or _is_stopped(spec)) and mount.source not in state.volume_hosts:
             continue  # never placed, so it has no data; a stopped service may have had `replicas: all`
         others = (m for other in state.specs.values() for m in other.volumes if m.source == mount.source)

@@ -165,6 +165,7 @@ class ApplicationPlan:
         failed_releases: The services whose release command has failed, and runs again.
         ancestry: How the checkout relates to the deployed commit.
         handover: The routes that move to another service.
+        absent_paths: The host paths that the deploy unmounts, and that no worker has.
     """
 
     release: Release
@@ -179,6 +180,7 @@ class ApplicationPlan:
     failed_releases: tuple[str, ...] = ()
     ancestry: Ancestry = Ancestry.CURRENT
     handover: Handover = field(default_factory=Handover)
+    absent_paths: frozenset[str] = frozenset()
 
     @property
     def secrets(self) -> Secrets:

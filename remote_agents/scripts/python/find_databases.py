@@ -1,7 +1,7 @@
 """Find the databases and uploads that services have written inside their containers, and that are lost with them.
 
 Sent on stdin, followed by a line `main(["nexus-svc-web", …])` with the container names, without a slot. Prints a JSON object
-with the `databases` and `uploads` of each container. Nothing is written to the host.
+with the `databases` and `uploads` of each container, or its `errors`. Nothing is written to the host.
 
 A container is untrusted: its symlinks are not followed, only regular files are opened, and only their headers are read.
 """
@@ -14,7 +14,6 @@ import re
 import signal
 import stat
 import subprocess
-import sys
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
 from itertools import islice
@@ -23,7 +22,7 @@ from typing import Any
 from nexus_agents.common.unix_http import request
 
 SOCKET = "/run/docker.sock"
-TIMEOUT = 30  # seconds for all containers
+TIMEOUT = 600  # seconds per container; on a busy host, Docker can take minutes to list the changes
 MAX_PATHS, MAX_PATH_LENGTH = 20, 200  # per container
 HEADER = re.compile(
     rb"SQLite format 3\0|\x37\x7f\x06[\x82\x83]"  # SQLite and its write-ahead log
@@ -83,8 +82,12 @@ def find_databases(root: str, paths: Iterable[str], since: float, target: str = 
 
 def find_uploads(root: str, paths: Iterable[str], since: float, target: str = "") -> Iterator[str]:
     """Yield the pictures and documents among `paths`. The container has `root` at `target`."""
+    paths = list(paths)
+    styled = {path.rpartition("/css/")[0] for path in paths if "/css/" in path and path.endswith(".css")}
     for path in paths:
-        if UPLOAD.search(path) and not DISPOSABLE.search(target + path):
+        # Collected assets, such as Django's admin/img beside admin/css, can be in any directory.
+        is_collected = "/img/" in path and path.rpartition("/img/")[0] in styled
+        if UPLOAD.search(path) and not (is_collected or DISPOSABLE.search(target + path)):
             earliest = since + STARTUP_SECONDS if ASSETS.search(target + path) else since
             if read_header(root, path, earliest) is not None:
                 yield target + path
@@ -94,7 +97,7 @@ def query(url: str) -> Any:
     """Return Docker's response, or None if the container has been removed."""
     status, body = request(SOCKET, "GET", url, timeout=TIMEOUT)
     if status not in (200, 404):
-        raise SystemExit(f"Docker: {body[:200].decode(errors='replace')}")
+        raise RuntimeError(f"Docker: {body[:200].decode(errors='replace')}")
     return json.loads(body) if status == 200 else None
 
 
@@ -118,10 +121,24 @@ def inspect(container: Any) -> dict[str, list[str]]:
     return {kind: [path[:MAX_PATH_LENGTH] for path in sorted(paths)[:MAX_PATHS]] for kind, paths in found.items()}
 
 
-def main(names: list[str]) -> None:
-    signal.signal(signal.SIGALRM, lambda *_: sys.exit(f"timed out after {TIMEOUT} s"))
+def time_out(*_: object) -> None:
+    raise RuntimeError(f"timed out after {TIMEOUT} s")  # an OSError would count as a deleted file
+
+
+def try_inspect(container: Any) -> dict[str, list[str]]:
+    print(flush=True)  # restarts the operator's timeout; JSON allows leading whitespace
     signal.alarm(TIMEOUT)
+    try:
+        return inspect(container)
+    except Exception as error:  # the other containers are still scanned
+        return {"errors": [str(error) or type(error).__name__]}
+    finally:
+        signal.alarm(0)
+
+
+def main(names: list[str]) -> None:
+    signal.signal(signal.SIGALRM, time_out)
     # A request would start a stopped Docker through its socket.
     is_running = subprocess.run(["systemctl", "is-active", "--quiet", "docker.service"], check=False).returncode == 0
     containers = {name[1:]: item for item in (query("/containers/json") if is_running else ()) for name in item["Names"]}
-    print(json.dumps({name: inspect(item) for name, item in containers.items() if name.partition(".")[0] in names}))
+    print(json.dumps({name: try_inspect(item) for name, item in containers.items() if name.partition(".")[0] in names}))

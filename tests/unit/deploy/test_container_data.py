@@ -6,14 +6,18 @@ import os
 import sqlite3
 import sys
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 
-from fabfile.common.errors import HostError
+from fabfile.common.errors import InputError
 from fabfile.common.scripts import PROGRAMS
-from fabfile.deploy.container_data import ContainerData, container_risks, upload_warnings
+from fabfile.deploy.container_data import ContainerData, container_risks, fetch_instance_risks, upload_warnings
+from fabfile.deploy.data_risks import accept_risks
+from tests.support.samples.workloads import DATABASE, running, sized
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the program runs only on hosts")
 
@@ -89,11 +93,22 @@ def test_uploads_are_one_warning_per_service_and_no_risk() -> None:
     found = {host: {"nexus-svc-web.2": ContainerData(uploads=("/a.png", "/b.pdf"))} for host in ("w1", "w2")}
     [warning] = upload_warnings(services, found)
     assert "/a.png in nexus-svc-web.2 on w1" in warning
-    assert container_risks(services, found, ()) == ()
+    assert container_risks(services, found) == ()
 
 
 def test_failed_check_is_a_risk() -> None:
-    services = {"nexus-svc-web": "web"}
-    assert container_risks(services, {"w1": {"nexus-svc-web": ContainerData()}}, ()) == ()
-    [risk] = container_risks(services, {"w1": {}}, [HostError("w2", "timed out after 30 s")])
-    assert (risk.id, "w2: timed out" in risk.hint) == ("no-volume:web", True)
+    services = {"nexus-svc-web": "web", "nexus-svc-api": "api"}
+    assert container_risks(services, {"w1": {"nexus-svc-web": ContainerData()}}) == ()
+    [risk] = container_risks(
+        services, {"w2": {"nexus-svc-web": ContainerData(errors=("timed out",)), "nexus-svc-api": ContainerData()}}
+    )
+    assert (risk.id, "w2: timed out" in risk.hint) == ("unscanned:web", True)
+    accept_risks([], [risk.id], yes=True)
+    with pytest.raises(InputError):
+        accept_risks([], ["no-volume:web"], yes=True)
+
+
+def test_failed_host_is_a_risk_only_for_its_unmanaged_containers() -> None:
+    specs = (*DATABASE, sized("web", 10, labels={"host": "s1"}), sized("api", 10, labels={"host": "s2"}))
+    workload = running(*(replace(spec, image="x") for spec in specs))
+    assert [risk.id for risk in fetch_instance_risks(MagicMock(), workload, hosts=["s1", "big"])] == ["unscanned:web"]

@@ -192,3 +192,10 @@ def test_import_declares_the_sharing_of_a_compose_file() -> None:
     imported = parse_result(import_services(web=writer, jobs=writer, reader=app("data:/d:ro")))
     assert list(imported.declared_writers().values()) == [{"web", "jobs"}] * 4
     assert not risks({}, imported)
+
+
+def test_host_path_that_exists_nowhere_has_no_data() -> None:
+    current = parse_data_state(stored(parse_application("", db=app(PATH))))
+    after = with_services(current, BOTH, parse_application("", db=DB))
+    assert find_data_risks(current, after)
+    assert not find_data_risks(replace(current, absent_paths=frozenset({"/srv/a"})), after)
