@@ -37,6 +37,8 @@ def describe_checkout(services: Services, deployed: ApplicationRecord) -> tuple[
     ancestry = compare_commits(directory, commit, previous, is_own=is_own)
     if commit and previous and not is_own and lacks_uncommitted_changes(directory, commit, previous):
         ancestry = Ancestry.DIVERGED
+    elif previous and not commit:  # an unpacked copy can be of any age, and would erase the recorded commit
+        ancestry = Ancestry.UNRELATED
     commit = commit and commit.following(previous)
     return replace(deployed, commit=commit, at=int(time.time()), operator=operator, checkout=checkout), ancestry
 
@@ -78,6 +80,9 @@ def application_checkout_risks(cluster: Cluster, plan: ApplicationPlan, publishe
         return renamed
     edits = " with uncommitted changes" if record.commit.is_dirty else ""
     deployed = f"commit {record.commit.id}{edits}, which {record.operator} deployed"
+    if plan.ancestry is Ancestry.UNRELATED and plan.after.record and not plan.after.record.commit:
+        message = f"this directory has no Git history, so it may be older than {deployed}"
+        return (DataRisk(RiskKind.UNRELATED, (plan.before.name,), message, "deploy from a clone, with git installed"),)
     return (*_outdated_risks(plan.before.name, plan.ancestry, deployed), *renamed)
 
 
