@@ -18,6 +18,7 @@ from ..common.dockerfile import logical_lines
 from ..common.errors import NexusError
 from ..common.formatting import Reporter, sanitize_line
 from ..common.paths import display_path
+from ..common.secret_detection import secret_reason
 from ..config.model.image import ImageBuild
 from ..config.yaml.file_reader import PathRefusedError
 from .dockerignore import PathPatterns, is_excluded
@@ -186,7 +187,8 @@ def check_context(build: ImageBuild, directory: Path, state: Path, tag: str, rep
     if not context.is_dir():
         raise NexusError(f"cannot build the image {tag}: directory {build.context} not found", _HINT)
     for name in _scan_context(paths, context, build.dockerfile, tag):
-        report(f"warning: {sanitize_line(name)} in the build context of {tag} looks like a secret; add it to .dockerignore")
+        problem = f"{sanitize_line(name)} in the build context of {tag} looks like a secret {secret_reason(name)}"
+        report(f"warning: {problem}; add it to .dockerignore")
     return context
 
 

@@ -28,6 +28,8 @@ _SECRET_NAME = re.compile(
     re.IGNORECASE,
 )
 _TEMPLATE_SUFFIXES = (".example", ".sample", ".template", ".dist")
+_EXAMPLE_NAME = re.compile(r"(?:^|[/._-])(?:(?:example|sample|template)\.env|env[_-](?:example|sample|template))$")
+_DOCUMENT_SUFFIXES = (".md", ".mdx", ".rst", ".adoc")
 _SECRET_CONTENT = (
     re.compile(rb"(?m)^(?:export )?[A-Z0-9_]{0,60}(?:PASSWORD|SECRET|TOKEN|_KEY)=[\"']?[^\s$\"']{6}"),
     re.compile(rb"AKIA[0-9A-Z]{16}\b"),
@@ -72,7 +74,18 @@ def looks_secret(path: str, content: bytes) -> bool:
     path = _COMPRESSED_SUFFIX.sub("", path)
     if path.endswith(_TEMPLATE_SUFFIXES):
         return False
-    return bool(_SECRET_NAME.search(path)) or any(pattern.search(content, 0, SAMPLE_BYTES) for pattern in _SECRET_CONTENT)
+    # Documentation and examples assign placeholders, so only a provider's token counts there.
+    patterns = _SECRET_CONTENT[1:] if _EXAMPLE_NAME.search(path) or path.endswith(_DOCUMENT_SUFFIXES) else _SECRET_CONTENT
+    return _has_secret_name(path) or any(pattern.search(content, 0, SAMPLE_BYTES) for pattern in patterns)
+
+
+def _has_secret_name(path: str) -> bool:
+    return bool(_SECRET_NAME.search(path)) and not _EXAMPLE_NAME.search(path)
+
+
+def secret_reason(path: str) -> str:
+    """Return why `looks_secret` is true for a file, as a clause."""
+    return "because of its name" if looks_secret(path, b"") else "because it contains a password or token"
 
 
 def has_private_name(path: str) -> bool:

@@ -21,7 +21,7 @@ from ..artifacts.source_store import SourceStore
 from ..common.errors import InputError, NexusError
 from ..common.formatting import Reporter, join_truncated, sanitize_line
 from ..common.paths import canonical_path
-from ..common.secret_detection import is_private_file
+from ..common.secret_detection import is_private_file, secret_reason
 from ..config.model.cluster import Cluster
 from ..config.model.service import Service, Services
 from ..config.services.keys.source import SOURCE_MOUNT_PATH
@@ -103,7 +103,7 @@ class SourcePacker:
                 continue
             effect = "published" if key == "static" else "uploaded"
             text = (
-                f"{sanitize_line(name)} in {path} looks like a secret and will be {effect}; "
+                f"{sanitize_line(name)} in {path} looks like a secret {secret_reason(name)}, and will be {effect}; "
                 "remove it or add it to .nexusignore"
             )
             self._say(f"warning: {self._with_location(service, key, text)}")

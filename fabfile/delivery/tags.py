@@ -18,6 +18,7 @@ from ..common.errors import NexusError, parsing_host_data
 from ..common.formatting import Reporter, join_truncated
 from ..config.inventory.registries import has_local_image
 from ..config.model.service import Published, Service, Services
+from ..console.verbosity import is_verbose
 from ..facts.model import Facts
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
@@ -52,7 +53,7 @@ def pin_tags(
     report: Reporter,
     docker_installs: Collection[str] = (),
 ) -> tuple[Services, tuple[str, ...]]:
-    """Pin each tag, and report the digests. A tag that is already deployed causes no query, unless `pull` is `always`.
+    """Pin each tag, and report new digests. A tag that is already deployed causes no query, unless `pull` is `always`.
 
     Args:
         docker_installs: The hosts that have received Docker since the probe. If there are any, only the services that
@@ -80,9 +81,9 @@ def pin_tags(
             continue
         if service.pull == "always" and pin != deployed and not docker_installs:
             summary.append(f"{service.name}: {resolver.describe(pin, workers)}")
-        else:
-            is_kept = service.pull != "always" and deployed is not None
-            notes.setdefault((resolver.describe(pin, workers), is_kept), []).append(service.name)
+        elif pin != deployed or is_verbose():
+            stays_pinned = service.pull != "always" and bool(deployed or pin.digest)
+            notes.setdefault((resolver.describe(pin, workers), stays_pinned), []).append(service.name)
     for (text, _), names in notes.items():
         report(f"{join_truncated(names, 3)}: {text}")
     if any(needs_hint for _, needs_hint in notes):

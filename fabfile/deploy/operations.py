@@ -189,7 +189,9 @@ def _with_effects(fleet: Fleet, plan: DeployPlan, read_only: bool) -> DeployPlan
         plan = replace(plan, placement_notes=check_placement(plan, after, workload))
         plan = replace(plan, application=application and fit_handover(application, after, workload))
     if application and (read_only or application.publishes):
-        print_warnings(find_backup_warnings(application.services, cluster, before.volume_hosts))
+        mounted = {volume for spec in application.before.specs.values() for volume in spec.pinned_volumes}
+        unchanged = () if plan.backup_changes else mounted  # `doctor` reports those
+        print_warnings(find_backup_warnings(application.services, cluster, before.volume_hosts, unchanged))
     adoptions = fetch_adoptions(servers, cluster, plan.changed_hosts, after) if plan.observed.published else ()
     return replace(plan, record_changes=(*diff_records(cluster, before, after), *adoptions))
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from ipaddress import ip_address
 
 from nexus_agents.protocol.applications import short_name
@@ -49,8 +49,10 @@ def find_service_warnings(services: Services, cluster: Cluster) -> tuple[str, ..
     return tuple(dict.fromkeys(warnings))  # the members of a database share an entry
 
 
-def find_backup_warnings(services: Services, cluster: Cluster, volume_hosts: Mapping[str, str]) -> tuple[str, ...]:
-    """Warn once about each volume whose data would not survive its host. `volume_hosts` has the current placements."""
+def find_backup_warnings(
+    services: Services, cluster: Cluster, volume_hosts: Mapping[str, str], unchanged: Collection[str] = ()
+) -> tuple[str, ...]:
+    """Warn about each volume, except the `unchanged`, whose data would not survive its host in `volume_hosts`."""
     declared = {volume: service for service in services for volume in service.volume_backups}
     users = {
         volume: s for s in reversed(services.entries) if s.is_member or not s.replicas.all for volume in s.pinned_volumes
@@ -58,6 +60,7 @@ def find_backup_warnings(services: Services, cluster: Cluster, volume_hosts: Map
     warnings = (
         service.error_at(service.volume_key(volume), f"the volume {short_name(service.app, volume)} {problem}")
         for volume, service in sorted((users | declared).items())
+        if volume not in unchanged
         for problem in _backup_problems(volume, service, cluster, volume_hosts.get(volume))
     )
     return tuple(warning.render(services.file_name) for warning in warnings)

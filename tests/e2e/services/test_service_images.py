@@ -169,7 +169,7 @@ def test_moved_tag_changes_no_instance_until_pull_always(services_lab: Lab) -> N
     set_services(lab, {"moves": service})
     lab.deploy()
     new = lab.run("w1", commit).strip()
-    output = " ".join(lab.deploy().split())
+    output = " ".join(lab.inv_ok("deploy", "--yes", "--verbose").split())
     assert (f"{image} is {old}" in output, "pull: always" in output, "nothing changed" in output) == (True,) * 3, output
     set_services(lab, {"moves": service | {"replicas": 2}})
     lab.deploy()

@@ -266,13 +266,14 @@ def deploy(dockers: DockerPair, fields: str, *published: ServiceSpec) -> Service
     return dockers.resolve(fields, Published(services={spec.name: spec for spec in published}))[0].service("web").spec()
 
 
-def test_tag_is_resolved_once_and_each_deploy_names_its_digest(dockers: DockerPair, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tag_is_resolved_and_reported_once(dockers: DockerPair, monkeypatch: pytest.MonkeyPatch) -> None:
     answer_lookups(monkeypatch, OLD, NEW)
     store_on_worker(dockers, NEW, f"app@{NEW}")
     first = deploy(dockers, "image: app")
+    assert (dockers.messages[-2], "pull: always" in dockers.messages[-1]) == (f"web: app is {OLD}", True)
     calls = log(dockers.remote)
     assert (first.image, deploy(dockers, "image: app", first), log(dockers.remote)) == (f"app@{OLD}", first, calls)
-    assert (dockers.messages[0], "pull: always" in dockers.messages[1]) == (f"web: app is {OLD}", True)
+    assert not dockers.messages
     assert deploy(dockers, "image: app", replace(first, name="worker")).image == f"app@{OLD}"
     assert deploy(dockers, "image: app", replace(first, name="blog_web", app="blog")).image == f"app@{NEW}"
 
@@ -291,7 +292,7 @@ def test_image_without_a_registry_is_pinned_on_each_worker(dockers: DockerPair, 
     assert (first.image, first.image_ids) == ("app", {"m1": OLD})
     assert deploy(dockers, "image: app, pull: always", first) == first
     store_on_worker(dockers, NEW)
-    assert (deploy(dockers, "image: app", first), dockers.messages[0]) == (first, f"web: app is {OLD}")
+    assert deploy(dockers, "image: app", first) == first
     updated = deploy(dockers, "image: app, pull: always", first)
     assert (updated.image_ids, updated.revision != first.revision) == ({"m1": NEW}, True)
 
@@ -301,7 +302,7 @@ def test_unresolved_tag_is_pinned_later_only_if_it_never_ran(dockers: DockerPair
     first = deploy(dockers, "image: app")
     assert (first.image, deploy(dockers, "image: app", first).image) == ("app", f"app@{OLD}")
     store_on_worker(dockers, NEW, f"app@{NEW}")
-    assert (deploy(dockers, "image: app", first), NEW in dockers.messages[0]) == (first, True)
+    assert deploy(dockers, "image: app", first) == first
 
 
 @pytest.mark.parametrize("pull", ["missing", "always"])
