@@ -221,8 +221,12 @@ def _check(target: UrlTarget, lookup: Callable[[str], list[str]]) -> list[UrlFin
     if target.is_new:
         waits |= dict.fromkeys((UrlProblem.CLOSED_PORT, UrlProblem.NOT_FOUND, UrlProblem.UNAVAILABLE), _SETTLE_WAIT)
         waits[UrlProblem.NO_CERTIFICATE] = _CERTIFICATE_WAIT if expects_certificate else 0
-    context, started_at = probe_context(verify=target.has_public_ca and is_resolved), time.monotonic()
-    while (found := _request(target, address, context)) and time.monotonic() - started_at < waits.get(found.problem, 0):
+    context = probe_context(verify=target.has_public_ca and is_resolved)
+    first_seen: dict[UrlProblem, float] = {}  # a slow certificate or response must not use up the retries of an error
+    while found := _request(target, address, context):
+        now = time.monotonic()
+        if now - first_seen.setdefault(found.problem, now) >= waits.get(found.problem, 0):
+            break
         time.sleep(0.25)
     if found and not (findings and found.problem is UrlProblem.NO_CERTIFICATE and not expects_certificate):
         findings.append(found)

@@ -114,3 +114,10 @@ def test_response_may_take_longer_than_a_connection(
     slow = replace(target, route=replace(target.route, path="/200/slow"))
     assert problems(slow) == []
     assert slow.url in capsys.readouterr().err
+
+
+def test_one_slow_server_error_is_retried(target: UrlTarget, monkeypatch: pytest.MonkeyPatch) -> None:
+    statuses = [500, 200]
+    monkeypatch.setattr(url_checks, "_SETTLE_WAIT", 1)
+    monkeypatch.setattr(Handler, "send_response", lambda self, _: self.send_response_only(statuses.pop(0)))
+    assert not problems(replace(target, route=replace(target.route, path="/500/slow")))
