@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
+
 from ..common.errors import HostError
 from ..common.formatting import sanitize_line
 from ..console.output import print_message
@@ -13,16 +15,25 @@ _MAX_LOG_LINES, _MAX_LOG_WIDTH = 30, 300  # the worker selects fewer, but its ou
 
 def print_failure_log(fleet: Fleet, host: str, instance: str, revision: str) -> None:
     """Print the lines of the revision's log that explain its failure. The worker selects them and masks secrets."""
-    if host not in fleet.remotes:
-        return
+    print_longest_log(fleet, [(host, instance)], revision)
+
+
+def print_longest_log(fleet: Fleet, instances: Iterable[tuple[str, str]], revision: str) -> None:
+    """Print the longest such log among pairs of host and instance, of which only some may have had a failing request."""
+    logs = (list(_log_lines(fleet, host, instance, revision)) for host, instance in instances if host in fleet.remotes)
+    for line in max(logs, key=len, default=()):
+        print_message(line)
+
+
+def _log_lines(fleet: Fleet, host: str, instance: str, revision: str) -> Iterator[str]:
     try:
         result = fleet.remotes[host].run(
             ["/usr/bin/python3", "-I", AGENT_ZIPAPP, "failure-log", instance, revision], repeat=True
         )
     except HostError as error:
-        print_message(f"  cannot read its log: {error.first_line}")
+        yield f"  cannot read its log: {error.first_line}"
         return
     if lines := result.stdout.decode("utf-8", "replace").splitlines()[:_MAX_LOG_LINES]:
-        print_message(sanitize_line(f"  log of {instance} on {host}:"))
+        yield sanitize_line(f"  log of {instance} on {host}:")
     for line in lines:
-        print_message(f"  | {sanitize_line(line.expandtabs(4)[:_MAX_LOG_WIDTH])}")
+        yield f"  | {sanitize_line(line.expandtabs(4)[:_MAX_LOG_WIDTH])}"

@@ -15,7 +15,7 @@ from ..health.url_checks import UrlFinding, UrlProblem, check_urls, served_route
 from ..health.wait import poll_services
 from ..placement.dependencies import find_dependencies
 from ..ssh.fleet import Fleet
-from .failure_log import print_failure_log
+from .failure_log import print_longest_log
 from .plan.dns import route_domains
 from .plan.model import ApplicationPlan
 from .wait import wait_for_services
@@ -50,8 +50,8 @@ def check_application_works(
         print_message(f"{'error' if is_failure(plan, finding) else 'warning'}: {finding.line}")
     failed = {finding.target.route.service for finding in findings if is_failure(plan, finding)}
     for service in (service for service in health.services if service.name in failed):
-        if instance := next((i for i in service.instances if i.current and i.passing), None):
-            print_failure_log(fleet, instance.host, keys.instance_name(service.name, instance.slot), service.revision)
+        serving = [(i.host, keys.instance_name(service.name, i.slot)) for i in service.instances if i.current and i.passing]
+        print_longest_log(fleet, serving, service.revision)
     return findings
 
 

@@ -1,0 +1,73 @@
+"""A deploy succeeds only if the site works, even without a `check`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from fabfile.chaos.runner.load import LoadGenerator, LoadTarget
+from tests.e2e.support.lab import Lab, eventually
+from tests.e2e.support.workloads import is_serving, python_command, set_services
+
+SITE = LoadTarget("127.0.7.6", "site.lab.test")
+_PROGRAM = """
+import http.server as h, os
+class C(h.BaseHTTPRequestHandler):
+    def do_GET(s):
+        if fault := os.environ["FAULT"]: print("Error:", fault, flush=True)
+        s.send_response(500 if fault else 200)
+        s.end_headers()
+    def log_message(s, *a): pass
+h.ThreadingHTTPServer(("", 8000), C).serve_forever()
+"""
+
+
+def site(fault: str = "", **settings: Any) -> dict[str, Any]:
+    entry = {"command": python_command(_PROGRAM), "env": {"FAULT": fault}, "port": 8000, "domain": SITE.domain}
+    return {"site": entry | {"replicas": 2} | settings}
+
+
+def deploy(lab: Lab, entries: dict[str, Any], *, exit_code: int) -> str:
+    set_services(lab, entries)
+    result = lab.inv("deploy", "--yes", timeout=400)
+    print(output := result.stdout + result.stderr)
+    assert result.returncode == exit_code
+    return output
+
+
+@pytest.fixture(scope="module")
+def cluster(lab: Lab) -> Lab:
+    lab.inventory.with_name("services.yml").write_text("services:\n")
+    return lab
+
+
+def test_broken_site_fails_every_deploy_and_is_reported(cluster: Lab) -> None:
+    for _ in range(2):
+        assert "| Error: no such table" in deploy(cluster, site("no such table"), exit_code=1)
+    with LoadGenerator(SITE, rate=5):
+        eventually(lambda: "most requests to site fail" in cluster.inv_ok("status"))
+
+
+def test_version_with_server_errors_does_not_replace_a_working_one(cluster: Lab) -> None:
+    deploy(cluster, site(), exit_code=0)
+    eventually(lambda: is_serving(SITE))
+    with LoadGenerator(SITE, rate=5) as load:
+        output = deploy(cluster, site("missing setting"), exit_code=1)
+    assert "| Error: missing setting" in output
+    assert "must listen" not in output
+    assert load.samples
+    assert not load.failed()
+
+
+def test_missing_host_path_is_refused(cluster: Lab) -> None:
+    set_services(cluster, site(volumes=["/path/to/data:/data"], replicas=1))
+    result = cluster.inv("deploy", "--yes")
+    assert result.returncode
+    assert "/path/to/data does not exist on m1, w1, w2" in result.stderr
+
+
+def test_crashing_service_fails_every_deploy(cluster: Lab) -> None:
+    crash = {"command": ["sh", "-c", "echo missing setting; exit 3"], "port": 8000, "domain": "crash.lab.test"}
+    for _ in range(2):
+        assert "missing setting" in deploy(cluster, site() | {"crash": crash}, exit_code=1)
