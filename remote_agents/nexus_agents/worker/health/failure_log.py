@@ -15,6 +15,7 @@ from .failure_reason import read_journal
 from .log_excerpt import Excerpt, select_excerpt
 
 JOURNAL_LINES = 2000  # a Go program prints the stack of every goroutine
+JOURNAL_TIMEOUT = 20.0  # seconds; unlike the worker's own queries, this one delays no instance
 
 
 def main(argv: Sequence[str]) -> int:
@@ -24,7 +25,7 @@ def main(argv: Sequence[str]) -> int:
     # A revert often stops an instance's last run before it reaches the error. A release command runs to its end.
     unit, count = (release_unit(service), 1) if instance == one_off_name(service) else (unit_name(instance), 2)
     matches = [f"_SYSTEMD_UNIT={unit}", f"NEXUS_REVISION={revision}"]
-    for line in explain_last_runs(read_journal(instance, matches, JOURNAL_LINES), count).lines:
+    for line in explain_last_runs(read_journal(instance, matches, JOURNAL_LINES, JOURNAL_TIMEOUT), count).lines:
         print(line)
     return 0
 

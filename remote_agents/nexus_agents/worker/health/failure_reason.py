@@ -57,12 +57,14 @@ def read_log(instance: str) -> list[Mapping[str, Any]]:
     return read_journal(instance, units, JOURNAL_LINES)
 
 
-def read_journal(instance: str, matches: Iterable[str], lines: int) -> list[Mapping[str, Any]]:
+def read_journal(
+    instance: str, matches: Iterable[str], lines: int, timeout: float = JOURNAL_TIMEOUT
+) -> list[Mapping[str, Any]]:
     """Return the last entries that journalctl's `matches` select, as `read_log` does."""
     fields = "--output-fields=MESSAGE,SYSLOG_IDENTIFIER,_SYSTEMD_INVOCATION_ID"
     argv = ["journalctl", "--quiet", "--no-pager", "--output=json", fields, f"--lines={lines}", *matches]
     try:
-        result = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=JOURNAL_TIMEOUT, errors="replace")
+        result = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=timeout, errors="replace")
         entries = [json.loads(line) for line in result.stdout.split("\n") if line]  # splitlines() also splits at U+2028
     except (subprocess.TimeoutExpired, OSError, ValueError):
         return []
