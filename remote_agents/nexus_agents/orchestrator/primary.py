@@ -239,7 +239,7 @@ class PrimaryLoop:
         with_jobs = {name: replace(s, held=name in held) for name, s in desired_services(specs, counts | stopped).items()}
         desired = {name: service for name, service in with_jobs.items() if not specs[name].is_job}
         specs, desired = apply_restarts(self._view.restart_requests(), specs, desired, self._assignments)
-        backoffs_changed = self._backoffs.update(observed, desired, now(), wall_time())
+        backoffs_changed = self._backoffs.update(observed, desired, now(), wall_time(), self._tracker.with_server_errors())
         admission = Admission(self._network.planner(inputs), self._assignments, specs)
         trusted = avoid_stale_hosts(replace(observed, backoffs=self._backoffs.reasons()), desired, self._stale_reports)
         plan = plan_within_limits(trusted, desired, admission)

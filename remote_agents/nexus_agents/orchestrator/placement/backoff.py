@@ -8,7 +8,7 @@ This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 
 from ...protocol import keys
@@ -68,8 +68,19 @@ class BackoffTracker:
         self._backoffs[service, host] = PlacementFailure(revision=revision, until=unix_now + BACKOFF_DURATION, reason=reason)
         return True
 
-    def update(self, observed: ObservedState, desired: Mapping[str, DesiredService], now: float, unix_now: float) -> bool:
-        """Add and expire backoffs, and return whether they changed. `now` is monotonic and `unix_now` is Unix time."""
+    def update(
+        self,
+        observed: ObservedState,
+        desired: Mapping[str, DesiredService],
+        now: float,
+        unix_now: float,
+        untimed: Collection[str] = (),
+    ) -> bool:
+        """Add and expire backoffs, and return whether they changed. `now` is monotonic and `unix_now` is Unix time.
+
+        Args:
+            untimed: The services that get no backoff for being down, because their rollout has its own deadline.
+        """
         before = dict(self._backoffs)
         latest = unix_now + BACKOFF_DURATION  # the clock of the primary that wrote it may have been ahead
         self._backoffs = {
@@ -109,7 +120,7 @@ class BackoffTracker:
             if instance and instance.lacks_version and seconds >= MISSING_VERSION_TIMEOUT:
                 # The host is certainly the cause, so MAX_PER_SERVICE does not apply.
                 self.add(service.name, service.revision, host, instance.note, unix_now)
-            self._evaluate(service, host, instance, 0.0 if widespread else seconds, unix_now)
+            self._evaluate(service, host, instance, 0.0 if widespread or service.name in untimed else seconds, unix_now)
         return self._backoffs != before
 
     def _evaluate(

@@ -17,6 +17,7 @@ from ...protocol.leadership import Event, EventKind
 from ...protocol.rollouts import (
     MONITOR_PERIOD,
     ROUTE_CHECK_TIMEOUT,
+    SERVER_ERRORS,
     FailureCause,
     Rollout,
     RolloutFailure,
@@ -78,6 +79,7 @@ class _Attempt:
     complete_since: float | None = None
     moving_since: float | None = None
     pending_since: float | None = None  # of the route check
+    has_server_errors: bool = False  # a new instance fails its check with 500 or 502
     host_failure: RolloutFailure | None = None  # the last failure that was attributed to its host
 
 
@@ -177,6 +179,14 @@ class RolloutTracker:
         is_checked = spec.route_check and (has_answered or _can_compare(previous, instances))
         return _with_route_check(record, spec, instances, 0.0) if is_checked else record
 
+    def with_server_errors(self) -> set[str]:
+        """Return the services whose new version answers with errors. A move to another host would only delay the revert."""
+        return {
+            name
+            for (name, _, has_failed), attempt in self._attempts.items()
+            if attempt.has_server_errors and attempt.complete_since is None and not has_failed
+        }
+
     def _working_spec(self, instances: Instances) -> ServiceSpec | None:
         """Return the spec with the most healthy instances. A revert can place it anywhere, so it must be verified."""
         up = Counter(i.spec.revision for i in instances if i.is_up)
@@ -201,6 +211,7 @@ class RolloutTracker:
         if _lacks_dependency(spec, inputs) and record.state is RolloutState.MONITORING:
             attempt.detector = FailureDetector(new)  # the previous version would fail too
         failures, is_complete = attempt.detector.update(new, now), _is_complete(spec.revision, instances)
+        attempt.has_server_errors = any(i.own_report and i.own_report.check_status in SERVER_ERRORS for i in new)
         if record.has_failed:
             if failures or not is_complete:
                 del self._attempts[key]  # it has recovered only after a whole period without a failure

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from nexus_agents.orchestrator.placement import backoff
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, WorkerReport
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, RouteCheck
@@ -41,6 +42,24 @@ def test_new_version_is_checked_only_if_the_previous_one_answers(primary: Primar
     for _ in range(3):
         report(primary)
     assert requests(primary) == {"r2": ""}  # so that a restart or a failover does not wait
+
+
+@pytest.mark.parametrize(("status", "is_avoided"), [(500, False), (0, True)])
+def test_server_error_is_not_attributed_to_the_host(
+    primary: Primary, monkeypatch: pytest.MonkeyPatch, status: int, is_avoided: bool
+) -> None:
+    start(primary, OLD)
+    primary.deploy(replace(NEW, route_check=None))
+    reports = {
+        name: InstanceReport(revision=spec.revision, address=spec.address, state=InstanceState.RUNNING, passing=True)
+        for name, spec in primary.assigned().items()
+    }
+    [new] = (name for name in reports if reports[name].revision == "r2")
+    reports[new] = replace(reports[new], state=InstanceState.STARTING, passing=False, check_status=status)
+    primary.put(keys.report_key("m1"), WorkerReport(services=reports))
+    monkeypatch.setattr(backoff, "_timeout", lambda *_: 1e-9)
+    primary.run()
+    assert bool(primary.get(keys.PLACEMENT_FAILURES)) == is_avoided
 
 
 def test_first_deploy_does_not_wait(primary: Primary) -> None:
