@@ -19,7 +19,7 @@ class C(h.BaseHTTPRequestHandler):
         s.send_response(500 if fault else 200)
         s.end_headers()
     def log_message(s, *a): pass
-h.ThreadingHTTPServer(("", 8000), C).serve_forever()
+h.ThreadingHTTPServer(("", int(os.environ["PORT"])), C).serve_forever()
 """
 
 
@@ -53,7 +53,7 @@ def test_version_with_server_errors_does_not_replace_a_working_one(cluster: Lab)
     deploy(cluster, site(), exit_code=0)
     eventually(lambda: is_serving(SITE))
     with LoadGenerator(SITE, rate=5) as load:
-        output = deploy(cluster, site("missing setting"), exit_code=1)
+        output = deploy(cluster, site("missing setting", port=8001), exit_code=1)
     assert "| Error: missing setting" in output
     assert "must listen" not in output
     assert load.samples

@@ -30,7 +30,10 @@ def route_check_specs(ready: Specs, records: Mapping[str, Rollout]) -> dict[str,
         spec, is_active = ready.get(name), record.state in (RolloutState.UPDATING, RolloutState.FAILED)
         if spec and spec.revision == record.revision and is_active and record.route_check is not RouteCheckState.OFF:
             version = record.previous if record.route_check is RouteCheckState.PENDING else spec
-            specs[name] = replace(version, route_check=spec.route_check, route_check_for=spec.revision)
+            check = spec.route_check
+            if check and version.port and check.port == spec.port:  # the update may change the port
+                check = replace(check, port=version.port)
+            specs[name] = replace(version, route_check=check, route_check_for=spec.revision)
     return specs
 
 

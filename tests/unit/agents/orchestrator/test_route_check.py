@@ -62,6 +62,12 @@ def test_server_error_is_not_attributed_to_the_host(
     assert bool(primary.get(keys.PLACEMENT_FAILURES)) == is_avoided
 
 
+def test_previous_version_is_requested_on_its_own_port(primary: Primary) -> None:
+    start(primary, OLD)
+    primary.deploy(replace(NEW, port=81, route_check=RouteCheck(path="/", port=81)))
+    assert [spec.route_check and spec.route_check.port for spec in primary.assigned().values()] == [OLD.port]
+
+
 def test_first_deploy_does_not_wait(primary: Primary) -> None:
     primary.deploy(NEW)
     assert requests(primary) == {"r2": ""}
