@@ -63,6 +63,12 @@ def test_undeployed_host_reports_resources_and_is_unchanged(shell: str, root: Pa
     assert (diagnostics.units, diagnostics.reboot_required_since, diagnostics.certificates) == ({}, None, {})
 
 
+def test_file_system_that_is_being_written_is_reported_once(shell: str, root: Path) -> None:
+    put(root.parent, "programs/df", "#!/bin/sh\necho header; echo 900 500 90 50 /; echo 900 496 90 49 /; echo 900 8 90 9 /run\n")
+    (root.parent / "programs/df").chmod(0o755)
+    assert [disk.free // 1024 for disk in diagnose(shell, root).disks] == [500, 8]
+
+
 def test_failed_and_managed_units_are_queried_together_in_utc(shell: str, root: Path) -> None:
     assert diagnose(shell, root, "consul.service,caddy.service").units == {"caddy.service": ("failed", 1_797_618_982.0)}
 

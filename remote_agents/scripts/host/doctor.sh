@@ -22,10 +22,11 @@ disks() {
     [ ! -d "$root$directory" ] || set -- "$@" "$root$directory"
   done
   { timeout 20 df -k --output=size,avail,itotal,iavail,target -- "$@" 2>/dev/null || :; } | awk '
-    FILENAME != "-" { options[$2] = "," $4 ","; next }
+    FILENAME != "-" { options[$2] = "," $4 ","; if ($1 ~ /^\//) device[$2] = $1; next }
     FNR > 1 {
       numbers = "disk " $1 " " $2 " " $3 " " $4
-      if (printed[numbers]++) next  # the same file system at a second mount point
+      # The figures alone do not identify a file system, because they change while df runs.
+      if (printed[($5 in device) ? device[$5] : $5]++ || printed[numbers]++) next
       mode = options[$5] ~ /,ro,/ ? "ro" : "rw"
       $1 = $2 = $3 = $4 = ""
       sub(/^ +/, "")
