@@ -9,15 +9,17 @@ import posixpath
 import re
 import stat
 import tarfile
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import cache
 from io import BytesIO
 from pathlib import Path
 
 from ..common.dockerfile import logical_lines
 from ..common.errors import NexusError
 from ..common.formatting import Reporter, sanitize_line
-from ..common.paths import display_path
+from ..common.paths import display_path, file_sha256
 from ..common.secret_detection import secret_reason
 from ..config.model.image import ImageBuild
 from ..config.yaml.file_reader import PathRefusedError
@@ -25,6 +27,8 @@ from .dockerignore import PathPatterns, is_excluded
 from .project_paths import ProjectPaths, scan_file
 
 _HINT = "see build in services.yml"
+_EMPTY_SHA256 = hashlib.sha256().hexdigest()
+_TIMESTAMP_RESOLUTION = 2.0  # seconds, on FAT; a younger file can change without getting a new timestamp
 _BUILDKIT_SYNTAX = re.compile(
     r"(ONBUILD\s+)?(RUN\s+--|(COPY|ADD)\s+(--\S+\s+)*--(?!from=|chown=)|(RUN|COPY|ADD)\s.*<<-?\s*[\"'\\]?[a-z_])"
     r"|FROM\s.*\$\{?(TARGET|BUILD)(PLATFORM|OS|ARCH|VARIANT)\b|FROM\s+--platform=\S*\$"
@@ -83,7 +87,7 @@ def read_context(build: ImageBuild, directory: Path) -> BuildContext:
         ignore = next((file.read_text(encoding="utf-8-sig", errors="replace") for file in candidates if file.is_file()), "")
         names = sorted(_list_files(directory, "", PathPatterns(ignore.splitlines())))
         names = _copied_names(directory, names, _copied_patterns(dockerfile))
-        files = [(name, *_fingerprint(directory / name)) for name in names]
+        files = [(name, *_fingerprint(f"{directory}/{name}")) for name in names]
     except (OSError, re.error) as error:
         raise NexusError(f"cannot read the build context {build.context}: {sanitize_line(str(error))}", _HINT) from error
     inputs = json.dumps([dockerfile.hex(), sorted(build.args.items()), build.target, sorted(build.secrets.items()), files])
@@ -120,7 +124,7 @@ def check_isolation(dockerfile: bytes, tag: str) -> None:
 
 
 def _list_files(root: Path, prefix: str, ignored: PathPatterns) -> Iterator[str]:
-    for entry in list(os.scandir(root / prefix)):
+    for entry in list(os.scandir(f"{root}/{prefix}")):
         name, is_directory = prefix + entry.name, entry.is_dir(follow_symlinks=False)
         is_ignored = ignored.matches(name)
         if not is_ignored and (is_directory or entry.is_symlink() or entry.is_file()):
@@ -156,16 +160,22 @@ def _copied_names(directory: Path, names: list[str], patterns: list[str]) -> lis
     return [name for name in names if copied.matches(name)]
 
 
-def _fingerprint(path: Path) -> tuple[int, str]:
-    mode = path.lstat().st_mode
-    if stat.S_ISLNK(mode):
-        return stat.S_IFLNK, str(path.readlink())
-    digest = hashlib.sha256()
-    if stat.S_ISREG(mode):
-        with path.open("rb") as file:
-            while chunk := file.read(1 << 20):
-                digest.update(chunk)
-    return mode & ~stat.S_IWGRP, digest.hexdigest()  # the usual umasks, 002 and 022, differ in this bit
+def _fingerprint(path: str) -> tuple[int, str]:
+    status = os.lstat(path)
+    if stat.S_ISLNK(status.st_mode):
+        return stat.S_IFLNK, str(Path(path).readlink())
+    digest = _EMPTY_SHA256
+    if stat.S_ISREG(status.st_mode):
+        is_settled = time.time() - max(status.st_mtime, status.st_ctime) > _TIMESTAMP_RESOLUTION
+        version = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
+        digest = _cached_sha256(path, version) if is_settled else file_sha256(Path(path))
+    return status.st_mode & ~stat.S_IWGRP, digest  # the usual umasks, 002 and 022, differ in this bit
+
+
+@cache
+def _cached_sha256(path: str, _version: tuple[int, ...]) -> str:
+    """A deploy reads a context before and after the build of each of its images."""
+    return file_sha256(Path(path))
 
 
 def check_context(build: ImageBuild, directory: Path, state: Path, tag: str, report: Reporter) -> Path:
@@ -200,25 +210,26 @@ def _scan_context(paths: ProjectPaths, context: Path, dockerfile: str, tag: str)
         file: file.read_text(encoding="utf-8-sig", errors="replace") if file.is_file() else ""
         for file in (context / ".dockerignore", *([dockerfile_ignore] if dockerfile_ignore.exists() else []))
     }
-    pending = [context]
+    pending = [(context, "")]
     while pending:
-        for path in sorted(pending.pop().iterdir()):
-            name = path.relative_to(context)
-            including = [file for file, text in ignore_files.items() if not is_excluded(text, name.parts)]
+        parent, prefix = pending.pop()
+        for entry in sorted(os.scandir(parent), key=lambda entry: entry.name):
+            path, name = parent / entry.name, prefix + entry.name
+            including = [file for file, text in ignore_files.items() if not is_excluded(text, name.split("/"))]
             # Docker copies a link, not its target. What this user cannot read, the Docker client cannot send.
-            if not including or path.is_symlink() or not os.access(path, os.R_OK):
+            if not including or entry.is_symlink() or not os.access(path, os.R_OK):
                 continue
             try:
-                if path.is_dir():
+                if entry.is_dir():
                     if paths.is_state(path):
                         raise PathRefusedError(name, "is a state directory, with the cluster's secrets")
-                    pending.append(path)
-                elif path.is_file():
-                    paths.check_hard_link(name, path)
-                    if scan_file(str(name), path):
-                        yield str(name)
+                    pending.append((path, f"{name}/"))
+                elif entry.is_file():
+                    paths.check_inode(name, entry.stat())
+                    if scan_file(name, path):
+                        yield name
             except PathRefusedError as error:
                 raise NexusError(
                     f"cannot build the image {tag}: in its build context, {sanitize_line(str(error))}",
-                    f"add the line {sanitize_line(str(name))} at the end of {display_path(including[0])}",
+                    f"add the line {sanitize_line(name)} at the end of {display_path(including[0])}",
                 ) from None

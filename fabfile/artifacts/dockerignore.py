@@ -6,6 +6,7 @@ import posixpath
 import re
 from collections.abc import Iterable, Sequence
 from fnmatch import fnmatchcase
+from functools import cache
 
 _TOKEN = re.compile(r"\*\*/?|\[[^]]+]|\\.|.")
 _WILDCARDS = {"**/": "(.*/)?", "**": ".*", "*": "[^/]*", "?": "[^/]"}
@@ -48,27 +49,30 @@ def is_excluded(text: str, parts: Sequence[str]) -> bool:
         text: The content of the .dockerignore file.
         parts: The components of the path, relative to the build context.
     """
-    excluded = False
+    excluded, path = False, "/".join(parts) + "/"
+    for rule in _parse_rules(text):
+        if isinstance(rule, list):
+            excluded = excluded and not _may_match_inside(rule, parts)
+        else:
+            excluded = excluded or bool(rule.match(path))
+    return excluded
+
+
+@cache
+def _parse_rules(text: str) -> list[re.Pattern[str] | list[str]]:
+    """Return the components of each `!` pattern, and for the others an expression that matches the start of `PATH/`."""
+    rules: list[re.Pattern[str] | list[str]] = []
     for line in text.splitlines():
         if line.startswith("#") or not (line := line.strip()):
             continue
         pattern = posixpath.normpath(line.removeprefix("!").strip()).lstrip("/").split("/")
         if line.startswith("!"):
-            excluded = excluded and not _may_match_inside(pattern, parts)
-        else:
-            excluded = excluded or _matches_directory(pattern, parts)
-    return excluded
-
-
-def _matches_directory(pattern: Sequence[str], parts: Sequence[str]) -> bool:
-    """Return whether the pattern matches the directory, one of its parents, or all of its content."""
-    if not pattern or not parts:
-        return list(pattern) in ([], ["*"], ["**"], ["**", "*"])
-    if pattern[0] == "**":
-        return _matches_directory(pattern[1:], parts) or _matches_directory(pattern, parts[1:])
-    return (
-        _is_simple_pattern(pattern[0]) and fnmatchcase(parts[0], pattern[0]) and _matches_directory(pattern[1:], parts[1:])
-    )
+            rules.append(pattern)
+        elif all(part == "**" or _is_simple_pattern(part) for part in pattern):
+            parts = pattern[:-1] if pattern[-1] == "*" else pattern  # all of a directory's content counts as the directory
+            tokens = _TOKEN.findall("".join(f"{part}/" for part in parts))
+            rules.append(re.compile("".join(map(_translate, tokens)), re.DOTALL))
+    return rules
 
 
 def _may_match_inside(pattern: Sequence[str], parts: Sequence[str]) -> bool:
