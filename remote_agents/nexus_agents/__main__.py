@@ -6,8 +6,8 @@
 - `assets`: extract assets from an image, for pulls and deploys (`worker.files.assets`).
 - `secret-owner`, `volume-owner`, `check-paths`: prepare an instance before it starts (`worker.files.secret_owner`,
   `worker.volumes.owner`, `worker.volumes.host_paths`).
-- `grant`, `fetch`, `serve-peer`: copy images and sources between hosts (`delivery.grants`, `delivery.fetch`,
-  `delivery.peer_server`).
+- `grant`, `fetch`, `share`, `serve-peer`: copy images and sources between hosts (`delivery.grants`, `delivery.fetch`,
+  `delivery.shared_image`, `delivery.peer_server`).
 - `failure-log`: print the log lines that explain a failed version (`worker.health.failure_log`).
 - `bad-release`: publish and withdraw a broken version for a drill (`chaos.bad_release`).
 - `backups`, `dump`: back up, restore or drill a volume (`backups.main`), and print a dump (`backups.dump`).
@@ -70,6 +70,10 @@ def main(argv: list[str]) -> int:
         from .delivery import fetch
 
         return fetch.main()
+    if argv == ["share"]:
+        from .delivery import shared_image
+
+        return shared_image.main()
     if argv == ["serve-peer"]:
         from .delivery import peer_server
 

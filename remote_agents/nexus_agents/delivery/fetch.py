@@ -22,7 +22,7 @@ from .peer_client import STALL_SECONDS, Peer, PeerError
 from .sources import receive_source
 from .store import ROOT, find_present
 
-_PROGRESS_SECONDS = 5
+_PROGRESS_SECONDS = 2
 _INVALID_DATA = (ValueError, LookupError, TypeError, AttributeError, RecursionError, zlib.error)
 
 
@@ -59,7 +59,8 @@ class Fetcher:
         on_progress = partial(self._on_progress, fetch.artifact, origin)
         with closing(Peer(origin, fetch.artifact, on_progress, self._stall_seconds)) as peer:
             if fetch.artifact.kind == ArtifactKind.IMAGE:
-                receive_image(fetch.artifact, peer, self._root)
+                loading = FetchEvent(artifact=fetch.artifact, state=FetchState.RECEIVING, is_loading=True)
+                receive_image(fetch.artifact, peer, self._root, partial(self._report, loading))
             else:
                 receive_source(fetch, peer, self._root)
             return peer.received

@@ -18,27 +18,27 @@ from ..protocol.codec import ProtocolError, decode, encode
 from ..protocol.peers import GRANT_SECONDS, Grant, Grants
 from .store import ROOT
 
-_DIRECTORY = "run/nexus-peer"
+RUNTIME_DIRECTORY = "run/nexus-peer"
 _MIN_TICKET_LENGTH = 16
 
 
 def set_standing_grants(grants: Iterable[Grant], root: Path = ROOT) -> None:
     """Replace the grants that do not expire. Raises OSError."""
-    _write(root / _DIRECTORY / "standing.json", grants)
+    _write(root / RUNTIME_DIRECTORY / "standing.json", grants)
 
 
 def add_temporary_grants(grants: Iterable[Grant], now: float, root: Path = ROOT) -> None:
     """Add grants for GRANT_SECONDS, and remove those that have expired. Raises OSError."""
-    for file in (root / _DIRECTORY).glob("*.json"):
+    for file in (root / RUNTIME_DIRECTORY).glob("*.json"):
         if _has_expired(file, now):
             file.unlink(missing_ok=True)
-    _write(root / _DIRECTORY / f"{int(now) + GRANT_SECONDS}-{os.urandom(8).hex()}.json", grants)
+    _write(root / RUNTIME_DIRECTORY / f"{int(now) + GRANT_SECONDS}-{os.urandom(8).hex()}.json", grants)
 
 
 def grants_for(address: str, now: float, root: Path = ROOT) -> list[Grant]:
     """Return the valid grants of the peer that has this mesh address."""
     grants: list[Grant] = []
-    for file in (root / _DIRECTORY).glob("*.json"):
+    for file in (root / RUNTIME_DIRECTORY).glob("*.json"):
         with suppress(FileNotFoundError, ProtocolError):
             grants += () if _has_expired(file, now) else decode(Grants, file.read_bytes()).grants
     return [grant for grant in grants if address in grant.addresses and len(grant.ticket) >= _MIN_TICKET_LENGTH]

@@ -6,13 +6,15 @@ The receiver builds its own archive from verified layers, so Docker never gets a
 from __future__ import annotations
 
 import errno
-import gzip
 import hashlib
 import json
+import os
 import re
+import socket
 import subprocess
 import tempfile
-from collections.abc import Iterable, Iterator, Sequence
+import zlib
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cache, partial
 from pathlib import Path
@@ -32,6 +34,7 @@ from ..protocol.image_archive import (
 from ..protocol.image_content import content_digest, verified_image_config
 from ..protocol.images import LOCAL_IMAGE_REGISTRY, WORKER_BUILD_TAG
 from ..protocol.peers import IMAGES_SCRIPT
+from .grants import RUNTIME_DIRECTORY
 from .peer_client import CHUNK_SIZE, Peer, require_space
 from .store import DOCKER_TIMEOUT
 
@@ -47,26 +50,70 @@ class _Image(NamedTuple):
     layers: tuple[str, ...]
 
 
+class ImageFiles(NamedTuple):
+    """The output of `docker image inspect`, and an archive of all but the first `skip` layers. Both are from `spool`."""
+
+    inspected: Path
+    archive: Path
+    skip: int = 0
+
+
 def inspect_image(name: str) -> bytes:
     """Return the output of `docker image inspect`. Raises OSError."""
     return _run(["docker", "image", "inspect", "--", name])
 
 
+def share_socket(name: str, root: Path) -> Path:
+    """Return the socket on which `shared_image` provides this image."""
+    return root / RUNTIME_DIRECTORY / hashlib.sha256(name.encode()).hexdigest()[:16]
+
+
+def read_index(name: str, root: Path) -> bytes:
+    """Like `inspect_image`, but also for an image that a deploy has uploaded and Docker has not loaded yet."""
+    try:
+        return inspect_image(name)
+    except ChildProcessError:
+        with ExitStack() as cleanup:
+            if files := _open_shared(name, root, cleanup):
+                return files.inspected.read_bytes()
+        raise
+
+
 @contextmanager
 def open_parts(name: str, root: Path) -> Iterator[dict[str, Iterator[bytes]]]:
     """Yield an image's compressed configuration and layers for a peer, by part. Raises OSError or ValueError."""
-    [inspected] = json.loads(inspect_image(name))
-    require_space(root / _SPOOL_DIRECTORY, 2 * inspected["Size"])  # the classic store writes its own copy first
     with ExitStack() as cleanup:
-        with subprocess.Popen(["docker", "save", "--", name], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as save:
-            assert save.stdout is not None  # noqa: S101
-            file = _spool(iter(partial(save.stdout.read, CHUNK_SIZE), b""), root, cleanup)  # the list of layers comes last
-        with open_saved_image(_parse_image(name, inspected), file, 0) as (config, layers):
+        files = _open_shared(name, root, cleanup) or save_image(name, root, cleanup)
+        image = _parse_image(name, json.loads(files.inspected.read_bytes())[0])
+        with open_saved_image(image, files.archive, files.skip) as (config, layers):
             yield {"config": gzip_chunks([config]), **layers}
 
 
-def receive_image(artifact: Artifact, peer: Peer, root: Path) -> None:
+def save_image(name: str, root: Path, cleanup: ExitStack) -> ImageFiles:
+    """Store the whole output of `docker save`, because its list of layers comes last. Raises OSError."""
+    index = inspect_image(name)
+    require_space(root / _SPOOL_DIRECTORY, 2 * json.loads(index)[0]["Size"])  # the classic store writes its own copy first
+    with subprocess.Popen(["docker", "save", "--", name], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as save:
+        assert save.stdout is not None  # noqa: S101
+        archive = spool(iter(partial(save.stdout.read, CHUNK_SIZE), b""), root, cleanup)
+    return ImageFiles(spool([index], root, cleanup), archive)
+
+
+def _open_shared(name: str, root: Path, cleanup: ExitStack) -> ImageFiles | None:
+    with suppress(OSError, ValueError), socket.socket(socket.AF_UNIX) as connection:
+        connection.connect(str(share_socket(name, root)))
+        skip, descriptors, _, _ = socket.recv_fds(connection, 16, 2)
+        for descriptor in descriptors:
+            cleanup.callback(os.close, descriptor)
+        index, archive = (Path(f"/proc/self/fd/{descriptor}") for descriptor in descriptors)
+        return ImageFiles(index, archive, int(skip))
+    return None
+
+
+def receive_image(artifact: Artifact, peer: Peer, root: Path, on_load: Callable[[], None]) -> None:
     """Download the layers that this host lacks, verify them, and load the image under the artifact's name.
+
+    `on_load` is called when the download is complete.
 
     Raises:
         PeerError: The transfer failed.
@@ -85,17 +132,19 @@ def receive_image(artifact: Artifact, peer: Peer, root: Path) -> None:
     save_seconds = max(0, min(_MAX_SAVE_SECONDS, inspected["Size"] // _SAVE_BYTES_PER_SECOND))
     config = verified_image_config(peer.read("config", _MAX_JSON_BYTES, save_seconds), inspected)
     with ExitStack() as cleanup:
-        sizes = []
+        sizes: list[int] = []
 
         @cache
         def download(content: str) -> tuple[Layer, Path]:
-            file = _spool(_within_half_of_free_space(peer.stream(content), root / _SPOOL_DIRECTORY), root, cleanup)
-            sizes.append(_verify_layer(file, content, storage) + file.stat().st_size)  # Docker stores both forms
+            chunks = _within_half_of_free_space(peer.stream(content), root / _SPOOL_DIRECTORY)
+            file = spool(_verified(chunks, content, storage, sizes.append), root, cleanup)
+            sizes.append(file.stat().st_size)  # Docker stores both forms
             return describe_blob(content, file)
 
         def load(reused: Sequence[Layer]) -> None:
             archive = ImageArchive(image, config, tuple(map(download, image.layers[len(reused) :])))
             require_space(storage, sum(sizes))
+            on_load()
             _run([*script, "load", image.name, archive.manifest(reused).decode()], archive.stream(reused), _LOAD_TIMEOUT)
 
         try:
@@ -135,16 +184,23 @@ def _parse_image(name: str, inspected: Any) -> _Image:
     return _Image(name, layers)
 
 
-def _verify_layer(file: Path, content: str, storage: Path) -> int:
-    """Return a layer's uncompressed size. No digest covers that size, so the space in `storage` is its only limit."""
-    digest, size = hashlib.sha256(), 0
-    with suppress(gzip.BadGzipFile, EOFError), gzip.open(file) as reader:
-        while chunk := reader.read(CHUNK_SIZE):
-            digest.update(chunk)
-            require_space(storage, size := size + len(chunk))
-        if f"sha256:{digest.hexdigest()}" == content:
-            return size
-    raise ValueError(f"checksum mismatch in the layer {content[:19]}")
+def _verified(chunks: Iterable[bytes], content: str, storage: Path, on_size: Callable[[int], None]) -> Iterator[bytes]:
+    """Pass on a compressed layer, and raise ValueError or zlib.error unless it has this content.
+
+    `on_size` gets its uncompressed size. No digest covers that size, so the space in `storage` is its only limit.
+    """
+    digest, size, stream = hashlib.sha256(), 0, None
+    for chunk in chunks:
+        yield (data := chunk)
+        while data:
+            if stream is None or stream.eof:  # gzip data can have several members
+                stream = zlib.decompressobj(16 + zlib.MAX_WBITS)
+            digest.update(piece := stream.decompress(data, 8 * CHUNK_SIZE))
+            require_space(storage, size := size + len(piece))
+            data = stream.unused_data if stream.eof else stream.unconsumed_tail
+    if not (stream and stream.eof and f"sha256:{digest.hexdigest()}" == content):
+        raise ValueError(f"checksum mismatch in the layer {content[:19]}")
+    on_size(size)
 
 
 def _within_half_of_free_space(chunks: Iterable[bytes], directory: Path) -> Iterator[bytes]:
@@ -155,8 +211,12 @@ def _within_half_of_free_space(chunks: Iterable[bytes], directory: Path) -> Iter
         yield chunk
 
 
-def _spool(chunks: Iterable[bytes], root: Path, cleanup: ExitStack) -> Path:
-    """Write a file that has no name, so that it leaves nothing behind even if the process is killed."""
+def spool(chunks: Iterable[bytes], root: Path, cleanup: ExitStack) -> Path:
+    """Write a file that has no name, so that it leaves nothing behind even if the process is killed.
+
+    Returns:
+        A path that is valid in this process until `cleanup` closes. Its last component is the file descriptor.
+    """
     directory = root / _SPOOL_DIRECTORY
     file = cleanup.enter_context(tempfile.TemporaryFile(dir=directory))  # noqa: SIM115
     for chunk in chunks:

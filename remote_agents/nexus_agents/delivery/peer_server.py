@@ -84,7 +84,7 @@ class _Handler(BaseHTTPRequestHandler):
         if artifact.kind != ArtifactKind.IMAGE:
             return gzip_chunks(sources.open_part(version_path(artifact, self._root), part, body))
         if part == "index":
-            return gzip_chunks([images.inspect_image(artifact.name)])
+            return gzip_chunks([images.read_index(artifact.name, self._root)])
         if part not in self._image_parts:  # each can be read once
             self._cleanup.close()
             self._image_parts = self._cleanup.enter_context(images.open_parts(artifact.name, self._root))

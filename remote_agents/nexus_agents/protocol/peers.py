@@ -1,7 +1,7 @@
 """Messages with which hosts copy images, sources and static files from each other.
 
 `nexus-agents.pyz grant` reads `Grants` on stdin. `nexus-agents.pyz fetch` reads `Fetches`, and prints one `FetchEvent` per
-line.
+line. `nexus-agents.pyz share` reads a line with a `Share`.
 """
 
 from __future__ import annotations
@@ -29,6 +29,22 @@ class Grants:
     """The grants that one deploy, or the primary, gives to an origin."""
 
     grants: tuple[Grant, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Share:
+    """An image that several hosts are about to fetch from this one.
+
+    Attributes:
+        size: The bytes of the archive that follows. Without one, the image comes from the host's Docker.
+        skip: The number of base layers that the archive omits.
+        index: The output of `docker image inspect` for the archive.
+    """
+
+    name: str
+    size: int = 0
+    skip: int = 0
+    index: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,10 +112,12 @@ class FetchEvent:
     Attributes:
         origin: The host that provides the artifact. Empty if it was already present, or if every origin failed.
         received: The bytes received from `origin`.
+        is_loading: Whether the download is complete, and Docker is loading the image.
     """
 
     artifact: Artifact
     state: FetchState
     origin: str = ""
     received: int = 0
+    is_loading: bool = False
     failures: tuple[FailedAttempt, ...] = ()

@@ -282,9 +282,10 @@ def test_peer_chooses_neither_tag_nor_settings(hosts: Hosts, loaded: Path) -> No
 
 
 def test_endless_layer_is_stopped(hosts: Hosts, loaded: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    endless = gzip.compress(bytes(9 << 20), 0)
     usage = shutil.disk_usage(hosts.receiver)._replace(free=130 << 20)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
-    origin = hosts.forged([response(json.dumps([INSPECTED]).encode()), response(b"{}"), UNTIL_CLOSED, bytes(9 << 20)])
+    origin = hosts.forged([response(json.dumps([INSPECTED]).encode()), response(b"{}"), UNTIL_CLOSED, endless])
     assert errors(hosts.fetch(IMAGE, origin)) == [FetchError.DISK_FULL]
 
 
