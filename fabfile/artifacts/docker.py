@@ -6,9 +6,10 @@ import json
 import os
 import re
 import shutil
+import signal
 import subprocess
 import tempfile
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Any
@@ -139,17 +140,31 @@ def retain_image(image: LocalImage) -> None:
     The containerd store deletes an image when a newer build takes its last tag, but a new worker may need it for a rollback.
     """
     name, pattern = f"{image.name}-{image.arch}", f"{image.name.rpartition(':')[0]}:*-{image.arch}"
-    _run_docker("tag", "--", image.id, name)
-    newest_first = _run_docker("image", "ls", "--format", "{{.Repository}}:{{.Tag}}", pattern)
-    if old := set(newest_first.decode().split()[_RETAINED_IMAGES:]) - {name}:
-        with suppress(NexusError):  # a local container uses it
-            _run_docker("image", "rm", "--", *old)
+    tag_image(image.id, name)
+    remove_tags(set(list_tags(pattern)[_RETAINED_IMAGES:]) - {name})
+
+
+def list_tags(pattern: str) -> list[str]:
+    """Return the matching tags, those of the newest image first. Raises NexusError."""
+    return _run_docker("image", "ls", "--format", "{{.Repository}}:{{.Tag}}", pattern).decode().split()
+
+
+def remove_tags(names: Collection[str]) -> None:
+    """Remove these tags, unless a container uses the image."""
+    if names:
+        with suppress(NexusError):
+            _run_docker("image", "rm", "--", *names)
+
+
+def tag_image(image: str, name: str) -> None:
+    """Give an image another name. Raises NexusError."""
+    _run_docker("tag", "--", image, name)
 
 
 @contextmanager
 def temporary_tag(image: str, name: str) -> Iterator[str]:
     """Tag an image that has another tag, and yield `name`. Raises NexusError."""
-    _run_docker("tag", "--", image, name)
+    tag_image(image, name)
     try:
         yield name
     finally:
@@ -177,6 +192,8 @@ def _run_docker(*args: str, out: IO[bytes] | None = None) -> bytes:
         result = subprocess.run(["docker", *args], stdin=null, stdout=stdout, stderr=subprocess.PIPE, check=False)
     except OSError as error:
         raise NexusError(f"cannot run docker: {os.strerror(error.errno or 0).lower()}", _DOCKER_HINT) from error
+    if result.returncode in (-signal.SIGINT, 128 + signal.SIGINT):  # Python raises it only in the main thread
+        raise KeyboardInterrupt
     if result.returncode:
         lines = result.stderr.decode("utf-8", "replace").strip().splitlines() or [f"exit code {result.returncode}"]
         raise NexusError(f"local Docker: {sanitize_line(lines[-1])}", _DOCKER_HINT)

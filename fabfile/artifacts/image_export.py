@@ -7,8 +7,11 @@ be needed. That registry implements the push requests of the OCI Distribution Sp
 
 from __future__ import annotations
 
+import fcntl
 import json
+import os
 import re
+import shutil
 import socket
 import sys
 import tempfile
@@ -32,6 +35,24 @@ _TLS_HANDSHAKE = b"\x16"  # the first byte; Docker tries HTTPS before HTTP
 _CHUNK_SIZE = 1 << 20
 
 
+@contextmanager
+def export_directory() -> Iterator[Path]:
+    """Yield a temporary directory for exports. Removes those that killed commands have left behind."""
+    for lock in Path(tempfile.gettempdir()).glob(f"{_REPOSITORY}-*/lock"):
+        with suppress(OSError):  # it is in use
+            if lock.parent.lstat().st_uid == os.getuid():
+                with lock.open() as file:
+                    fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    shutil.rmtree(lock.parent)
+    with (
+        tempfile.TemporaryDirectory(prefix=f"{_REPOSITORY}-", ignore_cleanup_errors=True) as directory,
+        Path(directory, "new").open("w") as file,
+    ):
+        fcntl.flock(file, fcntl.LOCK_EX)
+        Path(file.name).rename(Path(directory, "lock"))
+        yield Path(directory)
+
+
 def export_image(image: LocalImage, skip: int, directory: Path) -> ImageArchive:
     """Write all but the first `skip` layers to an empty directory. Raises NexusError if Docker fails.
 
@@ -40,12 +61,19 @@ def export_image(image: LocalImage, skip: int, directory: Path) -> ImageArchive:
     docker.retain_image(image)
     if sys.platform == "linux":
         with suppress(NexusError, LookupError):
+            docker.remove_tags([*filter(_is_abandoned, docker.list_tags(f"127.0.0.1:*/{_REPOSITORY}"))])
             return _push(image, skip, directory)
     docker.save_image(image.id, directory / "saved.tar")
     try:
         return read_saved_image(image, directory / "saved.tar", skip)
     except ArchiveError as error:
         raise NexusError(f"{image.local_name}: {error}") from error
+
+
+def _is_abandoned(tag: str) -> bool:
+    """Return whether the registry in a temporary tag is gone, because its command was killed."""
+    with socket.socket() as probe:
+        return bool(probe.connect_ex(("127.0.0.1", urlsplit(f"//{tag}").port)))
 
 
 def _push(image: LocalImage, skip: int, directory: Path) -> ImageArchive:

@@ -28,7 +28,7 @@ _SPINNER = "|/-\\"
 _CURSOR_UP, _ERASE_LINE = "\x1b[1A", "\x1b[2K"
 
 _lock = threading.RLock()  # guards stderr and all activities
-_running: list[Activity] = []  # only the innermost is shown
+_running: list[Activity] = []  # the last one draws, also for those of other threads
 
 
 class Activity:
@@ -42,6 +42,7 @@ class Activity:
         self._rows: dict[str, str] = {}
         self._started_at = self._printed_at = time.monotonic()
         self._height = 0  # lines on the screen
+        self._is_concurrent = threading.current_thread() is not threading.main_thread()
         self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._refresh_until_stopped, daemon=True)
 
@@ -56,8 +57,12 @@ class Activity:
     def __exit__(self, *_: object) -> None:
         self._stopped.set()
         with _lock:
-            self.clear()
-            _running.remove(self)
+            # An interrupted command does not wait for its threads, whose activities would draw over its last messages.
+            ended = [a for a in _running if a is self or (a._is_concurrent and not self._is_concurrent)]
+            for activity in ended:
+                activity._stopped.set()
+                activity.clear()
+                _running.remove(activity)
         if self._thread.is_alive():
             self._thread.join()
 
@@ -77,14 +82,20 @@ class Activity:
         with _lock:
             if self._stopped.is_set() or _running[-1] is not self:
                 return
+            # The main thread only waits for activities that run concurrently.
+            shown = [a for a in _running if a is self or (a._is_concurrent and self._is_concurrent)]
             seconds = time.monotonic() - self._started_at
-            title = f"{self._title} ({seconds:.0f} s)"
             if size := _terminal_size():
                 spinner = _SPINNER[int(seconds / _REDRAW_INTERVAL) % len(_SPINNER)]
-                self._draw(_fit_block(f"{spinner} {title}", self._rows, size))
+                part = os.terminal_size((size.columns, size.lines // len(shown)))
+                self._draw([line for a in shown for line in _fit_block(f"{spinner} {a._heading}", a._rows, part)])
             elif time.monotonic() - self._printed_at >= self._heartbeat:
                 rows = join_truncated((f"{name} {text}".strip() for name, text in self._rows.items()), 1)
-                print_line(shorten(sanitize_line(f"… {title}{': ' if rows else ''}{rows}"), _MAX_LOG_LINE))
+                print_line(shorten(sanitize_line(f"… {self._heading}{': ' if rows else ''}{rows}"), _MAX_LOG_LINE))
+
+    @property
+    def _heading(self) -> str:
+        return f"{self._title} ({time.monotonic() - self._started_at:.0f} s)"
 
     def _refresh_until_stopped(self) -> None:
         while not self._stopped.wait(_REDRAW_INTERVAL):

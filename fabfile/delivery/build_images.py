@@ -9,11 +9,13 @@ inputs of each build, and a published build with the same inputs takes the place
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+import posixpath
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cache
 from pathlib import Path
+from typing import NamedTuple
 
 from nexus_agents.protocol.image_content import content_digest, runtime_config
 from nexus_agents.protocol.images import WORKER_BUILD_TAG
@@ -23,16 +25,25 @@ from ..artifacts import docker
 from ..artifacts.build_context import BuildContext, check_context, check_isolation, needs_buildkit, read_context
 from ..artifacts.image_files import locate_files
 from ..artifacts.project_paths import ProjectPaths
+from ..common.concurrency import run_concurrently
 from ..common.dockerfile import base_images
 from ..common.errors import NexusError
 from ..common.formatting import Reporter, join_truncated, sanitize_line
 from ..common.resources import REMOTE_DIR
 from ..config.model.image import BuildInputs, ImageBuild, LocalImage, WorkerBuild, docker_arch
 from ..config.model.service import Service, Services
-from ..console.activity import collapsed_output
+from ..console.activity import Activity, collapsed_output
 from ..workspace.git import list_tracked_files
 from . import model
 from .variants import Builds, name_version
+
+_MAX_PARALLEL_BUILDS = 3
+
+
+class _Job(NamedTuple):
+    service: Service
+    build: ImageBuild
+    architectures: Collection[str]
 
 
 @dataclass(slots=True, kw_only=True)
@@ -61,6 +72,8 @@ class ImageBuilder:
     is_lost: Callable[[Service, str, str], bool]
     local: dict[str, LocalImage] = field(default_factory=dict)
     deferred: dict[str, WorkerBuild] = field(default_factory=dict)
+    _contexts: dict[tuple[str, str], Path] = field(default_factory=dict)  # those that are checked, with their Dockerfiles
+    _native_ids: dict[tuple[Path, str], str] = field(default_factory=dict)  # the finished builds, by context and inputs
 
     def resolve(self, services: Collection[Service], architectures: Mapping[str, Collection[str]]) -> dict[str, str]:
         """Return the name of each service's image on the workers. Services that use the same image share its builds.
@@ -76,11 +89,18 @@ class ImageBuilder:
         for service in services:
             build = service.image_build or recipes.get(_reference(service))
             groups.setdefault(repr((_reference(service), build)), []).append(replace(service, image_build=build))
+        built = self._build_all(
+            [
+                _Job(group[0], build, {arch for service in group for arch in architectures[service.name]})
+                for group in groups.values()
+                if (build := group[0].image_build)
+            ]
+        )
         names: dict[str, str] = {}
         for group in groups.values():
             first = group[0]
             if first.image_build:
-                builds = self._build(first, first.image_build, {arch for s in group for arch in architectures[s.name]})
+                builds = built[first.name]
             else:
                 image = self._inspect(first.image or "")
                 for service in group:
@@ -91,12 +111,40 @@ class ImageBuilder:
             names |= {service.name: name for service in group}
         return names
 
+    def _build_all(self, jobs: Sequence[_Job]) -> dict[str, dict[str, str]]:
+        """Return the results of `_build` by service. Builds of one context run in order, so that they share layers."""
+        built, is_parallel = {}, self._are_independent([job for job in jobs if not job.build.recipe])
+
+        def run(job: _Job) -> None:
+            built[job.service.name] = self._build(*job)
+
+        with Activity("building images"):
+            run_concurrently(jobs, run, key=lambda job: is_parallel and Path(job.build.context), limit=_MAX_PARALLEL_BUILDS)
+        return built
+
+    def _are_independent(self, jobs: Sequence[_Job]) -> bool:
+        """Return False if one image may be the base of another, or if a build may move a tag that another one uses."""
+        repositories = {model.image_repository(_reference(job.service)) for job in jobs}
+        if len(repositories) < max(len(jobs), 2) or len({arch for job in jobs for arch in job.architectures}) > 1:
+            return False
+        for _, build, _ in jobs:
+            try:
+                dockerfile = ProjectPaths(self.directory).read(posixpath.join(build.context, build.dockerfile))
+            except OSError:  # the build reports it
+                return False
+            bases = base_images(dockerfile.decode(errors="replace"), build.args)
+            if any("$" in name or model.image_repository(name) in repositories for name in bases):
+                return False
+        return True
+
     def _build(self, service: Service, build: ImageBuild, architectures: Collection[str]) -> dict[str, str]:
         """Return the ID of the build for each architecture, or for this machine's if there is none."""
         reference = service.image or ""
         if build.recipe:
             return self._run_builds(service, build, REMOTE_DIR / build.context, architectures, None)
-        directory, context = check_context(build, self.directory, self.state, reference, self.report), None
+        if (key := (build.context, build.dockerfile)) not in self._contexts:
+            self._contexts[key] = check_context(build, self.directory, self.state, reference, self.report)
+        directory, context = self._contexts[key], None
         with suppress(NexusError):  # the build reports the error, if it needs that file
             context = read_context(build, directory)
         builds = self._run_builds(service, build, directory, architectures, context)
@@ -189,10 +237,15 @@ class ImageBuilder:
             tag = reference if len(architectures) == 1 else f"{model.image_repository(reference)}:nexus-{arch}"
             builds[arch] = self._try_foreign(service.name, build, directory, tag, arch) or leave_to_worker(arch)
         if native in pending or not pending:
-            self.report(f"{service.name}: building {reference}")
-            with collapsed_output(f"building {service.name}", replay=0) as output:
-                image_id = docker.build_image(build, directory, reference, native, secrets, output)
+            if known and (image_id := self._native_ids.get((directory, known.digest))):
+                docker.tag_image(image_id, reference)
+            else:
+                self.report(f"{service.name}: building {reference}")
+                with collapsed_output(f"building {service.name}", replay=0) as output:
+                    image_id = docker.build_image(build, directory, reference, native, secrets, output)
             image = self._inspect(reference, image_id)
+            if known:
+                self._native_ids[directory, known.digest] = image.id
             model.check_image_arch(image, service, architectures)
             builds.setdefault(image.arch, image.name)
         return builds

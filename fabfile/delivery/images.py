@@ -7,19 +7,24 @@ import tempfile
 from base64 import b64encode
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cache, partial
 from itertools import chain
 from pathlib import Path
-from threading import Lock
+from queue import SimpleQueue
+from threading import Event, Lock, Thread
 
+from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.image_archive import ImageArchive, Layer, parse_layer_lists, shared_layers
 from nexus_agents.protocol.image_content import content_digest
 from nexus_agents.protocol.images import docker_auth_key, image_registry
+from nexus_agents.protocol.peers import Share
 
 from ..artifacts import docker
 from ..artifacts.build_context import read_context
 from ..artifacts.image_export import export_image
+from ..common.concurrency import get_interruptibly
 from ..common.errors import HostError, NexusError, parsing_host_data
 from ..common.formatting import Reporter, format_bytes, sanitize_line, shorten
 from ..common.scripts import load_shell_script
@@ -35,6 +40,7 @@ from ..ssh.remote import Remote
 from .model import ImageAssets, assets_to_extract, image_repository
 from .progress import ProgressListener, run_with_progress, with_upload_progress
 
+LOADING = "loading the image into Docker"
 _DOCKER_TIMEOUT = 180.0  # seconds; a Docker daemon that has just started first reads its images
 _LOAD_LIMIT = CommandLimits(idle_timeout=7200, total_timeout=7200)  # `docker load` prints nothing until the upload ends
 _EXTRACT_LIMIT = CommandLimits(idle_timeout=1800, total_timeout=1800)  # a pull prints nothing until it ends
@@ -105,34 +111,80 @@ def build_on_worker(remote: Remote, name: str, build: WorkerBuild, progress: Pro
     progress.done(host, f"built {title}")
 
 
-def upload_image(fleet: Fleet, image: LocalImage, hosts: Iterable[str], progress: ProgressListener) -> None:
-    """Load an image on these hosts, sending only the layers that each lacks.
+class ImageUpload:
+    """The layers of a local image that some hosts lack, compressed once into `directory`.
 
-    Raises:
-        MultipleErrors: Some hosts failed.
-        NexusError: The local Docker failed.
+    The constructor and `load` raise NexusError if the local Docker fails.
     """
-    remotes, lock = [fleet[host] for host in hosts], Lock()
-    found, _ = for_each_host(remotes, lambda remote: _find_existing_layers(remote, image))  # the upload reports any error
-    with tempfile.TemporaryDirectory(prefix="nexus-image-") as directory:
-        archive = cache(lambda skip: export_image(image, skip, Path(tempfile.mkdtemp(dir=directory))))
-        for remote in remotes:
-            progress.step(remote.host.name, "compressing the image on this machine")
-        shared = archive(min(len(found.get(remote.host.name, ())) for remote in remotes))
+
+    def __init__(self, image: LocalImage, remotes: Sequence[Remote], directory: Path) -> None:
+        self._image, self._lock = image, Lock()
+        found, _ = for_each_host(remotes, lambda remote: _find_existing_layers(remote, image))  # `load` reports any error
+        self._existing = {remote.host.name: found.get(remote.host.name, ()) for remote in remotes}
+        self._common = min(self._existing.values(), key=len)
+        self._export = cache(lambda skip: export_image(image, skip, Path(tempfile.mkdtemp(dir=directory))))
+        self._archive = self._export(len(self._common))
+
+    @property
+    def sizes(self) -> list[int]:
+        """The compressed bytes that each host lacks."""
+        return [self._archive.upload_size(existing) for existing in self._existing.values()]
+
+    def load(self, remotes: Sequence[Remote], progress: ProgressListener) -> None:
+        """Upload the image to each of these hosts, and load it. Raises MultipleErrors if some fail."""
 
         def work(remote: Remote) -> str:
-            sent, existing = shared, found.get(remote.host.name, ())
+            sent, existing = self._archive, self._existing[remote.host.name]
             result = _load_image(remote, sent, existing, progress)
             # The host may have lost layers since it was queried, or its Docker may require all of them.
             if result.code and existing and not (result.connection_lost or _is_disk_full(result)):
-                with lock:
-                    sent, existing = archive(0), ()
+                with self._lock:
+                    sent, existing = self._export(0), ()
                 result = _load_image(remote, sent, existing, progress)
             if result.code:
-                raise _upload_error(remote.host, image, result)
-            return f"{image.local_name} uploaded ({format_bytes(sent.upload_size(existing))})"
+                raise _upload_error(remote.host, self._image, result)
+            return f"{self._image.local_name} uploaded ({format_bytes(sent.upload_size(existing))})"
 
         run_with_progress(remotes, work, progress, MAX_PARALLEL_UPLOADS)
+
+    @contextmanager
+    def shared(self, remote: Remote, progress: ProgressListener) -> Iterator[None]:
+        """Upload the layers to one host, from which all can fetch them during the block. Raises HostError."""
+        inspected, stream = docker.inspect_image(self._image.id), partial(self._archive.stream, self._common)
+        index = json.dumps([{key: inspected[key] for key in ("Architecture", "Config", "RootFS", "Size")}])
+        request = Share(name=self._image.name, size=sum(map(len, stream())), skip=len(self._common), index=index)
+        report = partial(progress.step, remote.host.name)
+        report(f"uploading {format_bytes(request.size)}")
+        with shared_image(remote, request, with_upload_progress(stream(), request.size, report)):
+            progress.done(remote.host.name, f"{self._image.local_name} uploaded ({format_bytes(request.size)})")
+            yield
+
+
+@contextmanager
+def shared_image(remote: Remote, request: Share, archive: Iterable[bytes] = ()) -> Iterator[None]:
+    """Make a host serve all receivers of an image from one archive during the block. Raises HostError before it."""
+    finished, outcome = Event(), SimpleQueue[Exception | None]()
+
+    def stdin() -> Iterator[bytes]:
+        yield encode(request) + b"\n"
+        yield from archive
+        finished.wait()
+
+    def run() -> None:
+        try:
+            argv = ["python3", "-I", AGENT_ZIPAPP, "share"]
+            result = remote.run(argv, stdin(), on_line=lambda _: outcome.put(None), limit=_LOAD_LIMIT)
+            outcome.put(command_error(remote.host, result))
+        except Exception as error:
+            outcome.put(error)
+
+    Thread(target=run, daemon=True).start()
+    try:
+        if error := get_interruptibly(outcome):
+            raise error
+        yield
+    finally:
+        finished.set()
 
 
 def _find_existing_layers(remote: Remote, image: LocalImage) -> Sequence[Layer]:
@@ -174,7 +226,9 @@ class _RestartableStream:
     report: Reporter
 
     def __iter__(self) -> Iterator[bytes]:
-        return with_upload_progress(self.archive.stream(self.existing), self.archive.upload_size(self.existing), self.report)
+        size = self.archive.upload_size(self.existing)
+        yield from with_upload_progress(self.archive.stream(self.existing), size, self.report)
+        self.report(LOADING)
 
 
 def _run_images_script(remote: Remote, verb: str, *args: str) -> list[str]:

@@ -18,6 +18,7 @@ from .model import SourceUpload
 # What this machine has of an artifact: an image in its Docker, a source in its cache, or the inputs of a build.
 LocalOrigin = LocalImage | SourceUpload | WorkerBuild
 _MAX_DIRECT_BYTES = 1 << 20  # 0.4 s at 20 Mbit/s, which is less than the round trips of a copy between hosts take
+_MAX_REPEATED_IMAGE_BYTES = 8 << 20  # 3 s at 20 Mbit/s, about the time in which the hosts start and verify a copy
 
 
 class Reason(Enum):
@@ -70,6 +71,16 @@ class Transfer:
         return isinstance(self.local, SourceUpload) and self.local.size * len(self.targets) <= _MAX_DIRECT_BYTES
 
     @property
+    def queue(self) -> str:
+        """Transfers with the same value run one at a time.
+
+        A worker builds one image at once, and an image or a source reuses what the previous one has delivered.
+        """
+        if isinstance(self.local, LocalImage) and self.local.layers and self.is_required:
+            return self.local.layers[0]
+        return self.builder or self.artifact.kind
+
+    @property
     def description(self) -> str:
         """The work as text: `IMAGE: build for arm64 on a1, copy to a2`."""
         local, targets = self.local, ", ".join(host for host in self.targets if host != self.builder)
@@ -80,7 +91,7 @@ class Transfer:
         if self.is_required and isinstance(local, SourceUpload):
             return f"{local.service} {local.sha256[:12]}, {format_bytes(local.size)} of new files, to {targets}"
         if self.is_required and isinstance(local, LocalImage):
-            upload = "from other hosts" if self.holders else f"one upload, {format_bytes(local.size)} at most"
+            upload = "from other hosts" if self.holders else f"missing layers, {format_bytes(local.size)} at most"
             return f"{local.local_name} ({upload}) to {targets}"
         return f"{self.artifact.title} to {targets}"
 
@@ -111,6 +122,11 @@ class DeliveryPlan:
         """Return the release's sources and static files that the host gets."""
         origins = (transfer.local for transfer in self.transfers if transfer.is_required and host in transfer.targets)
         return [origin for origin in origins if isinstance(origin, SourceUpload)]
+
+
+def is_small_change(sizes: Collection[int]) -> bool:
+    """Return whether hosts that lack these compressed bytes of an image should each get an upload of their own."""
+    return sum(sizes) - max(sizes) <= _MAX_REPEATED_IMAGE_BYTES
 
 
 def catalog_of(published: Published, services: Services | None = None) -> Catalog:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import AbstractContextManager
 from typing import Protocol
 
 from ..common.errors import HostError, MultipleErrors
@@ -16,6 +17,9 @@ _REPORT_INTERVAL = 2.0  # seconds between the progress lines of an upload
 
 class ProgressListener(Protocol):
     """A receiver of progress events. Its methods may be called from any thread."""
+
+    def branch(self) -> AbstractContextManager[ProgressListener]:
+        """Return a listener whose waves can run at the same time as those of other branches."""
 
     def wave(self, title: str, hosts: Collection[str]) -> None:
         """Report that a wave of changes begins on these hosts."""
@@ -58,7 +62,7 @@ def run_with_progress(
 def with_upload_progress(
     chunks: Iterable[bytes], total: int, report: Reporter, clock: Callable[[], float] = time.monotonic
 ) -> Iterator[bytes]:
-    """Yield the chunks of an upload of `total` bytes, and regularly report `12 MB of 356 MB, 2.5 MB/s`."""
+    """Yield the chunks of an upload of `total` bytes, and regularly report `uploading 12 MB of 356 MB, 2.5 MB/s`."""
     done = 0
     started_at = reported_at = clock()
     for chunk in chunks:
@@ -66,4 +70,5 @@ def with_upload_progress(
         done = min(done + len(chunk), total)
         if (now := clock()) - reported_at >= _REPORT_INTERVAL:
             reported_at = now
-            report(f"{format_bytes(done)} of {format_bytes(total)}, {format_bytes(round(done / (now - started_at)))}/s")
+            rate = format_bytes(round(done / (now - started_at)))
+            report(f"uploading {format_bytes(done)} of {format_bytes(total)}, {rate}/s")

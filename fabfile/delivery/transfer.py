@@ -1,16 +1,18 @@
 """Carry out a delivery plan: upload each artifact to one host, and let the others fetch it through the mesh.
 
 A receiver verifies what it fetches, and nothing is downloaded to this machine. A host that cannot fetch an artifact gets an
-upload of its own.
+upload of its own, and so does every host if little has changed.
 """
 
 from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import encode, try_decode
@@ -24,8 +26,11 @@ from nexus_agents.protocol.peers import (
     Grant,
     Grants,
     Origin,
+    Share,
 )
 
+from ..artifacts.image_export import export_directory
+from ..common.concurrency import run_concurrently
 from ..common.errors import HostError, MultipleErrors, NexusError
 from ..common.formatting import Reporter, format_bytes, sanitize_line
 from ..common.polling import Attempts
@@ -37,14 +42,17 @@ from ..ssh.errors import checked
 from ..ssh.execute import CommandLimits
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
-from .images import build_on_worker, read_content_digest, upload_image
+from .images import LOADING, ImageUpload, build_on_worker, read_content_digest, shared_image
 from .model import SourceUpload, image_repository
-from .plan import DeliveryPlan, Reason, Transfer, Unavailable, unavailable_warnings
+from .plan import DeliveryPlan, Reason, Transfer, Unavailable, is_small_change, unavailable_warnings
 from .progress import ProgressListener
 from .sources import upload_to_hosts
-from .variants import Variants
+from .variants import Builds, Variants
 
 _FETCH_LIMIT = CommandLimits(idle_timeout=1800, total_timeout=7200)  # `docker save` and `docker load` print nothing
+_MAX_PARALLEL_TRANSFERS = 3  # each needs two of the ten sessions that sshd allows by default
+_MAX_RECEIVERS = 12  # of each transfer, which together reach MaxConnections of nexus-peer.socket
+_LOCAL = "local"  # the operator's machine, in progress events
 _LOST_PERIOD = 60.0  # seconds for which a host is skipped after a failed attempt to reconnect
 _SECOND_COPY_TIMEOUT = 300.0  # seconds; enough for 1 GB at 30 Mbit/s
 _RETRY_PERIOD = 20.0  # seconds for which a host may fail to fetch, since its origin may not have the grant yet
@@ -66,18 +74,26 @@ def deliver(fleet: Fleet, plan: DeliveryPlan, addresses: Mapping[str, str], prog
     Raises:
         NexusError: A build failed, or a host did not get a required artifact. The others keep what they have received.
     """
-    digests, failed = {}, list[Unavailable]()
-    for transfer in plan.transfers:
+    digests, failed = dict[str, Builds](), list[Unavailable]()
+
+    def run(transfer: Transfer) -> None:
         artifact = transfer.artifact
-        if transfer.build:
-            build_on_worker(fleet[transfer.builder], artifact.name, transfer.build, progress)
-        if transfer.builder:
-            artifact = replace(artifact, digest=read_content_digest(fleet[transfer.builder], artifact.name))
-            digests[artifact.build] = {artifact.arch: artifact.digest}
-        errors = _Distribution(fleet, replace(transfer, artifact=artifact), addresses, progress).run()
+        with progress.branch() as own, TemporaryDirectory(dir=exports) as directory:
+            if transfer.build:
+                build_on_worker(fleet[transfer.builder], artifact.name, transfer.build, own)
+            if transfer.builder:
+                artifact = replace(artifact, digest=read_content_digest(fleet[transfer.builder], artifact.name))
+                digests[artifact.build] = {artifact.arch: artifact.digest}
+            errors = _Distribution(fleet, replace(transfer, artifact=artifact), addresses, own, Path(directory)).run()
         if errors and transfer.is_required:
             raise MultipleErrors([_with_next_step(error, fleet[host]) for host, error in errors.items()])
-        failed += (Unavailable(need, Reason.COPY_FAILED) for need in transfer.needs if need.host in errors)
+        failed.extend(Unavailable(need, Reason.COPY_FAILED) for need in transfer.needs if need.host in errors)
+
+    with export_directory() as exports:
+        # Earlier versions come first, because the release may reuse their layers and files.
+        for is_required in (False, True):
+            transfers = (transfer for transfer in plan.transfers if transfer.is_required == is_required)
+            run_concurrently(transfers, run, key=lambda transfer: transfer.queue, limit=_MAX_PARALLEL_TRANSFERS)
     for warning in unavailable_warnings(failed):
         progress.notice("cluster", f"warning: {warning}")
     return digests
@@ -99,6 +115,7 @@ class _Distribution:
     transfer: Transfer
     addresses: Mapping[str, str]
     progress: ProgressListener
+    directory: Path  # for temporary files
     pending: list[str] = field(default_factory=list)  # the targets for which another attempt may succeed
     errors: dict[str, HostError] = field(default_factory=dict)  # the last error of each target that lacks the artifact
 
@@ -108,17 +125,44 @@ class _Distribution:
         self.errors = {host: HostError(host, "the connection was lost") for host in transfer.targets if self._is_lost(host)}
         self.pending = [host for host in transfer.targets if host != transfer.builder and host not in self.errors]
         if not (transfer.is_direct and transfer.is_required):  # the cache may have lost files that were not just packed
-            self._fetch(transfer.holders)
-        if isinstance(local, LocalImage | SourceUpload):
-            while self.pending and not transfer.is_direct:
-                self._upload(local, [first := self.pending[0]])
-                if first not in self.errors:
-                    self._fetch([first])
-                    break
-                if transfer.is_required:  # the deploy fails anyway
-                    return self.errors
-            self._upload(local, self.pending)
+            self._fetch_installed(transfer.holders)
+        try:
+            if self.pending and isinstance(local, LocalImage):
+                self._send_image(replace(local, name=transfer.artifact.name))
+            elif isinstance(local, SourceUpload):
+                self._send(lambda hosts: upload_to_hosts(self.fleet, local, hosts, self.progress), transfer.is_direct)
+        except (NexusError, OSError) as failure:  # on this machine
+            if transfer.is_required:
+                raise
+            for host in self.pending:
+                self.errors[host] = HostError(host, str(failure))
+                self.progress.failed(host, str(failure))
         return self.errors
+
+    def _send_image(self, image: LocalImage) -> None:
+        self.progress.wave(f"compress {self._title}", [_LOCAL])
+        self.progress.step(_LOCAL, "compressing the layers that the hosts lack")
+        upload = ImageUpload(image, [self.fleet[host] for host in self.pending], self.directory)
+        self.progress.done(_LOCAL, format_bytes(max(upload.sizes)))
+        if not (is_direct := is_small_change(upload.sizes)):
+            self.progress.wave(f"upload {self._title}", [origin := self.pending[0]])
+            try:
+                with upload.shared(self.fleet[origin], self.progress):
+                    self._fetch([origin])  # the origin is a receiver too, so that all hosts load the image at once
+                is_direct = True
+            except HostError:  # it has no space for the archive, or the agents of 0.4.0
+                self.progress.failed(origin, "cannot hold the layers for other hosts; loading the image there first")
+        self._send(lambda hosts: upload.load([self.fleet[host] for host in hosts], self.progress), is_direct)
+
+    def _send(self, upload: Callable[[Sequence[str]], None], is_direct: bool) -> None:
+        while self.pending and not is_direct:
+            self._upload(upload, [first := self.pending[0]])
+            if first not in self.errors:
+                self._fetch_installed([first])
+                break
+            if self.transfer.is_required:  # the deploy fails anyway
+                return
+        self._upload(upload, self.pending)
 
     def _is_lost(self, host: str) -> bool:
         """A host that has died must not cost a connection timeout for each further artifact."""
@@ -129,25 +173,25 @@ class _Distribution:
         artifact = self.transfer.artifact
         return f"image {image_repository(artifact.name)}" if artifact.kind == ArtifactKind.IMAGE else artifact.title
 
-    def _upload(self, local: LocalImage | SourceUpload, hosts: Sequence[str]) -> None:
+    def _upload(self, upload: Callable[[Sequence[str]], None], hosts: Sequence[str]) -> None:
         if not hosts:
             return
-        self.pending = [host for host in self.pending if host not in hosts]
         self.errors = {host: error for host, error in self.errors.items() if host not in hosts}
         self.progress.wave(f"upload {self._title}", hosts)
         try:
-            if isinstance(local, LocalImage):
-                upload_image(self.fleet, replace(local, name=self.transfer.artifact.name), hosts, self.progress)
-            else:
-                upload_to_hosts(self.fleet, local, hosts, self.progress)
+            upload(hosts)
         except MultipleErrors as failure:
             self.errors |= {error.host: error for error in failure.errors if isinstance(error, HostError)}
-        except (NexusError, OSError) as failure:  # on this machine
-            if self.transfer.is_required:
-                raise
-            for host in hosts:
-                self.errors[host] = HostError(host, str(failure))
-                self.progress.failed(host, str(failure))
+        self.pending = [host for host in self.pending if host not in hosts]
+
+    def _fetch_installed(self, holders: Sequence[str]) -> None:
+        """Fetch from hosts that have installed the artifact. The first one saves an image once for all receivers."""
+        artifact = self.transfer.artifact
+        with ExitStack() as stack:
+            if artifact.kind == ArtifactKind.IMAGE and len(self.pending) > 1 and holders and not self._is_lost(holders[0]):
+                with suppress(HostError):  # it then saves the image for each receiver
+                    stack.enter_context(shared_image(self.fleet[holders[0]], Share(name=artifact.name)))
+            self._fetch(holders)
 
     def _fetch(self, holders: Sequence[str]) -> None:
         if not (holders and self.pending):
@@ -174,7 +218,7 @@ class _Distribution:
             if isinstance(result, str | _DiskFullError):
                 self.pending.remove(host)
 
-        for_each_host([self.fleet[host] for host in self.pending], work, on_result)
+        for_each_host([self.fleet[host] for host in self.pending], work, on_result, _MAX_RECEIVERS)
 
     def _grant(self, remote: Remote) -> Origin:
         """Allow the pending targets to fetch the artifact from this host. Raises HostError."""
@@ -190,17 +234,18 @@ class _Distribution:
         host, local, events = remote.host.name, self.transfer.local, list[FetchEvent]()
 
         def describe(event: FetchEvent) -> str:
-            return f"received {format_bytes(event.received)} from {sanitize_line(event.origin)}"
+            return f"received {format_bytes(event.received)} of {self._title} from {sanitize_line(event.origin)}"
 
         def on_line(line: str) -> None:
             if event := try_decode(FetchEvent, line.encode()):
                 events.append(event)
                 if event.state is FetchState.RECEIVING:
-                    self.progress.step(host, describe(event))
+                    self.progress.step(host, LOADING if event.is_loading else describe(event))
 
         active = local.active_sha256 if isinstance(local, SourceUpload) else ""
         request = encode(Fetches((Fetch(artifact=self.transfer.artifact, origins=origins, active=active),)))
         argv = ["python3", "-I", AGENT_ZIPAPP, "fetch"]
+        self.progress.step(host, f"requesting {self._title} from {origins[0].host}")
         checked(remote.host, remote.run(argv, [request], on_line=on_line, limit=_FETCH_LIMIT, repeat=True))
         failures = events[-1].failures if events else ()
         causes = "; ".join(sanitize_line(f"from {failure.origin}: {failure.detail}") for failure in failures)
@@ -209,7 +254,8 @@ class _Distribution:
             if failures:
                 self.progress.notice(host, f"warning: {problem}")
             return describe(events[-1]) if events[-1].origin else "already present"
-        if any(failure.error is FetchError.DISK_FULL for failure in failures):
+        # An origin has more space for an upload once it has released the shared archive.
+        if any(failure.error is FetchError.DISK_FULL and failure.origin != host for failure in failures):
             hint = "no service was changed; free disk space on the host, then run the command again"
             raise _DiskFullError(host, f"not enough disk space for the {self._title}", hint)
         raise HostError(host, problem, "no service was changed; check the hosts and the mesh: inv doctor")

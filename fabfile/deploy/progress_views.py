@@ -59,6 +59,10 @@ class ConsoleProgress:
         """Enclose the work that reports waves. The block must not prompt or print to stdout."""
         yield
 
+    @contextmanager
+    def branch(self) -> Iterator[ConsoleProgress]:
+        yield self
+
     def wave(self, title: str, hosts: Collection[str]) -> None:
         self._print_line(f"{title}: {', '.join(hosts)}")
 
@@ -105,6 +109,7 @@ class SummaryProgress(ConsoleProgress):
         super().__init__()
         self._wave = _WaveState()
         self._activity: Activity | None = None
+        self._branching = Lock()
 
     def plan(self, plan: DeployPlan, diffs: bool) -> None:
         show_summary(plan, mention_diffs=diffs)
@@ -121,6 +126,13 @@ class SummaryProgress(ConsoleProgress):
                 self._finish_wave()
             finally:
                 self._wave = _WaveState()  # the other flow may follow
+
+    @contextmanager
+    def branch(self) -> Iterator[ConsoleProgress]:
+        with self._branching:
+            self.wave("preparing", ())
+        with (own := SummaryProgress()).running():
+            yield own
 
     def wave(self, title: str, hosts: Collection[str]) -> None:
         self._finish_wave()

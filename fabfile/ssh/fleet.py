@@ -12,11 +12,12 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
-from queue import Empty, SimpleQueue
+from queue import SimpleQueue
 from threading import Thread
 from types import TracebackType
 from typing import TypeVar
 
+from ..common.concurrency import get_interruptibly
 from ..common.errors import HostError
 from ..common.scripts import load_shell_script
 from ..config.model.cluster import Cluster, Host
@@ -94,7 +95,7 @@ def for_each_host(
         Thread(target=_run_worker, args=(work, waiting, finished), daemon=True).start()
     try:
         for _ in remotes:
-            remote, outcome = _get_interruptibly(finished)
+            remote, outcome = get_interruptibly(finished)
             name = remote.host.name
             try:
                 results[name] = outcome()
@@ -106,16 +107,6 @@ def for_each_host(
         waiting.clear()
     order = [r.host.name for r in remotes]
     return {n: results[n] for n in order if n in results}, [errors[n] for n in order if n in errors]
-
-
-def _get_interruptibly(queue: SimpleQueue[T]) -> T:
-    """Wait for the next item, waking up regularly so that Python can run pending signal handlers.
-
-    A signal that arrives just before the wait, or in another thread, does not interrupt it.
-    """
-    while True:
-        with suppress(Empty):
-            return queue.get(timeout=0.2)
 
 
 def _run_worker(

@@ -6,6 +6,7 @@ import json
 import os
 import re
 import subprocess
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -44,6 +45,12 @@ def count_uploads(lab: Lab) -> int:
     return round(sum(map(int, re.findall(r"bytes (\d+)", counters))) / SIZE)
 
 
+def count_saves(lab: Lab, since: float) -> int:
+    """Return how often the workers have run `docker save` since this Unix time."""
+    events = f"docker events --since {since} --until {time.time()} --filter event=save"
+    return sum(len(lab.run(host, events).splitlines()) for host in WORKERS)
+
+
 @pytest.fixture(scope="module")
 def site(lab: Lab) -> Path:
     lab.inventory.with_name("services.yml").write_text("services:\n")
@@ -56,7 +63,9 @@ def test_new_image_and_large_source_are_each_uploaded_once(lab: Lab, site: Path)
     for directory in (site, source):
         (directory / "data").write_bytes(os.urandom(SIZE))
     set_services(lab, {"program": {"source": "program", "command": ["sleep", "9999"]}})
-    assert count_uploads(lab) == 2
+    started_at = time.time()
+    assert (count_uploads(lab), count_saves(lab, started_at)) == (2, 0)
+    eventually(lambda: not any(lab.run(host, "pgrep -f 'pyz shar[e]'", check=False) for host in WORKERS))
     assert (index_pages(lab, "site"), lab.inv("plan").returncode) == ({"one"}, 0)
 
 
@@ -82,7 +91,9 @@ def test_worker_build_gets_a_digest_and_a_rollback_fetches_what_a_worker_lacks(l
 
     previous = published()["image"]
     (site / "index.html").write_text("three\n")
+    started_at = time.time()
     lab.inv_ok("deploy", "--yes", env=NO_DOCKER)
+    assert count_saves(lab, started_at) == 1
     assert (list(published()["build_digests"]), lab.inv("plan").returncode) == ([published()["image"]], 0)
     lab.run("w2", "systemctl stop nexus-delivery", check=False)  # it would fetch the image first
     try:

@@ -6,11 +6,14 @@ import gzip
 import hashlib
 import io
 import json
+import shutil
 import tarfile
+import tempfile
 from pathlib import Path
 
 import pytest
 
+from fabfile.artifacts.image_export import export_directory
 from fabfile.config.model.image import LocalImage
 from nexus_agents.protocol.image_archive import ArchiveError, Layer, read_saved_image
 
@@ -85,3 +88,12 @@ def test_forged_archive_is_refused_before_any_upload(name: str, kind: bytes, siz
         tar.addfile(info, io.BytesIO(CONFIG.ljust(size)))
     with pytest.raises(ArchiveError, match="cannot read"):
         read_saved_image(IMAGE, file, 0)
+
+
+def test_exports_of_a_killed_command_are_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    with export_directory() as running:
+        killed = shutil.copytree(running, Path(f"{running}-killed"))
+        with export_directory():
+            assert (running.exists(), killed.exists()) == (True, False)
+    assert list(tmp_path.iterdir()) == []

@@ -11,11 +11,11 @@ from fabfile.config.model.service import Published
 from fabfile.config.services import parser
 from fabfile.delivery import images
 from fabfile.delivery.images import extract_assets
+from fabfile.deploy.progress_views import ConsoleProgress
 from fabfile.ssh.fleet import Fleet
 from tests.support.hosts.fake_programs import script_with_fakes
 from tests.support.hosts.loopback_sshd import make_remote, sshd
 from tests.support.messages import make_spec
-from tests.unit.delivery.test_resolve_images import NullProgress
 
 _DOCKER = """#!/bin/sh
 here=${0%/*}
@@ -26,8 +26,9 @@ esac
 """
 
 
-class RecordingProgress(NullProgress):
+class RecordingProgress(ConsoleProgress):
     def __init__(self) -> None:
+        super().__init__()
         self.lines: list[str] = []
 
     def done(self, host: str, text: str) -> None:

@@ -10,7 +10,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from io import BytesIO
 from pathlib import Path
+from threading import current_thread
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -27,6 +29,7 @@ from fabfile.delivery.release import Release, build_release, resolve_remaining_t
 from fabfile.delivery.resolve_images import resolve_service_images
 from fabfile.delivery.transfer import deliver
 from fabfile.deploy.plan.model import Supply
+from fabfile.deploy.progress_views import ConsoleProgress
 from fabfile.ssh.fleet import Fleet
 from fabfile.workspace.vault.service_secrets import require_secrets, set_secret
 from nexus_agents.protocol.spec import ServiceSpec
@@ -56,16 +59,6 @@ case "$1 $2" in
   "image ls") [ ! -e "$here/held" ] || echo i1 ;;
 esac
 """
-
-
-class NullProgress:
-    """A progress reporter that discards all events."""
-
-    def wave(self, title: str, hosts: object) -> None: ...
-    def step(self, host: str, text: str) -> None: ...
-    def notice(self, host: str, text: str) -> None: ...
-    def done(self, host: str, text: str) -> None: ...
-    def failed(self, host: str, text: str) -> None: ...
 
 
 @dataclass
@@ -183,7 +176,7 @@ def test_build_secret_reaches_docker_but_no_argument_or_message(dockers: DockerP
         (dockers.local / "no-buildx").touch()
     (builder / "broken").touch()
     with pytest.raises(NexusError) as failure:
-        deliver(dockers.fleet, dockers.plan("build: {secrets: {npm.rc: NPM}}"), {}, NullProgress())
+        deliver(dockers.fleet, dockers.plan("build: {secrets: {npm.rc: NPM}}"), {}, ConsoleProgress())
     assert failure.value.message.splitlines()[1:] == ["<npm.rc>", " <npm.rc>", "no such stage"]
     assert (builder / "secret").read_text() == f"1 {value}"
     assert "--secret=id=npm.rc,env=BUILD_SECRET_0" in "".join(log(builder))
@@ -214,14 +207,14 @@ def test_upload_skips_shared_layers_and_falls_back_to_all(dockers: DockerPair) -
     images = dockers.plan("image: 'tool:1', local: true")
     (dockers.remote / "held").touch()
     (dockers.remote / "image.json").write_text('["sha256:aa", "sha256:cc"]\n')
-    deliver(dockers.fleet, images, {}, NullProgress())
+    deliver(dockers.fleet, images, {}, ConsoleProgress())
     assert "save -- sha256:1" in log(dockers.local)  # this Docker cannot push
     assert f"tag -- sha256:1 {images.transfers[0].artifact.name}-amd64" in log(
         dockers.local
     )  # so that the next build retains it
     assert loaded(dockers) == [b"upper"]
     (dockers.remote / "refuses").touch()
-    deliver(dockers.fleet, images, {}, NullProgress())
+    deliver(dockers.fleet, images, {}, ConsoleProgress())
     assert loaded(dockers) == [b"lower", b"upper"]
 
 
@@ -332,3 +325,20 @@ def test_build_context_with_state_directory_is_refused(dockers: DockerPair) -> N
         dockers.resolve(fields % "docker", machine="x86_64")
     (context_dir / ".dockerignore").write_text(f"{state}\n")
     assert dockers.resolve(fields % "docker", machine="x86_64")[1].summary_lines
+
+
+def test_services_with_the_same_build_run_it_once(dockers: DockerPair) -> None:
+    (dockers.local / ".dockerignore").write_text("log\nsecret\n")
+    dockers.resolve("build: .}, jobs: {build: .}, other: {build: {context: ., target: other}")
+    assert [line.split()[2] for line in log(dockers.local) if line.startswith("build ")] == ["web", "other"]
+    assert "tag -- sha256:1 jobs" in log(dockers.local)
+
+
+@pytest.mark.parametrize(("base", "threads"), [("scratch", 2), ("web:latest", 1), ("$BASE", 1)])
+def test_builds_are_concurrent_unless_one_may_need_another(dockers: DockerPair, base: str, threads: int) -> None:
+    (dockers.local / "api").mkdir()
+    (dockers.local / "api/Dockerfile").write_text(f"FROM {base}\n")
+    seen = set()
+    dockers.messages = Mock(append=lambda _: seen.add(current_thread()))
+    dockers.resolve("build: .}, api: {build: api")
+    assert len(seen) == threads

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from itertools import count
 from typing import Any, cast
@@ -57,6 +58,10 @@ class ScriptedHost:
 
 
 class ScriptedFleet(dict[str, ScriptedHost]):
+    """The hosts, and an `ImageUpload` to them."""
+
+    sizes = (50 << 20,) * 3
+
     def __init__(self) -> None:
         super().__init__({host.name: ScriptedHost(host) for host in WORKERS})
         self.cluster, self.uploads = replace(CLUSTER, hosts=WORKERS), list[str]()
@@ -64,8 +69,15 @@ class ScriptedFleet(dict[str, ScriptedHost]):
     def missing(self, _fleet: Any, required: dict[str, list[str]], _facts: Any) -> dict[str, list[str]]:
         return {host: [] if self[host].has_images else names for host, names in required.items()}
 
-    def upload(self, _fleet: Any, _image: Any, hosts: list[str], _progress: Any) -> None:
-        self.uploads += hosts
+    @contextmanager
+    def shared(self, remote: ScriptedHost, _progress: Any) -> Iterator[None]:
+        if remote.fault in ("broken", FetchError.DISK_FULL):
+            raise HostError(remote.host.name, remote.fault)
+        self.uploads.append(remote.host.name)
+        yield
+
+    def load(self, remotes: list[ScriptedHost], _progress: Any) -> None:
+        self.uploads += (hosts := [remote.host.name for remote in remotes])
         for host in hosts:
             if self[host].fault == FetchError.DISK_FULL:
                 raise MultipleErrors([HostError(host, "not enough disk space")])
@@ -93,7 +105,7 @@ def fleet(monkeypatch: pytest.MonkeyPatch) -> ScriptedFleet:
     fleet = ScriptedFleet()
     monkeypatch.setenv("PATH", "/nonexistent")  # the operator has no Docker
     monkeypatch.setattr(planner, "find_missing_images", fleet.missing)
-    monkeypatch.setattr(transfer, "upload_image", fleet.upload)
+    monkeypatch.setattr(transfer, "ImageUpload", lambda *_: fleet)
     return fleet
 
 
@@ -110,7 +122,7 @@ def built(version: str, **fields: Any) -> ServiceSpec:
         ({"w2": FetchError.UNREACHABLE}, ["w1", "w2"]),
         ({"w2": "broken"}, ["w1", "w2"]),
         ({"w1": "broken"}, ["w1", "w2", "w3"]),
-        ({"w1": "dies"}, ["w1", "w2", "w3"]),
+        ({"w1": "dies"}, ["w1", "w1", "w2", "w3"]),
     ],
 )
 def test_only_a_host_that_cannot_fetch_gets_another_upload(
@@ -118,6 +130,13 @@ def test_only_a_host_that_cannot_fetch_gets_another_upload(
 ) -> None:
     fleet.deliver(faults)
     assert (fleet.uploads, all(host.has_images for host in fleet.values())) == (uploads, True)
+
+
+@pytest.mark.parametrize("sizes", [(2 << 20,) * 3, (500 << 20, 1000, 1000)])
+def test_small_change_is_uploaded_to_each_host(fleet: ScriptedFleet, sizes: tuple[int, int, int]) -> None:
+    fleet.sizes = sizes
+    fleet.deliver({})
+    assert fleet.uploads == ["w1", "w2", "w3"]
 
 
 @pytest.mark.parametrize("host", ["w1", "w3"])
@@ -175,7 +194,7 @@ def test_other_worker_provides_only_an_image_that_can_be_verified(fleet: Scripte
 def test_upload_reports_bytes_done_and_rate() -> None:
     lines, chunks = list[str](), [bytes(10_000)] * 5
     assert list(with_upload_progress(chunks, 50_000, lines.append, count().__next__)) == chunks
-    assert lines == ["20 kB of 50 kB, 10 kB/s", "40 kB of 50 kB, 10 kB/s"]
+    assert lines == ["uploading 20 kB of 50 kB, 10 kB/s", "uploading 40 kB of 50 kB, 10 kB/s"]
 
 
 @pytest.mark.parametrize(("is_up", "arrives"), [(True, True), (True, False), (False, False)])

@@ -1,0 +1,55 @@
+"""Wait for work in other threads without delaying Ctrl-C."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable
+from contextlib import suppress
+from queue import Empty, SimpleQueue
+from threading import Semaphore, Thread
+from typing import TypeVar
+
+T = TypeVar("T")
+
+
+def run_concurrently(items: Iterable[T], work: Callable[[T], None], *, key: Callable[[T], Hashable], limit: int) -> None:
+    """Call `work` for up to `limit` items at once. Items with the same key run in order, one at a time.
+
+    After an exception, no further item starts. It is raised once the running ones have finished.
+    """
+    groups: dict[Hashable, list[T]] = {}
+    for item in items:
+        groups.setdefault(key(item), []).append(item)
+    slots, errors, finished = Semaphore(limit), list[BaseException](), SimpleQueue[None]()
+
+    def run(group: list[T]) -> None:
+        with slots:
+            try:
+                for item in group:
+                    if not errors:
+                        work(item)
+            except BaseException as error:
+                errors.append(error)
+        finished.put(None)
+
+    for group in groups.values():
+        if len(groups) == 1:
+            run(group)
+        else:
+            Thread(target=run, args=(group,), daemon=True).start()
+    try:
+        for _ in groups:
+            get_interruptibly(finished)
+    except BaseException as interruption:
+        errors.insert(0, interruption)
+    if errors:
+        raise errors[0]
+
+
+def get_interruptibly(queue: SimpleQueue[T]) -> T:
+    """Wait for the next item, waking up regularly so that Python can run pending signal handlers.
+
+    A signal that arrives just before the wait, or in another thread, does not interrupt it.
+    """
+    while True:
+        with suppress(Empty):
+            return queue.get(timeout=0.2)
