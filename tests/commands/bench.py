@@ -72,7 +72,7 @@ def change(
 ) -> None:
     """Compare deploys with Docker Compose and Nomad, and time them over a slow link. Wipes the lab's hosts."""
     from tests.bench.change import benchmark as change_benchmark
-    from tests.bench.change import distant
+    from tests.bench.change import distant, image_step
     from tests.bench.lab.cluster import require_spare
 
     require_linux(_ALTERNATIVE)
@@ -82,6 +82,7 @@ def change(
     require_spare(cluster)
     confirm("Wipe all hosts of the lab, including the spare node?", yes)
     _publish({"bench.change": change_benchmark.measure(cluster, count, deploys, print_message)}, report)
+    _publish({"bench.change, large image": image_step.measure(cluster, count, print_message)}, report)
     _publish({"bench.change, distant operator": distant.measure(cluster, count, print_message)}, report)
 
 

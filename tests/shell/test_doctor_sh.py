@@ -64,7 +64,11 @@ def test_undeployed_host_reports_resources_and_is_unchanged(shell: str, root: Pa
 
 
 def test_file_system_that_is_being_written_is_reported_once(shell: str, root: Path) -> None:
-    put(root.parent, "programs/df", "#!/bin/sh\necho header; echo 900 500 90 50 /; echo 900 496 90 49 /; echo 900 8 90 9 /run\n")
+    put(
+        root.parent,
+        "programs/df",
+        "#!/bin/sh\necho header; echo 900 500 90 50 /; echo 900 496 90 49 /; echo 900 8 90 9 /run\n",
+    )
     (root.parent / "programs/df").chmod(0o755)
     assert [disk.free // 1024 for disk in diagnose(shell, root).disks] == [500, 8]
 

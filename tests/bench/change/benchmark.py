@@ -22,8 +22,7 @@ from fabfile.chaos.runner.load import LoadTarget
 from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import BinarySource, Cluster
 from fabfile.lab.compose import SPARE
-from fabfile.workspace.hosts_file import load_hosts_file
-from tests.bench.change import django_site, image_step, peers, report
+from tests.bench.change import django_site, peers, report
 from tests.bench.change.report import NEIGHBORS, NOMAD, NeighborResult, Run, SiteResult
 from tests.bench.harness import machine, tools
 from tests.bench.harness.measure import Progress, run
@@ -89,9 +88,6 @@ def measure(cluster: Cluster, runs: int, deploys: int, progress: Progress) -> li
                 progress(f"bench.change: {name}")
                 with deployer as deploy:
                     results[name] = SiteBench(_SITE, deploy, _target("site", port), uploaded).measure(runs, progress)
-            progress("bench.change: the image step")
-            own_cluster, _ = load_hosts_file(str(_WORK / "hosts.yml"), {"NEXUS_STATE": str(_WORK / "state")}, _WORK)
-            images = image_step.measure(own_cluster, host, _SITE, runs, uploaded, progress)
             progress(f"bench.change: {NEIGHBORS} other applications")
             neighbors = _measure_neighbors(services(f"v{deploys}", with_site=True))
             open_for = time.monotonic() - opened_at if websocket.echoes("open") else None
@@ -105,7 +101,6 @@ def measure(cluster: Cluster, runs: int, deploys: int, progress: Progress) -> li
         f"{head}\n{site}",
         report.site_table(results),
         report.goals(results, deploys, series, open_for, neighbors),
-        report.image_section(images),
         report.NOTES,
     ]
 
@@ -119,8 +114,7 @@ def _prepare_project(lab: Cluster, caddy_version: str, progress: Progress) -> Ta
     shutil.rmtree(_WORK / "state", ignore_errors=True)
     (_WORK / "small").mkdir(exist_ok=True)
     shutil.copy(versioned_server.__file__, _WORK / "small")
-    host_python = run_on_node(SPARE, "python3 -c 'import sysconfig; print(sysconfig.get_python_version())'").strip()
-    django_site.build(_SITE, host_python, progress)
+    django_site.build(_SITE, SPARE, progress)
     with_caddy = replace(lab, caddy=BinarySource(file=Path(caddy)))
     return write_spare_inventory(with_caddy, _WORK, "change", ("manager", "worker", "loadbalancer"))
 

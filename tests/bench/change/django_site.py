@@ -11,18 +11,20 @@ from pathlib import Path
 from fabfile.common.errors import NexusError
 from tests.bench.harness.measure import Progress
 from tests.bench.harness.tools import last_line
+from tests.bench.network.density import run_on_node
 
 FILES = Path(__file__).with_name("files")
 VERSION_FILE = "app/version.py"  # has the one line that changes
 URL_PATH = "/version"
 
 
-def build(directory: Path, host_python: str, progress: Progress) -> None:
+def build(directory: Path, node: str, progress: Progress) -> None:
     """Create the site with a migrated SQLite database, unless it exists with the same requirements.
 
     Raises:
-        NexusError: A step failed, or `host_python` (such as `3.11`) cannot load this Python's compiled packages.
+        NexusError: A step failed, or the Python of this lab node cannot load this Python's compiled packages.
     """
+    host_python = run_on_node(node, "python3 -c 'import sysconfig; print(sysconfig.get_python_version())'").strip()
     if host_python != f"{sys.version_info.major}.{sys.version_info.minor}":
         raise NexusError(f"the site must be built with the lab's Python {host_python}", "run ./inv with that version")
     requirements, stamp = FILES / "requirements.txt", directory / "requirements.txt"

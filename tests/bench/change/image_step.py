@@ -1,83 +1,119 @@
-"""Compare the upload of a changed image with `docker push` and `docker pull` through Debian's docker-registry."""
+"""Compare deploys of a large image to three hosts with `docker push` and `docker pull` through Debian's docker-registry."""
 
 from __future__ import annotations
 
 import json
 import secrets
+import shutil
 import socket
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 from fabfile.artifacts import docker
 from fabfile.common.errors import NexusError
-from fabfile.config.model.cluster import Cluster
-from fabfile.delivery.images import upload_image
-from fabfile.delivery.model import parse_local_image
-from fabfile.deploy.progress_views import ConsoleProgress
+from fabfile.config.model.cluster import ROLES, Cluster
 from fabfile.lab.compose import container_name
-from fabfile.ssh.fleet import Fleet
 from tests.bench.change import django_site
-from tests.bench.change.report import ImageResult
-from tests.bench.harness.measure import Progress
-from tests.bench.harness.targets import Target, ssh_argv
+from tests.bench.change.report import FIRST_DEPLOY, IMAGE_NOTES, ImageRun, image_section
+from tests.bench.harness import machine, tools
+from tests.bench.harness.measure import Progress, run
+from tests.bench.harness.targets import Target, lab_targets, nexus_inventory, ssh_argv
+from tests.bench.harness.wipe import wipe
+from tests.bench.lab.project import check_exit_code
 from tests.bench.network.density import run_on_node
 from tests.support.polling import wait_for
 
 _REPOSITORY = "bench-site"
-_DOCKERFILE = "FROM {base}\nCOPY lib /site/lib\nCOPY app /site/app\n"
+_WORK = tools.WORK / "image"
+# The copy of /usr stands for the compilers and libraries of a full base image.
+_DOCKERFILE = """FROM {base}
+RUN cp -a /usr /opt/toolchain
+COPY lib /site/lib
+COPY app /site/app
+STOPSIGNAL SIGTERM
+CMD ["python3", "/site/app/serve.py"]
+"""
+_SERVICE = {"image": _REPOSITORY, "build": "./site", "port": 8080, "replicas": 3, "check": {"http": django_site.URL_PATH}}
+_CHANGES = {"one line in a small layer": django_site.VERSION_FILE, "one line in a large layer": "lib/version_note.py"}
+_REMOVE = f"docker images | awk '/{_REPOSITORY}/ {{print $3}}' | sort -u | xargs -r docker rmi --force"
 
 
-def measure(
-    cluster: Cluster, host: Target, site: Path, runs: int, uploaded: Callable[[], int], progress: Progress
-) -> ImageResult:
-    """Send `runs` one-line changes of the site in each way, alternately. Raises NexusError if a step fails.
-
-    Args:
-        uploaded: Returns the total bytes that the host has received over SSH.
-    """
-    base = _docker("inspect", "--format", "{{.Config.Image}}", container_name(host.name)).strip()
+def measure(lab: Cluster, runs: int, progress: Progress) -> list[str]:
+    """Return the parts of the Markdown section. Wipes the lab's hosts before and after. Raises NexusError."""
+    progress("bench.change: a large image on three hosts")
+    hosts = tuple(replace(host, roles=ROLES) for host in lab.hosts[:3])
+    cluster, site = replace(lab, name="image", hosts=hosts, network_range=lab.network), _WORK / "site"
+    django_site.build(site, hosts[0].name, progress)
+    base = _docker("inspect", "--format", "{{.Config.Image}}", container_name(hosts[0].name)).strip()
     (site / "Dockerfile").write_text(_DOCKERFILE.format(base=base))
-    run_on_node(host.name, "systemctl start docker")
-    own: list[tuple[float, int]] = []
-    peer: list[tuple[float, int]] = []
+    shutil.rmtree(_WORK / "state", ignore_errors=True)
+    wipe(everything := lab_targets(lab, _WORK))
+    (_WORK / "hosts.yml").write_text(nexus_inventory(cluster, targets := lab_targets(cluster, _WORK)))
+    try:
+        _deploy({})
+        with _registry(targets) as push_and_pull:
+            results = _compare(site, targets, push_and_pull, runs, progress)
+        size = int(docker.inspect_image(_REPOSITORY)["Size"])
+    finally:
+        wipe(everything)
+        _remove_from(targets)
+        subprocess.run(["sh", "-c", _REMOVE], capture_output=True, check=False)
+    head = f"{machine.size()}. Image: {size / 1e6:,.0f} MB. Site: {django_site.describe(site)}. Runs per change: {runs}."
+    return [head, image_section(results), IMAGE_NOTES]
 
-    def timed(results: list[tuple[float, int]], send: Callable[[str], None]) -> None:
-        django_site.set_version(site, secrets.token_hex(4))
-        image_id = _docker("build", "--quiet", "--tag", _REPOSITORY, str(site)).strip()
-        before, started_at = uploaded(), time.monotonic()
-        send(image_id)
-        results.append((time.monotonic() - started_at, uploaded() - before))
 
-    with Fleet(cluster) as fleet, _registry(host) as (address, ssh):
+def _compare(
+    site: Path, hosts: Sequence[Target], push_and_pull: Callable[[], None], runs: int, progress: Progress
+) -> dict[str, list[ImageRun]]:
+    results: dict[str, list[ImageRun]] = {}
+    _remove_from(hosts)
+    for case, file in [(FIRST_DEPLOY, django_site.VERSION_FILE), *list(_CHANGES.items()) * runs]:
+        (site / file).write_text(f"VERSION = {secrets.token_hex(4)!r}\n")
+        build = _timed(partial(_docker, "build", "--quiet", "--tag", _REPOSITORY, str(site)))
+        registry = _timed(push_and_pull)
+        if case == FIRST_DEPLOY:
+            _remove_from(hosts)
+        else:
+            (site / file).write_text(f"VERSION = {secrets.token_hex(4)!r}\n")
+        command, events = _deploy({"site": _SERVICE})
+        started = next(event["seconds"] for event in events if event["event"] == "wave")
+        delivered = max(event["seconds"] for event in events if event["event"] == "done")
+        rollout = events[-1]["seconds"] - delivered
+        results.setdefault(case, []).append(ImageRun(command, delivered - started, rollout, build, registry))
+        progress(f"  {case}: {command:.1f} s, of which delivery {delivered - started:.1f} s; registry {registry:.1f} s")
+        push_and_pull()  # so that the next change is the only difference for the registry too
+    return results
 
-        def upload(image_id: str) -> None:
-            image = parse_local_image(_REPOSITORY, docker.inspect_image(image_id))
-            upload_image(fleet, image, [host.name], ConsoleProgress())
 
-        def push_and_pull(image_id: str) -> None:
-            _docker("tag", image_id, name := f"{address}/{_REPOSITORY}")
-            _docker("push", name)
-            subprocess.run([*ssh, "docker", "pull", "--quiet", name], check=True, capture_output=True)
+def _timed(work: Callable[[], object]) -> float:
+    started_at = time.monotonic()
+    work()
+    return time.monotonic() - started_at
 
-        try:
-            for _ in range(runs + 1):  # the first round sends the base layers
-                timed(own, upload)
-                timed(peer, push_and_pull)
-                progress(f"  image step: {own[-1][0]:.2f} s; registry: {peer[-1][0]:.2f} s")
-            return ImageResult(int(docker.inspect_image(_REPOSITORY)["Size"]), own[1:], peer[1:])
-        finally:
-            remove = f"docker images | awk '/{_REPOSITORY}/ {{print $3}}' | sort -u | xargs -r docker rmi --force"
-            subprocess.run(["sh", "-c", remove], capture_output=True, check=False)
-            run_on_node(host.name, f"{remove} || true")
+
+def _deploy(services: Mapping[str, object]) -> tuple[float, list[Any]]:
+    """Return the command's seconds, and its progress events."""
+    (_WORK / "services.yml").write_text(json.dumps({"services": services}))
+    tool = tools.inv("deploy", ("deploy", "--yes", "--json"), _WORK / "hosts.yml", check_exit_code, _WORK / "state")
+    seconds, lines = run(tool, _WORK).wall, (_WORK / "deploy.log").read_text().splitlines()
+    return seconds, [json.loads(line) for line in lines if line.startswith('{"event"')]
+
+
+def _remove_from(hosts: Sequence[Target]) -> None:
+    for host in hosts:
+        run_on_node(host.name, f"systemctl start docker; {_REMOVE} || true")
 
 
 @contextmanager
-def _registry(host: Target) -> Iterator[tuple[str, list[str]]]:
-    """Run a local registry that the host reaches through an open SSH connection. Yield its address and that `ssh`."""
+def _registry(hosts: Sequence[Target]) -> Iterator[Callable[[], None]]:
+    """Run a local registry that the hosts reach over SSH. Yield a function that pushes the image, and pulls it on all."""
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nxb")))
         # Installing the package would start a registry on all interfaces.
@@ -87,17 +123,24 @@ def _registry(host: Target) -> Iterator[tuple[str, list[str]]]:
             port = probe.getsockname()[1]
         address, storage = f"127.0.0.1:{port}", {"filesystem": {"rootdirectory": str(directory / "data")}}
         (directory / "config.yml").write_text(json.dumps({"version": "0.1", "storage": storage, "http": {"addr": address}}))
-        program, *arguments = ssh_argv(host)
-        ssh = [program, "-S", str(directory / "ssh"), *arguments]
+        clients = [["ssh", "-S", str(directory / host.name), *ssh_argv(host)[1:]] for host in hosts]
         for argv in (
             [str(directory / "usr/bin/docker-registry"), "serve", str(directory / "config.yml")],
-            [program, "-M", "-N", "-R", f"{address}:{address}", *ssh[1:]],
+            *(["ssh", "-M", "-N", "-R", f"{address}:{address}", *ssh[1:]] for ssh in clients),
         ):
             process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
             stack.enter_context(process)
             stack.callback(process.terminate)
-        wait_for((directory / "ssh").exists)
-        yield address, ssh
+        wait_for(lambda: all((directory / host.name).exists() for host in hosts))
+
+        def push_and_pull() -> None:
+            _docker("tag", _REPOSITORY, name := f"{address}/{_REPOSITORY}")
+            _docker("push", name)
+            pulls = [subprocess.Popen([*ssh, "docker", "pull", name], stdout=subprocess.DEVNULL) for ssh in clients]
+            if {pull.wait() for pull in pulls} != {0}:
+                raise NexusError("docker pull failed")
+
+        yield push_and_pull
 
 
 def _docker(*arguments: str) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from statistics import median
 
@@ -25,12 +25,17 @@ NOTES = f"""\
 - Nexus Ops: `inv service.deploy` with `source`, behind its load balancer with TLS. After the switch, the command watches
   the new version for 5 s.
 - Finally, {NEIGHBORS} other applications with one service each are deployed, three at a time, while the site is under load.
-- The image is the lab node's plus the site. Only its transfer is timed, over open SSH connections: the deploy's upload step,
-  against `docker push` to a registry on this machine and `docker pull` through an SSH tunnel, as Kamal does.
 - Docker Compose: `up --build -d` with `DOCKER_HOST=ssh://…`, the packages in a cached layer, and no proxy. It stops the old
   container first and does not wait for the new one.
 - Nomad: `raw_exec` with one canary, `auto_promote` and `auto_revert`, tuned for speed, behind a Caddy that a template
   reloads. Nomad does not upload code, so it gets the best case: only the changed file is sent, without scanning the tree.
+"""
+FIRST_DEPLOY = "first deploy"
+IMAGE_NOTES = """\
+- Three hosts have all roles, and each runs one replica. Times are medians (min–max) in seconds.
+- *delivery* lasts until all three have the image. The registry runs on this machine: `docker push`, and then three parallel
+  `docker pull` through open SSH tunnels, as Kamal does.
+- The small layer has the site's own code, and the large one its packages. The first deploy uses Docker's build cache.
 """
 
 
@@ -84,25 +89,32 @@ class NeighborResult:
 
 
 @dataclass(frozen=True, slots=True)
-class ImageResult:
-    """The (seconds, bytes) of each transfer of a one-line change to an image of `size` bytes."""
+class ImageRun:
+    """The seconds of one deploy and of two of its phases, and those of `docker build` and the registry for such a change."""
 
-    size: int
-    own: Sequence[tuple[float, int]]
-    registry: Sequence[tuple[float, int]]
+    command: float
+    delivery: float
+    rollout: float
+    build: float
+    registry: float
 
 
-def image_section(result: ImageResult) -> str:
-    """Render the table and the goals of the image step."""
-    seconds, sizes = ([[run[field] for run in runs] for runs in (result.own, result.registry)] for field in (0, 1))
-    rows = [["transfer, s", *map(_spread, seconds)], ["uploaded, kB", *(f"{median(runs) / 1e3:,.0f}" for runs in sizes)]]
-    extra, ratio = (median(sizes[0]) - median(sizes[1])) / 1e6, median(seconds[0]) / median(seconds[1])
-    return (
-        table((f"one-line change to an image of {result.size / 1e6:.0f} MB", NEXUS, "docker-registry"), rows)
-        + "\n"
-        + goal_line("image change, MB uploaded beyond the registry's (at most 1)", 1, extra, more_is_better=False)
-        + goal_line("image change, time relative to the registry (at most 1.5)", 1.5, ratio, more_is_better=False)
-    )
+def image_section(results: Mapping[str, Sequence[ImageRun]]) -> str:
+    """Render the table and the goals of the large image, with one column per kind of change."""
+    phases: dict[str, Callable[[ImageRun], float]] = {
+        "whole command": lambda run: run.command,
+        "build and plan": lambda run: run.command - run.delivery - run.rollout,
+        "delivery": lambda run: run.delivery,
+        "rollout": lambda run: run.rollout,
+        "`docker build` alone": lambda run: run.build,
+        "registry": lambda run: run.registry,
+    }
+    rows = [[name, *(_spread([*map(phase, runs)]) for runs in results.values())] for name, phase in phases.items()]
+    text = table(("", *results), rows) + "\n"
+    for case, runs in results.items():
+        limit, ratio = 1.2 if case == FIRST_DEPLOY else 1.5, median(run.delivery / run.registry for run in runs)
+        text += goal_line(f"{case}, delivery relative to the registry (at most {limit})", limit, ratio, more_is_better=False)
+    return text
 
 
 def failures(responses: Sequence[Response]) -> str:

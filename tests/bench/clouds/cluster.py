@@ -68,8 +68,7 @@ def deployed_cluster(progress: Progress) -> Iterator[Lab]:
     lab = Lab(WORK / "hosts.yml", verbose=False)
     try:
         _replace_nodes(lab, progress)
-        python = lab.run("m1", "python3 -c 'import sysconfig; print(sysconfig.get_python_version())'").strip()
-        django_site.build(SITE, python, progress)
+        django_site.build(SITE, "m1", progress)
         django_site.set_version(SITE, "1")
         (WORK / "services.yml").write_text(json.dumps({"services": {"site": _SERVICE}}))
         with public_dns.dns_server(lab, DNS_SERVER) as server:
