@@ -32,7 +32,7 @@ from nexus_agents.protocol.peers import (
 from ..artifacts.image_export import export_directory
 from ..common.concurrency import run_concurrently
 from ..common.errors import HostError, MultipleErrors, NexusError
-from ..common.formatting import Reporter, format_bytes, sanitize_line
+from ..common.formatting import Reporter, format_bytes, sanitize_line, shorten
 from ..common.polling import Attempts
 from ..config.model.image import LocalImage
 from ..consul_client.api import live_members, query_first_server
@@ -150,8 +150,8 @@ class _Distribution:
                 with upload.shared(self.fleet[origin], self.progress):
                     self._fetch([origin])  # the origin is a receiver too, so that all hosts load the image at once
                 is_direct = True
-            except HostError:  # it has no space for the archive, or the agents of 0.4.0
-                self.progress.failed(origin, "cannot hold the layers for other hosts; loading the image there first")
+            except HostError as error:  # it has no space for the archive, or the agents of 0.4.0
+                self.progress.failed(origin, f"cannot share the layers ({shorten(error.reason, 60)}); loading them there")
         self._send(lambda hosts: upload.load([self.fleet[host] for host in hosts], self.progress), is_direct)
 
     def _send(self, upload: Callable[[Sequence[str]], None], is_direct: bool) -> None:

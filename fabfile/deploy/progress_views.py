@@ -109,7 +109,7 @@ class SummaryProgress(ConsoleProgress):
         super().__init__()
         self._wave = _WaveState()
         self._activity: Activity | None = None
-        self._branching = Lock()
+        self._branching, self._branches, self._is_abandoned = Lock(), list[SummaryProgress](), False
 
     def plan(self, plan: DeployPlan, diffs: bool) -> None:
         show_summary(plan, mention_diffs=diffs)
@@ -120,6 +120,9 @@ class SummaryProgress(ConsoleProgress):
             try:
                 yield
             except BaseException:
+                for branch in self._branches:  # their threads outlive an interruption, and then lose their connections
+                    branch._show_unfinished_wave()
+                    branch._is_abandoned = True
                 self._show_unfinished_wave()
                 raise
             else:
@@ -131,7 +134,8 @@ class SummaryProgress(ConsoleProgress):
     def branch(self) -> Iterator[ConsoleProgress]:
         with self._branching:
             self.wave("preparing", ())
-        with (own := SummaryProgress()).running():
+            self._branches.append(own := SummaryProgress())
+        with own.running():
             yield own
 
     def wave(self, title: str, hosts: Collection[str]) -> None:
@@ -162,6 +166,8 @@ class SummaryProgress(ConsoleProgress):
             self._update_activity()
 
     def failed(self, host: str, text: str) -> None:
+        if self._is_abandoned:
+            return
         with self._lock:
             self._wave.current.pop(host, None)
             self._wave.has_failed = True
@@ -179,13 +185,13 @@ class SummaryProgress(ConsoleProgress):
         wave = self._wave
         if wave.has_failed:
             self._show_unfinished_wave()
-        elif wave.hosts:
+        elif wave.hosts and not self._is_abandoned:
             hosts = join_truncated(wave.hosts, _MAX_NAMED_HOSTS)
             print_line(f"{wave.title}: {hosts} ({self.seconds - wave.started_at:.1f} s)", success=True)
 
     def _show_unfinished_wave(self) -> None:
         with self._lock:
-            wave = self._wave
+            wave = _WaveState() if self._is_abandoned else self._wave
             if wave.hosts:
                 names = f" ({', '.join(wave.done)})" if wave.done else ""
                 print_message(f"✗ {wave.title}: {len(wave.done)} of {len(wave.hosts)} done{names}")

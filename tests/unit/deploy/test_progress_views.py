@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -80,3 +81,14 @@ def test_wave_of_the_cluster_flow_is_not_repeated_by_the_application_flow(capsys
             progress.wave(title, ["w1"])
             progress.done("w1", "")
     assert capsys.readouterr().err.count("✓ first start") == 1
+
+
+def test_branches_print_nothing_after_an_interruption(capsys: pytest.CaptureFixture[str]) -> None:
+    progress = create_progress()
+    with ExitStack() as thread:
+        with suppress(KeyboardInterrupt), progress.running():
+            (branch := thread.enter_context(progress.branch())).wave("copy", ["w1"])
+            raise KeyboardInterrupt
+        assert "copy: 0 of 1 done" in capsys.readouterr().err
+        branch.failed("w1", "the connection was closed")
+    assert capsys.readouterr().err == ""
