@@ -63,6 +63,7 @@ class Activity:
                 activity._stopped.set()
                 activity.clear()
                 _running.remove(activity)
+            _clear_activity()
         if self._thread.is_alive():
             self._thread.join()
 

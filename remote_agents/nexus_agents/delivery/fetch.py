@@ -18,7 +18,7 @@ from ..protocol.codec import decode, encode, short_text
 from ..protocol.delivery import Artifact, ArtifactKind
 from ..protocol.peers import FailedAttempt, Fetch, FetchError, Fetches, FetchEvent, FetchState, Origin
 from .images import receive_image
-from .peer_client import STALL_SECONDS, Peer, PeerError
+from .peer_client import CHUNK_SIZE, STALL_SECONDS, Peer, PeerError
 from .sources import receive_source
 from .store import ROOT, find_present
 
@@ -66,7 +66,8 @@ class Fetcher:
             return peer.received
 
     def _on_progress(self, artifact: Artifact, origin: Origin, received: int) -> None:
-        if runtime.now() - self._reported_at >= _PROGRESS_SECONDS:
+        # After the small index, the origin may need a long time to save the image.
+        if received > CHUNK_SIZE and runtime.now() - self._reported_at >= _PROGRESS_SECONDS:
             self._reported_at = runtime.now()
             self._report(FetchEvent(artifact=artifact, state=FetchState.RECEIVING, origin=origin.host, received=received))
 
