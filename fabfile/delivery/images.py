@@ -19,7 +19,7 @@ from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.image_archive import ImageArchive, Layer, parse_layer_lists, shared_layers
 from nexus_agents.protocol.image_content import content_digest
 from nexus_agents.protocol.images import docker_auth_key, image_registry
-from nexus_agents.protocol.peers import Share
+from nexus_agents.protocol.peers import GRANT_SECONDS, Share
 
 from ..artifacts import docker
 from ..artifacts.build_context import read_context
@@ -172,7 +172,8 @@ def shared_image(remote: Remote, request: Share, archive: Iterable[bytes] = ()) 
 
     def run() -> None:
         try:
-            argv = ["python3", "-I", AGENT_ZIPAPP, "share"]
+            # sshd may not notice that this machine is gone.
+            argv = ["timeout", str(GRANT_SECONDS), "python3", "-I", AGENT_ZIPAPP, "share"]
             result = remote.run(argv, stdin(), on_line=lambda _: outcome.put(None), limit=_LOAD_LIMIT)
             outcome.put(command_error(remote.host, result))
         except Exception as error:

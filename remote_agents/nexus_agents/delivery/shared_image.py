@@ -7,7 +7,6 @@ deploy's SSH session ends, so that not even a power loss leaves it behind.
 from __future__ import annotations
 
 import select
-import signal
 import socket
 import sys
 from collections.abc import Iterator
@@ -17,7 +16,7 @@ from pathlib import Path
 from typing import IO
 
 from ..protocol.codec import decode
-from ..protocol.peers import GRANT_SECONDS, Share
+from ..protocol.peers import Share
 from .images import ImageFiles, save_image, share_socket, spool
 from .peer_client import CHUNK_SIZE
 from .store import ROOT
@@ -57,7 +56,6 @@ def _read_exactly(stream: IO[bytes], size: int) -> Iterator[bytes]:
 
 def main() -> int:
     """Share the image on stdin, and return the exit code."""
-    signal.alarm(GRANT_SECONDS)  # sshd may not notice that the operator's machine is gone
     try:
         share(sys.stdin.buffer, sys.stdout.buffer)
     except OSError as error:

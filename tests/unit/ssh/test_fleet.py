@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from fabfile.common.concurrency import get_interruptibly
 from fabfile.config.model.cluster import Cluster, Host, SshDefaults
 from fabfile.ssh.connect import MAX_CONCURRENT_LOGINS
 from fabfile.ssh.fleet import MAX_PARALLEL_HOSTS, Fleet, for_each_host
@@ -127,7 +128,7 @@ def test_ctrl_c_is_handled_when_a_worker_thread_receives_it(tmp_path: Path) -> N
     main = threading.get_ident()
 
     def work(_remote: object) -> None:
-        wait_for(lambda: sys._current_frames()[main].f_code.co_filename == for_each_host.__code__.co_filename)
+        wait_for(lambda: sys._current_frames()[main].f_code.co_filename == get_interruptibly.__code__.co_filename)
         signal.pthread_kill(threading.get_ident(), signal.SIGINT)
         if not interrupted.wait(30):
             expired.set()
