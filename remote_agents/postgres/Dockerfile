@@ -2,8 +2,10 @@
 ARG BASE
 FROM ${BASE}
 USER root
+# The official image also has the PostgreSQL project's packages, with a Patroni that is newer than the tested one.
 RUN command -v apt-get >/dev/null || { echo "a replicated database needs an image that is based on Debian" >&2; exit 1; }; \
-    apt-get update \
+    printf 'Package: patroni python3-*\nPin: release o=Debian\nPin-Priority: 990\n' >/etc/apt/preferences.d/nexus \
+    && apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
         patroni python3-etcd python3-psycopg2 etcd-server haproxy \
     && rm -rf /var/lib/apt/lists/* /var/cache/apt/archives/*.deb
@@ -15,3 +17,5 @@ RUN ETCD_UNSUPPORTED_ARCH=arm64 etcd --data-dir=/tmp/etcd --logger=zap --log-lev
     timeout 300 /usr/bin/python3 -B /usr/local/lib/nexus-postgres/check_patroni.py && kill -KILL $! && rm -rf /tmp/etcd \
     || { echo "this Patroni failed the check against stale leaders: use an image that is based on Debian 13" >&2; exit 1; }
 ENV PATRONICTL_CONFIG_FILE=/run/postgresql/patroni.json
+# Each database has its own image, so that one of its own members builds it.
+ARG DATABASE

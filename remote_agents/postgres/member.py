@@ -24,12 +24,14 @@ from socketserver import ThreadingTCPServer
 from typing import Any, cast
 
 import member_etcd as etcd
-from member_monitor import Monitor, stopped_status
-from member_settings import DATA, GENERATION, INITIAL_SHARED_CONFIG, SHARED_PARAMETERS, STATUS_PORT, patroni_config
+from member_handover import START_FREE, Defect, free_bytes
+from member_monitor import Monitor, has_other_leader, stopped_status
+from member_settings import DATA, GENERATION, INITIAL_SHARED_CONFIG, SHARED_PARAMETERS, STATUS_PORT, VOLUME, patroni_config
 
 # Seconds for which a member stays ready. A handover interrupts all members, and an unready one may be restarted.
 READY_GRACE = 12.0
 POLL_INTERVAL = 0.3  # seconds
+HANDOVER_STEP_TIMEOUT = 10.0  # seconds
 
 monitor, stopping = Monitor(), threading.Event()
 
@@ -46,7 +48,7 @@ class StatusHandler(BaseHTTPRequestHandler):
             "/ready": time.monotonic() - monitor.ready_at < READY_GRACE and not stopping.is_set(),
             f"/writable/{GENERATION}": status.is_writable,
         }
-        self.respond(passes.get(self.path, False), json.dumps(asdict(status)), status.note)
+        self.respond(passes.get(self.path, False), json.dumps(asdict(status)), status.note or monitor.remark)
 
     def do_POST(self) -> None:
         self.rfile.read(len("{}"))
@@ -127,7 +129,40 @@ def _set_aside_partial_copy() -> None:
         DATA.rename(partial)
 
 
+def _require_space() -> None:
+    """A rewind would fail on a full disk, and Patroni would then delete the data. Without a leader, this copy is needed."""
+    if free_bytes(VOLUME) < START_FREE and has_other_leader():
+        raise OSError("it rejoins once there is free space")
+
+
+def _kill_postgres() -> None:
+    """Kill every process, because a hung postmaster does not stop its children."""
+    for file in Path("/proc").glob("[0-9]*/comm"):
+        with suppress(OSError):
+            if file.read_bytes() == b"postgres\n":
+                os.kill(int(file.parent.name), signal.SIGKILL)
+
+
+def _hand_over(patroni: subprocess.Popen[bytes], defect: Defect) -> None:
+    """Stop Patroni, which releases the leader key once PostgreSQL is down. etcd stays for the election."""
+    patroni.terminate()
+    with suppress(subprocess.TimeoutExpired):
+        patroni.wait(1 if defect is Defect.HUNG else HANDOVER_STEP_TIMEOUT)
+    _kill_postgres()
+    with suppress(subprocess.TimeoutExpired):
+        patroni.wait(HANDOVER_STEP_TIMEOUT)
+    patroni.kill()
+    _kill_postgres()  # Patroni may have started it again
+    deadline = time.monotonic() + 3 * HANDOVER_STEP_TIMEOUT
+    while time.monotonic() < deadline and not has_other_leader():
+        _pause([])
+    sys.exit(f"error: this member has stopped, because {defect.value}")
+
+
 def _supervise(children: list[subprocess.Popen[bytes]]) -> None:
+    if free_bytes(VOLUME) < START_FREE:
+        shutil.rmtree(DATA / "base/pgsql_tmp", ignore_errors=True)  # as PostgreSQL would when it starts
+        _retry(_require_space, Defect.DISK_FULL.value, children)
     if not etcd.has_joined():
         _retry(etcd.join, "it is waiting for a quorum to admit it", children)
     _set_aside_partial_copy()
@@ -138,9 +173,12 @@ def _supervise(children: list[subprocess.Popen[bytes]]) -> None:
     config = Path(os.environ["PATRONICTL_CONFIG_FILE"])
     config.write_text(json.dumps(patroni_config()))
     children.append(subprocess.Popen(["/usr/local/bin/patroni", config]))  # member_patroni.py
-    threads = [_start_thread(monitor.observe_forever), _start_thread(monitor.commit_forever)]
+    loops = (monitor.observe_forever, monitor.commit_forever, monitor.probe_forever, monitor.inspect_forever)
+    threads = list(map(_start_thread, loops))
     while all(thread.is_alive() for thread in threads):
         _pause(children)
+    if monitor.handover:
+        _hand_over(children[-1], monitor.handover)
     sys.exit("error: the member's monitor has failed")
 
 

@@ -25,6 +25,7 @@ AUTHORIZATION = "Basic " + base64.b64encode(f"{ADMIN}:{PASSWORD}".encode()).deco
 _MEMBER = VOLUME / "member"
 _ADMISSION = DIRECTORY / "admission.json"
 _CONFIG_KEY = base64.b64encode(f"/service/{SCOPE}/config".encode()).decode()
+_HANDOVER_KEY = base64.b64encode(f"/nexus/{SCOPE}/handover".encode()).decode()
 
 
 def request(
@@ -162,6 +163,15 @@ def answer_peer(path: str, authorization: str) -> dict[str, Any]:
         "id": added["member"]["ID"],
         "cluster": ",".join(f"{member.get('name', name)}={member['peerURLs'][0]}" for member in added["members"]),
     }
+
+
+def claim_handover(interval: float) -> bool:
+    """Record a handover, unless there was one in the last `interval` seconds. Only the leader calls this."""
+    for entry in _etcd("kv/range", key=_HANDOVER_KEY).get("kvs", ()):
+        if abs(time.time() - float(base64.b64decode(entry["value"]))) < interval:
+            return False
+    _etcd("kv/put", key=_HANDOVER_KEY, value=base64.b64encode(b"%d" % time.time()).decode())
+    return True
 
 
 def _read_config_entry() -> tuple[dict[str, Any], str]:

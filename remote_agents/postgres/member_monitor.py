@@ -8,10 +8,12 @@ import subprocess
 import time
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 from typing import Any
 
 import psycopg2
-from member_etcd import has_joined, read_config, request, update_config
+from member_etcd import claim_handover, has_joined, read_config, request, update_config
+from member_handover import HANDOVER_INTERVAL, MIN_FREE, REPORT_AFTER, Defect, Symptoms, free_bytes
 from member_settings import (
     ADMIN,
     DATA,
@@ -33,6 +35,8 @@ MAX_LAG = 16 << 20  # bytes that a ready standby may have yet to replay
 STUCK_AFTER = 15.0  # seconds without streaming or progress
 RECOVERY_STUCK_AFTER = 180.0  # seconds of recovery, if it started before the leader's oldest log
 REPAIR_INTERVAL = 60.0  # seconds between restarts or new copies
+PROBE_INTERVAL = 2.0  # seconds between new connections
+INSPECT_INTERVAL = 8.0  # seconds between logins as the owner
 
 _RECOVERING = "PostgreSQL is starting or recovering"
 _COPYING_AGAIN = "copying the data again: the leader no longer has the log that this copy lacks"
@@ -59,6 +63,7 @@ class Status:
     note: str = ""
     oldest_position: int = 0  # from which the leader can still stream
     needs_restart: bool = False
+    free: int = field(default_factory=lambda: free_bytes(VOLUME))
     parameters: dict[str, str] = field(default_factory=SHARED_PARAMETERS.copy)
 
 
@@ -78,6 +83,25 @@ def _patroni(path: str, body: dict[str, Any] | None = None, timeout: float = 2) 
 def _peer_status(name: str) -> Status:
     known = Status.__dataclass_fields__  # the peer may have a newer image
     return Status(**{key: value for key, value in request(name, STATUS_PORT, "/status").items() if key in known})
+
+
+def has_other_leader() -> bool:
+    """Return whether another member takes writes."""
+    for name in PEERS:
+        with suppress(OSError):
+            if _peer_status(name).is_writable:
+                return True
+    return False
+
+
+def _answers_new_connection() -> bool:
+    """A refused login and "too many clients" are answers. pg_isready exits with 2 if there is none, or a fork fails."""
+    program = f"/usr/lib/postgresql/{os.environ['NEXUS_PG_VERSION']}/bin/pg_isready"  # without Debian's wrapper in Perl
+    options = ["--quiet", "--host=127.0.0.1", f"--username={ADMIN}", "--dbname=postgres", "--timeout=4"]
+    try:
+        return subprocess.call([program if os.path.exists(program) else "pg_isready", *options]) != 2
+    except OSError:  # the container has reached its limit of processes
+        return False
 
 
 def _copied_bytes() -> int:
@@ -113,13 +137,20 @@ def stopped_status(note: str) -> Status:
 
 
 class Monitor:
-    """The latest observation. `observe_forever` and `commit_forever` each need a thread, because a commit can block."""
+    """The latest observation. Each `*_forever` method needs a thread, because a commit or a connection can block.
+
+    Attributes:
+        remark: The output of `server.sh inspect`.
+        handover: The defect because of which this member must stop.
+    """
 
     def __init__(self) -> None:
         self._status = Status(note="it is starting")
         self._observed_at = self._progress_at = time.monotonic()
         self.ready_at = self._committed_at = self._repaired_at = -math.inf
         self._connection: psycopg2.extensions.connection | None = None
+        self._symptoms, self.remark = Symptoms(), ""
+        self.handover: Defect | None = None
 
     @property
     def status(self) -> Status:
@@ -129,6 +160,8 @@ class Monitor:
 
     def report(self, status: Status) -> None:
         """Store an observation, and log it if the role or the problem has changed."""
+        if status.role == "waiting" and status.free < MIN_FREE:
+            status = replace(status, note=Defect.DISK_FULL.value)
         if (status.role, status.note) != (self._status.role, self._status.note):
             print(f"{status.role}: {status.note or 'ready'}", flush=True)
         self._observed_at = time.monotonic()
@@ -144,19 +177,67 @@ class Monitor:
         """While this member leads, commit a record that changes no table, but waits for the synchronous standby."""
         while True:
             time.sleep(INTERVAL / 5)
-            if self._status.role == "leader":
+            if self._status.role != "waiting":  # a standby connects too, because clients may fill a new leader at once
                 with suppress(psycopg2.Error), closing(_connect()) as connection:
                     while True:
+                        while self._status.role != "leader":
+                            time.sleep(INTERVAL / 5)
                         connection.cursor().execute("SELECT pg_logical_emit_message(true, 'nexus', '')")
                         self._committed_at = time.monotonic()
                         time.sleep(INTERVAL)
                 self._committed_at = -math.inf
 
+    def probe_forever(self) -> None:
+        """Compare new connections with an existing session, and hand over if only another member can serve."""
+        newest = None
+        while not self.handover:
+            started_at = time.monotonic()
+            time.sleep(PROBE_INTERVAL)
+            if self._status.role == "waiting" and not self._symptoms.hung:
+                self._symptoms = Symptoms()
+                if free_bytes(VOLUME) < MIN_FREE and has_other_leader():  # it has crashed, and cannot rejoin without space
+                    self.handover = Defect.DISK_FULL
+                continue
+            has_connected, queried_at = _answers_new_connection(), time.monotonic()
+            try:
+                # In a flood of connections, those of other clients can succeed while this one times out.
+                [(started,)] = self._query("SELECT max(backend_start) FROM pg_stat_activity")
+                has_connected, newest = has_connected or not newest or started > newest, started
+            except psycopg2.Error:
+                queried_at = -math.inf
+            now = time.monotonic()
+            self._symptoms = self._symptoms.after(
+                min(now - started_at, REPORT_AFTER - 1),  # the host may have been frozen
+                has_connected=has_connected,
+                query_seconds=now - queried_at,
+                free=free_bytes(VOLUME),
+            )
+            with suppress(OSError):
+                if self._symptoms.defect and self._has_successor() and claim_handover(HANDOVER_INTERVAL):
+                    self.handover = self._symptoms.defect
+
+    def _has_successor(self) -> bool:
+        roles = {member["role"]: member["name"] for member in _patroni("/cluster")["members"]}
+        if roles.get("leader") != NAME or "sync_standby" not in roles or read_config().get("pause"):
+            return False
+        standby = _peer_status(roles["sync_standby"])
+        return standby.is_ready and self._symptoms.justify_handover(standby.free)
+
+    def inspect_forever(self) -> None:
+        """Look for the problems that are only reported. No client connects to a standby."""
+        argv = ["timeout", "15", "bash", str(Path(__file__).with_name("server.sh")), "inspect"]
+        while True:
+            time.sleep(INSPECT_INTERVAL)
+            with suppress(OSError):
+                output = subprocess.run(argv, capture_output=True, check=False).stdout if self._status.is_ready else b""
+                line = " ".join(output.decode("ascii", "ignore").split())
+                self.remark = line if self._status.role == "leader" or line.startswith("unsafe") else ""
+
     def observe_forever(self) -> None:
         """Update the status, and repair."""
         while True:
-            self.report(self._observe())
             with suppress(OSError):
+                self.report(self._observe())
                 self._restart_for_parameters()
             time.sleep(INTERVAL)
 
@@ -220,19 +301,24 @@ class Monitor:
         rows = sorted(row for row in self._query(_STANDBYS) if row[0] in PEERS)
         is_read_only = self._query("SHOW default_transaction_read_only") == [("on",)]
         commits = time.monotonic() - self._committed_at < MAX_AGE and not is_read_only
+        note = "" if commits else "it does not commit" if rows else "commits are waiting for a standby"
+        if self._symptoms.defect is Defect.HUNG:  # with a full disk, clients can still read and delete
+            note = Defect.HUNG.value
         return replace(
             status,
             role="leader",
-            is_ready=commits,
-            is_writable=commits,
+            is_ready=not note,
+            is_writable=not note,
             standbys=[{"name": name, "is_synchronous": is_synchronous, "lag": lag} for name, is_synchronous, lag in rows],
             oldest_position=(int(segment[:8], 16) << 32) + int(segment[8:], 16) * size,
-            note="" if commits else "it does not commit" if rows else "commits are waiting for a standby",
+            note=note,
         )
 
     def _observe_standby(self, status: Status, leader: Status, *, can_fail_over: bool) -> Status:
         lag = next((standby["lag"] for standby in leader.standbys if standby["name"] == NAME), None)
-        if lag is None:
+        if defect := self._symptoms.defect:
+            note = defect.value
+        elif lag is None:
             note = "it is not streaming from the leader"
             if status.position < leader.oldest_position and time.monotonic() - self._progress_at > STUCK_AFTER:
                 self._repair("/reinitialize", _COPYING_AGAIN)

@@ -63,6 +63,7 @@ def patroni_config() -> dict[str, Any]:
         "tcp_keepalives_idle": 10,
         "tcp_keepalives_interval": 3,
         "tcp_keepalives_count": 3,
+        "client_connection_check_interval": "5s",  # ends the query of a client that has gone, and releases its locks
         "fsync": "on",
         "full_page_writes": "on",
         "synchronous_commit": "on",

@@ -3,7 +3,9 @@
 #
 # usage: server.sh serve             run a single server
 #        server.sh member            run a member of a replicated database; see member.py
-#        server.sh check             succeed if the local server commits a transaction
+#        server.sh check             succeed if the local server commits a transaction, and print like `inspect`
+#        server.sh inspect           print a problem that no restart would fix, as `unusable: TEXT` or `unsafe: TEXT`
+#        server.sh preflight [LIBC]  fail if a member could not start from the data, which a server with LIBC is using
 #        server.sh dump | load       print all roles and databases as SQL, or read them into a new server
 #        server.sh psql | admin ...  run psql on the leader, as the owner or as the superuser
 #
@@ -17,6 +19,7 @@ set -euo pipefail
 shopt -s nullglob inherit_errexit
 
 ADMIN=nexus_admin
+MIN_FREE=$((16 << 20)) # bytes: one segment of the write-ahead log, as in member_handover.py
 volume=$NEXUS_PG_VOLUME
 owner=${POSTGRES_USER:-app}
 database=${POSTGRES_DB:-$owner}
@@ -75,7 +78,8 @@ check_compatibility() {
   found=$(cat "$PGDATA/PG_VERSION")
   [ "$found" = "$major" ] || fail "the data is from PostgreSQL $found, but the image has $major; upgrade by dump and restore"
   found=$(read_file "$PGDATA/nexus-libc")
-  [ "${found:-$libc}" = "$libc" ] || fail "the data was written with $found, but the image has $libc; use the same Debian release"
+  found=${found:-${running_libc:-$libc}}
+  [ "$found" = "$libc" ] || fail "the data was written with $found, but the image has $libc; use the same Debian release"
 }
 
 # Patroni would ignore an invalid parameter, or retry forever. Only an exit reverts the deploy.
@@ -127,8 +131,11 @@ prepare_data() {
   offline_is_true "EXISTS (SELECT FROM pg_roles, pg_database WHERE rolname = $(literal "$owner") AND datname = $(literal "$database"))" ||
     fail "the data has no role $owner or no database $database; set POSTGRES_USER and POSTGRES_DB to those that it has"
   [ -e "$PGDATA/nexus-libc" ] || adopt_data
-  echo "ALTER ROLE $ADMIN SUPERUSER REPLICATION LOGIN PASSWORD $(literal "$NEXUS_PG_ADMIN_PASSWORD")" |
-    offline_sql "$PGDATA" >/dev/null
+  # Restored files have the passwords of the database that they came from.
+  {
+    echo "ALTER ROLE $ADMIN SUPERUSER REPLICATION LOGIN PASSWORD $(literal "$NEXUS_PG_ADMIN_PASSWORD")"
+    [ -z "$password" ] || echo "ALTER ROLE $(identifier "$owner") PASSWORD $(literal "$password")"
+  } | offline_sql "$PGDATA" >/dev/null
 }
 
 # Turn a member's copy into plain data.
@@ -199,7 +206,26 @@ serve() {
   leave_generation
   [ "$seed" != single ] || rm .nexus-seed
   prepare_data
-  exec postgres -c 'listen_addresses=*' "${options[@]}"
+  # The sessions of a client that has gone, or whose host is lost, would otherwise keep their locks.
+  exec postgres -c 'listen_addresses=*' -c client_connection_check_interval=5s \
+    -c tcp_keepalives_idle=10 -c tcp_keepalives_interval=3 -c tcp_keepalives_count=3 "${options[@]}"
+}
+
+# The data is in use, so an empty data directory tests the parameters, the libraries and the shared memory.
+preflight() {
+  if [ "$(id -u)" = 0 ]; then
+    running_libc=${1:-}
+    find_data
+    check_compatibility
+    exec setpriv --reuid=postgres --regid=postgres --init-groups bash "$0" preflight
+  fi
+  export PGDATA=/tmp/preflight
+  initdb --no-sync --auth=trust >/dev/null
+  major=$NEXUS_PG_VERSION
+  check_parameters
+  pg_ctl start --silent --timeout=240 --log=/tmp/preflight.log -o "${options[*]@Q} -c port=5433 -c fsync=off" 2>/dev/null ||
+    fail "$(grep -v ' LOG: ' /tmp/preflight.log)"
+  pg_ctl stop --silent --mode=immediate
 }
 
 member() {
@@ -228,6 +254,50 @@ connect_to_leader() {
 
 # The owner can set its database's search path, which must not choose the functions that the superuser calls.
 query() { PGOPTIONS="-c search_path=pg_catalog" psql --no-psqlrc --quiet --no-align --tuples-only --set ON_ERROR_STOP=1 "$@"; }
+
+# Only the local server counts. Debian's wrapper of psql would start Perl for each check.
+local_query() { PATH=/usr/lib/postgresql/$NEXUS_PG_VERSION/bin:$PATH PGHOST=/run/postgresql PGTARGETSESSIONATTRS=any query "$@"; }
+
+# Print the first stored setting with which a commit can be lost. The arguments are further options of psql.
+unsafe_setting() {
+  local safe=on,true,yes,1,remote_apply names=synchronous_commit,fsync,full_page_writes
+  if [ -n "${NEXUS_PG_GENERATION:-}" ]; then names+=,synchronous_standby_names; else safe+=,local,remote_write; fi
+  local_query -d postgres "$@" -c "SELECT format('ALTER %s SET %s = %L', target, name, setting) FROM (
+      SELECT 'SYSTEM' AS target, name, setting FROM pg_file_settings WHERE sourcefile LIKE '%/postgresql.auto.conf'
+      UNION SELECT coalesce(nullif(concat_ws(' IN ', 'ROLE ' || nullif(setrole, 0)::regrole, 'DATABASE ' || quote_ident(datname)),
+        ''), 'ROLE ALL'), option_name, option_value
+      FROM pg_db_role_setting LEFT JOIN pg_database ON oid = setdatabase, pg_options_to_table(setconfig)
+    ) AS stored WHERE name = ANY('{$names}') AND lower(setting) <> ALL('{$safe}') ORDER BY 1 LIMIT 1"
+}
+
+# Log in as the application does. $1 is the output of `unsafe_setting`.
+report_problem() {
+  local blocks size inodes total output
+  read -r blocks size inodes total < <(stat --file-system --format='%a %S %d %c' "$volume")
+  if ((blocks * size < MIN_FREE || (total && !inodes))); then
+    echo "unusable: its disk is full"
+  elif ! output=$(PGPASSWORD=$password local_query -h 127.0.0.1 -U "$owner" -c 'SHOW default_transaction_read_only' 2>&1); then
+    output=${output%%$'\n'*}
+    output=${output#*failed: }
+    echo "unusable: $owner cannot connect: ${output#FATAL:  }"
+  elif [[ $output == *on ]]; then
+    echo "unusable: default_transaction_read_only is on for $owner"
+  elif [ -n "$1" ]; then
+    echo "unsafe: $1"
+  fi
+}
+
+# A server without a free connection still serves its clients.
+check() {
+  local output
+  if output=$(unsafe_setting -c "SELECT pg_logical_emit_message(true, 'nexus', '')" 2>&1); then
+    report_problem "$(grep ^ALTER <<<"$output")"
+  elif [[ $output == *'too many clients'* ]]; then
+    report_problem ""
+  else
+    fail "${output%%$'\n'*}"
+  fi
+}
 
 # The target may already have any role, and keeps its own passwords for the owner and the superusers.
 dump_roles() {
@@ -260,10 +330,10 @@ dump() {
 }
 
 main() {
-  case $1 in serve | member) open_volume "$1" ;; *) connect_to_leader ;; esac
+  case $1 in serve | member) open_volume "$1" ;; preflight) ;; *) connect_to_leader ;; esac
   case $1 in
-    serve | member | dump) "$1" ;;
-    check) query -d postgres -c "SELECT pg_catalog.pg_logical_emit_message(true, 'nexus', '')" >/dev/null ;;
+    serve | member | dump | check | preflight) "$@" ;;
+    inspect) report_problem "$(unsafe_setting 2>/dev/null)" ;;
     load) psql --no-psqlrc --set ON_ERROR_STOP=1 >/dev/null && PGOPTIONS='-c statement_timeout=0' vacuumdb --all --analyze-only --quiet ;;
     psql) PGUSER=$owner PGPASSWORD=$password exec psql "${@:2}" ;;
     admin) exec psql "${@:2}" ;;

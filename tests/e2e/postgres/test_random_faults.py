@@ -1,6 +1,6 @@
 """No acknowledged row is lost under overlapping faults, with a writer on every worker.
 
-NEXUS_TEST_FAULTS is the number of random faults, and NEXUS_TEST_SEED selects them. With `-s`, pytest shows each one.
+NEXUS_TEST_FAULTS is the number of faults in each test, and NEXUS_TEST_SEED selects them. With `-s`, pytest shows each one.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ import pytest
 
 from tests.e2e.support.lab import eventually
 from tests.e2e.support.postgres import SECONDS, Postgres, Writer
-from tests.e2e.support.postgres_faults import HOST_FAULTS, PROCESS_FAULTS, frozen
+from tests.e2e.support.postgres_faults import HOST_FAULTS, PROCESS_FAULTS, SERVER_FAULTS, allow_handover, frozen, small_disks
 
 COUNT = int(os.environ.get("NEXUS_TEST_FAULTS", "5"))
 SEED = int(os.environ.get("NEXUS_TEST_SEED", "36"))  # its first five faults include every host fault
-FAULTS = {**HOST_FAULTS, **PROCESS_FAULTS}
+FAULTS = {**HOST_FAULTS, **PROCESS_FAULTS, **SERVER_FAULTS}
 ROLES = ("leader", "synchronous standby", "other standby")
 
 
@@ -33,7 +33,7 @@ class Step:
     fault: str = ""
 
 
-def plan_rounds(seed: int, count: int) -> Iterator[list[Step]]:
+def plan_rounds(seed: int, count: int, faults: Sequence[str]) -> Iterator[list[Step]]:
     """Yield rounds of faults on up to three nodes. They start and end before, during and after the 20 s of a lease."""
     rng = random.Random(seed)  # noqa: S311
     while count:
@@ -41,7 +41,8 @@ def plan_rounds(seed: int, count: int) -> Iterator[list[Step]]:
         count -= len(roles)
         start, steps = 0.0, []
         for role in roles:
-            fault, duration = rng.choice([*HOST_FAULTS, *FAULTS]), rng.uniform(3, 40)
+            fault, duration = rng.choice(faults), rng.uniform(3, 40)
+            duration += 15 * (fault in SERVER_FAULTS)  # a handover takes longer than a lease
             steps += [Step(start, role, fault), Step(start + duration, role)]
             start += rng.uniform(0, duration)
         yield sorted(steps)
@@ -74,9 +75,17 @@ def writer(database: Postgres) -> Iterator[Writer]:
 
 
 def test_random_faults_lose_no_acknowledged_row(database: Postgres, writer: Writer) -> None:
-    for steps in plan_rounds(SEED, COUNT):
+    for steps in plan_rounds(SEED, COUNT, [*HOST_FAULTS, *HOST_FAULTS, *PROCESS_FAULTS]):
         run_round(database, steps)
         assert_recovers(database, writer)
+
+
+def test_random_faults_with_full_disks_and_hung_servers_lose_no_row(database: Postgres, writer: Writer) -> None:
+    with small_disks(database):
+        for steps in plan_rounds(SEED, COUNT, [*[*SERVER_FAULTS] * 4, "freeze", "partition", *PROCESS_FAULTS]):
+            allow_handover(database)
+            run_round(database, steps)
+            assert_recovers(database, writer)
 
 
 def test_old_leader_that_thaws_alone_never_leads(database: Postgres, writer: Writer) -> None:

@@ -127,3 +127,38 @@ def test_unsafe_starts_are_refused(shell: Shell) -> None:
     causes = ["no data to replicate", "specifies 18", "no_such_parameter", "missing", "no role other", "newer data"]
     causes += ["newer data", "member's copy", "glibc 2.36", "PostgreSQL 16", "other data"]
     assert [line for cause, line in zip(causes, lines, strict=True) if cause not in line] == []
+
+
+def test_start_applies_the_owners_secret(shell: Shell) -> None:
+    assert shell("serve; stop; POSTGRES_PASSWORD=staging; serve; server psql -h 127.0.0.1 -Atc 'SELECT 7'") == "7\n"
+
+
+def test_check_passes_and_reports_what_no_restart_would_fix(shell: Shell) -> None:
+    lines = shell("""
+        NEXUS_PG_SET_max_connections=5 serve
+        after() { server admin -qc "ALTER $1"; server check; }
+        server check
+        after 'SYSTEM SET synchronous_commit = off'
+        after 'ROLE app IN DATABASE app SET synchronous_commit = no'
+        after 'ROLE app SET default_transaction_read_only = on'
+        after "ROLE app PASSWORD 'other'"
+        for _ in 1 2 3 4 5; do until server admin -c 'SELECT pg_sleep(600)'; do :; done >&2 & done
+        for _ in {1..60}; do server check | grep 'too many' && break; sleep 1; done
+    """).splitlines()
+    causes = ["unsafe: ALTER SYSTEM", "ROLE app IN DATABASE app", "read_only", "password authentication", "unusable"]
+    assert [line for cause, line in zip(causes, lines, strict=True) if cause not in line] == []
+
+
+def test_preflight_finds_errors_beside_the_running_server(shell: Shell) -> None:
+    output = shell("""
+        serve
+        try() { rm -rf /tmp/preflight; server preflight "$@" >&2 && echo passes || echo fails; }
+        NEXUS_PG_SET_log_line_prefix="it's %m " try
+        NEXUS_PG_SET_work_mem=lots try
+        NEXUS_PG_SET_shared_preload_libraries=missing try
+        NEXUS_PG_SET_ssl=on try
+        NEXUS_PG_VERSION=18 try
+        rm "$PGDATA/pgdata/nexus-libc" && try musl
+        server check
+    """)
+    assert output.split() == ["passes", *["fails"] * 5]

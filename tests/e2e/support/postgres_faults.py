@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 
+from fabfile.config.model.postgres import PROGRAMS
 from fabfile.lab.compose import container_name
 from tests.e2e.support.lab import eventually
 from tests.e2e.support.postgres import SECONDS, Postgres, lab_docker
@@ -16,6 +17,7 @@ _PARTITION = """table inet test_partition {
   chain output { type filter hook output priority -50; oifname "eth*" drop; }
 }
 """
+_VOLUME = "/var/lib/nexus-volumes/db-data"
 _PROCESSES = "for id in $(docker ps --quiet --filter name=^nexus-svc-db); do docker top $id -o pid,comm | tail -n +2; done"
 
 
@@ -60,8 +62,54 @@ def killed(program: str, database: Postgres, node: str) -> Iterator[None]:
     yield
 
 
+@contextmanager
+def hung(database: Postgres, node: str) -> Iterator[None]:
+    """Suspend only the postmaster, so that existing sessions continue."""
+    database.lab.eventually(node, "pkill -STOP --oldest --exact postgres")
+    try:
+        yield
+    finally:
+        database.lab.run(node, "pkill -CONT --exact postgres", check=False)  # a handover has killed it
+
+
+@contextmanager
+def small_disks(database: Postgres) -> Iterator[None]:
+    """Keep each member's volume on a tmpfs, which `full_disk` can fill. It does not survive a power-off."""
+
+    def move(step: str) -> None:
+        database.lab.inv_ok("service.stop", "db", "--yes")
+        for node in database.workers:
+            save = f"cp -a {_VOLUME} /var/tmp/db-data && find {_VOLUME} -mindepth 1 -delete"
+            database.lab.run(node, f"{save} && {step} && cp -aT /var/tmp/db-data {_VOLUME} && rm -r /var/tmp/db-data")
+        database.lab.inv_ok("service.start", "db", timeout=SECONDS)
+
+    move(f"mount -t tmpfs -o size=800m small {_VOLUME}")
+    try:
+        yield
+    finally:
+        move(f"umount {_VOLUME} && rm -f {_VOLUME}/../.disk-db-data")
+
+
+@contextmanager
+def full_disk(database: Postgres, node: str, spare: int = 0) -> Iterator[None]:
+    """Fill one of the `small_disks`, except for `spare` bytes."""
+    fill = f"cat /dev/zero >{_VOLUME}/filler; truncate --size=-{spare} {_VOLUME}/filler"
+    database.lab.run(node, f"mountpoint {_VOLUME} && {{ {fill}; }}")
+    try:
+        yield
+    finally:
+        database.lab.run(node, f"rm {_VOLUME}/filler")
+
+
+def allow_handover(database: Postgres) -> None:
+    """Forget the last handover, instead of waiting for ten minutes."""
+    program = "import member_etcd as e; e._etcd('kv/deleterange', key=e._HANDOVER_KEY)"
+    database.in_member(database.leader(), "env", f"PYTHONPATH={PROGRAMS}", "python3", "-Bc", program)
+
+
 Fault = Callable[[Postgres, str], AbstractContextManager[None]]
 HOST_FAULTS: Mapping[str, Fault] = {"power off": Postgres.powered_off, "freeze": frozen, "partition": partitioned}
 PROCESS_FAULTS: Mapping[str, Fault] = {
     f"kill {program}": partial(killed, program) for program in ("postgres", "patroni", "etcd", "haproxy")
 }
+SERVER_FAULTS: Mapping[str, Fault] = {"full disk": full_disk, "hung postmaster": hung}

@@ -31,6 +31,9 @@ ENV LANG=en_US.utf8 PG_MAJOR=17 PGDATA=/var/lib/postgresql/data PATH=$PATH:/usr/
 VOLUME /var/lib/postgresql/data
 STOPSIGNAL SIGINT
 CMD ["sh", "/official.sh"]
+# Like the PostgreSQL project's source, this one offers a newer Patroni. A build that selects it fails.
+RUN mkdir /opt/newer && echo 'deb [trusted=yes] file:/opt/newer ./' >/etc/apt/sources.list.d/newer.list \\
+ && printf '%s: %s\\n' Package patroni Version 99 Architecture all Filename missing.deb Size 1 >/opt/newer/Packages
 """
 
 
