@@ -17,7 +17,7 @@ from ..protocol.dns import DnsStatus
 from ..protocol.jobs import JobResult, JobState
 from ..protocol.leadership import PrimaryLock
 from ..protocol.network import DesiredHosts
-from ..protocol.reports import InstanceReport, InstanceState, RecentRestarts, WaitReason
+from ..protocol.reports import InstanceReport, InstanceState, RecentRestarts, RemarkKind, WaitReason
 from ..protocol.rollouts import Rollout, RolloutState
 from ..protocol.service_health import AssignedInstance, Availability, failed_run
 from ..protocol.spec import ServiceSpec
@@ -172,6 +172,7 @@ def service_conditions(cluster: AlertInputs, rules: Rules, once_ready: Collectio
     """
     if "service_short" in rules:
         yield from _shortage_conditions(cluster, rules["service_short"], once_ready)
+        yield from _unusable_conditions(cluster, rules["service_short"])
     if "loop" in rules:
         yield from _crash_conditions(cluster, rules["loop"])
     if "rollout" in rules:
@@ -219,6 +220,24 @@ def _shortage_conditions(cluster: AlertInputs, min_duration: float, once_ready: 
                 min_duration=duration,
                 level=int(is_down),
                 urgent=is_down,
+            )
+
+
+def _unusable_conditions(cluster: AlertInputs, min_duration: float) -> Iterator[Condition]:
+    """Yield a condition per database that is ready, but in which a new client cannot write."""
+    for name, instances in service_instances(cluster).items():
+        remark = next((i.report.remark for i in instances if i.is_observed and not i.host_down), None)
+        if remark and remark.kind is RemarkKind.UNUSABLE and (spec := cluster.desired.services.get(name)):
+            yield Condition(
+                id=f"service_short:{name}:clients",
+                rule="service_short",
+                app=spec.app,
+                text=f"database {spec.entry_name} fails new clients: {single_line(remark.text)}",
+                resolved_text=f"database {spec.entry_name} no longer reports that it fails new clients",
+                action="it keeps running for its existing connections",
+                next_command="nexus status; nexus help docs/guides/operate-postgres.md",
+                min_duration=min_duration,
+                urgent=True,
             )
 
 

@@ -52,6 +52,7 @@ class CheckResult:
     reach: Reach = Reach.INSTANCE
     timed_out: bool = False
     status: int = field(default=0, compare=False)  # of the last HTTP response
+    remark: str = field(default="", compare=False)  # if it passed: the reason phrase, or the last line of output
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,7 +90,7 @@ def probe(target: Target) -> CheckResult:
                     return CheckResult(True)
                 status, reason, location = _get(sock, target, deadline)
             if 200 <= status < 300 or (target.h2c and status in _REDIRECTS):
-                return CheckResult(True, status=status)
+                return CheckResult(True, status=status, remark=reason)
             if status not in _REDIRECTS or not location:
                 return CheckResult(False, f"{label}: {status} {reason}".rstrip(), status=status)
             if (redirected := _redirect_target(target, location)) is None:

@@ -72,6 +72,27 @@ class RecentRestarts:
     crash_loop: bool = field(default=False, metadata=LENIENT)
 
 
+class RemarkKind(StrEnum):
+    """What a database's check has found although it passes."""
+
+    UNUSABLE = "unusable"  # a new client cannot connect or write
+    UNSAFE = "unsafe"  # a stored setting can lose acknowledged commits
+
+
+@dataclass(frozen=True, slots=True)
+class Remark:
+    """A problem that no restart would fix. It changes neither readiness nor routing."""
+
+    kind: RemarkKind
+    text: str = field(default="", metadata=_TEXT)
+
+    @classmethod
+    def parse(cls, line: str) -> Remark | None:
+        """Parse `KIND: TEXT`, as `server.sh inspect` prints it."""
+        kind, _, text = line.partition(": ")
+        return next((cls(known, short_text(text)) for known in RemarkKind if known.value == kind), None)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InstanceReport:
     """One instance on a worker. While the worker pulls or waits, `revision` can be an older one that still runs."""
@@ -89,6 +110,7 @@ class InstanceReport:
     check_output: str = field(default="", metadata=wire(omit=True, lenient=True, clean=short_text))  # of a failing check
     check_timed_out: bool = field(default=False, metadata=wire(omit=True, lenient=True))  # it may only be busy
     check_status: int = field(default=0, metadata=wire(omit=True, lenient=True))  # the HTTP status of a failing check
+    remark: Remark | None = field(default=None, metadata=wire(omit=True, lenient=True))
     # `route_check_for` -> the HTTP status with which this previous version has answered, or 0 if it has not.
     route_statuses: Mapping[str, int] = field(default_factory=dict, metadata=wire(omit=True, lenient=True))
     drilled: bool = field(default=False, metadata=wire(omit=True, lenient=True))  # a drill's fault affects its process

@@ -292,7 +292,7 @@ class ServiceSpec(Extensible):
     shared_build: str = field(default="", metadata=OPTIONAL)  # if services run several targets of its build, a digest of all
     group: Group | None = field(default=None, metadata=OPTIONAL)
     prefer_local: bool = field(default=False, metadata=OPTIONAL)  # clients use their own host's instance while it is ready
-    engine: str = field(default="", metadata=OPTIONAL)  # the key that it was expanded from: `postgres`. Agents ignore it
+    engine: str = field(default="", metadata=OPTIONAL)  # the key that it was expanded from: `postgres`
     schedule: Schedule | None = field(default=None, metadata=OPTIONAL)
     rolled_back_from: RolledBackVersion | None = field(default=None, metadata=OPTIONAL)
     # Only in assignments: a restore read this spec from the worker's disk. Never copy it to another host.

@@ -360,6 +360,7 @@ class WorkerAgent:
             check_output=self._checks.output(name)[:MAX_REASON_LENGTH],
             check_timed_out=self._checks.has_timed_out(name),
             check_status=self._checks.failed_status(name),
+            remark=self._checks.remark(name) if spec and spec.engine else None,
             route_statuses=self._checks.route_statuses(name),
             drilled=self._restarts.is_drilled(name),
             run=self._job_runs.report(name) if spec and spec.is_job_run else None,

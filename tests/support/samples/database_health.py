@@ -15,7 +15,7 @@ from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.hosts import Drain
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
-from nexus_agents.protocol.reports import InstanceReport, InstanceState, WorkerReport
+from nexus_agents.protocol.reports import InstanceReport, InstanceState, Remark, WorkerReport
 from nexus_agents.protocol.spec import DesiredServices, Group, Replicas
 from tests.support.kv_snapshots import kv_snapshot
 from tests.support.messages import make_spec
@@ -32,6 +32,8 @@ _READY = InstanceReport(state=InstanceState.RUNNING, revision="r1", passing=True
 _FAILING_PROXY = replace(_READY, passing=False, check_output="GET /ready: 503", note="check output: GET /ready: 503")
 _REPORTS = {
     "ready": _READY,
+    "ready-unusable": replace(_READY, remark=Remark.parse("unusable: its disk is full")),
+    "ready-unsafe": replace(_READY, remark=Remark.parse("unsafe: ALTER SYSTEM SET fsync = off")),
     "dead": _READY,  # its assignments and last report remain
     "old": replace(_READY, revision="r0"),
     "waiting": replace(_READY, passing=False, check_output="GET /ready: 503 copying the data"),

@@ -15,6 +15,7 @@ from ...common import probes
 from ...common.probes import CheckResult, Reach, Target
 from ...common.runtime import Event, Thread, now
 from ...protocol.codec import try_decode
+from ...protocol.reports import Remark
 from ...protocol.rollouts import HEALTHY_DEADLINE, ROUTE_CHECK_TIMEOUT, SERVER_ERRORS
 from ...protocol.spec import CheckKind, HealthCheck, NetworkMode, ServiceSpec
 from ..instance_records import InstanceRecords
@@ -211,6 +212,11 @@ class HealthChecks:
         """Return why the instance's check fails, or an empty string."""
         runner = self._runners.get(name)
         return runner.result.output if runner and runner.result else ""
+
+    def remark(self, name: str) -> Remark | None:
+        """Return what the passing check of a database reports."""
+        runner = self._runners.get(name)
+        return Remark.parse(runner.result.remark) if runner and runner.result else None
 
     def failed_status(self, name: str) -> int:
         """Return the HTTP status with which the instance's check fails, or 0."""

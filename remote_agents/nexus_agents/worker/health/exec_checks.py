@@ -16,7 +16,7 @@ GRACE_PERIOD = 2.0  # seconds by which a result may be late
 def make_result(instance: str, code: int, output: str) -> CheckResult:
     """Build the result of a finished run, with the service's secrets masked."""
     if code == 0:
-        return CheckResult(True)
+        return CheckResult(True, remark=output.strip().rpartition("\n")[2])
     lines = [line.strip() for line in make_masker(instance)(output).splitlines() if line.strip()]
     status = "killed after exceeding its timeout" if code == EXIT_KILLED else f"exited with code {code}"
     return CheckResult(False, f"{lines[-1]} ({status})" if lines else status, timed_out=code == EXIT_KILLED)

@@ -161,3 +161,9 @@ def test_server_errors_count_only_at_live_load_balancers(is_alive: bool, expecte
     }
     cluster = AlertInputs(kv_snapshot(values), alive={"lb1": is_alive})
     assert [condition.id for condition in response_conditions(cluster, {"server_errors": 0})] == expected
+
+
+def test_ready_database_that_fails_new_clients_raises_an_alert() -> None:
+    cluster = database_cluster_state("ready-unusable ready-unsafe ready")
+    [condition] = service_conditions(cluster, {"service_short": 60}, cluster.desired.services)
+    assert (condition.id, condition.urgent) == ("service_short:db-1:clients", True)
