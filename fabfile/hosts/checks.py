@@ -48,6 +48,7 @@ class Removal:
         restores: The host on which to restore each of them, if that was requested or is offered.
         broken: The services that were already unhealthy for another reason than this host.
         databases: Those with a member on the host. Their volumes are not in `volumes`, because other hosts have the data.
+        leaderless: The databases that are down for lack of members.
     """
 
     cluster: Cluster
@@ -69,6 +70,7 @@ class Removal:
     restores: Mapping[str, str] = field(default_factory=dict)
     broken: tuple[str, ...] = ()
     databases: tuple[Database, ...] = ()
+    leaderless: frozenset[str] = frozenset()
 
     @property
     def arguments(self) -> str:
@@ -256,7 +258,10 @@ def describe_role_effects(removal: Removal) -> Iterator[tuple[str, str]]:
         yield "power", "keep the old machine off: it cannot rejoin, and would run its services on stale data"
     for database in removal.databases:
         successor = "the new machine" if removal.command else "a spare worker, or else the next one that is added,"
-        yield "database", f"{database.name} loses a member; {successor} copies the data from the leader"
+        effect = f"{successor} copies the data from the leader"
+        if database.name in removal.leaderless:
+            effect = "it has no leader to copy from until another one returns: see docs/runbook/database-members-lost.md"
+        yield "database", f"{database.name} loses a member; {effect}"
     for volume in removal.per_host_volumes:
         yield "volume", f"{volume} (replicas: all): this host's data {fate}, and is not copied to another host"
     for name, destination in cluster.backups.items():

@@ -29,6 +29,7 @@ from ..deploy.agent_versions import require_supported_cluster
 from ..deploy.rollout import gates
 from ..facts.identity import read_identities
 from ..facts.managers import running_managers
+from ..health.postgres.status import replicated_databases
 from ..health.queries import fetch_services_health, manager_remotes
 from ..placement.outages import predict_drain
 from ..ssh.errors import command_error
@@ -112,6 +113,7 @@ def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, comm
         workload=health.workload,
         broken=broken_elsewhere(health.services, host.name),
         databases=databases,
+        leaderless=frozenset(name for name, d in replicated_databases(health).items() if d.is_down_for_lack_of_members),
     )
 
 

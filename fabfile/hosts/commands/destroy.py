@@ -9,12 +9,14 @@ from ...common.errors import HostError, RefusedError
 from ...common.paths import display_path
 from ...common.refusals import Refusal
 from ...config.model.cluster import Cluster
+from ...config.model.postgres import find_databases
 from ...console.command import command
 from ...console.inputs import load_inventory, require_hosts_file, select_hosts
 from ...console.output import confirm_by_name, print_errors, print_json, print_message
 from ...deploy.container_data import fetch_instance_risks
 from ...deploy.data_risks import review_risks, unlisted_host_risks
 from ...deploy.plan.observe import probe_when_unlocked
+from ...deploy.postgres import require_spare_members
 from ...deploy.progress_views import create_progress
 from ...facts.identity import read_identities, resolve_cluster_id
 from ...facts.managers import running_managers
@@ -75,10 +77,13 @@ def destroy(
         to_clean = plan.hosts_to_clean(volumes=volumes)
         must_archive = not remaining and has_state(inventory.state)
         risks = unlisted_host_risks(inventory)
-        if to_clean and not volumes:
+        if to_clean and (remaining or not volumes):
             try:
                 workload = fetch_services_health(fleet.select(running_managers(inventory, facts))).workload
-                risks += fetch_instance_risks(fleet, workload, hosts=to_clean)
+                if remaining:
+                    require_spare_members(fleet, find_databases(workload.specs.values()).values(), to_clean)
+                if not volumes:
+                    risks += fetch_instance_risks(fleet, workload, hosts=to_clean)
             except HostError:  # a broken cluster must remain removable
                 print_message("warning: Consul does not respond, so containers were not checked for databases")
         accepted = review_risks(risks, accept_risk, yes=yes, json=json, dry_run=dry_run)
