@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from ..common.formatting import format_local_time, join_truncated, sanitize_line
 from ..config.model.application import ApplicationState
 from ..config.model.record import ApplicationRecord
-from ..health.postgres.status import replicated_databases
+from ..health.postgres.status import database_problems
 from ..health.services import ServicesHealth
 
 COLUMNS = ("application", "services", "domains", "commit", "deployed")
@@ -25,7 +25,7 @@ class ApplicationSummary:
     @classmethod
     def of(cls, state: ApplicationState, health: ServicesHealth) -> ApplicationSummary:
         ready = {service.name for service in health.services if service.is_converged}
-        ready -= {name for name, database in replicated_databases(health).items() if any(database.problems())}
+        ready -= {problem.values["name"] for problem in database_problems(health)}
         names = state.service_names - {name for name, spec in state.specs.items() if spec.is_member}
         return cls(state, tuple(sorted(names)), tuple(sorted(names - ready)))
 

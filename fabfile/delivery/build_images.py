@@ -201,8 +201,7 @@ class ImageBuilder:
         on_workers = {name for builds in self.variants.values() for name in builds.values() if name.startswith(prefix)}
 
         def defer(arch: str) -> str:
-            inputs = [build.recipe, build.args] if build.recipe else context().digest
-            name = prefix + content_hash([arch, inputs])[:32]
+            name = prefix + (build.recipe_digest(arch) if build.recipe else content_hash([arch, context().digest])[:32])
             self.deferred[name] = WorkerBuild(
                 settings=build,
                 directory=directory,

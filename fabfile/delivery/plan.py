@@ -10,7 +10,9 @@ from nexus_agents.protocol.delivery import Artifact, Catalog, Need
 from nexus_agents.protocol.images import WORKER_BUILD_TAG
 from nexus_agents.protocol.versions import ServiceVersions
 
+from ..common.errors import RefusedError
 from ..common.formatting import format_bytes
+from ..common.refusals import Refusal
 from ..config.model.image import LocalImage, WorkerBuild
 from ..config.model.service import Published, Services, desired_routes, desired_services
 from .model import SourceUpload
@@ -147,6 +149,7 @@ def decide_transfers(
     selected: Collection[str],
     required: Collection[Artifact],
     published_builds: Collection[str],
+    members: Collection[Need],
 ) -> DeliveryPlan:
     """Plan a transfer for each artifact that a `selected` host lacks.
 
@@ -154,6 +157,10 @@ def decide_transfers(
         needs: Those of the reachable hosts, the largest host first.
         holders: The hosts that claim to have each artifact.
         required: The artifacts of the release.
+        members: The needs of the members of databases, including unreachable ones.
+
+    Raises:
+        RefusedError: No host that may build a database's image is reachable.
     """
     transfers, unavailable = [], list[Unavailable]()
     for artifact, own in needs.items():
@@ -170,13 +177,23 @@ def decide_transfers(
         is_obtainable = artifact.build in published_builds and transfer.holders
         if isinstance(transfer.local, WorkerBuild) and not is_obtainable:
             # Only the builder can provide a new build, or any worker could supply its own by claiming to have it.
-            transfers.append(replace(transfer, builder=users[0], holders=(users[0],)))
+            builder = _choose_builder(users, [need for need in members if need.artifact == artifact])
+            transfers.append(replace(transfer, builder=builder, holders=(builder,)))
         elif transfer.needs and (transfer.local or transfer.holders):
             transfers.append(transfer)
         else:
             reason = Reason.NO_ORIGIN if artifact.build else Reason.ARCHITECTURE
             unavailable += (Unavailable(need, reason) for need in transfer.needs)
     return DeliveryPlan(tuple(transfers), tuple(unavailable))
+
+
+def _choose_builder(users: Sequence[str], members: Sequence[Need]) -> str:
+    """The builder chooses the code that gets a database's data, so it must be a host that has that data anyway."""
+    trusted = [need.host for need in members] or users
+    if builder := next((host for host in users if host in trusted), None):
+        return builder
+    message = f"the image of {members[0].service} must be built on a member's host, and none is reachable"
+    raise RefusedError(Refusal.HOST_UNREACHABLE, message, f"start one of {', '.join(trusted)}")
 
 
 def unavailable_warnings(entries: Collection[Unavailable]) -> Iterator[str]:

@@ -51,7 +51,11 @@ def plan_delivery(
         if source := _find_local_source(artifact, [facts[host] for host in lacking[artifact]], published):
             local[artifact] = source
     builds = {build for by_arch in published_variants(published).values() for build in by_arch.values()}
-    plan = decide_transfers(needs, holders, local, selected=selected, required=required, published_builds=builds)
+    placed = {(service.name, service.member_host) for service in release.services} if release else set()
+    members = [need for need in all_needs if (need.service, need.host) in placed]
+    plan = decide_transfers(
+        needs, holders, local, selected=selected, required=required, published_builds=builds, members=members
+    )
     scarce = {artifact for artifact in required if len({need.host for need in needs.get(artifact, ())}) < 2}
     return replace(plan, second_copies=tuple(n for n in all_needs if n.artifact in scarce and n.host not in facts))
 

@@ -74,21 +74,21 @@ def build_release(
 def with_server_scripts(services: Services, published: Published) -> Services:
     """Mount the script of each single PostgreSQL server.
 
-    A deployed server keeps its script until its image changes, so that an upgrade of Nexus Ops does not restart it.
+    A deployed server keeps its script until its image or recipe changes, so that upgrading Nexus Ops does not restart it.
     """
     if not any(service.postgres for service in services):
         return services
     content = (REMOTE_DIR / postgres.SOURCES / "server.sh").read_bytes()
-    source = f"nexus-postgres-{postgres.RECIPE}.sh"
-    current = FileMount(source=source, target=postgres.SERVER[-1], sha256=hashlib.sha256(content).hexdigest())
+    sha256 = hashlib.sha256(content).hexdigest()
 
     def mount(service: Service) -> Service:
-        deployed = published.services.get(service.name)
+        deployed, source = published.services.get(service.name), f"nexus-postgres-{postgres.recipe_of(service)}.sh"
+        current = FileMount(source=source, target=postgres.SERVER[-1], sha256=sha256)
         files = deployed.files if deployed and deployed.image == service.image else ()
         return replace(service, files=(*service.files, next((file for file in files if file.source == source), current)))
 
     entries = tuple(mount(service) if service.postgres else service for service in services)
-    return replace(services, entries=entries, contents={**services.contents, current.sha256: content})
+    return replace(services, entries=entries, contents={**services.contents, sha256: content})
 
 
 def _with_shared_builds(services: Services) -> Services:

@@ -204,7 +204,7 @@ def _publish(
     save_previous_versions(servers, first.specs, state.entries)
     with guarded_by(lock.check):
         writes = prepare_volumes(
-            fleet, servers, plan.databases.plans, state.published, partial(progress.notice, "databases")
+            fleet, servers, plan.databases.plans, plan.after.specs, state.published, partial(progress.notice, "databases")
         )
     change = ApplicationChange(before=plan.before, after=first, services=plan.services, hosts=hosts, writes=writes)
     publish_application(fleet, servers, change, lock, state.entries)

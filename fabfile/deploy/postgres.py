@@ -18,7 +18,7 @@ from ..console.output import print_message
 from ..consul_client.application_lock import application_lock
 from ..facts.managers import running_managers
 from ..health.postgres.members import query_members
-from ..postgres.operations import fetch_workers
+from ..postgres.operations import fetch_workers, with_disks
 from ..postgres.plan import DatabasePlan, DatabaseState, check_members_can_leave, fill_vacancies
 from ..ssh.fleet import Fleet
 from ..volumes.postgres import retire_copies
@@ -55,9 +55,9 @@ def plan_moves(fleet: Fleet, hosts: ClusterPlan, published: Published, except_ap
         spec = replace(database.members[0], labels=app.settings.get(database.name, ServiceSettings()).labels)
         built = database.service.architectures
         usable = {name: mb for name, mb in workers.free_mb.items() if can_run_on(built, workers.hosts[name].architecture)}
-        layout = database.layout and fill_vacancies(database.layout, spec, replace(workers, free_mb=usable))
+        state = with_disks(fleet, DatabaseState(deployed=database), database.volume, workers)
+        layout = database.layout and fill_vacancies(database.layout, spec, replace(workers, free_mb=usable), state)
         if layout != database.layout and app.name != except_app:
-            state = DatabaseState(deployed=database)
             plans.append(DatabasePlan(name=database.name, volume=database.volume, state=state, layout=layout))
             workers = workers.reserving(plans[-1].joining, request_mb(spec))
     return tuple(plans)

@@ -26,7 +26,7 @@ from .delivery import gap_problems
 from .dns import dns_problems
 from .drift import detect_drift
 from .ownership import ownership_problems
-from .postgres.status import DatabaseHealth, listed_services, services_json
+from .postgres.status import DatabaseHealth, database_problems, durability_notes, listed_services, services_json
 from .problems import Problem, ProblemKind
 from .services import InstanceNote, ServiceHealth, ServicesHealth, maintenance_lines
 
@@ -157,6 +157,7 @@ class ClusterHealth:
         errors = ({"name": s.name, "what": s.server_errors.describe()} for s in services.services if s.server_errors)
         return (
             *(Problem(ProblemKind.SERVER_ERRORS, values) for values in errors),
+            *durability_notes(services),
             *(Problem.plain(ProblemKind.OTHER, line) for line in maintenance_lines(services)),
             *(_rollout_problem(service) for service in services.services if service.rollout_note),
             *(_instance_problem(service.name, note) for service in services.services for note in service.restart_notes()),
@@ -341,12 +342,12 @@ def _agent_problems(health: HostHealth) -> Iterator[Problem]:
 
 def _listed_problems(health: ServicesHealth) -> Iterator[Problem]:
     """Yield the problems of all services, jobs and databases."""
+    yield from database_problems(health)
     for service, database in listed_services(health):
-        yield from _database_problems(database) if database else _service_problems(service)
+        yield from _group_problems(database) if database else _service_problems(service)
 
 
-def _database_problems(database: DatabaseHealth) -> Iterator[Problem]:
-    yield from database.problems()
+def _group_problems(database: DatabaseHealth) -> Iterator[Problem]:
     implied = {ProblemKind.SERVICE_DOWN}
     if database.is_down_for_lack_of_members:  # every proxy then fails its check
         implied |= {ProblemKind.SERVICE_DEGRADED, ProblemKind.INSTANCE}

@@ -99,6 +99,20 @@ class ProblemKind(Enum):
         "database {name} cannot take writes: {why}",
         "inv service.logs {name}\ndocs/guides/operate-postgres.md",
     )
+    DATABASE_UNUSABLE = ProblemSpec(
+        "database clients",
+        "a new client can connect to each database, and write",
+        Severity.DOWN,
+        "database {name} fails new clients on {places}: {what}",
+        "inv service.logs {name}\ndocs/guides/operate-postgres.md",
+    )
+    DATABASE_UNSAFE = ProblemSpec(
+        "database durability",
+        "no stored setting lets a database lose acknowledged commits",
+        Severity.RISK,
+        "database {name} can lose acknowledged commits on {places}, because of {what}",
+        "undo it with RESET: inv postgres.psql {name} --admin",
+    )
     STANDBY_MISSING = ProblemSpec(
         "standby",
         "each member of a database is ready",

@@ -13,7 +13,7 @@ from nexus_agents.protocol.capacity import Shortage
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.dns import DnsStatus
 from nexus_agents.protocol.ownership import ORIGINAL, Ownership
-from nexus_agents.protocol.reports import InstanceState, WaitReason
+from nexus_agents.protocol.reports import InstanceState, Remark, WaitReason
 from nexus_agents.protocol.responses import ResponseCount
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.service_health import ServiceVerdict, evaluate_service
@@ -64,6 +64,7 @@ class InstanceHealth:
         slot: Distinguishes the service's instances on one host; see `keys.instance_name`.
         address: Its own address, as assigned by the primary. None on the host's network, and without a network.
         check_output: Why its check fails, or empty.
+        remark: What the passing check of a database reports.
     """
 
     host: str
@@ -79,6 +80,7 @@ class InstanceHealth:
     slot: int = 1
     address: str | None = None
     check_output: str = ""
+    remark: Remark | None = None
 
     @property
     def place(self) -> str:
@@ -300,6 +302,7 @@ class ServiceHealth:
                 {"host": i.host, "state": str(i.state), "passing": i.passing, "note": i.note}
                 | {"instance": keys.instance_name(self.name, i.slot), "address": i.address}
                 | ({"check_output": i.check_output} if i.check_output else {})
+                | ({"remark": to_data(i.remark)} if i.remark else {})
                 | ({"restarts": asdict(i.restarts)} if i.restarts else {})
                 | ({"host_down": True} if i.host_down else {})
                 for i in self.instances

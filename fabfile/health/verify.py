@@ -59,6 +59,7 @@ _STATUS_CHECKS = {
 }
 _SERVICE_PROBLEMS = (
     ProblemKind.SERVICE_DOWN,
+    ProblemKind.DATABASE_UNUSABLE,
     ProblemKind.SERVICE_WAITING,
     ProblemKind.NO_CAPACITY,
     ProblemKind.VOLUME_LOCKED,

@@ -10,7 +10,7 @@ from nexus_agents.protocol.capacity import request_mb
 from nexus_agents.protocol.network import ClusterHost
 
 from ..common.errors import InvalidFile
-from ..config.model.postgres import MEMBERS, PASSWORD_VARIABLE, PORT
+from ..config.model.postgres import MEMBERS, MIN_MEMBER_MEMORY_MB, PASSWORD_VARIABLE, PORT
 from ..config.model.service import Service, Services
 from ..config.services.keys.image import database_data_directory
 from ..importers.builds import read_stage
@@ -45,7 +45,6 @@ _CREATES_DATABASE = re.compile(
     r"\b(db:(create|setup)|createdb|(?<!py )createuser|prisma\W+migrate\W+dev|(?i:create database))\b"
 )
 _DATABASE_NAME = re.compile(r"(?im)(?:^(?:\w+_)?(?:(?:DB|DATABASE)_(?:NAME|DATABASE)|PGDATABASE)|[;=] ?Database)=([\w-]+)")
-_MEMBER_MB = 256  # a member and its proxy were measured at 157 to 190 MB, and connections need more
 _DEFAULT_BUFFERS_MB = 128
 
 
@@ -174,7 +173,7 @@ def _member_mb(database: Service) -> int:
     parameters = database.postgres.parameters if database.postgres else {}
     size = re.search(r"(\d{1,12}(?:\.\d+)?) *([kMGT]?)", parameters.get("shared_buffers", ""))
     buffers_kb = float(size[1]) * (1024 ** "kMGT".index(size[2]) if size[2] else 8) if size else 0
-    return _MEMBER_MB + max(0, int(buffers_kb / 1024) - _DEFAULT_BUFFERS_MB)
+    return MIN_MEMBER_MEMORY_MB + max(0, int(buffers_kb / 1024) - _DEFAULT_BUFFERS_MB)
 
 
 def _placement_obstacle(services: Services, hosts: Mapping[str, ClusterHost]) -> str:
@@ -183,7 +182,8 @@ def _placement_obstacle(services: Services, hosts: Mapping[str, ClusterHost]) ->
     for database in (service for service in services if service.postgres and service.postgres.members == MEMBERS):
         if len(workers.candidates(database.labels)) < MEMBERS:
             return f"replication needs three available workers{' with its labels' if database.labels else ''}"
-        if layout := plan_database(database, MEMBERS, DatabaseState(), workers, now=0).layout:
+        unlimited = replace(database, memory_mb=None)  # the limit is checked below
+        if layout := plan_database(unlimited, MEMBERS, DatabaseState(), workers, now=0).layout:
             if len(workers.architectures(layout.hosts)) > 1:
                 return "replication needs three workers of one architecture"
             needed_mb = _member_mb(database)

@@ -5,18 +5,19 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from nexus_agents.protocol.spec import CheckKind, ContainerOptions, Group, HealthCheck, Replicas
+from nexus_agents.protocol.spec import DEFAULT_RESTART_AFTER, CheckKind, ContainerOptions, Group, HealthCheck, Replicas
 
 from ..config.model import postgres
 from ..config.model.cluster import Cluster
 from ..config.model.image import ImageBuild
-from ..config.model.postgres import Layout, PostgresSettings, apply_layout
+from ..config.model.postgres import Database, Layout, PostgresSettings, apply_layout
 from ..config.model.service import Service, Services, VolumeBackup
 from ..config.services.keys.image import database_data_directory
 from ..config.services.postgres import member_names_of
 
 _DEFAULT_BACKUP = VolumeBackup(every=3600.0, keep=30 * 86400.0)
 _PROXY_MEMORY_MB = 128
+_SHARED_MEMORY_MB = 256  # with Docker's 64, concurrent parallel queries fail
 _GROUP_CHECK = HealthCheck(
     kind=CheckKind.HTTP, path=postgres.READY_PATH, port=postgres.STATUS_PORT, timeout=2.0, readiness_only=True
 )
@@ -31,6 +32,36 @@ def with_default_backups(services: Services, cluster: Cluster) -> Services:
         return replace(service, volume_backups=dict.fromkeys(service.pinned_volumes, _DEFAULT_BACKUP))
 
     return replace(services, entries=tuple(map(schedule, services)))
+
+
+def choose_recipe(server: Service, deployed: Database | None) -> int:
+    """Return the deployed recipe, unless another image or number of members restarts the database anyway."""
+    if not (deployed and deployed.service.engine and server.postgres):
+        return postgres.RECIPE
+    spec, recipe = deployed.service, postgres.recipe_of(deployed.service)
+    if deployed.members:
+        build, built = _member_build(server, recipe), spec.variants.get(str(spec.image), {})
+        has_same_image = all(name.endswith(build.recipe_digest(arch)) for arch, name in built.items())
+    else:
+        has_same_image = server.local or server.image in (spec.image, str(spec.image).partition("@")[0])
+    return recipe if has_same_image and server.postgres.members == (len(deployed.members) or 1) else postgres.RECIPE
+
+
+def with_recipes(services: Services, recipes: Mapping[str, int]) -> Services:
+    """Record each database's recipe, by qualified name, and apply its defaults."""
+
+    def apply(service: Service) -> Service:
+        if (recipe := recipes.get(service.name, 1)) == 1:
+            return service
+        options = replace(service.options, shm_size=service.options.shm_size or _SHARED_MEMORY_MB)
+        return replace(service, env={**service.env, postgres.RECIPE_VARIABLE: str(recipe)}, options=options)
+
+    return replace(services, entries=tuple(map(apply, services)))
+
+
+def _member_build(server: Service, recipe: int) -> ImageBuild:
+    args = {"BASE": str(server.image)} | ({"DATABASE": server.name} if recipe > 1 else {})
+    return ImageBuild(context=postgres.SOURCES, args=args, recipe=recipe)
 
 
 def with_layouts(services: Services, layouts: Mapping[str, Layout]) -> Services:
@@ -51,11 +82,12 @@ def _replicate(server: Service, settings: PostgresSettings) -> Sequence[Service]
         server,
         postgres=None,
         image="nexus-postgres",
-        image_build=ImageBuild(context=postgres.SOURCES, args={"BASE": str(server.image)}, recipe=postgres.RECIPE),
+        image_build=_member_build(server, postgres.recipe_of(server)),
         env={**server.env, **identity},
         options=replace(server.options, entrypoint=postgres.MEMBER_ENTRYPOINT),
         check=_GROUP_CHECK,
         drain_timeout=0.0,
+        restart_after=DEFAULT_RESTART_AFTER,
         networks=(network,),
         aliases=(),
         ports=(),
@@ -69,7 +101,7 @@ def _replicate(server: Service, settings: PostgresSettings) -> Sequence[Service]
         image=member.image,
         image_build=member.image_build,
         user="postgres",
-        env=identity,
+        env=identity | {name: value for name, value in server.env.items() if name == postgres.RECIPE_VARIABLE},
         options=ContainerOptions(entrypoint=postgres.PROXY_ENTRYPOINT, stop_signal="SIGTERM", tmpfs=(image_volume,)),
         memory_mb=_PROXY_MEMORY_MB,
         check=_GROUP_CHECK,

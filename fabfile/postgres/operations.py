@@ -13,14 +13,25 @@ from functools import partial
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.capacity import request_mb
+from nexus_agents.protocol.spec import ServiceSpec
 
-from ..common.errors import HostError, MultipleErrors, NexusError, OutdatedPlanError, RefusedError
-from ..common.formatting import Reporter
+from ..common.errors import HostError, NexusError, OutdatedPlanError, RefusedError
+from ..common.formatting import Reporter, sanitize_line
 from ..common.polling import Attempts
 from ..common.refusals import Refusal
-from ..config.model.postgres import MEMBERS, VERSION_VARIABLE, Database, find_databases
+from ..config.model.postgres import (
+    INTERNAL_VARIABLES,
+    MEMBERS,
+    PARAMETER_PREFIX,
+    RECIPE,
+    SERVER,
+    VERSION_VARIABLE,
+    VOLUME_VARIABLE,
+    Database,
+    find_databases,
+)
 from ..config.model.secrets import Secrets
-from ..config.model.service import Published, Service, Services
+from ..config.model.service import VOLUMES_DIRECTORY, Published, Service, Services
 from ..consul_client.kv import KvStore, Put
 from ..facts.managers import running_managers
 from ..facts.model import Facts
@@ -31,13 +42,16 @@ from ..placement.capacity import Workload
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
 from ..volumes.model import AWAITING_RESTORE, Placement
-from ..volumes.postgres import read_copy, retire_copies, write_seed
+from ..volumes.postgres import Disk, read_copies, read_disk, retire_copies, write_seed
 from ..volumes.store import PlacementStore
-from .expand import with_default_backups, with_layouts
+from .expand import choose_recipe, with_default_backups, with_layouts, with_recipes
 from .passwords import plan_passwords, with_passwords
 from .plan import DatabaseChanges, DatabasePlan, DatabaseState, Transition, Workers, check_version, plan_database
 
 _PAUSE_TIMEOUT = 15.0  # seconds for the leader to report the pause
+# The preflight lacks the files that these name, so it omits them unless the growth changes them.
+_FILE_PARAMETERS = (f"{PARAMETER_PREFIX}ssl", f"{PARAMETER_PREFIX}log_directory")
+_PREFLIGHT_TIMEOUT = 300.0  # seconds
 
 
 def plan_databases(
@@ -48,18 +62,22 @@ def plan_databases(
     databases = [(service, service.postgres) for service in services if service.postgres]
     is_replicated = any(settings.members == MEMBERS for _, settings in databases)
     workers = fetch_workers(fleet, facts if is_replicated else {}, published)
-    plans = []
+    plans, recipes = [], {}
     for service, settings in databases:
         state = _observe(fleet, service, published, workers.hosts.keys(), facts.keys())
         check_version(service.name, settings.version, state)
+        recipes[service.name] = RECIPE if services.updates_databases else choose_recipe(service, state.deployed)
+        if settings.members == MEMBERS:
+            state = with_disks(fleet, state, service.pinned_volumes[0], workers)
         plans.append(plan := plan_database(service, settings.members, state, workers, time.time()))
         if plan.source and state.deployed:
             _require_restartable(fleet.select(running_managers(fleet.cluster, facts)), plan, published)
         added = (plan.source, *plan.joining) if plan.transition is Transition.CREATE else plan.joining
         workers = workers.reserving(added, request_mb(service))
     placed = {plan.volume: plan.source for plan in plans if plan.source}
+    servers = with_recipes(with_default_backups(services, fleet.cluster), recipes)
     return DatabaseChanges(
-        services=with_layouts(with_default_backups(services, fleet.cluster), {p.name: p.layout for p in plans if p.layout}),
+        services=with_layouts(servers, {p.name: p.layout for p in plans if p.layout}),
         secrets=with_passwords(secrets, passwords),
         published=replace(published, volume_hosts={**published.volume_hosts, **placed}),
         passwords=passwords,
@@ -89,6 +107,14 @@ def fetch_workers(fleet: Fleet, facts: Mapping[str, Facts], published: Published
     return Workers(hosts=hosts, free_mb={name: replace(workload, hosts=hosts).free_mb(name) for name in available})
 
 
+def with_disks(fleet: Fleet, state: DatabaseState, volume: str, workers: Workers) -> DatabaseState:
+    """Add the disks of the available workers, if a member needs a host. A worker that fails counts as full."""
+    if state.layout and set(state.layout.hosts) <= workers.hosts.keys():
+        return state
+    disks, errors = for_each_host([fleet[name] for name in workers.free_mb], partial(read_disk, volume=volume))
+    return replace(state, disks=disks | {error.host: Disk(0, 0) for error in errors})
+
+
 def _observe(
     fleet: Fleet, service: Service, published: Published, workers: Collection[str], reachable: Collection[str]
 ) -> DatabaseState:
@@ -101,24 +127,31 @@ def _observe(
         shape = (len(deployed.members) or 1, deployed.specs[-1].env.get(VERSION_VARIABLE))
         if service.postgres and shape == (service.postgres.members, str(service.postgres.version)):
             return state
-    copies, errors = for_each_host([fleet[name] for name in workers if name in reachable], partial(read_copy, volume=volume))
-    if errors:
-        raise MultipleErrors(errors)
-    return replace(state, copies={host: copy for host, copy in copies.items() if copy.versions})
+    return replace(state, copies=read_copies([fleet[name] for name in workers if name in reachable], volume))
 
 
 def prepare_volumes(
-    fleet: Fleet, servers: Sequence[Remote], plans: Sequence[DatabasePlan], published: Published, report: Reporter
+    fleet: Fleet,
+    servers: Sequence[Remote],
+    plans: Sequence[DatabasePlan],
+    specs: Mapping[str, ServiceSpec],
+    published: Published,
+    report: Reporter,
 ) -> tuple[Put, ...]:
     """Prepare the volumes, and return the placements to publish in the same transaction as the specs.
 
     Args:
+        specs: Those to publish. Their images must be on the hosts.
         published: As read under the application's lock.
 
     Raises:
         OutdatedPlanError: The data or the leader has moved since the plan.
         RefusedError: A volume command is unfinished.
+        HostError: The members of a new or growing database would not start.
     """
+    for plan in plans:
+        if plan.transition in (Transition.CREATE, Transition.GROW):
+            _check_member_starts(fleet[plan.source], plan, find_databases(specs.values())[plan.name].members[0])
     placements = [_new_placement(servers, plan, published, report) for plan in plans if plan.source]
     for plan in plans:
         if plan.paused:
@@ -134,6 +167,34 @@ def prepare_volumes(
             report(f"{plan.name}: marking the copy on {plan.source} as the one to start from")
             write_seed(fleet[plan.source], plan.volume, generation, may_create=plan.transition is Transition.CREATE)
     return tuple(Put(keys.volume_key(placement.name), placement.value()) for placement in placements)
+
+
+def _check_member_starts(remote: Remote, plan: DatabasePlan, member: ServiceSpec) -> None:
+    """Test the members' image and parameters beside the running server, because no revert crosses a growth."""
+    options, libc = ["--rm", "--network=none", "--entrypoint=", f"--memory={member.memory_mb or 0}m"], ""
+    if plan.transition is Transition.GROW:
+        options.append(f"--volume={VOLUMES_DIRECTORY}/{plan.volume}:{member.env[VOLUME_VARIABLE]}:ro")
+        # The data of a server without the `postgres` key has no record of its C library.
+        query = remote.run(
+            ["docker", "exec", keys.instance_id(plan.name), "sh", "-c", "getconf GNU_LIBC_VERSION || echo musl"]
+        )
+        libc = "" if query.code else query.stdout.decode(errors="replace").strip()
+    before = plan.state.deployed.service.env if plan.state.deployed else member.env
+    env = "".join(
+        f"{name}={value}\n"
+        for name, value in member.env.items()
+        if name.startswith((*INTERNAL_VARIABLES, PARAMETER_PREFIX, "PGDATA"))
+        and not (name.startswith(_FILE_PARAMETERS) and before.get(name) == value)
+    )
+    argv = ["docker", "run", *options, "--env-file=/dev/stdin", str(member.image), *SERVER, "preflight", libc]
+    if (result := remote.run(argv, [env.encode()], timeout=_PREFLIGHT_TIMEOUT)).code:
+        output = [sanitize_line(line) for line in result.stderr.splitlines()[-3:]] or [f"exit code {result.code}"]
+        message = "\n".join([f"the members of {plan.name} would not start", *output])
+        raise HostError(
+            plan.source,
+            message,
+            f"no service was changed; correct {plan.name} in services.yml, or first deploy it with one member",
+        )
 
 
 def _new_placement(servers: Sequence[Remote], plan: DatabasePlan, published: Published, report: Reporter) -> Placement:

@@ -23,7 +23,7 @@ from ..config.services.postgres import POSTGRES_HINT
 from ..console.output import print_message
 from ..ssh.fleet import Fleet
 from ..state.operations import ClusterVault
-from ..volumes.store import find_existing_volumes
+from ..volumes.postgres import read_copies
 
 
 def plan_passwords(
@@ -41,7 +41,7 @@ def plan_passwords(
     databases, existing = [service for service in services if service.postgres], set(published.volume_hosts)
     if unplaced := {s.pinned_volumes[0] for s in databases if missing.intersection(s.secrets.values())} - existing:
         workers = fleet.select(host for host in fleet.cluster.hosts_with_role("worker") if host.name in hosts)
-        existing.update(*find_existing_volumes(workers, sorted(unplaced)).values())
+        existing.update(volume for volume in unplaced if read_copies(workers, volume))
     option = f" --env {services.environment}" if services.environment else ""
     with_data = (database for database in databases if database.pinned_volumes[0] in existing)
     if errors := [error for database in with_data for error in _find_errors(database, published, missing, option)]:

@@ -13,13 +13,14 @@ from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ..common.errors import RefusedError
+from ..common.formatting import format_bytes
 from ..common.refusals import Refusal
 from ..config.model.cluster import majority
-from ..config.model.postgres import MEMBERS, VERSION_VARIABLE, Database, Layout
+from ..config.model.postgres import MEMBER_OVERHEAD, MEMBERS, MIN_MEMBER_MEMORY_MB, VERSION_VARIABLE, Database, Layout
 from ..config.model.secrets import Secrets
 from ..config.model.service import Published, Services
 from ..health.postgres.model import Member, find_leader
-from ..volumes.postgres import Copy, next_generation
+from ..volumes.postgres import Copy, Disk, next_generation
 from ..volumes.risks import DataRisk, RiskKind
 
 _RUNBOOK = "docs/runbook/database-members-lost.md"
@@ -64,6 +65,7 @@ class DatabaseState:
         placed: The host in the volume's placement, if any.
         copies: By reachable worker that has PostgreSQL's data in the volume.
         unreachable: The workers that may have further copies.
+        disks: By reachable worker. They are measured only if a member needs a host.
     """
 
     deployed: Database | None = None
@@ -71,6 +73,16 @@ class DatabaseState:
     copies: Mapping[str, Copy] = field(default_factory=dict)
     unreachable: frozenset[str] = frozenset()
     members: tuple[Member, ...] = ()
+    disks: Mapping[str, Disk] = field(default_factory=dict)
+
+    def small_disks(self, sources: Collection[str]) -> dict[str, str]:
+        """Describe each host that lacks the space for a member, if the hosts in `sources` have the data."""
+        size = max((disk.used for host, disk in self.disks.items() if host in sources), default=0)
+        return {
+            host: f"{host} has {format_bytes(disk.free)} of free disk space, and needs {format_bytes(needed)}"
+            for host, disk in self.disks.items()
+            if disk.free < (needed := MEMBER_OVERHEAD + (0 if host in sources else size))
+        }
 
     @property
     def layout(self) -> Layout | None:
@@ -131,7 +143,11 @@ class DatabasePlan:
         elif self.layout and self.state.layout:
             for number, (old, new) in enumerate(zip(self.state.layout.hosts, self.layout.hosts, strict=True), 1):
                 if new != old:
-                    effect = f"joins on {new}, and copies the data" if new else "is vacant until a suitable worker is added"
+                    effect = (
+                        f"joins on {new}, and copies the data"
+                        if new
+                        else "is vacant until a worker has its labels, memory and disk space"
+                    )
                     yield f"> {self.name}-{number} {effect}"
         if self.paused:
             yield f"> {self.name} resumes automatic failover"
@@ -181,11 +197,14 @@ def plan_database(spec: ServiceSpec, members: int, state: DatabaseState, workers
     if members == 1:
         return _shrink(plan) if state.layout or state.member_copies else plan
     if state.layout:
-        return replace(plan, layout=fill_vacancies(state.layout, spec, workers))
+        return replace(plan, layout=fill_vacancies(state.layout, spec, workers, state))
     if state.member_copies:
         return _reattach(plan, spec, workers)
     source = _find_source(plan)
-    hosts = _choose_hosts(spec, source, workers)
+    if spec.memory_mb and spec.memory_mb < MIN_MEMBER_MEMORY_MB:
+        message = f"{spec.name} has a memory limit of {spec.memory_mb}M, too little for PostgreSQL, Patroni and etcd"
+        raise RefusedError(Refusal.NO_CAPACITY, message, f"set `memory: {MIN_MEMBER_MEMORY_MB}M` or more")
+    hosts = _choose_hosts(spec, source, workers, state.small_disks([source]))
     generation = next_generation(now, *(copy.generation or copy.left for copy in state.copies.values()))
     return replace(
         plan,
@@ -209,8 +228,8 @@ def check_version(name: str, version: int, state: DatabaseState) -> None:
         )
 
 
-def fill_vacancies(layout: Layout, spec: ServiceSpec, workers: Workers) -> Layout:
-    """Vacate the hosts that are no longer workers, and use spare ones that have the labels and memory for `spec`.
+def fill_vacancies(layout: Layout, spec: ServiceSpec, workers: Workers, state: DatabaseState) -> Layout:
+    """Vacate the hosts that are no longer workers, and use spare ones with the labels, memory and disk space for `spec`.
 
     A member never leaves a worker that is only down, and never brings in another architecture.
     """
@@ -218,7 +237,7 @@ def fill_vacancies(layout: Layout, spec: ServiceSpec, workers: Workers) -> Layou
     spares = (
         name
         for name in workers.candidates(spec.labels)
-        if name not in layout.hosts and workers.free_mb[name] >= request_mb(spec)
+        if name not in (*layout.hosts, *state.small_disks(layout.hosts)) and workers.free_mb[name] >= request_mb(spec)
         if not architectures or workers.architectures([name]) <= architectures
     )
     return replace(layout, hosts=tuple(host if host in workers.hosts else next(spares, "") for host in layout.hosts))
@@ -295,13 +314,13 @@ def _find_source(plan: DatabasePlan) -> str:
     return next(iter(state.copies), "")
 
 
-def _choose_hosts(spec: ServiceSpec, source: str, workers: Workers) -> tuple[str, ...]:
+def _choose_hosts(spec: ServiceSpec, source: str, workers: Workers, small_disks: Mapping[str, str]) -> tuple[str, ...]:
     """Return the members' hosts, starting with `source`, whose data overrides the labels. Prefer one architecture."""
     others = [name for name in workers.candidates(spec.labels) if name != source]
     fitting = [name for name in others if workers.free_mb[name] >= request_mb(spec)]
     sizes = Counter(workers.hosts[name].architecture for name in fitting)
     preferred = workers.hosts[source].architecture if source else max(sizes, key=sizes.__getitem__, default=None)
-    others.sort(key=lambda name: (name not in fitting, workers.hosts[name].architecture != preferred))
+    others.sort(key=lambda name: (name in small_disks, name not in fitting, workers.hosts[name].architecture != preferred))
     hosts = (source, *others) if source else tuple(others)
     if len(hosts) < MEMBERS:
         needed = f"{MEMBERS} available workers{' with its labels' if spec.labels else ''}"
@@ -310,6 +329,9 @@ def _choose_hosts(spec: ServiceSpec, source: str, workers: Workers) -> tuple[str
             f"{spec.name} needs {needed}, but has {', '.join(sorted(hosts)) or 'none'}",
             "run inv add-worker ADDRESS, or start with `replicas: 1` and grow later",
         )
+    if shortages := [small_disks[host] for host in hosts[:MEMBERS] if host in small_disks]:
+        message = "\n".join([f"{spec.name} cannot have {MEMBERS} members", *shortages])
+        raise RefusedError(Refusal.NO_CAPACITY, message, "free disk space, or run inv add-worker ADDRESS")
     return hosts[:MEMBERS]
 
 
@@ -322,7 +344,9 @@ def _architecture_risks(name: str, architectures: Collection[str]) -> Iterator[D
 def _shrink(plan: DatabasePlan) -> DatabasePlan:
     state = plan.state
     if (leader := find_leader(state.members)) and leader.host in state.copies:
-        return replace(plan, transition=Transition.SHRINK, source=leader.host)
+        message = f"{plan.name} would keep only its copy on {leader.host}, and no longer survive the loss of that host"
+        risk = DataRisk(RiskKind.SHRINK, (plan.name,), message, f"to keep its standbys, set: replicas: {MEMBERS}")
+        return replace(plan, transition=Transition.SHRINK, source=leader.host, risks=(risk,))
     if leader or any(member.is_ready for member in state.members):
         message = f"{plan.name} has a leader, but not on a worker that responds over SSH"
         raise RefusedError(Refusal.HOST_UNREACHABLE, message, "fix the connection, or wait for a failover: inv status")
@@ -336,7 +360,9 @@ def _shrink(plan: DatabasePlan) -> DatabasePlan:
     if not reach and len(copies) > 1:
         raise _ambiguous(plan, copies, f"first run it with `replicas: {MEMBERS}`, so that they elect a leader: {_RUNBOOK}")
     source = max(reach, key=reach.__getitem__) if reach else copies[0]
-    return replace(plan, transition=Transition.RECOVER, source=source, risks=(_stale_risk(plan.name, [source]),))
+    has_started = not state.layout or state.copies[source].seed != state.layout.generation
+    risks = (_stale_risk(plan.name, [source]),) if has_started else ()
+    return replace(plan, transition=Transition.RECOVER, source=source, risks=risks)
 
 
 def _reattach(plan: DatabasePlan, spec: ServiceSpec, workers: Workers) -> DatabasePlan:
@@ -357,7 +383,7 @@ def _reattach(plan: DatabasePlan, spec: ServiceSpec, workers: Workers) -> Databa
     return replace(
         plan,
         transition=Transition.REATTACH,
-        layout=fill_vacancies(Layout(copies[min(copies)].generation, hosts), spec, workers),
+        layout=fill_vacancies(Layout(copies[min(copies)].generation, hosts), spec, workers, plan.state),
         source=placed if placed in copies else min(copies),
         risks=() if is_current else (_stale_risk(plan.name, copies),),
     )

@@ -38,7 +38,7 @@ from ..deploy.previous_versions import plan_service_rollback, supply_rollback
 from ..deploy.wait import wait_for_services
 from ..facts.managers import reachable_managers
 from ..facts.paths import AGENT_ZIPAPP
-from ..health.postgres.status import replicated_databases, services_json
+from ..health.postgres.status import database_problems, replicated_databases, services_json
 from ..health.queries import (
     fetch_service_health,
     fetch_services_health,
@@ -74,7 +74,7 @@ def list_(c: Context, name: str = "", env: str = "", inventory_: str = "", json:
             database = replicated_databases(health).get(name)
             health = replace(health, services=database.services if database else (find_service(health, name),))
         health = with_member_statuses(fleet, health)
-    problems = [problem.text for database in replicated_databases(health).values() for problem in database.problems()]
+    problems = [problem.text for problem in database_problems(health)]
     if json:
         print_json(services_json(health))
     else:
@@ -100,10 +100,16 @@ def list_(c: Context, name: str = "", env: str = "", inventory_: str = "", json:
         raise Exit(code=1)
 
 
-@command(help={"name": "service to wait for (default: all)"})
+@command(
+    help={
+        "name": "service to wait for (default: all)",
+        "update_databases": "restart outdated databases, member by member, with this release's checks and defaults",
+    }
+)
 def deploy(
     c: Context,
     name: str = "",
+    update_databases: bool = False,
     env: str = "",
     inventory_: str = "",
     yes: bool = False,
@@ -121,7 +127,7 @@ def deploy(
         raise InputError([message], "inv service.list")
     request = DeployRequest(
         command=f"service.deploy{f' --name {name}' if name else ''}",
-        services=services,
+        services=replace(services, updates_databases=update_databases),
         awaited=awaited,
         yes=yes,
         accepted_risks=parse_comma_list("--accept-risk", accept_risk),

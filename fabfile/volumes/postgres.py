@@ -17,12 +17,14 @@ from dataclasses import dataclass, replace
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.volumes import members_by_host
 
-from ..common.errors import HostError, RefusedError
+from ..common.errors import HostError, MultipleErrors, RefusedError, parsing_host_data
 from ..common.formatting import Reporter, sanitize_line
 from ..common.refusals import Refusal
 from ..config.model.postgres import Database, find_databases
 from ..consul_client.published_services import desired_services_value, fetch_published_services, parse_published
+from ..ssh.fleet import for_each_host
 from ..ssh.remote import Remote
+from .model import parse_volume_listing
 from .operations import VolumeContext, VolumeUsers, old_copy_suffix, wait_until_unused
 from .transfer import run_volume_script
 
@@ -38,12 +40,22 @@ class Copy:
         generation: 0 unless it belongs to a member.
         member: The name of that member without its application, such as `db-2`.
         left: The last generation that it has left.
+        seed: The generation that was to start from it, and has not.
     """
 
     versions: frozenset[str]
     generation: int = 0
     member: str = ""
     left: int = 0
+    seed: int = 0
+
+
+def read_copies(remotes: Iterable[Remote], volume: str) -> dict[str, Copy]:
+    """Return the copies that have PostgreSQL's data, by host. Raises MultipleErrors."""
+    copies, errors = for_each_host(remotes, lambda remote: read_copy(remote, volume))
+    if errors:
+        raise MultipleErrors(errors)
+    return {host: copy for host, copy in copies.items() if copy.versions}
 
 
 def read_copy(remote: Remote, volume: str) -> Copy:
@@ -52,7 +64,25 @@ def read_copy(remote: Remote, volume: str) -> Copy:
     versions = frozenset(re.findall(r"^version ([0-9.]{1,4})$", text, re.MULTILINE))
     member = re.search(r"^member ([0-9]{1,12}) ([a-z0-9_-]+)$", text, re.MULTILINE)
     left = re.search(r"^left ([0-9]{1,12})$", text, re.MULTILINE)
-    return Copy(versions, int(member[1]), member[2]) if member else Copy(versions, left=int(left[1]) if left else 0)
+    seed = re.search(r"^seed ([0-9]{1,12})$", text, re.MULTILINE)
+    if member:
+        return Copy(versions, int(member[1]), member[2])
+    return Copy(versions, left=int(left[1]) if left else 0, seed=int(seed[1]) if seed else 0)
+
+
+@dataclass(frozen=True, slots=True)
+class Disk:
+    """The bytes that a volume uses on a host, and those that are available to it."""
+
+    used: int
+    free: int
+
+
+def read_disk(remote: Remote, volume: str) -> Disk:
+    """Measure the volume, which need not exist. Raises HostError."""
+    with parsing_host_data(remote.host.name, "the volume list"):
+        free, directories = parse_volume_listing(remote.host.name, run_volume_script(remote, "list", volume, repeat=True))
+    return next((Disk(d.size, d.free if d.mounted else free) for d in directories if d.name == volume), Disk(0, free))
 
 
 def next_generation(now: float, *known: int) -> int:

@@ -16,6 +16,7 @@ from nexus_agents.protocol.restores import PendingRestore, StageRequest, StageRe
 from ..common.errors import InputError, RefusedError
 from ..common.formatting import sanitize_line
 from ..common.refusals import Refusal
+from ..config.model.postgres import UPDATE_COMMAND, recipe_of
 from ..consul_client.lock_holders import LockHolder
 from ..health.queries import fetch_services_health
 from . import operations
@@ -82,6 +83,8 @@ def prepare_restore(context: VolumeContext, name: str, kind: SnapshotKind, *, ho
     else:
         writers = (spec for spec in survey.specs if any(m.source == name and not m.read_only for m in spec.volumes))
         request = replace(request, writers=tuple(writers))
+        if any(spec.engine and name in spec.pinned_volumes and recipe_of(spec) == 1 for spec in workload.specs.values()):
+            warnings.append(f"the database's owner keeps the password in the backup until you run {UPDATE_COMMAND}")
     operations.require_safe_layout(context, name, host, VolumeChange.REPLACE)
     if kind is SnapshotKind.FILES and placement.host != host and placement.host in survey.free:
         check_matching_uids(survey, name, context.fleet[placement.host], context.fleet[host])

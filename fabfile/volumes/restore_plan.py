@@ -26,7 +26,7 @@ from ..common.errors import InputError, RefusedError
 from ..common.formatting import format_bytes, format_local_time, quote_value, sanitize_line
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, majority
-from ..config.model.postgres import MEMBERS
+from ..config.model.postgres import MEMBER_OVERHEAD, MEMBERS
 from ..placement.capacity import Workload, check_change_fits
 from .checks import free_space_errors, require_host, require_single_host, target_host_errors
 from .model import Placement, VolumeSurvey, colocated_volumes
@@ -252,10 +252,12 @@ def _choose_member(
 ) -> str:
     """Return the host of a member that can start from the backup, preferring the one that takes the backups."""
     name, all_errors = placement.name, []
+    free = {member: survey.free_space(name, member) for member in survey.available_members(name)}
+    if small := [error for member in free for error in free_space_errors(free[member], member, size + MEMBER_OVERHEAD)]:
+        raise RefusedError(Refusal.VOLUME_TRANSFER_BLOCKED, "\n".join(small), "each member needs space for one more copy")
     members = sorted((h for h in cluster.hosts if h.name in survey.members(name)), key=lambda h: h.name != placement.host)
     for target in [require_host(cluster, host)] if host else members:
         errors = target_host_errors(survey, name, target) + _relocation_errors(survey, workload, name, target.name)
-        errors = errors or free_space_errors(survey.free_space(name, target.name), target.name, size)
         if not errors:
             return target.name
         all_errors += errors

@@ -149,7 +149,7 @@ def record_discovered_volumes(
     names = {name for service in services for name in named_volumes(service.spec())}
     if not names or not (unplaced := sorted(names - store.all().keys())):
         return
-    existing = find_existing_volumes(workers, unplaced)
+    existing = _find_existing_volumes(workers, unplaced)
     for name in unplaced:
         users = [service for service in services if name in named_volumes(service.spec())]
         with_data = [remote.host for remote in workers if name in existing[remote.host.name]]
@@ -162,7 +162,7 @@ def record_discovered_volumes(
             step("volumes", f"warning: {name} has data on {hosts} but no placement yet; check it with inv volume.list")
 
 
-def find_existing_volumes(workers: Sequence[Remote], names: Sequence[str]) -> Mapping[str, set[str]]:
+def _find_existing_volumes(workers: Sequence[Remote], names: Sequence[str]) -> Mapping[str, set[str]]:
     """Return which of these volumes have a directory on each worker. Raises MultipleErrors if a worker fails."""
     existing, errors = for_each_host(workers, lambda remote: _existing_volumes(remote, names))
     if errors:

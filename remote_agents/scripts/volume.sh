@@ -16,7 +16,7 @@
 #        volume.sh ROOT drop NAME        delete the volume
 #        volume.sh ROOT clean NAME       delete incoming copies that were never committed
 #        volume.sh ROOT seed NAME TEXT   write NAME/.nexus-seed for a database; TEXT that ends in `new` creates the volume
-#        volume.sh ROOT database NAME    print `version MAJOR` for PostgreSQL's data, `member GENERATION NAME` and
+#        volume.sh ROOT database NAME    print `version MAJOR` for PostgreSQL's data, `member GENERATION NAME`, `seed TEXT` and
 #                                        `left GENERATION`; see remote_agents/postgres/server.sh
 # Names that start with a dot are temporary. Only `commit`, `retire`, `rename` and `drop` change a volume, by renaming it
 # under a lock. If a commit is interrupted between its two renames, the next command finishes it.
@@ -422,6 +422,7 @@ database() {
   [ -d "$1" ] || return 0
   first_line member "$1/member"
   first_line left "$1/left"
+  first_line seed "$1/.nexus-seed"
   for file in "$1"/PG_VERSION "$1"/*/PG_VERSION "$1"/*/*/PG_VERSION; do
     case "$file" in "$1"/stale-* | "$1"/pgdata.new/*) ;; *) [ ! -f "$file" ] || first_line version "$file" ;; esac
   done

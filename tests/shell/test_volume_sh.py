@@ -258,4 +258,4 @@ def test_database_ignores_stale_data_symlinks_and_pipes(shell: str, tmp_path: Pa
         (data / path).write_text(f"{text}\n")
     (data / "PG_VERSION").symlink_to(data / "member")
     os.mkfifo(data / "left")
-    assert run(shell, tmp_path, "database", "data").lines == ("member 7 db-2", "left ", "version ", "version 18")
+    assert run(shell, tmp_path, "database", "data").lines == ("member 7 db-2", "left ", "seed ", "version ", "version 18")

@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from nexus_agents.protocol.spec import content_hash
+
 
 def docker_arch(arch: str) -> str:
     """Return Docker's name for a host's architecture."""
@@ -36,6 +38,10 @@ class ImageBuild:
     target: str = ""
     secrets: Mapping[str, str] = field(default_factory=dict)
     recipe: int = 0
+
+    def recipe_digest(self, arch: str) -> str:
+        """Return the end of the name of the image that a worker builds from a `recipe`."""
+        return content_hash([arch, [self.recipe, self.args]])[:32]
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,12 +19,15 @@ STATUS_PORT = 8009  # of members and proxies
 READY_PATH = "/ready"
 
 SOURCES = "postgres"  # the directory in remote_agents/
-# Deployed databases keep their programs until their `image` changes. Raising this number restarts them all at their next
-# deploy, so do it only if the earlier programs no longer work with the specs.
-RECIPE = 1
+# The version of the programs and defaults. A deployed database keeps its own until the operator updates it, or changes its
+# `image` or its number of members. 0.4.0 had the first, and did not record it.
+RECIPE = 2
+UPDATE_COMMAND = "inv service.deploy --update-databases"
+MIN_MEMBER_MEMORY_MB = 256  # an idle member uses about 175
+MEMBER_OVERHEAD = 192 << 20  # bytes besides the data: etcd allocates two logs of 64 MB, and PostgreSQL needs its own
 
 PROGRAMS = "/usr/local/lib/nexus-postgres"  # in the containers
-SERVER = ("bash", f"{PROGRAMS}/server.sh")  # followed by serve, check, dump, load, psql or admin
+SERVER = ("bash", f"{PROGRAMS}/server.sh")  # followed by serve, check, preflight, dump, load, psql or admin
 MEMBER = ("python3", f"{PROGRAMS}/member.py")  # followed by status
 MEMBER_ENTRYPOINT = (*SERVER, "member")
 PROXY_ENTRYPOINT = ("haproxy", "-db", "-f", f"{PROGRAMS}/haproxy.cfg")
@@ -33,7 +36,8 @@ NAME_VARIABLE = "NEXUS_PG_NAME"  # the database's name in services.yml; for memb
 GENERATION_VARIABLE = "NEXUS_PG_GENERATION"  # for members and proxies
 VERSION_VARIABLE = "NEXUS_PG_VERSION"  # the major version in services.yml
 VOLUME_VARIABLE = "NEXUS_PG_VOLUME"  # where the volume is mounted
-INTERNAL_VARIABLES = (NAME_VARIABLE, GENERATION_VARIABLE, VERSION_VARIABLE, VOLUME_VARIABLE)
+RECIPE_VARIABLE = "NEXUS_PG_RECIPE"
+INTERNAL_VARIABLES = (RECIPE_VARIABLE, NAME_VARIABLE, GENERATION_VARIABLE, VERSION_VARIABLE, VOLUME_VARIABLE)
 PARAMETER_PREFIX = "NEXUS_PG_SET_"  # followed by a parameter's name, with `__` for a dot
 PASSWORD_VARIABLE = "POSTGRES_PASSWORD"  # the owner's
 ADMIN_PASSWORD_VARIABLE = "NEXUS_PG_ADMIN_PASSWORD"
@@ -88,6 +92,11 @@ class Database:
         if layout.generation != self.service.generation:
             service, *members = (spec.with_computed_revision() for spec in (service, *members))
         return Database(service, tuple(members))
+
+
+def recipe_of(spec: ServiceSpec) -> int:
+    """Return the `RECIPE` of a server, a member or a proxy."""
+    return int(spec.env.get(RECIPE_VARIABLE, 1))
 
 
 def apply_layout(spec: Spec, layout: Layout) -> Spec:

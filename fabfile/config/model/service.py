@@ -269,6 +269,7 @@ class Services:
     contents: Mapping[str, bytes] = field(default_factory=dict, repr=False)
     app: str = DEFAULT_APP
     environment: str = ""
+    updates_databases: bool = False  # the operator has asked for `postgres.RECIPE`
 
     def __iter__(self) -> Iterator[Service]:
         return iter(self.entries)

@@ -19,6 +19,7 @@ POSTGRES_HINT = "see docs/guides/postgres.md"
 
 # Crash recovery can take long, and a restart would only begin it again.
 _SERVER_CHECK = HealthCheck(kind=CheckKind.EXEC, command=(*SERVER, "check"), interval=5.0, timeout=5.0, start_period=3600.0)
+_RESTART_AFTER = 600.0  # seconds; on a busy host, the check of a healthy server can time out for minutes
 
 _MANAGED_PARAMETER = re.compile(
     r"port|listen_addresses|unix_socket_\w+|data_directory|(config|hba|ident|external_pid)_file|include(_\w+)?"
@@ -58,6 +59,7 @@ def as_server(service: Service, settings: PostgresSettings) -> Service:
         env={**service.env, **env},
         options=replace(service.options, entrypoint=(*SERVER, "serve")),
         check=_SERVER_CHECK,
+        restart_after=_RESTART_AFTER,
         backup=(*SERVER, "dump"),
         restore=(*SERVER, "load"),
     )

@@ -8,13 +8,14 @@ from dataclasses import dataclass, replace
 from enum import Enum
 
 from nexus_agents.protocol.applications import DEFAULT_APP
+from nexus_agents.protocol.reports import RemarkKind
 from nexus_agents.protocol.service_health import Availability
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.formatting import format_local_time, with_count
 from ...config.model.postgres import VERSION_VARIABLE
 from ...health.jobs import JobHealth
-from ...health.postgres.status import DatabaseHealth, MemberState, listed_services
+from ...health.postgres.status import DatabaseHealth, MemberState, listed_services, remark_problems
 from ...health.services import InstanceHealth, ServiceHealth
 from .hosts import Level
 from .state import EvaluatedState, Traffic
@@ -163,6 +164,8 @@ def _service_status(service: ServiceHealth) -> tuple[Level, ServiceState]:
         return "bad", ServiceState.DOWN
     if availability is Availability.DEGRADED or service.waiting_reason:
         return "bad", ServiceState.DEGRADED
+    if any(remark_problems([service], RemarkKind.UNUSABLE)):
+        return "bad", ServiceState.DEGRADED
     if service.server_errors:
         return "bad", ServiceState.ERRORS
     if service.rollout and service.rollout.has_failed:
@@ -178,6 +181,7 @@ def _instance_status(instance: InstanceHealth) -> str:
 
 
 def _service_notes(service: ServiceHealth) -> Iterator[str]:
+    yield from (f"{i.remark.kind}: {i.remark.text}" for i in service.instances if i.remark)
     if service.server_errors:
         yield service.server_errors.describe()
     if service.rollout_note:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from typing import Any
+
+from nexus_agents.protocol.reports import RemarkKind
 
 from ...common.formatting import format_bytes, sanitize_line
 from ...config.model.cluster import majority
@@ -137,6 +139,7 @@ class DatabaseHealth:
             elif self.is_writable and member.state is not MemberState.DRAINED:
                 details = {"why": member.reason, "member": member.name, "host": member.host}
                 yield Problem(ProblemKind.STANDBY_MISSING, values | details)
+        yield from remark_problems(self.services, RemarkKind.UNUSABLE)
         if self.is_paused:
             yield Problem(ProblemKind.FAILOVER_PAUSED, values)
 
@@ -148,6 +151,29 @@ class DatabaseHealth:
             "failover_paused": self.is_paused,
             "members": [member.json() for member in self.members],
         }
+
+
+def remark_problems(services: Sequence[ServiceHealth], kind: RemarkKind) -> Iterator[Problem]:
+    """Yield what the checks of one database report. `services` is its single server, or its proxy and then its members."""
+    hosts: dict[str, list[str]] = {}
+    for instance in (instance for service in services for instance in service.instances):
+        if instance.remark and instance.remark.kind is kind:
+            hosts.setdefault(instance.remark.text, []).append(instance.host)
+    problem = ProblemKind.DATABASE_UNSAFE if kind is RemarkKind.UNSAFE else ProblemKind.DATABASE_UNUSABLE
+    for text, names in hosts.items():
+        yield Problem(problem, {"name": services[0].name, "places": ", ".join(names), "what": text})
+
+
+def database_problems(health: ServicesHealth) -> Iterator[Problem]:
+    """Yield the problems of all databases, except the missing instance of a single server."""
+    for service, database in listed_services(health):
+        yield from database.problems() if database else remark_problems([service], RemarkKind.UNUSABLE)
+
+
+def durability_notes(health: ServicesHealth) -> Iterator[Problem]:
+    """Yield the stored settings with which a database can lose commits."""
+    for service, database in listed_services(health):
+        yield from remark_problems(database.services if database else [service], RemarkKind.UNSAFE)
 
 
 def replicated_databases(health: ServicesHealth) -> dict[str, DatabaseHealth]:

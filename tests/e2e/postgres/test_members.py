@@ -51,15 +51,19 @@ def test_interrupted_shrink_and_growth_lose_no_row(database: Postgres, tmp_path:
     lab.inv_ok("snapshot.save", snapshot)
     with Writer(database) as writer:
         database.configure(db=ONE)
-        lab.kill_at("automatic failover is paused", "service.deploy", "--yes")
+        lab.kill_at("automatic failover is paused", "service.deploy", "--yes", "--accept-risk", "shrink:db")
         assert "resumes automatic failover" in database.deploy()
         eventually(lambda: not any(status["is_paused"] for status in database.members().values()))
 
-        print(database.deploy(db=ONE))
+        print(database.deploy("--accept-risk", "shrink:db", db=ONE))
         writer.wait_for_rows()
         assert hosts_with(database, "db-data") == [leader]
         assert "database db" in lab.inv_ok("snapshot.restore", snapshot, "--yes")
         assert not database.members()
+
+        database.configure(db={**DB, "postgres": {"version": 17, "parameters": {"work_mem": "lots"}}})
+        assert_refused(database, "work_mem", "service.deploy")
+        writer.wait_for_rows()
 
         database.configure()
         assert "db grows" in lab.inv("plan", "--out", plan).stdout

@@ -7,15 +7,18 @@ from pathlib import Path
 
 import pytest
 
+from fabfile.common.errors import RefusedError
 from fabfile.common.resources import REMOTE_DIR
 from fabfile.config.model.image import WorkerBuild
-from fabfile.config.model.postgres import Layout
+from fabfile.config.model.postgres import RECIPE, Layout, find_databases
 from fabfile.config.model.service import Published
 from fabfile.delivery import build_images, release
 from fabfile.delivery.file_contents import service_files_of
-from fabfile.postgres.expand import with_layouts
+from fabfile.delivery.planner import plan_delivery
+from fabfile.postgres.expand import choose_recipe, with_layouts, with_recipes
 from fabfile.postgres.passwords import with_passwords
 from fabfile.ssh.fleet import Fleet
+from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from tests.support.samples.cluster import SECRETS, as_published, bare_facts, make_cluster
 from tests.support.samples.plans import parse_application
 
@@ -54,3 +57,30 @@ def test_upgrade_of_nexus_ops_restarts_nothing(members: int, tmp_path: Path, mon
     edited = build("postgres:17.6", members, published).services
     assert all(service.image != published.services[service.name].image for service in edited)
     assert (b"upgraded" in service_files_of(edited, STORED).values()) == (members == 1)
+
+
+@pytest.mark.parametrize("members", [1, 3])
+def test_database_keeps_its_recipe_until_its_image_or_members_change(members: int) -> None:
+    deployed = find_databases(as_published(build("postgres:17.5", members, Published()).services).services.values())["db"]
+
+    def recipe(**changes: object) -> int:
+        entry = {"postgres": 17, "image": "postgres:17.5", "replicas": members, **changes}
+        return choose_recipe(parse_application("", db=entry).service("db"), deployed)
+
+    assert (recipe(memory="1G"), recipe(image="postgres:17.6"), recipe(replicas=4 - members)) == (1, RECIPE, RECIPE)
+
+
+def test_server_has_safe_defaults() -> None:
+    server = with_recipes(parse_application("", db={"postgres": 17}), {"db": RECIPE}).service("db")
+    assert (server.restart_after, server.options.shm_size) == (600, 256)
+
+
+def test_only_a_members_host_builds_the_image() -> None:
+    built, large = build("postgres:17", 3, Published()), {"ci": bare_facts(memory_kb=1 << 30)}
+    with Fleet(make_cluster(**dict.fromkeys(("ci", *HOSTS), "worker"))) as fleet:
+        facts = large | dict.fromkeys(HOSTS, bare_facts())
+        [transfer] = plan_delivery(fleet, facts, facts, Published(), built).transfers
+        assert (transfer.builder, transfer.targets[0]) == ("w1", "ci")
+        hosts = dict.fromkeys(facts, ClusterHost(address="", roles=("worker",), architecture="amd64"))
+        with pytest.raises(RefusedError):
+            plan_delivery(fleet, large, large, Published(hosts=DesiredHosts(range="", hosts=hosts)), built)

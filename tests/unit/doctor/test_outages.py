@@ -9,6 +9,7 @@ from fabfile.health.services import ServicesHealth
 from fabfile.network.links import Link, LinkState
 from fabfile.placement.outages import outage_table, predict_outages
 from nexus_agents.protocol.spec import VolumeMount
+from tests.support.samples.database_health import database_health
 from tests.support.samples.diagnostics import WEB, make_diagnostics, status
 from tests.support.samples.workloads import DATABASE, HOSTS, SERVERS, running, sized
 
@@ -48,3 +49,10 @@ def test_only_clients_far_from_their_database_are_named() -> None:
     [finding] = (f for f in diagnose(make_diagnostics(consul=consul, links=links)).findings if f.check != "latency")
     assert (finding.check, finding.hosts) == ("database distance", ("s2",))
     assert all(part in finding.text for part in ("web", "db", "6 ms"))
+
+
+def test_outdated_and_unsafe_database_is_named() -> None:
+    consul = status(services_health=database_health("ready-unsafe ready ready"))
+    assert {"database update", "database durability"} <= {
+        f.check for f in diagnose(make_diagnostics(consul=consul)).findings
+    }

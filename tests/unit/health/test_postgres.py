@@ -24,6 +24,8 @@ from tests.support.samples.diagnostics import NOW, make_diagnostics
     [
         ("ready ready ready", [LEADER, STANDBY, STANDBY], [], ServiceState.HEALTHY),
         ("ready ready ready", [], [], ServiceState.HEALTHY),
+        ("ready-unusable ready ready", [LEADER], [ProblemKind.DATABASE_UNUSABLE], ServiceState.DEGRADED),
+        ("ready-unsafe ready ready", [LEADER], [], ServiceState.HEALTHY),
         ("ready ready old", [LEADER], [], ServiceState.UPDATING),
         ("ready ready drained", [LEADER], [], ServiceState.HEALTHY),
         ("stopped stopped vacant", [], [], ServiceState.STOPPED),

@@ -27,7 +27,7 @@ from fabfile.postgres.plan import (
     check_version,
     plan_database,
 )
-from fabfile.volumes.postgres import Copy
+from fabfile.volumes.postgres import Copy, Disk
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.delivery import ArtifactKind, list_needs
@@ -101,7 +101,22 @@ def test_generation_increases_despite_a_slow_clock() -> None:
 
 def test_shrink_keeps_the_leader() -> None:
     result = plan(1, deployed(LAYOUT, None, STANDBY, LEADER))
-    assert (result.transition, result.source, result.risks) == (Transition.SHRINK, "w3", ())
+    assert (result.transition, result.source, [r.id for r in result.risks]) == (Transition.SHRINK, "w3", ["shrink:db"])
+
+
+def test_return_from_a_growth_that_never_started_is_no_risk() -> None:
+    result = plan(1, deployed(LAYOUT, copies={"w2": replace(PLAIN, seed=LAYOUT.generation)}))
+    assert (result.source, result.risks) == ("w2", ())
+
+
+def test_members_need_disk_space_and_memory() -> None:
+    disks = {"w1": Disk(0, 250 << 20), "w2": Disk(280 << 20, 250 << 20)}
+    assert plan(3, deployed(None, disks=disks), workers("w1 w2 w3 w4")).joining == ["w3", "w4"]
+    assert plan(3, deployed(Layout(50, ("w2", "w3", "gone")), disks=disks)).layout == Layout(50, ("w2", "w3", ""))
+    with pytest.raises(RefusedError, match="w1 has 262 MB"):
+        plan(3, deployed(None, disks=disks))
+    with pytest.raises(RefusedError, match="memory limit"):
+        plan(3, deployed(None), memory_mb=64)
 
 
 @pytest.mark.parametrize(
@@ -113,7 +128,7 @@ def test_shrink_keeps_the_leader() -> None:
         deployed(LAYOUT, placed="w3", copies={"w3": PLAIN}),
         DatabaseState(placed="w1", copies={"w3": COPIES["w3"]}),
     ],
-    ids=["timeline", "position", "generation", "never started", "removed"],
+    ids=["timeline", "position", "generation", "no seed", "removed"],
 )
 def test_recovery_takes_the_best_copy_at_a_risk(state: DatabaseState) -> None:
     result = plan(1, state)
