@@ -52,13 +52,13 @@ class Copy:
 
 def read_copies(remotes: Iterable[Remote], volume: str) -> dict[str, Copy]:
     """Return the copies that have PostgreSQL's data, by host. Raises MultipleErrors."""
-    copies, errors = for_each_host(remotes, lambda remote: read_copy(remote, volume))
+    copies, errors = for_each_host(remotes, lambda remote: _read_copy(remote, volume))
     if errors:
         raise MultipleErrors(errors)
     return {host: copy for host, copy in copies.items() if copy.versions}
 
 
-def read_copy(remote: Remote, volume: str) -> Copy:
+def _read_copy(remote: Remote, volume: str) -> Copy:
     """Inspect the volume, which need not exist. Raises HostError."""
     text = "\n".join(run_volume_script(remote, "database", volume, repeat=True))
     versions = frozenset(re.findall(r"^version ([0-9.]{1,4})$", text, re.MULTILINE))
