@@ -349,7 +349,8 @@ def _listed_problems(health: ServicesHealth) -> Iterator[Problem]:
 
 def _group_problems(database: DatabaseHealth) -> Iterator[Problem]:
     implied = {ProblemKind.SERVICE_DOWN}
-    if database.is_down_for_lack_of_members:  # every proxy then fails its check
+    if database.is_down_for_lack_of_members or (database.leader and not database.leader.is_writable):
+        # Every proxy then fails its check.
         implied |= {ProblemKind.SERVICE_DEGRADED, ProblemKind.INSTANCE}
     for service in database.services if database.is_stopped else (database.proxy,):
         yield from (problem for problem in _service_problems(service) if problem.kind not in implied)

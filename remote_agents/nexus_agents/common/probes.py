@@ -27,7 +27,7 @@ _CHUNK_SIZE = 1 << 14
 _REDIRECTS = (301, 302, 303, 307, 308)
 # The headers of Consul's own checks, which log filters commonly recognize.
 _HEADERS = "User-Agent: Consul Health Check\r\nAccept: text/plain, text/*, */*\r\nConnection: close\r\n"
-_STATUS_LINE = re.compile(r"HTTP/\d\.\d +(\d{3})\b *([ -~]{0,60})")
+_STATUS_LINE = re.compile(r"HTTP/\d\.\d +(\d{3})\b *([ -~]{0,200})")
 _END_OF_HEADER = re.compile(rb"\n\r?\n")
 _LOCAL_ERRORS = frozenset(
     (errno.ENETUNREACH, errno.ENETDOWN, errno.EADDRNOTAVAIL, errno.EPERM, errno.EMFILE, errno.ENFILE, errno.ENOBUFS)

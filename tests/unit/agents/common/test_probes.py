@@ -70,6 +70,12 @@ def test_http_check_passes_only_with_2xx(response: Iterable[bytes], error: str) 
         assert probe(target) == CheckResult(not error, error and f"HTTP GET {target.url}: {error}")
 
 
+def test_passing_check_keeps_a_databases_whole_remark() -> None:
+    remark = "unsafe: ALTER ROLE reporting IN DATABASE shop_production SET synchronous_commit = 'off'"
+    with serving([f"HTTP/1.1 200 {remark}\r\n\r\n".encode()]) as (target, _):
+        assert probe(target).remark == remark
+
+
 def test_timeout_covers_a_response_that_trickles() -> None:
     def trickle() -> Iterator[bytes]:
         while True:
