@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from fnmatch import fnmatchcase
 from functools import cache
 
@@ -17,11 +17,9 @@ class PathPatterns:
 
     def __init__(self, lines: Iterable[str]) -> None:
         self._rules = []
-        for line in lines:
-            if not line.startswith("#") and (line := line.strip()):
-                pattern = posixpath.normpath(line.removeprefix("!").strip()).lstrip("/")
-                regex = re.compile("".join(map(_translate, _TOKEN.findall(pattern))) + "(/.*)?", re.DOTALL)
-                self._rules.append((regex, pattern.split("/"), line.startswith("!")))
+        for pattern, is_negated in _read_patterns(lines):
+            regex = re.compile("".join(map(_translate, _TOKEN.findall("/".join(pattern)))) + "(/.*)?", re.DOTALL)
+            self._rules.append((regex, pattern, is_negated))
 
     def matches(self, path: str) -> bool:
         """Return whether the last pattern that applies to the path or one of its parents has no `!`."""
@@ -35,6 +33,13 @@ class PathPatterns:
         """Return whether a pattern may name the path itself, or something below it."""
         parts = path.split("/")
         return any(len(parts) <= len(pattern) and _may_match_inside(pattern, parts) for _, pattern, _ in self._rules)
+
+
+def _read_patterns(lines: Iterable[str]) -> Iterator[tuple[list[str], bool]]:
+    """Yield the components of each pattern, and whether it starts with `!`."""
+    for line in lines:
+        if not line.startswith("#") and (line := line.strip()):
+            yield posixpath.normpath(line.removeprefix("!").strip()).lstrip("/").split("/"), line.startswith("!")
 
 
 def _translate(token: str) -> str:
@@ -62,11 +67,8 @@ def is_excluded(text: str, parts: Sequence[str]) -> bool:
 def _parse_rules(text: str) -> list[re.Pattern[str] | list[str]]:
     """Return the components of each `!` pattern, and for the others an expression that matches the start of `PATH/`."""
     rules: list[re.Pattern[str] | list[str]] = []
-    for line in text.splitlines():
-        if line.startswith("#") or not (line := line.strip()):
-            continue
-        pattern = posixpath.normpath(line.removeprefix("!").strip()).lstrip("/").split("/")
-        if line.startswith("!"):
+    for pattern, is_negated in _read_patterns(text.splitlines()):
+        if is_negated:
             rules.append(pattern)
         elif all(part == "**" or _is_simple_pattern(part) for part in pattern):
             parts = pattern[:-1] if pattern[-1] == "*" else pattern  # all of a directory's content counts as the directory
