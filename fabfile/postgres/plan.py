@@ -234,10 +234,11 @@ def fill_vacancies(layout: Layout, spec: ServiceSpec, workers: Workers, state: D
     A member never leaves a worker that is only down, and never brings in another architecture.
     """
     architectures = workers.architectures(layout.hosts)
+    excluded = {*layout.hosts, *state.small_disks(layout.hosts)}
     spares = (
         name
         for name in workers.candidates(spec.labels)
-        if name not in (*layout.hosts, *state.small_disks(layout.hosts)) and workers.free_mb[name] >= request_mb(spec)
+        if name not in excluded and workers.free_mb[name] >= request_mb(spec)
         if not architectures or workers.architectures([name]) <= architectures
     )
     return replace(layout, hosts=tuple(host if host in workers.hosts else next(spares, "") for host in layout.hosts))

@@ -80,6 +80,10 @@ def _patroni(path: str, body: dict[str, Any] | None = None, timeout: float = 2) 
     return request("127.0.0.1", PATRONI_PORT, path, body, timeout=timeout, login=True)
 
 
+def _members_by_role() -> dict[str, str]:
+    return {member["role"]: member["name"] for member in _patroni("/cluster")["members"]}
+
+
 def _peer_status(name: str) -> Status:
     known = Status.__dataclass_fields__  # the peer may have a newer image
     return Status(**{key: value for key, value in request(name, STATUS_PORT, "/status").items() if key in known})
@@ -95,7 +99,7 @@ def has_other_leader() -> bool:
 
 
 def _answers_new_connection() -> bool:
-    """A refused login and "too many clients" are answers. pg_isready exits with 2 if there is none, or a fork fails."""
+    """A refused login and "too many clients" are answers. pg_isready exits with 2 after a timeout or a failed fork."""
     program = f"/usr/lib/postgresql/{os.environ['NEXUS_PG_VERSION']}/bin/pg_isready"  # without Debian's wrapper in Perl
     options = ["--quiet", "--host=127.0.0.1", f"--username={ADMIN}", "--dbname=postgres", "--timeout=4"]
     try:
@@ -217,7 +221,7 @@ class Monitor:
                     self.handover = self._symptoms.defect
 
     def _has_successor(self) -> bool:
-        roles = {member["role"]: member["name"] for member in _patroni("/cluster")["members"]}
+        roles = _members_by_role()
         if roles.get("leader") != NAME or "sync_standby" not in roles or read_config().get("pause"):
             return False
         standby = _peer_status(roles["sync_standby"])
@@ -263,7 +267,7 @@ class Monitor:
         )
         try:
             config = read_config()
-            roles = {member["role"]: member["name"] for member in _patroni("/cluster")["members"]}
+            roles = _members_by_role()
         except OSError:
             return replace(status, note="it is waiting for a quorum")
         if "leader" not in roles or (roles["leader"] == NAME) == (own["role"] == "replica"):
