@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Hashable, Iterable
 from contextlib import suppress
 from queue import Empty, SimpleQueue
 from threading import Semaphore, Thread
 from typing import TypeVar
+
+from .errors import NexusError
 
 T = TypeVar("T")
 
@@ -43,6 +46,25 @@ def run_concurrently(items: Iterable[T], work: Callable[[T], None], *, key: Call
         errors.insert(0, interruption)
     if errors:
         raise errors[0]
+
+
+def collect_within(names: Iterable[str], query: Callable[[str], T], timeout: float) -> dict[str, T]:
+    """Query all names at once, and return the results that arrive within `timeout` seconds. A NexusError is ignored.
+
+    Unlike `for_each_host`, this does not wait until the connection to a frozen host fails.
+    """
+    results: dict[str, T] = {}
+
+    def run(name: str) -> None:
+        with suppress(NexusError):
+            results[name] = query(name)
+
+    threads, deadline = [Thread(target=run, args=(name,), daemon=True) for name in names], time.monotonic() + timeout
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join(deadline - time.monotonic())
+    return dict(results)
 
 
 def get_interruptibly(queue: SimpleQueue[T]) -> T:

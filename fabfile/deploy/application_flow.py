@@ -39,6 +39,7 @@ from ..facts.model import Facts
 from ..facts.service_files import app_of_path
 from ..postgres.operations import plan_databases, prepare_volumes, retire_former_members
 from ..postgres.passwords import store_passwords
+from ..postgres.setup import apply_setups, verify_extensions
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote, guarded_by
 from ..state.operations import require_current_state
@@ -136,6 +137,7 @@ def apply_application(
             raise
         retire_former_members(fleet, plan.databases.plans, print_message)
         _prune(fleet, deploy, delivered, lock, progress)
+        verify_extensions(fleet, plan.databases.setups)
     wait_for_second_copies(servers, plan.supply.artifacts.second_copies, print_message)
 
 
@@ -201,6 +203,7 @@ def _publish(
         for line in lines:
             progress.step(subject, line)
     first = plan.handover.interim or plan.after
+    apply_setups(fleet, plan.databases.setups)
     save_previous_versions(servers, first.specs, state.entries)
     with guarded_by(lock.check):
         writes = prepare_volumes(

@@ -89,6 +89,7 @@ PEER_PATHS = (IMAGES_SCRIPT, SYSTEMD_DIRECTORY + PEER_SOCKET, SYSTEMD_DIRECTORY 
 AGENT_BY_ROLE: Mapping[Role, str] = {"manager": "orchestrator", "worker": "worker", "loadbalancer": "balancer"}
 AGENT_UNITS = tuple(f"nexus-{agent}.service" for agent in AGENT_BY_ROLE.values())
 AGENT_ZIPAPP = "/usr/local/lib/nexus/nexus-agents.pyz"
+STATS_DIRECTORY = "/run/nexus-metrics"  # each agent exports its stats to its own subdirectory
 STOP_INSTANCE_SCRIPT = "/usr/local/lib/nexus/stop-instance.sh"
 SERVICES_SLICE_FILE = SYSTEMD_DIRECTORY + keys.SERVICES_SLICE
 AGENT_UNIT_FILE_FORMAT = SYSTEMD_DIRECTORY + "nexus-{}.service"

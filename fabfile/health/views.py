@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.applications import DEFAULT_APP
@@ -13,6 +13,7 @@ from ..console.output import print_table
 from .jobs import JobHealth
 from .postgres.status import DatabaseHealth, listed_services
 from .services import HOST_DOWN_LABEL, ServiceHealth, ServicesHealth, summarize_places
+from .usage import Usage
 
 _TIME_FORMAT = "%Y-%m-%d %H:%M"
 
@@ -79,11 +80,19 @@ def print_service_rows(services: Sequence[ServiceHealth], columns: list[str], ro
     print_table(columns, rows)
 
 
-def print_service_table(services_health: ServicesHealth) -> None:
-    """Print each service's desired and passing counts and its hosts. An instance that is not passing shows its state."""
+def print_service_table(services_health: ServicesHealth, usage: Mapping[str, Usage]) -> None:
+    """Print each service's counts, resource usage and hosts. An instance that is not passing shows its state."""
     listed = listed_services(services_health)
-    rows = [[describe_name(s, database), *_counts(s, database), describe_placement(s, database)] for s, database in listed]
-    print_service_rows([service for service, _ in listed], ["service", "desired", "passing", "hosts"], rows)
+    rows = [
+        [
+            describe_name(s, database),
+            *_counts(s, database),
+            *usage.get(s.name, Usage()).cells(),
+            describe_placement(s, database),
+        ]
+        for s, database in listed
+    ]
+    print_service_rows([service for service, _ in listed], ["service", "desired", "passing", "CPU", "memory", "hosts"], rows)
 
 
 def _counts(service: ServiceHealth, database: DatabaseHealth | None) -> tuple[str, str]:

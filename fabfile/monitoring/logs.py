@@ -72,10 +72,14 @@ def logs(
     inventory_: str = "",
     debug: bool = False,
 ) -> None:
-    """Show the logs of services, units and load balancers from all hosts, merged by time."""
+    """Show the logs of services, units and load balancers from all hosts, merged by time.
+
+    In a project without hosts.yml, or with --env, the default is the services of that application.
+    """
     _show_logs(
         inventory_,
         hosts,
+        prefers_application=True,
         service=service,
         env=env,
         unit=unit,
@@ -144,12 +148,13 @@ def _show_logs(
     unit: str = "",
     until: str = "",
     priority: str = "",
+    prefers_application: bool = False,
 ) -> None:
     """Print the lines that the options of `logs` select. Exit with code 1 if a host is unreadable."""
     services, units = _parse_services(service), parse_comma_list("--unit", unit)
     query = _build_log_query(units, lines, since, until, grep, priority)
-    if env and not service:
-        raise InputError(["--env: requires a service"], f"inv logs web --env {quote_value(env)}")
+    if env and unit and not service:
+        raise InputError(["--env: does not apply to --unit"], f"inv logs --env {quote_value(env)}")
     if follow and until:
         raise InputError(["--until: cannot be combined with --follow"], "omit --follow or --until")
     cluster = load_inventory(inventory)
@@ -161,6 +166,8 @@ def _show_logs(
     selected = select_hosts(cluster, hosts)
     services = [resolve_service(cluster, name, env) for name in services]
     sources = (*services, *fetch_member_names(cluster, services))
+    if prefers_application and not (services or units) and (env or not cluster.has_hosts_file):
+        sources = _own_services(fetch_service_scope(cluster, env))
     query = replace(query, units=[*(unit for name in sources for unit in service_units(name)), *units] or _CLUSTER_UNITS)
     view = LogView(
         max(len(host.name) for host in selected), as_json, follow, fetch_service_scope(cluster).owners if as_json else {}
@@ -180,6 +187,14 @@ def _show_logs(
             raise Exit(code=1)
         if not result.lines:
             _report_no_lines(fleet, units)
+
+
+def _own_services(scope: NameScope) -> tuple[str, ...]:
+    """Return the application's deployed services. Raises InputError if there are none."""
+    if names := tuple(name for name, owner in scope.owners.items() if owner == scope.app):
+        return names
+    problem = f"{scope.app} is not deployed" + ", or no manager responds" * (not scope.owners)
+    raise InputError([problem], "name a service, or show all logs: inv host.logs all")
 
 
 def _parse_services(service: str) -> list[str]:

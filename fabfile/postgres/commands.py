@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 
 from invoke.context import Context
 
-from nexus_agents.protocol import keys
+from nexus_agents.protocol.backups import FailureReason, SnapshotKind
 
 from ..common.errors import InputError, NexusError, RefusedError
 from ..common.formatting import quote_value, sanitize_line
@@ -17,7 +18,7 @@ from ..console.attach import AttachedTerminal, run_attached
 from ..console.command import command
 from ..console.inputs import load_inventory, trailing_command
 from ..console.names import project_app, resolve_service
-from ..console.output import confirm, print_message
+from ..console.output import confirm, print_json, print_message
 from ..consul_client.application_lock import application_lock
 from ..facts.paths import AGENT_ZIPAPP
 from ..health.postgres.members import run_in_member
@@ -25,10 +26,17 @@ from ..health.postgres.status import DatabaseHealth, MemberHealth, MemberState, 
 from ..health.queries import fetch_services_health, find_service, manager_remotes, require_not_stopped, with_member_statuses
 from ..health.services import ServicesHealth
 from ..ssh.fleet import Fleet
+from ..volumes.backup_file import as_backup, open_backup_for_reading
+from ..volumes.commands import open_context, run_restore
+from ..volumes.host_runs import HostRunError
+from ..volumes.restore import prepare_restore
+from .dumps import FORMATS_HINT, inspect_dump
+from .queries import find_server, run_sql
 
 _SWITCHOVER_TIMEOUT = 120.0  # seconds, which include the old leader's shutdown checkpoint
 # patronictl reports the HTTP status only as text. After "503, Switchover status unknown", the leader may still move.
 _DECLINED = re.compile(r"Switchover failed, details: (4\d\d, .*|503, Switchover failed)")
+_DATABASE_NAMES = "SELECT datname FROM pg_database WHERE datname NOT IN ('template0', 'template1') ORDER BY 1"
 _NAME_HELP = {"name": "database (default: the application's only one)"}
 
 
@@ -40,14 +48,10 @@ def psql(c: Context, name: str = "", admin: bool = False, env: str = "", invento
     with Fleet(cluster) as fleet:
         health = fetch_services_health(manager_remotes(fleet))
         database = select_database(health, name, project_app(cluster, env))
-        servers = [find_service(health, spec.name) for spec in database.members or database.specs]
-        running = [(server.name, i) for server in servers for i in server.instances if not i.host_down]
-        if not running:
-            raise NexusError(f"{database.name} is not running on any host", "inv status")
-        server, instance = max(running, key=lambda candidate: candidate[1].passing)  # each member reaches the leader
-        argv = ["/usr/bin/python3", "-I", AGENT_ZIPAPP, "exec", keys.instance_name(server, instance.slot)]
+        host, instance = find_server(health, database)
+        argv = ["/usr/bin/python3", "-I", AGENT_ZIPAPP, "exec", instance]
         argv += [*terminal.arguments, *SERVER, "admin" if admin else "psql", *trailing_command()]
-        run_attached(terminal, fleet[instance.host], argv, "inv status")
+        run_attached(terminal, fleet[host], argv, "inv status")
 
 
 @command(help={**_NAME_HELP, "to": "member or host that must become the leader (default: the synchronous standby)"})
@@ -70,6 +74,47 @@ def switchover(
             if target is not leader:
                 _switch_leader(fleet, spec.name, leader, target)
     print_message(f"{target.name} on {target.host} is the leader of {spec.name}, and takes writes")
+
+
+@command(name="import", positional=["file"], help={**_NAME_HELP, "file": "a pg_dump file, in the custom or plain format"})
+def import_(
+    c: Context,
+    file: str,
+    name: str = "",
+    env: str = "",
+    inventory_: str = "",
+    yes: bool = False,
+    json: bool = False,
+    debug: bool = False,
+) -> None:
+    """Replace a database with a dump from another server. It loads beside the running one, whose data is retained."""
+    dump, cluster = inspect_dump(file), load_inventory(inventory_)
+    name = resolve_service(cluster, name, env)
+    with Fleet(cluster) as fleet:
+        health = fetch_services_health(manager_remotes(fleet))
+        database = select_database(health, name, project_app(cluster, env))
+        try:
+            replaced = sanitize_line(", ".join(run_sql(fleet, health, database, _DATABASE_NAMES)))
+        except NexusError as error:  # an import may be the repair
+            replaced = f"cannot list them ({error.first_line})"
+    with open_context(cluster, f"postgres.import {file} --name {database.name}", database.volume) as context:
+        plan = prepare_restore(context, database.volume, SnapshotKind.DUMP, size=dump.size)
+        warnings = (
+            f"this replaces the roles of {database.name} and all its databases: {replaced}",
+            f"{file} is trusted code: it can run any command in the database's container",
+        )
+        plan = replace(plan, request=replace(plan.request, load=dump.load_command), warnings=(*plan.warnings, *warnings))
+        try:
+            with open_backup_for_reading(file) as content:
+                result = run_restore(context, plan, yes, as_backup(content, SnapshotKind.DUMP))
+        except HostRunError as error:
+            if error.failure.reason is FailureReason.LOAD_FAILED:
+                advice = "see docs/guides/postgres.md#import-a-database" if dump.is_custom else FORMATS_HINT
+                error.hint = f"{database.name} is unchanged; {advice}"
+            raise
+    print_message("If your code has newer migrations than the dump, run them with inv service.run.")
+    if json:
+        print_json(result)
 
 
 def select_database(health: ServicesHealth, name: str, app: str) -> Database:

@@ -35,16 +35,21 @@ def with_default_backups(services: Services, cluster: Cluster) -> Services:
 
 
 def choose_recipe(server: Service, deployed: Database | None) -> int:
-    """Return the deployed recipe, unless another image or number of members restarts the database anyway."""
-    if not (deployed and deployed.service.engine and server.postgres):
-        return postgres.RECIPE
+    """Return the deployed recipe, unless the database restarts anyway."""
+    return postgres.recipe_of(deployed.service) if deployed and not is_replaced(server, deployed) else postgres.RECIPE
+
+
+def is_replaced(server: Service, deployed: Database) -> bool:
+    """Return whether the database is adopted, or gets another image or number of members."""
+    if not (deployed.service.engine and server.postgres):
+        return True
     spec, recipe = deployed.service, postgres.recipe_of(deployed.service)
     if deployed.members:
         build, built = _member_build(server, recipe), spec.variants.get(str(spec.image), {})
         has_same_image = all(name.endswith(build.recipe_digest(arch)) for arch, name in built.items())
     else:
         has_same_image = server.local or server.image in (spec.image, str(spec.image).partition("@")[0])
-    return recipe if has_same_image and server.postgres.members == (len(deployed.members) or 1) else postgres.RECIPE
+    return not has_same_image or server.postgres.members != (len(deployed.members) or 1)
 
 
 def with_recipes(services: Services, recipes: Mapping[str, int]) -> Services:

@@ -47,6 +47,7 @@ from ..volumes.store import PlacementStore
 from .expand import choose_recipe, with_default_backups, with_layouts, with_recipes
 from .passwords import plan_passwords, with_passwords
 from .plan import DatabaseChanges, DatabasePlan, DatabaseState, Transition, Workers, check_version, plan_database
+from .setup import plan_setup, with_extensions
 
 _PAUSE_TIMEOUT = 15.0  # seconds for the leader to report the pause
 # The preflight lacks the files that these name, so it omits them unless the growth changes them.
@@ -62,11 +63,13 @@ def plan_databases(
     databases = [(service, service.postgres) for service in services if service.postgres]
     is_replicated = any(settings.members == MEMBERS for _, settings in databases)
     workers = fetch_workers(fleet, facts if is_replicated else {}, published)
-    plans, recipes = [], {}
+    plans, setups, recipes, entries = [], [], {}, {service.name: service for service in services}
     for service, settings in databases:
         state = _observe(fleet, service, published, workers.hosts.keys(), facts.keys())
         check_version(service.name, settings.version, state)
         recipes[service.name] = RECIPE if services.updates_databases else choose_recipe(service, state.deployed)
+        setups.append(plan_setup(fleet, service, state.deployed, recipes[service.name]))
+        entries[service.name] = with_extensions(service, state.deployed)
         if settings.members == MEMBERS:
             state = with_disks(fleet, state, service.pinned_volumes[0], workers)
         plans.append(plan := plan_database(service, settings.members, state, workers, time.time()))
@@ -75,13 +78,14 @@ def plan_databases(
         added = (plan.source, *plan.joining) if plan.transition is Transition.CREATE else plan.joining
         workers = workers.reserving(added, request_mb(service))
     placed = {plan.volume: plan.source for plan in plans if plan.source}
-    servers = with_recipes(with_default_backups(services, fleet.cluster), recipes)
+    servers = with_recipes(with_default_backups(replace(services, entries=tuple(entries.values())), fleet.cluster), recipes)
     return DatabaseChanges(
         services=with_layouts(servers, {p.name: p.layout for p in plans if p.layout}),
         secrets=with_passwords(secrets, passwords),
         published=replace(published, volume_hosts={**published.volume_hosts, **placed}),
         passwords=passwords,
         plans=tuple(plans),
+        setups=tuple(setups),
     )
 
 

@@ -22,6 +22,7 @@ from ..config.model.service import Published, Services
 from ..health.postgres.model import Member, find_leader
 from ..volumes.postgres import Copy, Disk, next_generation
 from ..volumes.risks import DataRisk, RiskKind
+from .setup import Setup
 
 _RUNBOOK = "docs/runbook/database-members-lost.md"
 
@@ -169,6 +170,7 @@ class DatabaseChanges:
     published: Published
     passwords: Mapping[str, str] = field(default_factory=dict, repr=False)
     plans: tuple[DatabasePlan, ...] = ()
+    setups: tuple[Setup, ...] = ()
 
     @property
     def risks(self) -> tuple[DataRisk, ...]:
@@ -179,6 +181,8 @@ class DatabaseChanges:
         for plan in self.plans:
             check_members_can_update(plan, specs, self.published.versions.active if self.published.versions else ())
             yield from plan.lines()
+        for setup in self.setups:
+            yield from setup.lines()
 
 
 def plan_database(spec: ServiceSpec, members: int, state: DatabaseState, workers: Workers, now: float) -> DatabasePlan:

@@ -1,11 +1,11 @@
-"""The `service.*` commands, except `service.import`, which is in `fabfile.importers`."""
+"""The `service.*` commands, except `service.forward`, `service.import` and `service.logs`."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import replace
+from dataclasses import asdict, replace
 
 from invoke.context import Context
 from invoke.exceptions import Exit
@@ -48,6 +48,7 @@ from ..health.queries import (
     with_member_statuses,
 )
 from ..health.services import ServiceHealth, maintenance_lines, restart_notes, summarize_places
+from ..health.usage import Usage, fetch_usage
 from ..health.views import job_run_lines, placement_backoff_lines, print_instance_table, print_service_table, waiting_lines
 from ..placement.capacity import check_change_fits
 from ..ssh.fleet import Fleet
@@ -64,7 +65,7 @@ _INSTANCE_HELP = {
 
 @command(name="list", help={"name": "list the instances of this service, with their addresses"})
 def list_(c: Context, name: str = "", env: str = "", inventory_: str = "", json: bool = False, debug: bool = False) -> None:
-    """List the services with their desired and passing instances and hosts."""
+    """List the services with their instances, hosts, and total use of memory and CPU (100% is one core)."""
     cluster = load_inventory(inventory_)
     name = resolve_service(cluster, name, env)
     with Fleet(cluster) as fleet:
@@ -74,11 +75,12 @@ def list_(c: Context, name: str = "", env: str = "", inventory_: str = "", json:
             database = replicated_databases(health).get(name)
             health = replace(health, services=database.services if database else (find_service(health, name),))
         health = with_member_statuses(fleet, health)
+        usage = fetch_usage(fleet, health)
     problems = [problem.text for problem in database_problems(health)]
     if json:
-        print_json(services_json(health))
+        print_json([record | asdict(usage.get(record["name"], Usage())) for record in services_json(health)])
     else:
-        print_service_table(health)
+        print_service_table(health, usage)
         if name:
             print_instance_table(*health.services)
         for service in health.services:

@@ -21,6 +21,7 @@ from typing import Any
 from urllib.parse import parse_qsl
 
 from paramiko import Channel, ChannelException, Transport
+from paramiko.common import OPEN_FAILED_ADMINISTRATIVELY_PROHIBITED
 
 from ..common.errors import HostError, HostKeyError
 from ..config.model.cluster import Cluster, Host
@@ -299,6 +300,21 @@ class Remote:
         """Open a stream to the host's Consul API. Raises HostError if the host or its Consul agent is unreachable."""
         self._check_format()
         return self._open_relay()
+
+    def open_tcp(self, address: str, port: int) -> Channel:
+        """Open a TCP connection from the host, as `ssh -L` does. Raises HostError."""
+        try:
+            return self._open_channel(lambda t: t.open_channel("direct-tcpip", (address, port), ("127.0.0.1", 0)))
+        except HostError:
+            raise
+        except ChannelException as error:
+            if error.code == OPEN_FAILED_ADMINISTRATIVELY_PROHIBITED:
+                hint = "set in its sshd_config: AllowTcpForwarding local"
+                raise HostError(self.host.name, "sshd does not allow forwarding", hint) from error
+            hint = "check that the program listens on that port, and not only on its own localhost"
+            raise HostError(self.host.name, f"cannot connect to {address}:{port}", hint) from error
+        except Exception as error:
+            raise translate_ssh_error(self.host, error) from error
 
     def _open_relay(self) -> Channel:
         command, stdin = self._root_command(relay_argv(), ())

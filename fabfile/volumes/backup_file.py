@@ -7,6 +7,7 @@ a backup is a file, or stdin or stdout.
 
 from __future__ import annotations
 
+import gzip
 import hashlib
 import os
 import sys
@@ -40,6 +41,15 @@ TRAILER_SIZE = len(_GZIP_HEADER) + len(_LABELS[SnapshotKind.FILES]) + 64 + 1 + l
 def checksum_trailer(digest: str, kind: SnapshotKind = SnapshotKind.FILES) -> bytes:
     """Return the trailer for a backup whose SHA-256 is `digest`, in hexadecimal."""
     return _GZIP_HEADER + _LABELS[kind] + digest.encode() + b"\0" + _EMPTY_GZIP_BODY
+
+
+def as_backup(chunks: Iterable[bytes], kind: SnapshotKind) -> Iterator[bytes]:
+    """Compress other data, and add the trailer."""
+    digest = hashlib.sha256()
+    for chunk in chunks:
+        digest.update(member := gzip.compress(chunk, compresslevel=1))
+        yield member
+    yield checksum_trailer(digest.hexdigest(), kind)
 
 
 class BackupReader:

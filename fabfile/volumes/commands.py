@@ -398,10 +398,10 @@ def restore(
     with open_context(cluster, f"volume.restore {name}", name) as context:
         if file:
             with open_backup_for_reading(file) as content:
-                result = _run_restore(context, prepare_restore(context, name, kind, host=host, size=size), yes, content)
+                result = run_restore(context, prepare_restore(context, name, kind, host=host, size=size), yes, content)
         else:
             plan = prepare_from_repository(context, name, at=at, host=host, destination=from_, partial=partial)
-            result = _run_restore(context, plan, yes)
+            result = run_restore(context, plan, yes)
     if json:
         print_json(result)
 
@@ -409,10 +409,10 @@ def restore(
 def restore_from_repository(inventory: str, name: str, *, host: str = "", yes: bool = False) -> None:
     """Run `volume.restore NAME` as a step of another command."""
     with open_context(load_inventory(inventory), f"volume.restore {name}", name) as context:
-        _run_restore(context, prepare_from_repository(context, name, host=host), yes)
+        run_restore(context, prepare_from_repository(context, name, host=host), yes)
 
 
-def _run_restore(context: VolumeContext, plan: Restore, yes: bool, content: Iterable[bytes] = ()) -> dict[str, Any]:
+def run_restore(context: VolumeContext, plan: Restore, yes: bool, content: Iterable[bytes] = ()) -> dict[str, Any]:
     """Prompt, restore and wait for the services. Return the record for `--json`."""
     name, survey, stopped_at = plan.placement.name, context.survey, None
     if plan.backup:

@@ -46,7 +46,7 @@ write_file() {
 offline_sql() {
   postgres --single -D "$1" "${options[@]}" -c exit_on_error=on -c log_min_error_statement=panic -c log_statement=none \
     -c log_min_duration_statement=-1 -c log_checkpoints=off -c default_transaction_read_only=off \
-    -c synchronous_standby_names= "${@:2}" template1
+    -c synchronous_standby_names= "${@:2}" "${offline_database:-template1}"
 }
 
 offline_is_true() {
@@ -106,7 +106,7 @@ create_database() {
     <<<"${POSTGRES_INITDB_ARGS:-}" >/dev/null
   echo 'host all all all scram-sha-256' >>"$staged/pg_hba.conf"
   {
-    echo "CREATE ROLE $(identifier "$owner") LOGIN PASSWORD $(literal "$password")"
+    echo "CREATE ROLE $(identifier "$owner") LOGIN CREATEDB PASSWORD $(literal "$password")"
     [ "$database" = postgres ] || echo "CREATE DATABASE $(identifier "$database")"
     echo "ALTER DATABASE $(identifier "$database") OWNER TO $(identifier "$owner")"
   } | offline_sql "$staged" >/dev/null
@@ -126,6 +126,17 @@ adopt_data() {
   write_file "$PGDATA/nexus-libc" "$libc"
 }
 
+# Once per list. A dump brings its own, perhaps in other schemas. The deploy reports a failure, so the server still starts.
+create_extensions() {
+  local name names=${NEXUS_PG_EXTENSIONS:-}
+  [[ -z ${NEXUS_ISOLATED:-} && $names != "$(read_file "$PGDATA/nexus-extensions")" ]] || return 0
+  for name in $names; do
+    echo "CREATE EXTENSION IF NOT EXISTS $(identifier "$name") CASCADE" |
+      offline_database=$database offline_sql "$PGDATA" -c search_path=public >/dev/null || return 0
+  done
+  write_file "$PGDATA/nexus-extensions" "$names"
+}
+
 prepare_data() {
   has_data || create_database
   offline_is_true "EXISTS (SELECT FROM pg_roles, pg_database WHERE rolname = $(literal "$owner") AND datname = $(literal "$database"))" ||
@@ -136,6 +147,7 @@ prepare_data() {
     echo "ALTER ROLE $ADMIN SUPERUSER REPLICATION LOGIN PASSWORD $(literal "$NEXUS_PG_ADMIN_PASSWORD")"
     [ -z "$password" ] || echo "ALTER ROLE $(identifier "$owner") PASSWORD $(literal "$password")"
   } | offline_sql "$PGDATA" >/dev/null
+  create_extensions
 }
 
 # Turn a member's copy into plain data.
@@ -313,12 +325,13 @@ dump_roles() {
 }
 
 # The application's database comes first and without its name, so that it loads into any database.
+# A connection limit of -2 marks a database whose DROP was interrupted.
 dump() {
   local other
   dump_roles
   pg_dump
-  query --record-separator-zero -c "SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate
-    AND datname <> current_database() AND datname NOT LIKE 'nexus\_drill%' ORDER BY 1" |
+  query --record-separator-zero -c "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2
+    AND datname NOT IN (current_database(), 'template0', 'template1') AND datname NOT LIKE 'nexus\_drill%' ORDER BY 1" |
     while IFS= read -r -d '' other; do
       if [ "$other" = postgres ]; then
         printf '%s\n' '\connect postgres'

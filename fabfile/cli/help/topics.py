@@ -53,8 +53,8 @@ _SETUP = (
     Entry(
         "init",
         "Create hosts.yml and services.yml for your hosts",
-        ["root@203.0.113.10", "deploy@vps1 deploy@vps2 deploy@vps3 --domain app.example.com"],
-        values={"host": "HOST...", "key": "FILE", "name": "CLUSTER"},
+        ["root@203.0.113.10", "deploy@vps1 deploy@vps2 deploy@vps3 --domain app.example.com", "vps1 --from Dockerfile"],
+        values={"host": "HOST...", "from": "SOURCE", "key": "FILE", "name": "CLUSTER"},
     ),
     Entry("trust", "Pin the hosts' SSH keys", ["", "--hosts w1 --replace"], {1: "a host's key was not pinned"}),
     Entry("detect", "Show each host's OS and hardware", ["", "--hosts workers"]),
@@ -101,6 +101,7 @@ _SERVICES = (
     Entry(
         "service.run", "Run a command in a temporary instance", ["web -- bin/import users.csv"], remainder="-- COMMAND..."
     ),
+    Entry("service.forward", "Forward a local port to a service", ["web", "db --password"], values={"remote_port": "PORT"}),
     Entry("service.maintenance", "Turn a service's maintenance page on or off", ["web on --page back-soon.html", "web off"]),
 )
 
@@ -108,10 +109,11 @@ _POSTGRES = (
     Entry(
         "postgres.psql",
         "Open psql on a database",
-        ["", "db -- -c 'select now()'", "--admin -- -c 'create extension vector'"],
+        ["", "db -- -c 'select now()'", "--admin -- -c 'create role reader'"],
         remainder="[-- ARGUMENT...]",
         remainder_help=("ARGUMENT...", "the program's own arguments, after --"),
     ),
+    Entry("postgres.import", "Replace a database with a pg_dump file", ["latest.dump", "shop.sql --name db --env staging"]),
     Entry("postgres.switchover", "Make a standby the database's leader", ["", "db --to w2"], values={"to": "MEMBER"}),
 )
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 import sys
 import time
 
@@ -15,6 +14,7 @@ from ...console.command import command
 from ...console.inputs import load_inventory
 from ...console.output import print_message
 from ...consul_client.tunnels import forward_consul_port, open_manager, run_consul
+from ...ssh.forwarding import find_free_port
 from ...workspace.state import SECRETS_FILE
 
 
@@ -25,7 +25,7 @@ def consul_ui(c: Context, host: str = "", port: int = 0, inventory_: str = "", d
     if any(h.name == host and not h.has_role("manager") for h in cluster.hosts):
         problem = f"--host: {host} is not a manager, and would see the token that you log in with"
         raise InputError([problem], "specify a manager, or omit --host")
-    local_port = _find_free_port(port)
+    local_port = find_free_port(port, 8500)
     with open_manager(cluster, host) as remote, forward_consul_port(remote, local_port):
         print_message(f"Consul for {cluster.name}, via {remote.host.name}:  http://127.0.0.1:{local_port}/ui/")
         print_message(f'Log in (top right) with the token named "management" in {cluster.state / SECRETS_FILE}')
@@ -37,21 +37,6 @@ def consul_ui(c: Context, host: str = "", port: int = 0, inventory_: str = "", d
             print_message("closed")
             return
     raise RefusedError(Refusal.HOST_UNREACHABLE, "the connection was lost", "run inv consul-ui again")
-
-
-def _find_free_port(requested: int) -> int:
-    """Return the requested port or, if it is 0, the first free one from 8500. Raises InputError if invalid or in use."""
-    if requested > 65535:
-        raise InputError([f"--port {requested} is out of range (1-65535)"], "omit it to use 8500, or the next free port")
-    for port in [requested] if requested else range(8500, 8520):
-        with socket.socket() as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                probe.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-            return port
-    raise InputError([f"--port: {requested or '8500-8519'} is in use on this machine"], "choose a free port: --port 18500")
 
 
 @command(help={"host": "host to run it on (default: any manager)"})

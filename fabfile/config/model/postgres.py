@@ -37,7 +37,15 @@ GENERATION_VARIABLE = "NEXUS_PG_GENERATION"  # for members and proxies
 VERSION_VARIABLE = "NEXUS_PG_VERSION"  # the major version in services.yml
 VOLUME_VARIABLE = "NEXUS_PG_VOLUME"  # where the volume is mounted
 RECIPE_VARIABLE = "NEXUS_PG_RECIPE"
-INTERNAL_VARIABLES = (RECIPE_VARIABLE, NAME_VARIABLE, GENERATION_VARIABLE, VERSION_VARIABLE, VOLUME_VARIABLE)
+EXTENSIONS_VARIABLE = "NEXUS_PG_EXTENSIONS"  # those to create at the start, separated by spaces
+INTERNAL_VARIABLES = (
+    EXTENSIONS_VARIABLE,
+    RECIPE_VARIABLE,
+    NAME_VARIABLE,
+    GENERATION_VARIABLE,
+    VERSION_VARIABLE,
+    VOLUME_VARIABLE,
+)
 PARAMETER_PREFIX = "NEXUS_PG_SET_"  # followed by a parameter's name, with `__` for a dot
 PASSWORD_VARIABLE = "POSTGRES_PASSWORD"  # the owner's
 ADMIN_PASSWORD_VARIABLE = "NEXUS_PG_ADMIN_PASSWORD"
@@ -52,6 +60,7 @@ class PostgresSettings:
     version: int
     members: int
     parameters: Mapping[str, str]
+    extensions: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -294,7 +294,8 @@ def _with_postgres(service: Service, values: Mapping[str, Any], tree: YamlDocume
     if not (settings := values.get("postgres")):
         return service
     parameters = restore_spelling(settings.get("parameters", {}), ("services", service.name, "postgres", "parameters"), tree)
-    return as_server(service, PostgresSettings(settings["version"], MEMBERS if is_replicated else 1, parameters))
+    extensions = tuple(dict.fromkeys(settings.get("extensions", ())))
+    return as_server(service, PostgresSettings(settings["version"], MEMBERS if is_replicated else 1, parameters, extensions))
 
 
 def _build_service(name: str, service: Mapping[str, Any], networks: Mapping[str, Any], tree: YamlDocument) -> Service:

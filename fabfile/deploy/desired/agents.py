@@ -48,6 +48,7 @@ from ...facts.paths import (
     RECORDS_TOKEN_FILE,
     RECORDS_UNIT,
     RECORDS_UNIT_FILE,
+    STATS_DIRECTORY,
     STOP_INSTANCE_SCRIPT,
     backup_units,
     balancer_units,
@@ -58,7 +59,6 @@ from ...facts.paths import (
     router_units,
 )
 
-STATS_DIRECTORY = "/run/nexus-metrics"  # each agent exports its stats to its own subdirectory
 METRICS_PORT = 8303
 METRICS_SOCKET = f"{STATS_DIRECTORY}/metrics/metrics.sock"
 ALERTS_USER, ALERTS_HOME = "nexus-alerts", "/var/lib/nexus-alerts"

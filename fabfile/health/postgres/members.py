@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Collection, Iterable, Sequence
-from contextlib import suppress
-from threading import Thread
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.spec import ServiceSpec
 
-from ...common.errors import NexusError
+from ...common.concurrency import collect_within
 from ...config.model.postgres import MEMBER
 from ...ssh.errors import checked
 from ...ssh.execute import CommandLimits
@@ -29,21 +26,13 @@ def query_members(
     Args:
         skip: Hosts that are known to be down, and are not worth the wait.
     """
-    statuses: dict[str, MemberStatus] = {}
+    members = {member.name: member for member in map(Member, specs) if member.host and member.host not in skip}
 
-    def query(member: Member) -> None:
-        with suppress(NexusError):
-            status = try_decode(MemberStatus, run_in_member(fleet, member, (*MEMBER, "status"), timeout=timeout))
-            if status and status.generation == member.spec.generation:
-                statuses[member.name] = status
+    def query(name: str) -> MemberStatus | None:
+        status = try_decode(MemberStatus, run_in_member(fleet, members[name], (*MEMBER, "status"), timeout=timeout))
+        return status if status and status.generation == members[name].spec.generation else None
 
-    # Unlike `for_each_host`, this does not wait until the connection to a frozen host fails.
-    threads = [Thread(target=query, args=(m,), daemon=True) for m in map(Member, specs) if m.host and m.host not in skip]
-    deadline = time.monotonic() + timeout
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join(deadline - time.monotonic())
+    statuses = collect_within(members, query, timeout)
     return tuple(Member(spec, statuses.get(spec.name)) for spec in specs)
 
 

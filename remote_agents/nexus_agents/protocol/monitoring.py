@@ -57,6 +57,7 @@ class InstanceStats:
     up: bool
     restarts: int
     cpu_seconds: float | None = None
+    cpu_percent: float | None = field(default=None, metadata=OPTIONAL)  # of one core, since the previous export
     memory_bytes: float | None = None
     check_seconds: float | None = None  # the duration of its last HTTP or TCP check, if that passed
     app: str = field(default=DEFAULT_APP, metadata=OPTIONAL)

@@ -219,6 +219,7 @@ class ServiceStats:
     ) -> None:
         self._report, self._assignments, self._check_duration = report, assignments, check_duration
         self._totals = CpuTotals()
+        self._cpu_usage = CpuUsage()
         self._apps: dict[str, str] = {}  # by instance, because one that is stopping has no spec
 
     def stats(self) -> WorkerStats:
@@ -236,13 +237,15 @@ class ServiceStats:
         if unmeasured := [name for name, usage in usages.items() if usage is None]:
             usages |= self._usage_from_processes(unmeasured)
         self._apps = {n: specs[n].app if n in specs else self._apps.get(n, DEFAULT_APP) for n in services}
-        instances = {}
+        cpu_times = {name: int(usage[0] * 1e9) for name, usage in usages.items() if usage and usage[0] is not None}
+        instances, percents = {}, self._cpu_usage.percents(cpu_times, now())
         for name, instance in services.items():
             cpu, memory = usages[name] or (None, None)
             instances[name] = InstanceStats(
                 up=instance.state is InstanceState.RUNNING,
                 restarts=instance.restarts,
                 cpu_seconds=cpu,
+                cpu_percent=percents.get(name),
                 memory_bytes=memory,
                 check_seconds=self._check_duration(name),
                 app=self._apps[name],

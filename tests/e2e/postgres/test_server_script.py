@@ -162,3 +162,46 @@ def test_preflight_finds_errors_beside_the_running_server(shell: Shell) -> None:
         server check
     """)
     assert output.split() == ["passes", *["fails"] * 5]
+
+
+def test_owner_creates_databases_and_a_half_dropped_one_does_not_stop_dumps(shell: Shell) -> None:
+    output = shell("""
+        serve
+        server psql -qc 'CREATE DATABASE queue IS_TEMPLATE true' -c 'CREATE DATABASE dropped'
+        server admin -qc "UPDATE pg_database SET datconnlimit = -2 WHERE datname = 'dropped'"
+        server dump >/tmp/dump
+        grep -o '^CREATE DATABASE [a-z]*' /tmp/dump
+    """)
+    assert output == "CREATE DATABASE queue\n"
+
+
+def test_start_creates_extensions_once_and_survives_an_unavailable_one(shell: Shell) -> None:
+    output = shell("""
+        show() { server psql -Atc "SELECT string_agg(extname, ',' ORDER BY extname) FROM pg_extension"; }
+        NEXUS_PG_EXTENSIONS='vector uuid-ossp' serve; show; server admin -qc 'DROP EXTENSION "uuid-ossp"'; stop
+        NEXUS_PG_EXTENSIONS='vector uuid-ossp' serve; show; stop
+        NEXUS_PG_EXTENSIONS=missing serve; show
+    """)
+    assert output.split() == ["plpgsql,uuid-ossp,vector", "plpgsql,vector", "plpgsql,vector"]
+
+
+def test_import_gives_the_tables_to_the_owner_and_changes_no_data(shell: Shell) -> None:
+    output = shell("""
+        serve
+        export PGUSER=nexus_admin
+        psql -qd app -c 'CREATE ROLE u1' -c 'CREATE DATABASE d1'
+        psql -qd d1 -c "CREATE SCHEMA ext; CREATE EXTENSION citext SCHEMA ext; CREATE EXTENSION pg_stat_statements;
+            CREATE TABLE t AS SELECT 'CREATE EXTENSION x;'::ext.citext; ALTER TABLE t OWNER TO u1;
+            SELECT lo_from_bytea(7, 'x')" >&2
+        cd /tmp
+        pg_dump -Fc d1 >custom; pg_dump -Ox d1 >plain; pg_dump d1 >owned; pg_dump -OxC d1 >created
+        head -c -40 custom >truncated
+        psql -qd app -c 'DROP DATABASE d1' -c 'DROP ROLE u1'
+        try() {
+          dropdb app; createdb -O app app
+          bash /programs/import.sh "$1" bash /programs/server.sh <"$2" || { echo fails; return; }
+          server psql -qAtc 'ALTER TABLE t ADD n int' -c 'SELECT *, length(lo_get(7)) FROM t'
+        }
+        try custom custom; try plain plain; try plain owned; try plain created; try custom truncated
+    """)
+    assert output.splitlines() == [*["CREATE EXTENSION x;||1"] * 2, *["fails"] * 3]

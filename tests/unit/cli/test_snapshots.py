@@ -24,6 +24,7 @@ from fabfile.deploy.plan.model import Supply
 from fabfile.deploy.views import show_plan
 from fabfile.doctor.model import Diagnostics
 from fabfile.health.model import ClusterHealth
+from fabfile.health.usage import Usage
 from fabfile.volumes.model import Placement, VolumeDirectory, VolumeSurvey
 from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import VolumeMount
@@ -134,6 +135,7 @@ def record_status(session: Session) -> None:
 
 
 def record_service_list(session: Session) -> None:
+    session.stub("services.commands.fetch_usage", dict.fromkeys(("web", "shop_web"), Usage(12.3, 180_000_000)))
     for case, diagnostics in sample_diagnostics().items():
         session.stub("services.commands.fetch_services_health", diagnostics.health.consul.services_health)
         session.run("service.list", case)

@@ -14,12 +14,14 @@ from fabfile.common.errors import InputError
 from fabfile.health import wait
 from fabfile.health.services import ServicesHealth
 from fabfile.health.services_parser import parse_services_health
+from fabfile.health.usage import sum_usage
 from fabfile.health.views import print_instance_table, print_service_table
 from fabfile.services.commands import _select_instance
 from nexus_agents.alerts.cluster_state import _KV_PREFIXES, read_cluster_state, service_verdicts
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.hosts import HostRequestStatus
+from nexus_agents.protocol.monitoring import InstanceStats
 from nexus_agents.protocol.network import HostHealth, TableVersion
 from nexus_agents.protocol.reports import InstanceState, RecentRestarts, WorkerReport
 from nexus_agents.protocol.service_health import Availability, ServiceVerdict
@@ -123,9 +125,10 @@ def test_hundred_instances_take_one_row(
 ) -> None:
     monkeypatch.setenv("COLUMNS", str(columns))
     health = read({keys.STALE_REPORTS: {"w2": REPORTED_AT}}, per_host=50)
-    print_service_table(health)
+    stats = InstanceStats(up=True, restarts=0, cpu_percent=40.2, memory_bytes=100e6)
+    print_service_table(health, sum_usage(health, [{"web": stats, "web.2": stats, "other": stats}, {"web": stats}]))
     assert [row.split() for row in capsys.readouterr().out.splitlines()[2:]] == [
-        ["web", "100", "50", "w1(50)", "w2:unknown(50)"]
+        ["web", "100", "50", "121%", "300.0", "MB", "w1(50)", "w2:unknown(50)"]
     ]
     assert [note.places for note in health.services[0].notes()] == ["w2, w2/2, w2/3 and 47 more"]
     print_instance_table(health.services[0])

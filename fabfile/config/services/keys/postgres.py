@@ -73,6 +73,12 @@ _SETTING_KEYS = (
         "PostgreSQL's defaults",
         schema={"type": "object", "additionalProperties": {"type": ["string", "number", "boolean"]}},
     ),
+    Key(
+        "extensions",
+        [validators.pattern_validator(r"[a-z][a-z0-9_-]*", "the name of an extension, such as vector", 63)],
+        "the [extensions](../guides/postgres.md#add-extensions) to create before migrations. Removing a name drops nothing",
+        "none",
+    ),
 )
 _SETTINGS_SCHEMA = Schema(schema.schema_for_keys(_SETTING_KEYS))
 
