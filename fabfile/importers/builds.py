@@ -32,7 +32,9 @@ def read_build(draft: ServiceDraft, settings: Mapping[str, Any], key: str) -> No
     """
     context = str(settings.get("context") or ".")
     if "://" in context or context.startswith("git@"):
-        draft.note_decision(key, f"{context} is not a local directory; build the image elsewhere and set image")
+        draft.note_decision(
+            key, f"{context} is not a local directory; build the image elsewhere and set image", required=True
+        )
     elif SUPPORTS_IMAGE_BUILDS:
         build = {name: settings[name] for name in BUILD_KEYS if settings.get(name)}
         build["args"] = _build_args_without_secrets(draft, build.get("args", {}), key)

@@ -16,14 +16,17 @@ from typing import Any
 from voluptuous import Invalid
 
 from ..common.formatting import quote_value
+from ..config.yaml.interpolation import VariableLookup
 from ..config.yaml.validators import duration_validator
-from .model import ServiceDraft
-from .values import escape_interpolation
+from .model import ServiceDraft, as_mapping
+from .values import escape_interpolation, try_interpolate
 
 DOCKER_CHECK_DEFAULTS: Mapping[str, float] = {"interval": 30, "timeout": 30, "start_period": 0, "retries": 3}
 _LIMITS = {"interval": (1, 3600), "timeout": (0.1, 300), "start_period": (0, 3600)}  # of services.yml, in seconds
 _DEFAULT_START_PERIOD = 60  # seconds that every service gets
 _parse_duration = duration_validator(0, 10**6)
+_CANNOT_FAIL = re.compile(r"(?s)(\S*sh -c )?((.*\|\| *)?((/usr)?(/bin/)?true|exit 0|:)|echo[\w '\"]*)?\s*")
+_WITH_DEFAULT = re.compile(r"(?<!\$)\$\{\w+:?-([^{}]*)\}")
 _LOCAL_PORT = re.compile(
     r"(?:localhost|127\.0\.0\.1|0\.0\.0\.0|\[::1\]):([0-9]{2,5})\b|http://(?:localhost|127\.0\.0\.1)(?![\w.:])"
 )
@@ -68,6 +71,19 @@ def set_image_check(draft: ServiceDraft, instruction: str, overrides: Mapping[st
     settings |= {name: value for name, value in overrides.items() if value}
     set_docker_check(draft, [escape_interpolation(word) for word in argv], settings, "HEALTHCHECK")
     return True
+
+
+def replace_constant_check(draft: ServiceDraft, lookup: VariableLookup) -> None:
+    """Replace a check that cannot fail with the defaults of its variables, or else with the built-in check."""
+    argv = as_mapping(draft.keys.get("check")).get("exec", ())
+    if not argv or not _CANNOT_FAIL.fullmatch(" ".join(try_interpolate(word, lookup) for word in argv)):
+        return
+    defaults = [_WITH_DEFAULT.sub(r"\1", word) for word in argv]
+    if _CANNOT_FAIL.fullmatch(" ".join(try_interpolate(word, lookup) for word in defaults)):
+        del draft.keys["check"]
+    else:
+        draft.keys["check"]["exec"] = defaults
+    draft.note_decision("healthcheck", "its command could not fail, so the default is used")
 
 
 def _number(draft: ServiceDraft, name: str, value: Any, key: str) -> float:

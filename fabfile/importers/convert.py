@@ -28,6 +28,7 @@ from ..config.yaml.file_reader import PathRefusedError
 from ..config.yaml.variables import VariableResolver
 from . import networks, ports, safety, secrets
 from .builds import apply_dockerfile, prefer_image_variables
+from .checks import replace_constant_check
 from .formats.compose import read_compose
 from .formats.compose_merge import encode_merge_tags, find_base_file
 from .formats.kamal import read_kamal, replace_erb
@@ -97,7 +98,9 @@ def convert_drafts(
     _deduplicate_names(project)
     for draft in project.services:
         safety.close_development_access(draft)
+        _drop_zero_limits(draft, lookup)
         apply_dockerfile(draft, project_files)
+        replace_constant_check(draft, lookup)
         prefer_image_variables(draft, project, project_files, lookup)
     networks.declare_networks(project)
     ports.convert_ports(project, project_files.read, lookup)
@@ -121,6 +124,13 @@ def convert_drafts(
     notes = [*project.notes, *(note for draft in project.services for note in draft.notes)]
     reported = tuple(note for note in notes if note.kind != "needless")
     return ImportResult(text, reported, tuple(list_ignored_keys(project)), tuple(list_next_steps(project)))
+
+
+def _drop_zero_limits(draft: ServiceDraft, lookup: VariableResolver) -> None:
+    """In Docker, a limit of zero is no limit."""
+    for key in ("cpu", "memory", "shm_size", "pids_limit"):
+        if re.fullmatch(r"(?i)0+(\.0*)?[kmg]?b?", try_interpolate(str(draft.keys.get(key)), lookup)):
+            del draft.keys[key]
 
 
 def _default_unset_variables(project: ProjectDraft, lookup: VariableResolver) -> None:
@@ -323,7 +333,7 @@ def _remove_invalid_setting(
         return _remove_invalid_variable(draft, path)
     if not key or key in ("image", "command"):
         project.services.remove(draft)
-        project.notes += [ImportNote("lost", "", service, f"skipped: {reason}"), *draft.notes]
+        project.notes += [ImportNote("lost", "", service, f"skipped: {reason}", is_required=True), *draft.notes]
         return True
     if key not in draft.keys:
         return False
@@ -383,7 +393,12 @@ def _merge_common_notes(project: ProjectDraft) -> None:
                 owners.setdefault(replace(note, service=""), []).append(draft)
     for note, affected in owners.items():
         if len(affected) > 1:
-            project.add_note(note.kind, f"{note.key} of {', '.join(draft.name for draft in affected)}", note.text)
+            project.add_note(
+                note.kind,
+                f"{note.key} of {', '.join(draft.name for draft in affected)}",
+                note.text,
+                required=note.is_required,
+            )
             for draft in affected:
                 draft.notes = [other for other in draft.notes if replace(other, service="") != note]
 
@@ -394,7 +409,9 @@ def _note_host_paths(project: ProjectDraft) -> None:
     if users:
         subject = users[0].name if len(users) == 1 else "a service with that mount"
         text = f"{', '.join(paths)} must exist on every worker that can run {subject}; use labels to select the workers"
-        users[0].note_decision("volumes", text) if len(users) == 1 else project.add_note("decide", "volumes", text)
+        users[0].note_decision("volumes", text, required=True) if len(users) == 1 else project.add_note(
+            "decide", "volumes", text, required=True
+        )
 
 
 def _note_new_volumes(project: ProjectDraft) -> None:
@@ -442,6 +459,7 @@ def _resolve_wildcard_domains(services: Iterable[ServiceDraft]) -> None:
                 "domain",
                 f"{', '.join(wildcards)}: set tls: {{certificate: FILE, key: KEY}}, because the load balancers "
                 "cannot obtain wildcard certificates",
+                required=True,
             )
         if "*" not in names:
             continue

@@ -63,6 +63,7 @@ class ImportNote:
     key: str
     text: str = ""
     label: str = ""  # the container label that the note is about, if any
+    is_required: bool = False  # the service does not work until the operator acts
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +107,8 @@ class ServiceDraft:
         host_paths: The files and directories that must exist on the host.
         links: Compose's `SERVICE[:NAME]` entries, which are applied once all services are read.
         code_mounts: The paths in the container at which the build context was mounted.
+        mounts_code: Whether it mounted any of the project's code.
+        runs_once: Whether the input explicitly disables restarts.
         missing_env_files: The required environment files that do not exist.
         steps: What the operator must do before the first deploy, as sentences without a period.
     """
@@ -119,6 +122,8 @@ class ServiceDraft:
     checked_port: int | None = None
     notes: list[ImportNote] = field(default_factory=list)
     had_mounts: bool = False
+    mounts_code: bool = False
+    runs_once: bool = False
     new_volumes: list[str] = field(default_factory=list)
     host_paths: list[str] = field(default_factory=list)
     links: list[str] = field(default_factory=list)
@@ -187,7 +192,7 @@ class ServiceDraft:
     def deny_access(self, route: dict[str, Any], key: str, reason: str) -> None:
         """Block all access to a route whose restrictions cannot be imported. `route` is `keys` or an item of `routes`."""
         route["allow_from"] = list(LOOPBACK_ONLY)
-        self.note_decision(key, f"{reason}, so access is blocked; list the allowed clients under allow_from")
+        self.note_decision(key, f"{reason}, so access is blocked; list the allowed clients under allow_from", required=True)
 
     @property
     def build_secrets(self) -> list[str]:
@@ -195,11 +200,11 @@ class ServiceDraft:
         build = self.keys.get("build")
         return list(build.get("secrets", {}).values()) if isinstance(build, dict) else []
 
-    def note_decision(self, key: str, text: str) -> None:
-        self.add_note("decide", key, text)
+    def note_decision(self, key: str, text: str, *, required: bool = False) -> None:
+        self.add_note("decide", key, text, required=required)
 
-    def note_unsupported(self, key: str, text: str) -> None:
-        self.add_note("lost", key, text)
+    def note_unsupported(self, key: str, text: str, *, required: bool = False) -> None:
+        self.add_note("lost", key, text, required=required)
 
     def note_unsupported_label(self, label: str, reason: str) -> None:
         """Record that a container label is not imported."""
@@ -209,8 +214,8 @@ class ServiceDraft:
         for key in keys:
             self.add_note("needless", key, "")
 
-    def add_note(self, kind: NoteKind, key: str, text: str, label: str = "") -> None:
-        if (note := ImportNote(kind, self.name, key, text, label)) not in self.notes:
+    def add_note(self, kind: NoteKind, key: str, text: str, label: str = "", *, required: bool = False) -> None:
+        if (note := ImportNote(kind, self.name, key, text, label, required)) not in self.notes:
             self.notes.append(note)
 
 
@@ -239,8 +244,8 @@ class ProjectDraft:
     from_docker: bool = False
     unset_is_empty: bool = False
 
-    def add_note(self, kind: NoteKind, key: str, text: str = "") -> None:
-        self.notes.append(ImportNote(kind, "", key, text))
+    def add_note(self, kind: NoteKind, key: str, text: str = "", *, required: bool = False) -> None:
+        self.notes.append(ImportNote(kind, "", key, text, is_required=required))
 
 
 def as_mapping(value: Any) -> Mapping[str, Any]:

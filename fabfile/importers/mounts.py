@@ -55,6 +55,7 @@ DROPPED_VOLUME_STEP = "Check that no data is written in {}: it gets no volume, w
 _READ_ONLY_NOTE = "project files are now read-only; use a volume for any that the program changes"
 _FILE_NAME = re.compile(r"[^/]+\.(?!d$)[A-Za-z0-9]{1,6}|\.env")
 _NON_CONFIG_FILE = re.compile(r"(.*/)?(\.(gitkeep|gitignore|keep|DS_Store)|README(\.\w+)?|Dockerfile)")
+_PLACEHOLDER_PATH = re.compile(r"(?i)^/(path[/_-]to|(your|some|my)[/_-]path)[/_-]")
 # Paths that exist on every Linux host.
 _SYSTEM_PATH = re.compile(
     r"/|/(proc|sys|dev|run|var/run|var/log|lib/modules|usr/share/zoneinfo)(/.*)?|/var/lib/docker(/containers)?"
@@ -138,6 +139,7 @@ def add_mount(
     draft.had_mounts = True
     same_code = [mount for mount in code if mount.path == posixpath.normpath(source) and source.startswith(".")]
     own = next((mount for mount in code if (mount.service, mount.target) == (draft.name, target)), None)
+    draft.mounts_code |= bool(same_code) or (source.startswith(".") and posixpath.normpath(source) == ".")
     if any(mount.is_copied for mount in same_code) and not is_build_context(draft, source):
         if own and own.is_copied:
             _drop_code_mount(draft, own, project_files, key)
@@ -155,6 +157,9 @@ def add_mount(
             name = f"{volume_prefix}-{posixpath.basename(target.rstrip('/'))}"
             used = [str(volume).partition(":")[0] for volume in draft.keys.get("volumes", ())]
             _add_named_volume(draft, unique_names([name], str, taken=used)[name], target, read_only)
+    elif _PLACEHOLDER_PATH.search(source) and not (read_only or _FILE_NAME.fullmatch(posixpath.basename(target))):
+        _add_named_volume(draft, _PLACEHOLDER_PATH.sub("host/", source), target, read_only)
+        draft.note_decision(key, f"{source} was a placeholder; it is now a volume, which starts empty")
     elif source.startswith("/"):
         _add_host_mount(draft, source, target, read_only, key)
     elif source.startswith("${"):
@@ -170,7 +175,7 @@ def add_mount(
     elif source in shared:
         draft.keys.setdefault("volumes", []).append({"source": source, "target": target, "shared": True})
         draft.note_decision(
-            key, f"{source} is a network volume; mount it at /var/lib/nexus-volumes/{source} on every worker"
+            key, f"{source} is a network volume; mount it at /var/lib/nexus-volumes/{source} on every worker", required=True
         )
     else:
         _add_named_volume(draft, source, target, read_only)
@@ -299,14 +304,16 @@ def _add_project_mount(
         draft.code_mounts.append(target)
         return
     if path in (".", "..") or (not read_only and path in _CODE_DIRECTORIES):
-        draft.note_unsupported(key, f"{source} is application code, mounted at {target}; include it in the image instead")
+        draft.note_unsupported(
+            key, f"{source} is application code, mounted at {target}; include it in the image instead", required=True
+        )
         return
     kind = _classify_path(path, project_files)
     if kind == "refused":
-        draft.note_unsupported(key, f"{path} is not mounted at {target}: the path is refused")
+        draft.note_unsupported(key, f"{path} is not mounted at {target}: the path is refused", required=True)
         return
     if kind == "large":
-        draft.note_unsupported(key, f"{path} (mounted at {target}): {_TOO_LARGE_REASON}")
+        draft.note_unsupported(key, f"{path} (mounted at {target}): {_TOO_LARGE_REASON}", required=True)
         return
     if kind == "file" or (kind == "absent" and _FILE_NAME.fullmatch(posixpath.basename(target))):
         _add_file(draft, path, target, project_files, read_only, key)
@@ -330,7 +337,7 @@ def _add_directory_files(
     """Add a read-only directory as individual `files`, or as `source` if it exceeds the limits of `files`."""
     names = [name for name in names if _classify_path(f"{path}/{name}", project_files) != "refused"]
     if not names:
-        draft.note_decision(key, f"{path} has no files; list the files that belong in {target} under files")
+        draft.note_decision(key, f"{path} has no files; list the files that belong in {target} under files", required=True)
         return
     within_limit = [name for name in names if _classify_path(f"{path}/{name}", project_files) == "file"]
     exceeds_limits = len(within_limit) < len(names) or len(within_limit) + len(draft.keys.get("files", ())) > MAX_FILES
@@ -339,11 +346,15 @@ def _add_directory_files(
             draft.keys["source"] = f"{path if path.startswith('..') else f'./{path}'}:{target}"
         else:
             draft.note_unsupported(
-                key, f"{path} (mounted at {target}): a service can have only one source; merge the directories"
+                key,
+                f"{path} (mounted at {target}): a service can have only one source; merge the directories",
+                required=True,
             )
         return
     if len(within_limit) + len(draft.keys.get("files", ())) > MAX_FILES:
-        draft.note_unsupported(key, f"{path} (mounted at {target}) has {len(within_limit)} files; the limit is {MAX_FILES}")
+        draft.note_unsupported(
+            key, f"{path} (mounted at {target}) has {len(within_limit)} files; the limit is {MAX_FILES}", required=True
+        )
         return
     if within_limit:
         draft.note_decision(key, "a project directory is mounted file by file, so the image's files in it stay visible")
@@ -351,7 +362,7 @@ def _add_directory_files(
             _file_entry(f"{path}/{name}", f"{target.rstrip('/')}/{name}", project_files) for name in within_limit
         )
     if large := [name for name in names if name not in within_limit]:
-        draft.note_unsupported(key, f"{path} (mounted at {target}): {', '.join(large)}: {_TOO_LARGE_REASON}")
+        draft.note_unsupported(key, f"{path} (mounted at {target}): {', '.join(large)}: {_TOO_LARGE_REASON}", required=True)
 
 
 def _classify_path(path: str, project_files: ProjectFiles) -> str:
@@ -374,18 +385,21 @@ def _file_entry(path: str, target: str, project_files: ProjectFiles) -> str:
 
 def _add_file(draft: ServiceDraft, path: str, target: str, project_files: ProjectFiles, read_only: bool, key: str) -> None:
     if _classify_path(path, project_files) != "file":
-        draft.note_decision(key, f"{path} not found; put it next to this file, and set files: [{path}:{target}]")
+        draft.note_decision(
+            key, f"{path} not found; put it next to this file, and set files: [{path}:{target}]", required=True
+        )
         return
     if path.startswith(("..", "~", "/")):
         draft.note_decision(
             key,
             f"{path} is outside the project; copy it next to this file and set files: [{posixpath.basename(path)}:{target}]",
+            required=True,
         )
         return
     draft.keys.setdefault("files", []).append(_file_entry(path, target, project_files))
     if path.endswith((".key", "key.pem", ".env", ".htpasswd")):
         draft.note_decision(key, f"{path} looks like a secret, and inv plan prints files; use secret_files to hide it")
     if not read_only and path.endswith((".db", ".sqlite", ".sqlite3", ".json")):
-        draft.note_decision(key, f"{path} is now read-only; use a volume for data that the program writes")
+        draft.note_decision(key, f"{path} is now read-only; use a volume for data that the program writes", required=True)
     elif not read_only:
         draft.note_decision(key, _READ_ONLY_NOTE)

@@ -33,11 +33,15 @@ def join_network(draft: ServiceDraft, network: str, key: str) -> None:
         # Any other choice could send traffic past a VPN container.
         draft.keys["network"] = "none"
         draft.note_unsupported(
-            key, f"{network}: services cannot share a network namespace; remove network: none to give it its own address"
+            key,
+            f"{network}: services cannot share a network namespace; remove network: none to give it its own address",
+            required=True,
         )
     elif "$" in network:
         draft.keys["network"] = "none"
-        draft.note_unsupported(key, f"{network} is not set, so the service has no network; set it and import again")
+        draft.note_unsupported(
+            key, f"{network} is not set, so the service has no network; set it and import again", required=True
+        )
     elif network not in draft.keys.setdefault("networks", []):
         draft.keys["networks"].append(network)
 

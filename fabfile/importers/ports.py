@@ -251,7 +251,7 @@ def _ports_to_publish(draft: ServiceDraft) -> list[ExposedPort]:
     if ports := withhold(lambda port: ":" in port.address):
         draft.note_unsupported("ports", f"{ports}: a port cannot be published on an IPv6 address")
     if ports := withhold(lambda p: reserved_for(PortMapping(host=p.host or 0, container=p.container, protocol=p.protocol))):
-        draft.note_unsupported("ports", f"{ports}: reserved on the hosts; choose another port under publish")
+        draft.note_unsupported("ports", f"{ports}: reserved on the hosts; choose another port under publish", required=True)
     for address in dict.fromkeys(port.address for port in remaining if port.address and port.address[:4] != "127."):
         draft.note_decision("ports", f"{address} must be an address of the worker; use labels to select that worker")
     return remaining

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from ..config.yaml.interpolation import VariableLookup
-from .model import ACCESS_KEYS, ProjectDraft, ServiceDraft
+from .model import ACCESS_KEYS, ProjectDraft, ServiceDraft, as_mapping
 from .ports import format_port_list
 from .values import try_interpolate
 
@@ -47,6 +47,8 @@ _CONSOLE_IMAGE = re.compile(
 _DEBUG_VARIABLE = re.compile(r"(\w+_)?DEBUG(_MODE)?", re.IGNORECASE)
 _NEGATED_VARIABLE = re.compile(r"(^|_)(NO|DISABLE|HIDE)_", re.IGNORECASE)
 _DEBUG_OFF = {"1": "0", "true": "false", "True": "False", "TRUE": "FALSE", "yes": "no", "on": "off"}
+_REFERENCE = re.compile(r"(?<!\$)\$\{(\w+)(:?[-?][^${}]*)?\}")
+_PRODUCTION_DEFAULT = re.compile(r"\$\{\w+:?-production\}")
 _MODE_VARIABLE = re.compile(r"(\w+_)?(ENV(IRONMENT)?|SETTINGS_MODULE)")
 _DEVELOPMENT_MODE = re.compile(r"(.*[._])?(dev|development|local)", re.IGNORECASE)
 
@@ -131,16 +133,36 @@ def close_development_access(draft: ServiceDraft) -> None:
 
 def review_variables(draft: ServiceDraft, lookup: VariableLookup) -> None:
     """Turn off debug mode, and add steps for development modes and placeholders. Call it after extracting the secrets."""
-    placeholders = []
-    for name, text in draft.variables.items():
-        value = str(try_interpolate(text, lookup))
-        is_debug = _DEBUG_VARIABLE.fullmatch(name) and not _NEGATED_VARIABLE.search(name) and value in _DEBUG_OFF
-        if is_debug or (name, value) == ("FLASK_ENV", "development"):
-            draft.env[name] = _DEBUG_OFF.get(value, "production")
-            draft.note_decision("environment", f"{name} was {value}; debug mode can show code and settings to visitors")
-        elif _MODE_VARIABLE.fullmatch(name) and _DEVELOPMENT_MODE.fullmatch(value) and not draft.is_database:
-            draft.steps.append(f"Set {name} for production: {value} can show code and settings to visitors")
-        elif requests_replacement(value):
-            placeholders.append(name)
+    placeholders, build_args = {}, as_mapping(draft.keys.get("build")).get("args", {})
+
+    def without_debug(text: str) -> str:
+        return _REFERENCE.sub(lambda match: _debug_off(match[1], try_interpolate(match[0], lookup)) or match[0], text)
+
+    for values, changed in ((draft.variables, draft.env), (dict(build_args), build_args)):
+        for name, text in values.items():
+            value = str(try_interpolate(text, lookup))
+            if (corrected := _debug_off(name, value) or without_debug(text)) != text:
+                changed[name] = corrected
+                draft.note_decision(
+                    "environment", f"{name} turned on debug mode, which can show code and settings to visitors"
+                )
+            elif _MODE_VARIABLE.fullmatch(name) and _DEVELOPMENT_MODE.fullmatch(value) and not draft.is_database:
+                if _PRODUCTION_DEFAULT.fullmatch(text):
+                    changed[name] = "production"
+                else:
+                    place = " under build.args" * (changed is build_args)
+                    draft.steps.append(f"Set {name}{place} for production: {value} can show code and settings to visitors")
+            elif requests_replacement(value):
+                placeholders[name] = value
+    for key in ("args", "entrypoint", "release"):
+        if isinstance(argv := draft.keys.get(key), list):
+            draft.keys[key] = [without_debug(word) for word in argv]
     if placeholders:
         draft.steps.append(f"Replace the placeholder in {', '.join(placeholders)}")
+
+
+def _debug_off(name: str, value: str) -> str:
+    """Return the value for production if this one turns on a debug mode, or else an empty string."""
+    if _DEBUG_VARIABLE.fullmatch(name) and not _NEGATED_VARIABLE.search(name):
+        return _DEBUG_OFF.get(value, "")
+    return "production" if (name, value) == ("FLASK_ENV", "development") else ""

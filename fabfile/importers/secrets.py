@@ -431,6 +431,7 @@ def import_env_file(
             "env_file",
             f"{name} {error.reason}. List its passwords under secrets, save the rest "
             f"next to this file, and set env_file: [{name}]",
+            required=True,
         )
         return
     values = {variable.name: variable.value or "" for variable in variables.values()}

@@ -153,7 +153,7 @@ def _render_header(project: ProjectDraft, source: str, title: str) -> Iterator[s
     if notes:
         yield "#"
         for note in notes:
-            yield from _render_comment(f"{note.key}: {note.text}")
+            yield from _render_comment(f"{note.key}: {note.text}" if note.key else note.text)
     if names := list_ignored_keys(project):
         yield "#"
         yield from _render_comment(f"Ignored (not needed or built in): {', '.join(names)}.")

@@ -18,6 +18,7 @@ from nexus_agents.protocol.network import ClusterHost
 
 from ..common.dockerfile import copied_paths, parse_dockerfile
 from ..common.errors import InputError
+from ..common.formatting import join_truncated
 from ..config.services.keys.secrets import all_secret_names, database_secret_names
 from ..config.services.parser import parse_services
 from ..config.yaml.document import parse_yaml
@@ -25,7 +26,7 @@ from ..config.yaml.variables import DOTENV_FILE
 from ..importers.builds import read_stage
 from ..importers.convert import convert_drafts
 from ..importers.formats.compose_merge import BASE_FILE_NAMES
-from ..importers.model import LOOPBACK_ONLY, ProjectDraft, ServiceDraft, as_mapping
+from ..importers.model import LOOPBACK_ONLY, ImportNote, ProjectDraft, ServiceDraft, as_mapping
 from ..importers.writer import list_required_variables, list_service_steps, render_services_file, render_value
 from ..workspace.services_file import SERVICES_FILE
 from . import sites
@@ -33,11 +34,13 @@ from .availability import service_points
 from .code import DJANGO_SETTINGS, OTHER_MANIFESTS, CodeReader, require_dockerfile
 from .compose import read_compose_project, read_development_services, runs_development_server
 from .ignore import build_paths, exclude_private_files
-from .imported import KAMAL_FILE, complete_imported, read_kamal_project
+from .imported import complete_imported, read_kamal_project
 from .model import ANY_DOMAIN, Application
 from .postgres import convert_databases
 from .repository import Repository
 from .secrets import collect_secrets
+from .sources import KAMAL_FILE, Source, SourceKind, list_sources, parse_source
+from .stacks import loaded_files
 
 _HELLO_PORT = 8080
 _UNREAD_FILES = ("fly.toml", "render.yaml", "heroku.yml", "railway.json", "railway.toml", "app.yaml", "netlify.toml")
@@ -48,6 +51,7 @@ _NOT_CODE = re.compile(r"\..*|README.*|LICENSE.*|hosts\.yml|hello")
 # Debug modes of Flask and Django. Their error pages show source code and settings, and Flask's has a Python console.
 _DEBUG_SETTING = r"""^DEBUG\s*=\s*True|^[^#\n]*FLASK_DEBUG[=: '"]+(1|[Tt]rue)"""
 _DEBUG_SERVER = r"^[^#\n]*\.run\(.*debug\s*=\s*True"
+_SERVES_UPLOADS = r"django\.views\.static|storages\.backends"  # `static()` in urls.py works only in debug mode
 _HELLO_PAGE = "<!doctype html>\n<title>Hello</title>\n<h1>Hello from Nexus Ops</h1>\n"
 
 
@@ -56,6 +60,7 @@ def describe_application(
     environment: Mapping[str, str],
     *,
     domain: str = "",
+    source: str = "",
     workers: int = 1,
     can_back_up: bool = False,
     capacity: Mapping[str, ClusterHost] | None = None,
@@ -64,6 +69,7 @@ def describe_application(
 
     Args:
         domain: The web service's domain. Without one, it serves every domain and address over HTTP.
+        source: The value of `--from`.
         workers: The number of workers in the cluster.
         can_back_up: Whether the cluster has or gets a backup repository.
         capacity: The available workers, each with the memory that this application can use.
@@ -71,19 +77,20 @@ def describe_application(
     Raises:
         InputError: The application's files are invalid or cannot be converted, or it needs a Dockerfile.
     """
-    detector = _Detector(Repository(directory, environment), domain or ANY_DOMAIN, workers)
-    return (
-        detector.review(can_back_up)
-        if os.path.lexists(directory / SERVICES_FILE)
-        else detector.describe(can_back_up, capacity or {})
-    )
+    repository = Repository(directory, environment)
+    detector = _Detector(repository, domain or ANY_DOMAIN, workers, parse_source(repository, source))
+    if not os.path.lexists(directory / SERVICES_FILE):
+        return detector.describe(can_back_up, capacity or {})
+    if source:
+        raise InputError([f"--from: {SERVICES_FILE} exists, and init does not change it"], "delete it to start again")
+    return detector.review(can_back_up)
 
 
 class _Detector:
     """One inspection of a project directory."""
 
-    def __init__(self, repository: Repository, domain: str, workers: int) -> None:
-        self._repository, self._domain, self._workers = repository, domain, workers
+    def __init__(self, repository: Repository, domain: str, workers: int, source: Source) -> None:
+        self._repository, self._domain, self._workers, self._source = repository, domain, workers, source
         self._app = Application("")
         self._own: list[ServiceDraft] = []  # the services whose volumes were not imported
 
@@ -111,17 +118,13 @@ class _Detector:
     def describe(self, can_back_up: bool, capacity: Mapping[str, ClusterHost]) -> Application:
         """Return a new services.yml and what it needs."""
         app, repository = self._app, self._repository
-        app.found, project = self._detect()
+        app.found, project = self._detect() if self._source.kind is SourceKind.AUTOMATIC else self._read_chosen()
         exclude_private_files(repository, project, app)
         result = convert_drafts(project, app.found, repository.files, repository.environment, chosen_domain=self._domain)
-        app.notes += [
-            f"{' '.join(filter(None, (note.service, note.key)))}: {note.text}"
-            for note in result.notes
-            if note.kind == "lost" or note.key == "allow_from"
-        ]
+        self._report(result.notes, project)
         if not project.services:
             raise InputError(
-                [f"{app.found}: no service can be converted", *app.notes], "fix it, then run this command again"
+                [f"{app.found}: no service can be converted", *app.steps], "fix it, then run this command again"
             )
         convert_databases(repository, project, capacity, app)
         self._own = [draft for draft in self._own if draft in project.services]
@@ -134,19 +137,45 @@ class _Detector:
             )
         if can_back_up:
             app.has_backups = sum(map(_schedule_backups, self._own)) > 0 or bool(databases)
-            app.notes += [
+            app.comments += [
                 f"a daily backup stops {draft.name} for a few seconds; the first runs just after the deploy"
                 for draft in self._own
                 if "volumes" in draft.keys and "backup" not in draft.keys
             ]
+        collect_secrets(repository, project, app)
+        self._summarize(project)
+        if others := list_sources(repository, (app.found, *app.used_sources)):
+            app.notes.append(f"--from can choose instead: {', '.join(others)}")
+        for comment in dict.fromkeys(app.comments):
+            project.add_note("decide", "", comment)
         origin = f" from {app.found}" if app.found else ""
         title = f"Generated{origin} by nexus init. `nexus service.keys` lists all settings."
         app.files[SERVICES_FILE] = "\n".join(render_services_file(project, app.found, title).lines) + "\n"
-        collect_secrets(repository, project, app)
-        self._summarize(project)
-        if any(note.kind == "decide" and note.key != "domain" for note in result.notes):
-            app.notes.append(f"review the comments in {SERVICES_FILE}: they list the differences from {app.found}")
         return app
+
+    def _report(self, notes: Sequence[ImportNote], project: ProjectDraft) -> None:
+        """Turn the conversion's required notes into steps, and name what it dropped. All notes are comments in the file."""
+        disabled, lost = {draft.name for draft in project.services if draft.is_disabled}, []
+        for note in (note for note in notes if note.service not in disabled):
+            place = ".".join(filter(None, (note.service, note.key)))
+            if note.is_required:
+                self._app.steps.append(f"Fix {place}: {note.text}")
+            elif note.kind == "lost":
+                lost.append(place)
+        if lost:
+            self._app.notes.append(f"changed or dropped: {join_truncated(dict.fromkeys(lost), 6)}; see {SERVICES_FILE}")
+
+    def _read_chosen(self) -> tuple[str, ProjectDraft]:
+        repository, source, domain, app = self._repository, self._source, self._domain, self._app
+        if source.kind is SourceKind.COMPOSE:
+            project = read_compose_project(repository, source.path, domain, app, is_chosen=True)
+        elif source.kind is SourceKind.KAMAL:
+            project = read_kamal_project(repository, domain, app)
+        elif found := self._read_code(CodeReader(repository, domain, self._workers, app, ProjectDraft(), source=source)):
+            return found
+        else:
+            raise InputError(["--from: no framework that init can build was found"], "omit --from, or name a file")
+        return source.path, complete_imported(repository, project, domain, app)
 
     def _detect(self) -> tuple[str, ProjectDraft]:
         repository = self._repository
@@ -211,11 +240,11 @@ class _Detector:
                     f"{draft.name} opens {', '.join(public)} to everyone; remove its publish key to prevent that"
                 )
         if stateless := [draft.name for draft in project.services if build_paths(draft) and "volumes" not in draft.keys]:
-            app.notes.append(f"{', '.join(stateless)}: without a volume, written files are lost at each restart")
+            app.comments.append(f"{', '.join(stateless)}: without a volume, written files are lost at each restart")
         for draft in (draft for draft in project.services if build_paths(draft) and "volumes" in draft.keys):
             targets = (as_mapping(v).get("target") or v.removesuffix(":ro").split(":")[-1] for v in draft.keys["volumes"])
             verb = "is" if len(draft.keys["volumes"]) == 1 else "are"
-            app.notes.append(
+            app.comments.append(
                 f"{draft.name}: only {', '.join(targets)} {verb} kept at a restart; other written files are lost"
             )
         contexts = dict.fromkeys(paths[0] for paths in map(build_paths, project.services) if paths)
@@ -226,32 +255,48 @@ class _Detector:
             )
         is_dotenv_used = any(DOTENV_FILE in draft.keys.get("env_file", ()) for draft in project.services)
         if repository.has(DOTENV_FILE) and not is_dotenv_used and any(DOTENV_FILE in n for n in app.ignore.values()):
-            app.notes.append(f"{DOTENV_FILE} is not deployed; to set variables, see docs/guides/configuration.md")
-        app.notes += [
+            app.comments.append(f"{DOTENV_FILE} is not deployed; to set variables, see docs/guides/configuration.md")
+        app.comments += [
             f"{name} was not read; compare its commands and variables" for name in _UNREAD_FILES if repository.has(name)
         ]
         if not app.domains:
             domain = render_value(self._domain)
-            app.notes.append(f"no web service was found; to serve one, set its port and domain: {domain} in {SERVICES_FILE}")
+            app.steps.append(f"To serve a website, set its port and domain: {domain} in {SERVICES_FILE}; none was found")
         elif app.found and not all("static" in draft.keys for draft in project.services):
             app.steps += self._steps_before_going_public(project.services)
 
     def _steps_before_going_public(self, services: Sequence[ServiceDraft]) -> list[str]:
         app, repository, steps = self._app, self._repository, []
         texts = {**repository.sources, **{name: repository.read(name) for name in ("Dockerfile", "Procfile")}, **app.files}
+        texts[SERVICES_FILE] = "\n".join(f"{draft.keys} {draft.env}" for draft in services)
+        has_uploads = any(repository.search(r"\bmodels\.(File|Image)Field\(|^MEDIA_URL\b")) and any(
+            "volumes" in d.keys for d in services if d.builds_image and "domain" in d.keys
+        )
+        if has_uploads and not any(repository.search(_SERVES_UPLOADS)):
+            steps.append(
+                "If pages link to uploaded files, add a view for MEDIA_URL: docs/guides/uploads.md#serve-djangos-uploads"
+            )
         if DJANGO_SETTINGS in texts:
-            return []
+            return steps
         for path in dict.fromkeys(copied_paths(texts["Dockerfile"])):
             if re.match(r"(\./)?(dist|build|target|out)/", f"{path}/") and not os.path.lexists(repository.directory / path):
                 steps.append(f"Build {path} before each deploy: the Dockerfile copies it, but it does not exist")
         if repository.has("manage.py") and not any(name.endswith("ALLOWED_HOSTS") for d in services for name in d.variables):
             host = "the server's address" if app.domains[0] == ANY_DOMAIN else app.domains[0]
             steps.append(f"Check that Django's ALLOWED_HOSTS includes {host}")
+        builds = (
+            repository.read(os.path.normpath(os.path.join(*p))) for p in map(build_paths, services) if p and p[0] == "."
+        )
+        commands = " ".join((*builds, *repository.shell_scripts.values(), texts[SERVICES_FILE]))
+        if any(repository.search(r"django\.contrib\.staticfiles")) and "collectstatic" not in commands:
+            serving = "" if any(repository.search("whitenoise")) else ", and serve the files, for example with WhiteNoise"
+            steps.append(f"Add `RUN python manage.py collectstatic --no-input` to the Dockerfile{serving}")
         has_server = re.search("gunicorn|uvicorn", texts["Dockerfile"] + texts[SERVICES_FILE])  # so `run()` is not called
         pattern = re.compile(_DEBUG_SETTING if has_server else f"{_DEBUG_SETTING}|{_DEBUG_SERVER}", re.MULTILINE)
         for draft in (draft for draft in services if draft.builds_image and "domain" in draft.keys):
             variables = dict(read_stage(draft.keys["build"], repository.files).env) | draft.variables
             selected = f"{variables.get('DJANGO_SETTINGS_MODULE', '').replace('.', '/')}.py"
+            texts = {n: texts[n] for n in loaded_files(repository, texts, variables.get("DJANGO_SETTINGS_MODULE", ""))}
             if re.search(r"(?m)^DEBUG *= *False", texts.get(selected, "")):  # it overrides the modules that it imports
                 texts = {n: text for n, text in texts.items() if n == selected or Path(n).parent != Path(selected).parent}
         if files := [name for name, text in texts.items() if pattern.search(text) and not re.search("dev|local", name)]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import islice
 from typing import NoReturn
 
@@ -11,6 +11,7 @@ from ..common.dockerfile import Stage, parse_dockerfile
 from ..common.errors import InputError
 from ..common.templates import render_template
 from ..config.yaml.file_reader import null_reader
+from ..importers.builds import to_image_build
 from ..importers.formats.procfile import read_procfile
 from ..importers.model import ProjectDraft, ServiceDraft
 from ..importers.mounts import DROPPED_VOLUME_STEP, find_code_mount
@@ -22,11 +23,13 @@ from .model import Application, Settings
 from .packages import PYTHON_MANIFESTS, package_scripts, read_dependencies, workspace_dependencies
 from .production import Code
 from .repository import PLAIN_PATH, Repository
+from .sources import FRAMEWORK, Source, SourceKind
 from .stacks import Recipe, Stack
 
 DJANGO_SETTINGS, RAILS_MASTER_KEY = "nexus_settings.py", "config/master.key"
 OTHER_MANIFESTS = ("Gemfile", "Cargo.toml", "composer.json", "pom.xml", "build.gradle", "build.gradle.kts", "mix.exs")
 _DEFAULT_PORT = 8080
+_GENERATED_NAMES = ("Dockerfile", "Dockerfile.production", "Dockerfile.nexus")
 _DOCKERFILE_PATTERNS = ("Dockerfile.prod*", "Containerfile", *(f"{'*/' * depth}Dockerfile" for depth in (1, 2, 3)))
 _NOT_THE_APPLICATION = re.compile(
     r"(^|/)(\.\w+|node_modules|venv|vendor|tests?|e2e|docs?|examples?|dev\w*|nginx|db|deb\w*|rpm)/"
@@ -60,6 +63,11 @@ class CodeReader:
     app: Application
     development: ProjectDraft
     is_compose_unused: bool = False
+    source: Source = field(default_factory=Source)
+
+    @property
+    def _procfile_name(self) -> str:
+        return {SourceKind.AUTOMATIC: "Procfile", SourceKind.PROCFILE: self.source.path}.get(self.source.kind, "")
 
     def read(self) -> tuple[str, ProjectDraft] | None:
         """Return what was found and its services, or None if there is no code to run.
@@ -69,7 +77,9 @@ class CodeReader:
         """
         repository, dependencies = self.repository, read_dependencies(self.repository)
         stack = stacks.find_framework(repository, dependencies)
-        if not (repository.has("Dockerfile") or repository.has("Procfile")):
+        if self.source.kind is SourceKind.FRAMEWORK or not any(
+            map(repository.has, ("Dockerfile", "Procfile", self.source.path))
+        ):
             site = sites.find_hugo_site(repository, self.domain, self.app) or sites.find_exported_site(repository, self.app)
             if site := site or (None if stack else sites.find_bundled_site(repository, dependencies, self.app)):
                 return site[0], ProjectDraft([ServiceDraft("web", {**site[1], "domain": self.domain})])
@@ -80,19 +90,23 @@ class CodeReader:
         text = repository.read(dockerfile) if dockerfile else stacks.GENERATED_HEADER
         is_generated, stage = text.startswith(stacks.GENERATED_HEADER), parse_dockerfile(text)
         # A Go project's Procfile names a binary that only a buildpack creates.
-        has_procfile = repository.has("Procfile") and not stage.command and not (is_generated and stack is stacks.GO)
+        has_procfile = self.source.kind is SourceKind.PROCFILE or (
+            repository.has(self._procfile_name) and not stage.command and not (is_generated and stack is stacks.GO)
+        )
         if not (dockerfile or recipe.command or (has_procfile and stack)):
             return self._without_image(stack)
         code = Code(
             repository=repository,
             dependencies=dependencies | workspace_dependencies(repository),
             stack=stack,
-            dockerfile=dockerfile or ("Dockerfile.production" if repository.has("Dockerfile") else "Dockerfile"),
+            dockerfile=dockerfile
+            or next((name for name in _GENERATED_NAMES if not repository.has(name)), _GENERATED_NAMES[-1]),
             stage=Stage(workdir=stacks.WORKING_DIRECTORY) if is_generated else stage,
             is_generated=is_generated,
         )
         if has_procfile:
-            return "Procfile", self._for_production(code, replace(recipe, command=()), self._procfile(code))
+            return self._procfile_name, self._for_production(code, replace(recipe, command=()), self._procfile(code))
+        self.app.used_sources += [FRAMEWORK] * is_generated
         found = f"a {stack.name} application" if stack and not dockerfile else dockerfile
         return found, self._for_production(code, recipe, self._web_service(code, recipe))
 
@@ -100,8 +114,8 @@ class CodeReader:
         """Refuse server code, so that its templates and sources do not become a static site."""
         if manifest := next(filter(self.repository.has, OTHER_MANIFESTS), ""):
             require_dockerfile(f"{manifest}: init cannot build this kind of project")
-        if self.repository.has("Procfile") and stack is None:
-            return "Procfile", self._procfile(None)
+        if self.repository.has(self._procfile_name) and stack is None:
+            return self._procfile_name, self._procfile(None)
         if stack in stacks.FRAMEWORKS:
             require_dockerfile(f"found {stack and stack.name}, but not the file that starts the server")
         for path, _ in self.repository.search(_SERVER_CODE):
@@ -112,6 +126,8 @@ class CodeReader:
     def _find_dockerfile(self, *, can_generate: bool) -> str:
         """Return the application's Dockerfile, or an empty string. Raises InputError if one of several must be chosen."""
         repository, top = self.repository, self.repository.directory
+        if self.source.kind in (SourceKind.DOCKERFILE, SourceKind.FRAMEWORK):
+            return self.source.path
         if repository.has("Dockerfile") and not (self.is_compose_unused and self._is_for_development()):
             return "Dockerfile"
         found = (path.relative_to(top).as_posix() for pattern in _DOCKERFILE_PATTERNS for path in sorted(top.glob(pattern)))
@@ -120,10 +136,10 @@ class CodeReader:
         names = [name for name, stage in stages.items() if stage.command or stage.http_port]
         names = [name for name in names if "prod" in name] or names
         if len(names) > 1 and not can_generate:
-            hint = "write a Compose file that builds them, or run this command in the directory of one"
+            hint = "choose one with --from, or write a Compose file that builds them"
             raise InputError([f"there are several Dockerfiles: {', '.join(names)}"], hint)
         if len(names) > 1:
-            self.app.notes.append(f"{', '.join(names)}: not used; to build one of them, set build.dockerfile")
+            self.app.notes.append(f"{', '.join(names)}: not used; --from chooses one")
         return names[0] if len(names) == 1 else ""
 
     def _is_for_development(self) -> bool:
@@ -137,7 +153,8 @@ class CodeReader:
             (*PYTHON_MANIFESTS, *OTHER_MANIFESTS, "package.json", "go.mod"),
         )
         if parent and not code.stack and any(self.repository.has(f"{parent}/{name}") for name in manifests):
-            return parent
+            name = code.dockerfile.rpartition("/")[2]
+            return parent if name == "Dockerfile" else {"context": parent, "dockerfile": name}
         return "." if code.dockerfile == "Dockerfile" else {"dockerfile": code.dockerfile}
 
     def _web_service(self, code: Code, recipe: Recipe) -> ProjectDraft:
@@ -152,14 +169,17 @@ class CodeReader:
             self.app.steps.append(f"Add the script {script[1]} to package.json: {code.dockerfile} runs it")
         for path, _ in islice(self.repository.search(_LISTENS_ON_LOOPBACK), 1):
             self.app.steps.append(f"Make {path} listen on 0.0.0.0: the load balancer cannot reach localhost in a container")
-        if others := re.findall(r"(?m)^(?!web:)([\w-]+):", self.repository.read("Procfile")):
-            self.app.notes.append(f"the image's own command is used, so these Procfile entries are not: {', '.join(others)}")
+        if self._procfile_name and (others := re.findall(r"(?m)^(?!web:)([\w-]+):", self.repository.read("Procfile"))):
+            self.app.steps.append(
+                f"Add the Procfile's {', '.join(others)} to {SERVICES_FILE}: "
+                "a process is a copy of web with its command as entrypoint, and without port and domain"
+            )
         keys = {"build": self._build_key(code), "port": port or (code.stack.port if code.stack else _DEFAULT_PORT)}
         return ProjectDraft([ServiceDraft("web", {**keys, "domain": self.domain})], from_docker=not code.is_generated)
 
     def _procfile(self, code: Code | None) -> ProjectDraft:
         """Return one service per process, which runs in the image of `code` or else directly on the workers."""
-        text = self.repository.read("Procfile")
+        text = self.repository.read(self._procfile_name)
         if code is None:
             text = re.sub(r"(?<=[\s:])python(?=\s)", "python3", text)  # Debian and Ubuntu have no `python`
             for program in dict.fromkeys(re.findall(r"(?m)^[\w-]+:\s*(node|ruby|php|java|gunicorn|uvicorn)\s", text)):
@@ -184,7 +204,7 @@ class CodeReader:
         """Complete the application's processes in `project`, and add its databases."""
         known = [(draft, database_of_image(str(draft.keys.get("image")))) for draft in self.development.services]
         images = {database.name: str(draft.keys["image"]) for draft, database in known if database}
-        if isinstance(context := self._build_key(code), str) and context != ".":
+        if (context := to_image_build(self._build_key(code)).context) != ".":
             code = replace(code, repository=Repository(self.repository.directory / context, {}))
         settings, databases = production.configure(code, self.domain, images, self.app)
         for draft in (draft for draft, database in known if not database):
@@ -194,7 +214,7 @@ class CodeReader:
             elif draft.builds_image:
                 self.app.steps.append(f"Add the Compose file's {draft.name} to {SERVICES_FILE} if production needs it")
             else:
-                self.app.notes.append(f"the Compose file's {draft.name} is not deployed")
+                self.app.comments.append(f"the Compose file's {draft.name} is not deployed")
         if code.stack is stacks.RAILS and self.repository.has(RAILS_MASTER_KEY):
             settings.secrets["RAILS_MASTER_KEY"] = "RAILS_MASTER_KEY"
             project.secret_paths["RAILS_MASTER_KEY"] = RAILS_MASTER_KEY
@@ -204,6 +224,7 @@ class CodeReader:
         self.app.steps += map(DROPPED_VOLUME_STEP.format, over_code)
         settings.volumes[:0] = [path for path in code.stage.volumes if path not in over_code]
         _apply(settings, project, databases)
+        recipe = replace(recipe, release=recipe.release or production.find_recipe(code)[1].release)
         for web in (draft for draft in project.services if "domain" in draft.keys):
             production.add_release(code, recipe, web, self.app)
             # Replicas that migrate when they start would do so at the same time.

@@ -19,6 +19,7 @@ from .model import parse_request
     help={
         "host": "one or more servers, as [user@]host[:port] or an ssh_config alias; three can survive the loss of one",
         "domain": "serve the application at this domain, with HTTPS (default: plain HTTP at the servers' addresses)",
+        "from_": "what to read: a Compose file, a Dockerfile, a Procfile, or `framework` for the code (default: detected)",
         "key": "SSH private key (default: your SSH agent and ssh_config)",
         "name": "name of the new cluster, or of the application on an existing one (default: the name of this directory)",
         "fingerprint": "the expected host keys (SHA256:…), comma-separated in the order of the hosts, for scripts",
@@ -28,6 +29,7 @@ def init(
     c: Context,
     host: str,
     domain: str = "",
+    from_: str = "",
     key: str = "",
     name: str = "",
     fingerprint: str = "",
@@ -46,6 +48,7 @@ def init(
         domain=domain,
         key=key,
         name=name,
+        source=from_,
         fingerprints=parse_comma_list("--fingerprint", fingerprint),
     )
     proposal = operations.propose(request, os.environ, yes=yes)

@@ -5,17 +5,20 @@ from __future__ import annotations
 import posixpath
 import re
 from contextlib import suppress
+from glob import glob
 from itertools import product
 from urllib.parse import unquote
 
 from nexus_agents.protocol.spec import PortProtocol
 
-from ..common.dockerfile import is_http_port, parse_dockerfile
+from ..common.dockerfile import copied_paths, is_http_port, parse_dockerfile
 from ..common.errors import InputError
 from ..config.services.private_names import looks_private
 from ..config.yaml.document import parse_yaml
+from ..importers.builds import read_stage, to_image_build
 from ..importers.convert import read_drafts
 from ..importers.formats.compose_merge import encode_merge_tags
+from ..importers.formats.processes import MIGRATION_COMMAND
 from ..importers.model import ProjectDraft, ServiceDraft, as_mapping
 from ..importers.ports import read_nginx_domains
 from ..importers.safety import close_development_access, is_console
@@ -34,6 +37,12 @@ _DEVELOPMENT_SERVER = re.compile(
     r"\b(runserver\w*|flask\W+run|ng\W+serve|nodemon|(npm\W+run|yarn|pnpm|next|fastapi|bin)\W+dev|reload"
     r"|sleep\W+infinity|while\W+(true\W+)?do sleep)\b"
 )
+_RUNS_SOURCES = re.compile(r"\b((go|cargo|dotnet)\W+run|air|reflex|CompileDaemon|watch\w*|artisan\W+serve|bootRun)\b")
+_DEVELOPMENT_BUILD = re.compile(r"(?i)(?<![a-z])(dev(el(op(ment)?)?|container)?|local)(?![a-z])")
+_DEVELOPMENT_TOOL = re.compile(
+    r"\b(watch|css|sass|tailwind\w*|esbuild|webpack\w*|vite|storybook|lint|(py)?test|jest|rspec)\b|^js "
+)
+_WORKER = re.compile(r"work|celery|sidekiq|huey|queue|job|cron|schedul|beat|consum|cable|serve\b|corn")
 _START_SCRIPT = re.compile(r"\b(npm|yarn|pnpm)\W+(run\W+)?start(?![\w:-])")
 _RAILS_SERVER = re.compile(r"\b(rails\W+s(erver)?|puma)\b")  # in development mode unless RAILS_ENV says otherwise
 _REDIS_PERSISTENCE = re.compile(r"--(appendonly (?!no)|save\W+[\d{]|dir|dbfilename|include)|\.conf|-server [^-]")
@@ -41,15 +50,63 @@ _RELOAD_OPTION = re.compile(r" --reload(?![\w-])")
 
 
 def read_development_services(repository: Repository, name: str) -> ProjectDraft | None:
-    """Return the other services of a Compose file that mounts the project directory and runs a development server."""
+    """Return the other services of a Compose file that runs the project's own code for development."""
     if _choose_files(repository, name, Application("")) != [name]:
         return None
     project = read_drafts({name: repository.read(name)}, repository.files, repository.lookup)
-    mounting = (d for d in project.services if d.code_mounts and (paths := build_paths(d)) and paths[0] == ".")
-    web = next((draft for draft in mounting if draft.exposed_ports and runs_development_server(repository, draft)), None)
+    built = (draft for draft in project.services if (paths := build_paths(draft)) and paths[0] == ".")
+    web = next((draft for draft in built if draft.exposed_ports and _is_for_development(repository, draft)), None)
+    _drop_development_tools(project, Application(""))
     for draft in project.services:
         close_development_access(draft)
     return ProjectDraft([draft for draft in project.services if draft is not web]) if web else None
+
+
+def _is_for_development(repository: Repository, draft: ServiceDraft) -> bool:
+    build = to_image_build(draft.keys["build"])
+    command = str(draft.keys.get("args") or read_stage(draft.keys["build"], repository.files).command)
+    runs_sources = _RUNS_SOURCES.search(command) or runs_development_server(repository, draft)
+    return bool(_DEVELOPMENT_BUILD.search(f"{build.dockerfile} {build.target}") or (draft.code_mounts and runs_sources))
+
+
+def _drop_development_tools(project: ProjectDraft, app: Application) -> None:
+    """Remove the services that work on the mounted checkout, such as asset watchers. They would restart in a loop."""
+    tools = []
+    for draft in project.services:
+        text = " ".join((draft.name, *as_list(draft.keys.get("entrypoint")), *as_list(draft.keys.get("args"))))
+        is_used = draft.exposed_ports or {"domain", "schedule", "release"} & draft.keys.keys() or _WORKER.search(text)
+        is_tool = _DEVELOPMENT_TOOL.search(text) or (draft.runs_once and not MIGRATION_COMMAND.search(text))
+        if draft.mounts_code and is_tool and not (is_used or draft.is_database or draft.name in _WEB_NAMES):
+            tools.append(draft.name)
+    if 0 < len(tools) < len(project.services):
+        project.services = [draft for draft in project.services if draft.name not in tools]
+        for draft in project.services:
+            if needed := [name for name in draft.keys.pop("depends_on", ()) if name not in tools]:
+                draft.keys["depends_on"] = needed
+        app.notes.append(f"development tools are not deployed: {', '.join(tools)}")
+
+
+def _build_checkout(repository: Repository, project: ProjectDraft, name: str, app: Application) -> None:
+    """Replace the project's own published image with its Dockerfile. Otherwise no change to the code would be deployed."""
+    text = repository.read("Dockerfile")
+    stage = parse_dockerfile(text)
+    own = [d for d in project.services if "/" in str(d.keys.get("image")) and not (d.is_database or is_console(d))]
+    own = [draft for draft in own if draft.image_name == repository.directory.name.lower()] or own
+    if not (stage.base and own) or any(draft.builds_image for draft in project.services):
+        return
+    images = list(dict.fromkeys(str(draft.keys["image"]) for draft in own))
+    ports = {port.container for draft in own for port in draft.exposed_ports}
+    is_same = ports & {*stage.ports} or own[0].image_name in (repository.directory.name.lower(), *_WEB_NAMES)
+    has_inputs = all(
+        re.search(r"[*?]", path) or glob(f"./{path}*", root_dir=repository.directory) or path == "."
+        for path in copied_paths(text)
+    )
+    if len(images) == 1 and is_same and has_inputs:
+        for draft in own:
+            draft.keys = {key: value for key, value in draft.keys.items() if key not in ("image", "pull")} | {"build": "."}
+        app.notes.append(f"the Dockerfile is built instead of pulling {images[0]}; --from {name} keeps that image")
+    else:
+        app.notes.append(f"{name} has only published images, so the code in this directory is not deployed")
 
 
 def runs_development_server(repository: Repository, draft: ServiceDraft) -> bool:
@@ -91,14 +148,20 @@ def _keep_cache_in_memory(draft: ServiceDraft) -> None:
         )
 
 
-def read_compose_project(repository: Repository, name: str, domain: str, app: Application) -> ProjectDraft:
+def read_compose_project(
+    repository: Repository, name: str, domain: str, app: Application, *, is_chosen: bool = False
+) -> ProjectDraft:
     """Read a Compose file with its production override, and give the domain to the web service.
 
+    A file that `is_chosen` with --from gets no override, and keeps its published images.
     Notes and steps are added to `app`. Raises InputError if a file is invalid, or if an environment file is missing.
     """
-    names = _choose_files(repository, name, app)
+    names = [name] if is_chosen else _choose_files(repository, name, app)
     project = read_drafts({file: repository.read(file) for file in names}, repository.files, repository.lookup)
+    _drop_development_tools(project, app)
     _require_env_files(repository, project)
+    if not is_chosen:
+        _build_checkout(repository, project, name, app)
     for draft in project.services:
         close_development_access(draft)
         _remove_reload_option(draft)
@@ -162,9 +225,8 @@ def _choose_files(repository: Repository, base: str, app: Application) -> list[s
             and any({"ports", "labels"} & service.keys() for service in services)
         )
         names = [production] if is_self_contained else [base, production]
-        app.notes.append(f"{production} was read {'instead' if is_self_contained else 'on top'} of {base}")
-    if unread := [name for name in others if name != production]:
-        app.notes.append(f"not read: {', '.join(unread)}")
+        app.comments.append(f"{production} was read {'instead' if is_self_contained else 'on top'} of {base}")
+    app.used_sources += names
     return names
 
 
@@ -226,9 +288,9 @@ def _replace_host(repository: Repository, draft: ServiceDraft, old: str, new: st
             result, count = re.subn(rf"(?i)((?:https?:|wss?:|^)//){host}", rf"\g<1>{new}", source)
             if count:
                 changed[name] = result
-                app.notes.append(f"{draft.name}: {name} now has {new} instead of {old}")
+                app.comments.append(f"{draft.name}: {name} now has {new} instead of {old}")
             elif re.search(host, value):
-                app.notes.append(f"{draft.name}: {name} still has {old}; check whether it should be {new}")
+                app.steps.append(f"Check whether {name} of {draft.name} should have {new} instead of {old}")
 
 
 def _set_variable(draft: ServiceDraft, variable: str, value: str) -> None:

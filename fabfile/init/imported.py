@@ -5,15 +5,15 @@ from __future__ import annotations
 import posixpath
 import re
 from contextlib import suppress
-from dataclasses import replace
 
-from ..common.dockerfile import copied_paths
 from ..common.formatting import join_truncated
+from ..config.yaml.interpolation import VariableLookup
 from ..importers.builds import read_stage
 from ..importers.convert import read_drafts
-from ..importers.model import ProjectDraft, ServiceDraft
+from ..importers.model import ProjectDraft, ServiceDraft, as_mapping
 from ..importers.safety import is_signing_key
-from ..importers.values import as_list
+from ..importers.secrets import is_secret
+from ..importers.values import as_list, single_variable_name, try_interpolate
 from . import production, stacks
 from .code import RAILS_MASTER_KEY
 from .compose import replace_domain
@@ -23,10 +23,10 @@ from .model import Application, Settings
 from .packages import PYTHON_MANIFESTS, read_dependencies
 from .production import Code
 from .repository import Repository
-from .stacks import Recipe
-from .variables import find_fixed_signing_keys, own_address, read_variables
+from .sources import KAMAL_FILE
+from .variables import Variables, find_fixed_signing_keys, library_values, own_address, read_variables
 
-KAMAL_FILE = "config/deploy.yml"
+_OWN_LOGIN = re.compile(r"(\w+_)?(PIN|PASSCODE|ACCESS_CODE)")
 _ONLY_LOCAL_HOSTS = re.compile(r"(\.?localhost|127\.0\.0\.1|0\.0\.0\.0|\[::1\]|[, ])*")
 
 
@@ -63,6 +63,10 @@ def complete_imported(top: Repository, project: ProjectDraft, domain: str, app: 
             if any(map(repository.has, PYTHON_MANIFESTS)):
                 draft.env |= {name: value for name, value in stacks.TRUST_BALANCER.items() if name not in draft.variables}
             _allow_domain(draft, domain)
+            _replace_local_urls(top, draft, domain)
+            needed = library_values(read_dependencies(repository), domain, app)
+            needed |= production.select_django_settings(code, draft.variables, app)
+            draft.env |= {name: value for name, value in needed.items() if name not in draft.variables}
             mounted = [str(entry).split(":")[1] for entry in draft.keys.get("volumes", ()) if ":" in str(entry)]
             settings = Settings(volumes=[*mounted])
             # A variable may already point the database at a volume.
@@ -73,12 +77,12 @@ def complete_imported(top: Repository, project: ProjectDraft, domain: str, app: 
             declared = (path.rstrip("/") for path in stage.volumes if posixpath.join(path, "") not in parents)
             settings.volumes += [path for path in declared if path.startswith(parents)]
             production.add_volumes(draft, settings.volumes[len(mounted) :], draft.name)
-            _complete_variables(code, draft, project, domain, app)
+            _complete_variables(code, draft, project, domain, app, lookup=top.lookup)
             if not any("SECRET" in name for name in (*draft.variables, *draft.keys.get("secrets", ()))):
-                files = find_fixed_signing_keys(repository)
+                files = find_fixed_signing_keys(repository, code.settings_module(draft.variables))
                 app.steps += [f"Replace the signing key in {name} with a secret" for name in files]
     if any("release" in draft.keys for draft in project.services):  # such as a back end, after its front end
-        app.notes = [note for note in app.notes if note != production.NO_MIGRATION]
+        app.steps = [step for step in app.steps if step != production.NO_MIGRATION]
     return project
 
 
@@ -96,9 +100,25 @@ def _allow_domain(draft: ServiceDraft, domain: str) -> None:
             draft.env[name] = f"{value}{separator}{domain}" if separator else domain
 
 
-def _complete_variables(code: Code, web: ServiceDraft, project: ProjectDraft, domain: str, app: Application) -> None:
+def _replace_local_urls(repository: Repository, draft: ServiceDraft, domain: str) -> None:
+    """Replace the URL that the service had on the developer's machine, in its variables and its build arguments."""
+    ports = "|".join(str(port.host) for port in draft.exposed_ports)
+    args = as_mapping(draft.keys.get("build")).get("args", {})
+    for values, changed in ((draft.variables, draft.env), (dict(args), args)):
+        for name, text in values.items():
+            local = re.fullmatch(
+                rf"https?://localhost(?::(?:{ports}))?(/[\w/-]*)?", try_interpolate(text, repository.lookup)
+            )
+            if local and (address := own_address(name, local[0], domain)):
+                changed[name] = address + (local[1] or "")
+
+
+def _complete_variables(
+    code: Code, web: ServiceDraft, project: ProjectDraft, domain: str, app: Application, *, lookup: VariableLookup
+) -> None:
     """Set the signing keys that the code reads. Otherwise it would not start, or would use a published default."""
     variables = read_variables(code.repository, code.dockerfile)
+    _share_database_variables(variables, web, project)
     known = {name.removesuffix("_FILE") for name in (*web.variables, *web.keys.get("secrets", ()))}
     unset = [name for name in variables.names if name not in known]
     examples = {name: text for name, text in variables.examples.items() if name in unset and "localhost" in text}
@@ -114,8 +134,24 @@ def _complete_variables(code: Code, web: ServiceDraft, project: ProjectDraft, do
     }
     if missing := [name for name in unset if name in needed]:
         app.steps.append(f"Set {', '.join(missing)} for {web.name} in services.yml: its code needs a value")
+    if empty := [n for n, text in web.variables.items() if _OWN_LOGIN.fullmatch(n) and not try_interpolate(text, lookup)]:
+        app.steps.append(f"Set {', '.join(empty)} for {web.name}: without a value, the site may be open to everyone")
     if others := [n for n in unset if n not in needed and (variables.examples.get(n) or n in variables.generated)]:
-        app.notes.append(f"{web.name} does not set {join_truncated(others, 12)}, which its code may need")
+        app.comments.append(f"{web.name} does not set {join_truncated(others, 12)}, which its code may need")
+
+
+def _share_database_variables(variables: Variables, web: ServiceDraft, project: ProjectDraft) -> None:
+    """Pass on what a database takes from `.env` and the code reads too. Under Compose, that file was in the image."""
+    clients = [draft for draft in project.services if build_paths(draft) == build_paths(web)]
+    for database in (draft for draft in project.services if draft.is_database):
+        for key, text in list(database.env.items()):
+            if (name := single_variable_name(text)) and name in variables.names:
+                example = variables.examples.get(name, "")
+                if text == f"${{{name}}}" and re.fullmatch(r"[\w-]+", example) and not is_secret(key, example):
+                    for draft in project.services:
+                        draft.env |= {n: v.replace(text, f"${{{name}:-{example}}}") for n, v in draft.env.items()}
+                for client in (client for client in clients if name not in client.variables):
+                    client.env[name] = database.env[key]
 
 
 def _complete_release(code: Code, web: ServiceDraft, project: ProjectDraft, app: Application) -> None:
@@ -124,7 +160,7 @@ def _complete_release(code: Code, web: ServiceDraft, project: ProjectDraft, app:
     commands = " ".join(word for words in lists for word in words)
     if production.migrates(commands) or "release" in web.keys:
         return
-    code, recipe = _find_recipe(code)
+    code, recipe = production.find_recipe(code)
     script = next((word for word in re.findall(r"[\w./-]+", commands) if word.endswith(".sh")), "")
     production.add_release(code, recipe, web, app, script)
     sql = [draft for draft in project.services if database_of_image(draft.image_name) in SQL_DATABASES]
@@ -132,22 +168,5 @@ def _complete_release(code: Code, web: ServiceDraft, project: ProjectDraft, app:
     servers = [d.name for d in sql if not (d.is_disabled or {"depends_on", "entrypoint", "schedule"} & d.keys.keys())]
     if servers and "release" in web.keys:
         web.keys["depends_on"] = list(dict.fromkeys((*web.keys.get("depends_on", ()), *servers)))
-    if sql and not (recipe.release or production.migrates(code.stage.command) or production.NO_MIGRATION in app.notes):
-        app.notes.append(production.NO_MIGRATION)
-
-
-def _find_recipe(code: Code) -> tuple[Code, Recipe]:
-    """Inspect the subdirectory that becomes the image's working directory, or else the build context."""
-    top, in_workdir = code.repository, posixpath.join(code.stage.workdir or "/", "file")
-    names = (posixpath.dirname(code.dockerfile), *copied_paths(top.read(code.dockerfile)))
-    for name in (*(name for name in names if in_workdir in code.stage.locate(f"{name}/file")), "."):
-        with suppress(OSError):
-            top.files.check_path(name)
-            repository = top if name in ("", ".") else Repository(top.directory / name, {})
-            dependencies = read_dependencies(repository)
-            fallback = stacks.DJANGO if repository.has("manage.py") else None  # its requirements can be anywhere
-            if stack := stacks.find_framework(repository, dependencies) or fallback:
-                dockerfile = posixpath.relpath(code.dockerfile, name or ".")
-                inner = code if dockerfile.startswith("..") else replace(code, repository=repository, dockerfile=dockerfile)
-                return inner, stack.inspect(repository, dependencies)
-    return code, Recipe()
+    if sql and not (recipe.release or production.migrates(code.stage.command) or production.NO_MIGRATION in app.steps):
+        app.steps.append(production.NO_MIGRATION)

@@ -42,6 +42,7 @@ class Request:
     name: str
     domain: str
     key: str
+    source: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +76,9 @@ class Application:
         random_secrets: The names of the secrets to generate.
         missing_secrets: The names of the secrets that the operator must set.
         domains: The domains that it serves. `*` is any domain or address.
-        notes: What the operator should know.
+        notes: What the operator must know before confirming: what is left out, and what becomes public.
+        comments: The explanations, which go to the top of services.yml.
+        used_sources: The values of `--from` that were read, besides `found`.
         steps: What the operator must do before the first deploy.
         development_data: The database files that must not be deployed if the repository has them.
         has_backups: Whether any of its volumes has a backup policy.
@@ -92,6 +95,8 @@ class Application:
     missing_secrets: list[str] = field(default_factory=list)
     domains: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
+    comments: list[str] = field(default_factory=list)
+    used_sources: list[str] = field(default_factory=list)
     steps: list[str] = field(default_factory=list)
     development_data: list[str] = field(default_factory=list)
     has_backups: bool = False
@@ -148,6 +153,7 @@ def parse_request(
     domain: str = "",
     key: str = "",
     name: str = "",
+    source: str = "",
     fingerprints: Sequence[str] = (),
 ) -> Request:
     """Validate the arguments. Raises InputError with every problem."""
@@ -179,6 +185,7 @@ def parse_request(
         name=option("--name", name, validators.validate_identifier) or to_name(directory.name) or "prod",
         domain=option("--domain", domain, validators.validate_domain),
         key=option("--key", key, validators.validate_local_path),
+        source=source,
     )
     if problems:
         raise InputError(problems, _USAGE_HINT)

@@ -57,7 +57,7 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
         NexusError: The application cannot be converted, or a host is unreachable, unconfirmed or unsuitable.
     """
     directory = request.directory
-    describe = partial(describe_application, directory, env, domain=request.domain)
+    describe = partial(describe_application, directory, env, domain=request.domain, source=request.source)
     describe()  # fails before any prompt
     is_new = not os.path.lexists(directory / HOSTS_FILE)
     cluster, hosts = _new_cluster(request, env) if is_new else _existing_cluster(request, env)

@@ -36,15 +36,11 @@ _PARAMETER = re.compile(r"\0(?:-c[\0 ]?|--)([\w.-]+)=([^\0]*)")  # in arguments 
 # The commonly used ones of the image's extensions that only a superuser can create.
 _UNTRUSTED = "pg_stat_statements|earthdistance|dblink|postgres_fdw|file_fdw|bloom|moddatetime|pgstattuple|pg_prewarm|xml2"
 _NEEDS_SUPERUSER = (
-    rf"(?i:extension\W+(if not exists\W+)?({_UNTRUSTED})\b)|\bCREATE (ROLE|USER|DATABASE|EVENT TRIGGER|PUBLICATION)\b"
-    r"|(?im:(^|[;\"'])[ \t]*create (role|user|database) \S+( *;| (with|(no)?login|password|owner)\b)|disable trigger all)"
+    rf"(?i:extension\W+(if not exists\W+)?({_UNTRUSTED})\b)|\bCREATE (ROLE|USER|EVENT TRIGGER|PUBLICATION)\b"
+    r"|(?im:(^|[;\"'])[ \t]*create (role|user) \S+( *;| (with|(no)?login|password|owner)\b)|disable trigger all)"
     r"|\bsession_replication_role\b|\bBloomExtension\("
-    r"|\bmigrations_paths:"  # Rails creates a database for each
 )
-_CREATES_DATABASE = re.compile(
-    r"\b(db:(create|setup)|createdb|(?<!py )createuser|prisma\W+migrate\W+dev|(?i:create database))\b"
-)
-_DATABASE_NAME = re.compile(r"(?im)(?:^(?:\w+_)?(?:(?:DB|DATABASE)_(?:NAME|DATABASE)|PGDATABASE)|[;=] ?Database)=([\w-]+)")
+_CREATES_USER = re.compile(r"\b((?<!py )createuser|(?i:create (role|user) ))\b")
 _DEFAULT_BUFFERS_MB = 128
 
 
@@ -56,22 +52,21 @@ def convert_databases(
         image = str(try_interpolate(draft.keys.get("image", ""), repository.lookup))
         if database_of_image(image) is not POSTGRES or draft.is_disabled:
             continue
-        obstacles = (*_server_obstacles(draft, image, repository), *_client_obstacles(draft, project, repository))
+        obstacles = (*_server_obstacles(draft, image, repository), *_client_obstacles(project, repository))
         if not obstacles:
             entry = project.services[n] = _as_entry(draft, image)
             obstacles = _parser_obstacles(project, repository)
         if obstacles:
             project.services[n] = draft
-            app.notes.append(f"{draft.name} stays an ordinary container: {obstacles[0]}")
+            app.comments.append(f"{draft.name} stays an ordinary container: {obstacles[0]}")
             continue
-        app.notes.append(f"{draft.name}: unlike in the plain image, its user is not a superuser: docs/guides/postgres.md")
         entry.keys["replicas"] = MEMBERS
         invalid = next(iter(_parser_obstacles(project, repository)), "")
         if obstacle := invalid or _placement_obstacle(repository.parse(project), workers):
             del entry.keys["replicas"]
             app.single_reasons[draft.name] = obstacle
         else:
-            app.notes.append(f"{draft.name} is replicated on three hosts; queries are slow unless they are in one region")
+            app.comments.append(f"{draft.name} is replicated on three hosts; queries are slow unless they are in one region")
 
 
 def _server_obstacles(draft: ServiceDraft, image: str, repository: Repository) -> Iterator[str]:
@@ -98,7 +93,7 @@ def _server_obstacles(draft: ServiceDraft, image: str, repository: Repository) -
             yield f"it mounts {target}"
 
 
-def _client_obstacles(draft: ServiceDraft, project: ProjectDraft, repository: Repository) -> Iterator[str]:
+def _client_obstacles(project: ProjectDraft, repository: Repository) -> Iterator[str]:
     """Yield the signs that the application relies on the official image's superuser."""
     for path, text in {**repository.sources, **repository.sql_migrations}.items():
         if re.search(_NEEDS_SUPERUSER, text):
@@ -106,22 +101,8 @@ def _client_obstacles(draft: ServiceDraft, project: ProjectDraft, repository: Re
     stages = (read_stage(client.keys["build"], repository.files) for client in project.services if client.builds_image)
     commands = " ".join((*(stage.command for stage in stages), *(str(client.keys) for client in project.services)))
     scripts = (text for path, text in repository.shell_scripts.items() if path.rpartition("/")[2] in commands)
-    if _CREATES_DATABASE.search(" ".join((commands, *scripts))):
-        yield "a command creates another database or user, which needs a superuser"
-    owner = draft.variables.get("POSTGRES_USER", "postgres")
-    own = try_interpolate(draft.variables.get("POSTGRES_DB", owner), repository.lookup)
-    hosts = "|".join(map(re.escape, (draft.name, *draft.keys.get("aliases", ()))))
-    is_named = "POSTGRES_DB" in draft.variables
-    for client in project.services:
-        values = "\n".join(f"{name}={try_interpolate(text, repository.lookup)}" for name, text in client.variables.items())
-        used = set(re.findall(rf"(?:@|//)(?:{hosts})(?::[0-9]+)?/([\w-]+)", values))
-        if re.search(rf"(?m)=({hosts})([;:]|$)", values):
-            used.update(_DATABASE_NAME.findall(values))
-        is_named |= own in used
-        if used - {own}:
-            yield f"{client.name} may create another database, which needs a superuser"
-    if repository.has("config/database.yml") and not is_named:
-        yield "Rails creates its own database, which needs a superuser"
+    if _CREATES_USER.search(" ".join((commands, *scripts))):
+        yield "a command creates another user, which needs a superuser"
 
 
 def _parser_obstacles(project: ProjectDraft, repository: Repository) -> tuple[str, ...]:

@@ -6,6 +6,7 @@ import posixpath
 import re
 import shlex
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import islice
 
@@ -17,17 +18,19 @@ from ..importers.writer import render_value
 from . import databases, storage
 from .databases import Database
 from .model import Application, Settings, to_name
+from .packages import read_dependencies
 from .repository import Repository
-from .stacks import DJANGO, RAILS, Recipe, Stack
+from .stacks import DJANGO, RAILS, Recipe, Stack, default_settings_module, django_settings_module, find_framework
 from .storage import DATA_DIRECTORY, DataPath
-from .variables import Variables, choose_values, find_fixed_signing_keys, read_variables
+from .variables import Variables, choose_values, find_fixed_signing_keys, library_values, read_variables
 
 _SQLITE_URL = f"sqlite:///{DATA_DIRECTORY}/db.sqlite3"
+_SETTINGS_VARIABLE = "DJANGO_SETTINGS_MODULE"
 _COMMENT_LINE = re.compile(r"(?m)^[ \t]*#.*")
 # The programs are only in its virtual environment.
 _RUNNER = re.compile(r"\b(poetry|uv|pipenv|pdm)\W+run\b((?:\W+--(?:no-sync|no-dev|frozen|locked))*)")
-NO_MIGRATION = "no migration command was found; unless the application creates its own tables, set release"
-_RUNS_ARGUMENTS = re.compile(r'(?m)^exec "?\$\{?@')
+NO_MIGRATION = "Set release in services.yml to the migration command, unless the application creates its own tables"
+_RUNS_ARGUMENTS = re.compile(r'(?m)(^|else|\*\))\s*exec "?\$\{?@')
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,6 +54,10 @@ class Code:
         """Whether the image has the generated settings, which replace the keys, paths and hosts in the code."""
         return self.is_generated and self.stack is DJANGO
 
+    def settings_module(self, variables: Mapping[str, str]) -> str:
+        """Return the Django settings that these variables or the image select, or an empty string."""
+        return {**dict(self.stage.env), **variables}.get(_SETTINGS_VARIABLE, "")
+
 
 def configure(code: Code, domain: str, images: Mapping[str, str], app: Application) -> tuple[Settings, list[ServiceDraft]]:
     """Return the settings for all of the application's processes, and the services of its databases.
@@ -64,15 +71,33 @@ def configure(code: Code, domain: str, images: Mapping[str, str], app: Applicati
     ) * code.has_django_settings
     variables = replace(variables, names=tuple(dict.fromkeys((*variables.names, *implied))))
     settings, services = Settings(env=dict(stack.env if stack else {})), []
+    settings.env |= library_values(code.dependencies, domain, app) | select_django_settings(code, {}, app)
     if stack and stack.signing_key:
         settings.generate(stack.signing_key)
     has_server = False  # until the code is connected to one, it may still use SQLite
     for database in _find_databases(code, variables, images):
         is_connected = databases.connect(database, variables, code.dependencies, settings)
+        is_used = is_connected or database.drivers.keys() & code.dependencies
+        if stack and not (is_used or any(code.repository.search(f"(?i){database.scheme[:5]}"))) and database.name in images:
+            app.comments.append(f"the Compose file's {database.name} is not deployed: the code does not use it")
+            continue
+        if stack is RAILS and database is databases.POSTGRES:  # DATABASE_URL applies only to the primary one
+            for name in re.findall(
+                r"(?m)^  (?!primary)(\w+):.*\n(?:    .*\n)*?    migrations_paths:",
+                storage.rails_production_database(code.repository)[1],
+            ):
+                settings.env[f"{name.upper()}_DATABASE_URL"] = f"{settings.env['DATABASE_URL']}_{name}"
         has_server |= is_connected and database in databases.SQL_DATABASES
         if is_connected or database.name in images:
             services.append(databases.service_for(database, images.get(database.name, "")))
-        if not is_connected and (database is not databases.REDIS or database.name in images):
+        if not is_connected and database.name in images and database in databases.SQL_DATABASES:
+            has_server = databases.connect(
+                database, replace(variables, names=("DATABASE_URL",)), code.dependencies, settings
+            )
+            app.steps.append(
+                f"Make the code read DATABASE_URL, which leads to {database.name}: a restart deletes local files"
+            )
+        elif not is_connected and (database is not databases.REDIS or database.name in images):
             example = "MONGODB_URI" if database is databases.MONGODB else "DATABASE_URL"
             app.steps.append(f"Connect the application to {database.name}: no variable such as {example} was found")
     if services and not code.has_django_settings:
@@ -86,7 +111,9 @@ def configure(code: Code, domain: str, images: Mapping[str, str], app: Applicati
         settings.volumes.append(DATA_DIRECTORY)
     keep_files(code, settings, app, with_sqlite=not (has_server or settings.volumes))
     choose_values(variables, domain, settings, app)
-    if not code.has_django_settings and (files := find_fixed_signing_keys(code.repository)):
+    if not code.has_django_settings and (
+        files := find_fixed_signing_keys(code.repository, code.settings_module(settings.env))
+    ):
         settings.generate("SECRET_KEY")
         app.steps.append(
             f"Read the signing key in {', '.join(files)} from the variable SECRET_KEY: its value is in the code"
@@ -129,7 +156,7 @@ def keep_files(code: Code, settings: Settings, app: Application, *, with_sqlite:
     if code.has_django_settings:
         if uploads:
             settings.volumes.append(DATA_DIRECTORY)
-            app.notes.append(f"uploads are stored in {DATA_DIRECTORY}/media; Django serves them only if a view does")
+            app.comments.append(f"uploads are stored in {DATA_DIRECTORY}/media")
         return
     for data in sorted((*files, *uploads), key=lambda data: len(data.directory)):
         if any(data.path.startswith(f"{volume.rstrip('/')}/") or data.path == volume for volume in settings.volumes):
@@ -163,6 +190,42 @@ def add_volumes(draft: ServiceDraft, paths: Iterable[str], owner: str) -> None:
         draft.keys.setdefault("volumes", []).extend(f"{name}:{path}" for name, path in volumes.items())
 
 
+def find_recipe(code: Code) -> tuple[Code, Recipe]:
+    """Inspect the subdirectory that becomes the image's working directory, or else the build context."""
+    top, in_workdir = code.repository, posixpath.join(code.stage.workdir or "/", "file")
+    names = (
+        posixpath.dirname(code.dockerfile),
+        *copied_paths(top.read(code.dockerfile)),
+        *dict.fromkeys(map(posixpath.dirname, top.sources)),
+    )
+    for name in (*(name for name in names if name.strip("./") and in_workdir in code.stage.locate(f"{name}/file")), "."):
+        with suppress(OSError):
+            top.files.check_path(name)
+            repository = top if name in ("", ".") else Repository(top.directory / name, {})
+            dependencies = read_dependencies(repository)
+            fallback = DJANGO if repository.has("manage.py") else None  # its requirements can be anywhere
+            if stack := find_framework(repository, dependencies) or fallback:
+                dockerfile = posixpath.relpath(code.dockerfile, name or ".")
+                inner = code if dockerfile.startswith("..") else replace(code, repository=repository, dockerfile=dockerfile)
+                if (recipe := stack.inspect(repository, dependencies)).release or name != ".":
+                    return inner, recipe
+    for path in (path for path, text in top.sources.items() if path.endswith("/manage.py") and "django" in text.lower()):
+        if in_image := path if code.is_generated else min(code.stage.locate(path), default=""):
+            return code, Recipe(release=["python", in_image, "migrate", "--no-input"])
+    return code, Recipe()
+
+
+def select_django_settings(code: Code, variables: Mapping[str, str], app: Application) -> dict[str, str]:
+    """Return the variable that a Django project without default settings needs, or else add a step for it."""
+    is_selected = code.has_django_settings or code.settings_module(variables) or default_settings_module(code.repository)
+    if is_selected or not any(code.repository.search(r"^\s*from django\.core\.([aw]sgi|management) import")):
+        return {}
+    if code.repository.has("manage.py") and (module := django_settings_module(code.repository)):
+        return {_SETTINGS_VARIABLE: module}
+    app.steps.append(f"Set {_SETTINGS_VARIABLE} under env in services.yml: the code has no default")
+    return {}
+
+
 def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application, other_script: str = "") -> None:
     """Run the migration before each new version. An entrypoint would get it as arguments, and may ignore them.
 
@@ -176,7 +239,7 @@ def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application,
         if (code.is_generated or has_server) and _lacks_tables(code.repository):
             app.steps.append("Set release in services.yml to a command that creates the tables: the server does not do that")
         elif databases.POSTGRES.service in web.keys.get("depends_on", ()):
-            app.notes.append(NO_MIGRATION)
+            app.steps.append(NO_MIGRATION)
         return
     if "prisma" in recipe.release and not code.is_generated and not _may_have_prisma(code):
         app.steps.append(
@@ -199,13 +262,33 @@ def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application,
     setting = f"release: {render_value(release)} in services.yml"
     is_exec_form = entrypoint.startswith("[")  # otherwise it gets no arguments
     runs_arguments = is_runner or any(_RUNS_ARGUMENTS.search(text) for name, text in scripts.items() if name in entrypoint)
-    migrating = [name for name, text in scripts.items() if migrates(text) and (entrypoint or name.endswith(".sh"))]
-    if owner := "its command" if migrates(command) else next(iter(migrating), other_script):
-        app.notes.append(f"{web.name}: migrations are left to {owner}; if it does not run them, set {setting}")
+    scripts = {name: text for name, text in scripts.items() if entrypoint or name.endswith(".sh")}
+    scripts |= {
+        n: t for n, t in code.repository.shell_scripts.items() if posixpath.basename(n) == posixpath.basename(other_script)
+    }
+    migrating = (name for name, text in scripts.items() if _always_migrates(text, command))
+    if owner := "its command" if migrates(command) else next(migrating, ""):
+        app.comments.append(f"{web.name}: {owner} runs the migrations; before you add replicas, use {setting} instead")
     elif not entrypoint or (is_exec_form and runs_arguments):
         web.keys["release"] = release
     else:
         app.steps.append(f"Make the image migrate its database, or set {setting}")
+
+
+def _always_migrates(script: str, command: str) -> bool:
+    """Return whether a script migrates outside any block, or in an `if` that compares its arguments with `command`."""
+    blocks: list[bool] = []
+    for line in map(str.strip, script.splitlines()):
+        if re.match(r"(if|case) |.*\{$", line):
+            words = re.findall(r'\$\{?[@\d][^=!]*==? *"?([\w./-]+)', line) if line.startswith("if") else []
+            blocks.append(len(words) > line.count("&&") and {*words} <= {*re.findall(r"[\w./-]+", command)})
+        elif blocks and line.startswith(("else", "elif")):
+            blocks[-1] = False
+        if migrates(line) and all(blocks) and not line.startswith(("[", "test ", "echo ")):
+            return True
+        if blocks and re.search(r"(^|; *)(fi|esac|\})$", line):
+            blocks.pop()
+    return False
 
 
 def migrates(text: str) -> bool:

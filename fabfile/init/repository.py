@@ -24,7 +24,7 @@ _SOURCE_FILE = re.compile(
 )
 _NOT_DEPLOYED_CODE = re.compile(
     r"\..*|node_modules|venv|env|site-packages|vendor|dist|build|public|static|assets|docs?|examples?|__tests__|tests?|spec|e2e"
-    r"|(tests?|conftest|development)\.\w+|test_.*|.*[._](test|spec|min)\.\w+"
+    r"|(tests?|testing|ci|conftest|development)\.\w+|test_.*|.*[._](test|spec|min)\.\w+"
 )
 _MAX_SOURCE_FILES, _MAX_SOURCE_BYTES = 5000, 200_000  # a larger file is generated
 # Comments, and lines of generated data. Without them and empty lines, the searches have less to backtrack over.

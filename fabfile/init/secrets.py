@@ -32,7 +32,7 @@ def collect_secrets(repository: Repository, project: ProjectDraft, app: Applicat
 
 def _report_replacement(project: ProjectDraft, name: str, app: Application) -> None:
     """Report a replaced value. If only a database receives it, its clients have the old one in their code or files."""
-    app.notes.append(f"{name} was short or well known, so it gets a random value")
+    app.comments.append(f"{name} was short or well known, so it gets a random value")
     users = [draft for draft in project.services if name in secret_names(ProjectDraft([draft]))]
     clients = ProjectDraft([draft for draft in project.services if not draft.is_database])
     if clients.services and not {*secret_names(ProjectDraft(users))} & {*secret_names(clients)}:

@@ -9,8 +9,9 @@ import json
 import posixpath
 import re
 import shlex
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import chain
 
 from ..common.templates import render_template
 from . import migrations, packages
@@ -126,12 +127,32 @@ def _gunicorn(target: str) -> list[str]:
     return ["gunicorn", "--bind", "0.0.0.0:8000", "--threads", "4", target] if target else []
 
 
+def default_settings_module(repository: Repository) -> str:
+    """Return the Django settings that manage.py or the server's entry point selects, or an empty string."""
+    texts = [text for path, text in repository.sources.items() if re.search(r"(^|/)(manage|[aw]sgi)\.py$", path)]
+    return _first(r"""DJANGO_SETTINGS_MODULE["'](?:,|\] *=)\s*["']([\w.]+)""", *texts) or _first(_SETTINGS_MODULE, *texts)
+
+
+def loaded_files(repository: Repository, files: Iterable[str], module: str) -> list[str]:
+    """Return `files` without the Django settings that `module`, or else the default one, does not import."""
+    suffix = "/" + (module or default_settings_module(repository)).replace(".", "/")
+    loaded = [path for path in repository.sources if f"/{path}".endswith((f"{suffix}.py", f"{suffix}/__init__.py"))][:1]
+    others = [p for p in repository.sources if loaded and "settings" in p and p.endswith(".py") and p not in loaded]
+    for path in loaded:  # it grows
+        words = {"__init__", *re.findall(r"\w+", " ".join(re.findall(r".*(?:import|\.py).*", repository.sources[path])))}
+        loaded += [other for other in others if other not in loaded and posixpath.basename(other)[:-3] in words]
+    return [file for file in files if file in loaded or file not in others]
+
+
 def django_settings_module(repository: Repository) -> str:
-    """Return the module that manage.py selects, or its sibling for production."""
-    text = repository.read("manage.py")
-    module = _first(r"""DJANGO_SETTINGS_MODULE["'],\s*["']([\w.]+)""", text) or _first(_SETTINGS_MODULE, text)
+    """Return the default settings or else those that list the applications, or their sibling for production."""
+    paths = (path for path, _ in repository.search(r"^INSTALLED_APPS\b") if path.endswith(".py"))
+    named = (path for path in repository.sources if re.search(r"(^|/)settings(/\w+)?\.py$", path))
+    module = default_settings_module(repository) or next(chain(paths, named), "").removesuffix(".py").replace("/", ".")
     siblings = (f"{module.rpartition('.')[0]}.{name}" for name in ("production", "prod"))
-    return next((name for name in siblings if repository.has(f"{name.replace('.', '/')}.py")), module)
+    return next(
+        (name for name in siblings if repository.has(f"{name.replace('.', '/')}.py")), module.removesuffix(".__init__")
+    )
 
 
 def _django(repository: Repository, dependencies: frozenset[str]) -> Recipe:
@@ -156,6 +177,7 @@ def _fastapi(repository: Repository, dependencies: frozenset[str]) -> Recipe:
 
 def _rails(repository: Repository, dependencies: frozenset[str]) -> Recipe:
     declared = _first(r"(?m)^ruby (.*)", repository.read("Gemfile"))
+    task = "db:prepare" if "migrations_paths" in repository.read("config/database.yml") else "db:migrate"  # it creates them
     needs_node = repository.has("package.json") or {"uglifier", "terser", "coffee-rails"} & dependencies
     has_assets = {"propshaft", "sprockets-rails", "sass-rails", "sassc-rails", "webpacker"} & dependencies
     return Recipe(
@@ -165,7 +187,7 @@ def _rails(repository: Repository, dependencies: frozenset[str]) -> Recipe:
         extras=[*(["nodejs", "npm"] if needs_node else []), *(["libvips"] if "image_processing" in dependencies else [])],
         build="bundle exec rails assets:precompile" if has_assets else "",
         command=["bundle", "exec", "rails", "server", "--binding", "0.0.0.0"],  # noqa: S104
-        release=["bundle", "exec", "rails", "db:migrate"] if repository.has("config/database.yml") else [],
+        release=["bundle", "exec", "rails", task] if repository.has("config/database.yml") else [],
     )
 
 
@@ -230,8 +252,9 @@ def _uses(*packages: str) -> Callable[[Repository, frozenset[str]], bool]:
     return lambda _, dependencies: not dependencies.isdisjoint(packages)
 
 
-def _is_django(repository: Repository, _: frozenset[str]) -> bool:
-    return _is_python(repository) and bool(django_settings_module(repository))
+def _is_django(repository: Repository, dependencies: frozenset[str]) -> bool:
+    is_manager = repository.has("manage.py") and ("django" in dependencies or bool(default_settings_module(repository)))
+    return _is_python(repository) and is_manager and bool(django_settings_module(repository))
 
 
 DJANGO = Stack("Django", "django", 8000, _is_django, _django, TRUST_BALANCER, "SECRET_KEY")

@@ -14,8 +14,9 @@ from ..importers.safety import is_signing_key
 from ..importers.secrets import is_secret
 from ..importers.values import escape_interpolation
 from .model import ANY_DOMAIN, Application, Settings
-from .packages import read_json
+from .packages import read_dependencies, read_json
 from .repository import Repository
+from .stacks import loaded_files
 
 _EXAMPLE_FILES = (
     ".env.production.example",
@@ -50,6 +51,14 @@ _OPTIONAL_BLOCK = re.compile(
 _SET_BY_THE_PLATFORM = re.compile(r"PORT|PATH|HOME|HOST|(NODE|RAILS|RACK)_ENV|DJANGO_SETTINGS_MODULE|(NEXUS|HTTP)_\w+")
 _DEBUG = re.compile(r"(\w+_)?DEBUG")
 _OWN_ORIGIN = re.compile(r"(\w+_)?((SITE|BASE|APP|PUBLIC|ROOT|AUTH|NEXTAUTH)_(URL|ROOT)|CSRF_TRUSTED_ORIGINS)|ORIGIN")
+# The application's own code need not name these. next-auth renamed them in version 5, which still reads the old secret.
+_READ_BY_LIBRARIES = {
+    "next-auth": ("AUTH_TRUST_HOST", "AUTH_URL", "NEXTAUTH_URL", "NEXTAUTH_SECRET"),
+    "@auth/sveltekit": ("AUTH_TRUST_HOST", "AUTH_SECRET"),
+    "@auth/express": ("AUTH_TRUST_HOST", "AUTH_SECRET"),
+    "better-auth": ("BETTER_AUTH_URL", "BETTER_AUTH_SECRET"),
+    "@sveltejs/adapter-node": ("ORIGIN",),
+}
 _OWN_DOMAIN = re.compile(r"((DEFAULT|APP|SITE)_)?DOMAIN")
 _NOT_FOR_PRODUCTION = re.compile(
     r"(?i)localhost|127\.0\.0\.1|example|\b(dev|development|debug|local|test|console)\b|your|^my-|change|fix.?me|xxx|\*\*|<.*>"
@@ -105,6 +114,7 @@ def read_variables(repository: Repository, dockerfile: str) -> Variables:
     declared = as_mapping(read_json(repository, "app.json").get("env"))
     names = [*examples, *(name for name in declared if name.isascii() and name.isidentifier())]
     names += (match[1] for pattern in _READS for _, match in repository.search(pattern))
+    names += filter(is_signing_key, _library_variables(read_dependencies(repository)))
     for _, match in repository.search(_DESTRUCTURING):
         names += re.findall(rf"(?:^|,)\s*{_NAME}", match[1])
     texts = [_OPTIONAL_BLOCK.sub("", text) for text in repository.sources.values()]
@@ -159,10 +169,25 @@ def choose_values(variables: Variables, domain: str, settings: Settings, app: Ap
     if open_names:
         app.steps.append(f"Set {', '.join(open_names)} under env in services.yml: no value for production was found")
     if credentials:
-        app.notes.append(f"the code also reads {join_truncated(credentials, 12)}; to set them, see docs/guides/secrets.md")
+        app.comments.append(
+            f"the code also reads {join_truncated(credentials, 12)}; to set them, see docs/guides/secrets.md"
+        )
     if optional:
         listed = join_truncated(optional, 12)
-        app.notes.append(f"{variables.example_file or 'app.json'} also lists {listed}; see docs/guides/configuration.md")
+        app.comments.append(f"{variables.example_file or 'app.json'} also lists {listed}; see docs/guides/configuration.md")
+
+
+def library_values(dependencies: frozenset[str], domain: str, app: Application) -> dict[str, str]:
+    """Return what libraries need behind a load balancer. Without it, pages load but logins fail."""
+    names = [name for name in _library_variables(dependencies) if not is_signing_key(name)]
+    if domain == ANY_DOMAIN and (urls := list(filter(_OWN_ORIGIN.fullmatch, names))):
+        app.steps.append(f"Set {', '.join(urls)} under env in services.yml to the site's URL: logins fail without it")
+        names = [name for name in names if name not in urls]
+    return {name: f"https://{domain}" if _OWN_ORIGIN.fullmatch(name) else "true" for name in names}
+
+
+def _library_variables(dependencies: frozenset[str]) -> list[str]:
+    return [name for library, names in _READ_BY_LIBRARIES.items() if library in dependencies for name in names]
 
 
 def own_address(name: str, example: str, domain: str) -> str:
@@ -174,9 +199,10 @@ def own_address(name: str, example: str, domain: str) -> str:
     return f"https://{domain}" if _OWN_ORIGIN.fullmatch(name) and ("//" in example or "CSRF" in name) else ""
 
 
-def find_fixed_signing_keys(repository: Repository) -> list[str]:
+def find_fixed_signing_keys(repository: Repository, settings_module: str) -> list[str]:
     """Return the files in which a signing key is a literal, which anyone who can read the code can forge sessions with."""
     names = {match[1] for _, match in repository.search(rf"{_TAKES_SIGNING_KEY}(?:\[\]byte\()?(?:\w+\.)*(\w+)\s*[,)]")}
     constant = rf"^[ \t]*(?:(?:export|const|var|let) )*(?:{'|'.join(names)}) *:?= *{_LITERAL}"
     patterns = (*_FIXED_SIGNING_KEYS, constant) if names else _FIXED_SIGNING_KEYS
-    return list(dict.fromkeys(path for pattern in patterns for path, _ in repository.search(pattern)))
+    files = dict.fromkeys(path for pattern in patterns for path, _ in repository.search(pattern))
+    return loaded_files(repository, files, settings_module)

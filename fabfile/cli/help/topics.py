@@ -101,7 +101,7 @@ _SERVICES = (
     Entry(
         "service.run", "Run a command in a temporary instance", ["web -- bin/import users.csv"], remainder="-- COMMAND..."
     ),
-    Entry("service.forward", "Forward a local port to a service", ["web", "db --password"], values={"remote_port": "PORT"}),
+    Entry("service.forward", "Forward a local port to a service", ["web", "db --password"], values={"remote-port": "PORT"}),
     Entry("service.maintenance", "Turn a service's maintenance page on or off", ["web on --page back-soon.html", "web off"]),
 )
 

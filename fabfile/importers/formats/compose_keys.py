@@ -222,7 +222,7 @@ def _read_ports(draft: ServiceDraft, value: Any, context: ComposeContext) -> Non
         ports = parse_port_entry(text)
         if not ports:  # an unset variable; the container port may still be known
             ports = parse_port_entry(str(text).rpartition(":")[2])
-            draft.note_decision("ports", f"{entry}: cannot determine the public port; set it under publish")
+            draft.note_decision("ports", f"{entry}: cannot determine the public port; set it under publish", required=True)
         elif any(port.host is None for port in ports):
             draft.note_decision("ports", f"{ports[0].container} had a random host port; to open a fixed one, set publish")
         draft.exposed_ports += ports
@@ -300,7 +300,9 @@ def _read_entrypoint(draft: ServiceDraft, value: Any, context: ComposeContext) -
     if any(argv := _command_argv(draft, "entrypoint", value, context)):
         draft.keys["entrypoint"] = argv
     else:
-        draft.note_decision("entrypoint", "an empty value disabled the image's entrypoint; set entrypoint to the program")
+        draft.note_decision(
+            "entrypoint", "an empty value disabled the image's entrypoint; set entrypoint to the program", required=True
+        )
 
 
 def _read_deploy(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
@@ -455,10 +457,13 @@ def _read_configs(draft: ServiceDraft, value: Any, context: ComposeContext) -> N
             add_mount(draft, f"{path}:{target}:ro", context.files, "", (), "configs")
         else:
             consume(definition)
-            draft.note_unsupported("configs", f"{name}: save the content next to this file, and set files: [FILE:{target}]")
+            draft.note_unsupported(
+                "configs", f"{name}: save the content next to this file, and set files: [FILE:{target}]", required=True
+            )
 
 
 def _read_restart(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
+    draft.runs_once = value in ("no", "false")
     if value in ("no", "on-failure", "false") or str(value).startswith("on-failure:"):
         draft.note_decision(
             "restart", f"{value}: a service is always restarted when it exits; use release or schedule for a one-off task"

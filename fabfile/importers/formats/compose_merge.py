@@ -110,7 +110,9 @@ def load_project(
         for path in (path for path in paths if path not in seen):
             seen.add(path)
             if (document := _read_document(path, project_files)) is None:
-                project.add_note("lost", "include", f"{path} is not a readable Compose file; its services are missing")
+                project.add_note(
+                    "lost", "include", f"{path} is not a readable Compose file; its services are missing", required=True
+                )
             else:
                 files.append(_rebase(_inline_variables(document, variables), root, lookup))
         return resolve(files, root)

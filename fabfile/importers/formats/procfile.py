@@ -69,4 +69,6 @@ def _set_release_command(project: ProjectDraft, line: str) -> None:
         is_relative = "/" in argv[0] and not argv[0].startswith("/")  # a shell resolves it from the working directory
         first.keys["release"] = ["sh", "-c", f"exec {escape_interpolation(line)}"] if is_relative else argv
     else:
-        project.add_note("lost", "release", "not imported; run the command manually before inv service.deploy")
+        project.add_note(
+            "lost", "release", "not imported; run the command manually before inv service.deploy", required=True
+        )

@@ -128,7 +128,7 @@ def test_hundred_instances_take_one_row(
     stats = InstanceStats(up=True, restarts=0, cpu_percent=40.2, memory_bytes=100e6)
     print_service_table(health, sum_usage(health, [{"web": stats, "web.2": stats, "other": stats}, {"web": stats}]))
     assert [row.split() for row in capsys.readouterr().out.splitlines()[2:]] == [
-        ["web", "100", "50", "121%", "300.0", "MB", "w1(50)", "w2:unknown(50)"]
+        ["web", "100", "50", "121%", "300", "MB", "w1(50)", "w2:unknown(50)"]
     ]
     assert [note.places for note in health.services[0].notes()] == ["w2, w2/2, w2/3 and 47 more"]
     print_instance_table(health.services[0])

@@ -51,7 +51,7 @@ def test_tool_with_a_local_name_does_not_become_public(tmp_path: Path, web: str,
     app, services = describe(tmp_path, {"compose.yml": compose}, domain=domain)
     assert (services["web"]["domain"], services["web"].get("allow_from")) == (domain or "*", None)
     assert (services["tool"]["domain"], services["tool"]["allow_from"]) == ("console.localhost", list(LOOPBACK_ONLY))
-    assert any("console.localhost" in note for note in app.notes)
+    assert any("console.localhost" in step for step in app.steps)
 
 
 def test_loopback_port_becomes_public_only_with_a_domain(tmp_path: Path) -> None:
@@ -200,7 +200,7 @@ def test_private_files_stay_out_of_an_image_that_serves_the_directory(tmp_path: 
 def test_note_says_whether_dotenv_is_in_the_image(tmp_path: Path, copy: str, ignore: str, is_kept: bool) -> None:
     app, _ = describe(tmp_path, {"Dockerfile": f"FROM a\nCOPY {copy}", ".dockerignore": ignore, ".env": "A=1"})
     assert image_lacks(tmp_path, app, ".env") != is_kept
-    [note] = [note for note in app.notes if ".env" in note]
+    [note] = [note for note in (*app.notes, *app.comments) if ".env" in note]
     assert ("is not deployed" in note) != is_kept
 
 
@@ -245,7 +245,7 @@ def test_secrets_in_app_json_are_generated(tmp_path: Path) -> None:
     manifest = '{"env": {"COOKIE": {"generator": "secret"}, "REGION": "eu"}}'
     app, services = describe(tmp_path, {"Procfile": "web: serve\nqueue: work", "app.json": manifest})
     assert app.random_secrets == list(services["web"]["secrets"]) == list(services["queue"]["secrets"]) == ["COOKIE"]
-    assert any("REGION" in note for note in app.notes)
+    assert any("REGION" in note for note in app.comments)
 
 
 def test_django_must_allow_the_domain(tmp_path: Path) -> None:

@@ -50,7 +50,7 @@ def convert(
 def test_official_image_is_replicated(tmp_path: Path, db: str, expected: dict[str, Any]) -> None:
     dotenv = {".env": "POSTGRES_PASSWORD=dev\nPOSTGRES_HOST=db\nPOSTGRES_DB=postgres\nSECRET_KEY=a\n"}
     app, services = convert(tmp_path, f"{db}, networks: [back]", dotenv, web=f"{WEB}, networks: [front, back]")
-    assert {"replicas": 3, **expected}.items() <= services["db"].items(), app.notes
+    assert {"replicas": 3, **expected}.items() <= services["db"].items(), app.comments
     server = parse_services(app.files["services.yml"], Path("services.yml"), null_reader, {}).service("db")
     password = server.secrets["POSTGRES_PASSWORD"]
     url = f"postgres://{server.env['POSTGRES_USER']}:${{secret:{password}}}@db/{server.env['POSTGRES_DB']}"
@@ -74,7 +74,6 @@ def test_password_file_stays_the_clients_secret(tmp_path: Path) -> None:
         (f"{PLAIN}, volumes: ['/srv/pg:/var/lib/postgresql/data']", {}, "named volume"),
         (f"{PLAIN}, command: -p 5433", {}, "command"),
         ("image: postgres, environment: {POSTGRES_HOST_AUTH_METHOD: trust}", {}, "password"),
-        ("image: postgres, environment: {POSTGRES_PASSWORD: dev, POSTGRES_DB: other}", {}, "another database"),
         (PLAIN, {"migrations/1.sql": 'create extension if not exists "dblink";'}, "migrations/1.sql"),
         (PLAIN, {"migrations/1.sql": "create role anon nologin;"}, "migrations/1.sql"),
         (f"{PLAIN}, command: -c wal_level=logical", {}, "logical"),
@@ -84,7 +83,7 @@ def test_password_file_stays_the_clients_secret(tmp_path: Path) -> None:
 def test_other_databases_are_kept_with_the_reason(tmp_path: Path, db: str, files: dict[str, str], reason: str) -> None:
     app, services = convert(tmp_path, db, files)
     assert "postgres" not in services["db"]
-    assert any(reason in note for note in app.notes), app.notes
+    assert any(reason in note for note in app.comments), app.comments
     assert "db" in [point.subject for point in app.single_points]
 
 
@@ -135,11 +134,10 @@ def test_cache_gets_no_volume_and_writes_no_dump(tmp_path: Path, keys: str, is_c
     assert "/data" in redis.mount_targets
 
 
-@pytest.mark.parametrize(
-    "web", ["command: ./a.sh", "environment: {A: db, DB_NAME: b}", "environment: [A=Host=db;Database=b]"]
-)
-def test_client_of_another_database_keeps_the_container(tmp_path: Path, web: str) -> None:
-    assert "postgres" not in convert(tmp_path, PLAIN, {"a.sh": "createdb b"}, web=f"image: shop, {web}")[1]["db"]
+@pytest.mark.parametrize(("script", "is_converted"), [("createdb b", True), ("createuser b", False)])
+def test_client_may_create_databases_but_not_users(tmp_path: Path, script: str, is_converted: bool) -> None:
+    services = convert(tmp_path, PLAIN, {"a.sh": script}, web="image: shop, command: ./a.sh")[1]
+    assert ("postgres" in services["db"]) == is_converted
 
 
 @pytest.mark.parametrize("limit", ["", "mem_limit: 32m", "mem_limit: 256m"])

@@ -12,6 +12,7 @@ import pytest
 
 from fabfile.common.dockerfile import parse_dockerfile
 from fabfile.common.errors import InputError
+from fabfile.init.production import NO_MIGRATION
 from tests.unit.init.test_application import describe, image_lacks
 
 PLAIN = {"Dockerfile": 'FROM python:3.13-slim\nWORKDIR /app\nCOPY . .\nEXPOSE 8000\nCMD ["python", "server.py"]\n'}
@@ -103,7 +104,7 @@ def test_kamal_precedes_the_dockerfile(tmp_path: Path) -> None:
     kamal += "env: {secret: [MAIL_KEY]}\nvolumes: ['data:/app/data']"
     app, services = describe(tmp_path, {**PLAIN, "config/deploy.yml": kamal, "fly.toml": ""})
     assert (services["shop"]["volumes"], app.missing_secrets) == (["data:/app/data"], ["MAIL_KEY"])
-    assert any("fly.toml" in note for note in app.notes)
+    assert any("fly.toml" in note for note in app.comments)
 
 
 @pytest.mark.parametrize(
@@ -142,7 +143,7 @@ def test_database_comes_with_the_application(tmp_path: Path, files: dict[str, st
     if "postgres" not in database:
         assert {"check", "backup", "restore"} <= database.keys() - {"publish", "domain"}
         assert "backup" in database["volumes"][0]
-    assert (app.secrets, app.missing_secrets, app.steps) == ({}, [], [])
+    assert (app.secrets, app.missing_secrets, {*app.steps} - {NO_MIGRATION}) == ({}, [], set())
     assert set(database["secrets"].values()) <= set(app.random_secrets)
 
 
@@ -160,7 +161,7 @@ def test_example_file_gives_no_development_value(tmp_path: Path) -> None:
     app, services = describe(tmp_path, {**PLAIN, ".env.example": example + "STRIPE_KEY=sk_x\nSENTRY_DSN="}, domain="a.org")
     assert services["web"]["env"] == {"DEBUG": "False", "SITE_URL": "https://a.org", "PAGE_SIZE": 20}
     assert (app.secrets, app.random_secrets, app.missing_secrets) == ({}, ["SECRET_KEY"], ["STRIPE_KEY"])
-    assert ("MAIL_HOST" in app.steps[0], "SENTRY_DSN" in app.notes[0]) == (True, True)
+    assert ("MAIL_HOST" in app.steps[0], "SENTRY_DSN" in app.comments[0]) == (True, True)
 
 
 @pytest.mark.parametrize(
@@ -216,7 +217,7 @@ def test_imported_code_gets_its_signing_key_and_migration(tmp_path: Path) -> Non
     files = {"compose.yml": compose, "alembic.ini": "", ".env.example": "JWT_SECRET=sample\nMAIL_HOST=mail"}
     app, services = describe(tmp_path, FLASK | PLAIN | files)
     assert services["web"]["secrets"] == services["worker"]["secrets"] == app.random_secrets == ["JWT_SECRET"]
-    assert (services["web"]["release"][0], "MAIL_HOST" in app.notes[0]) == ("alembic", True)
+    assert (services["web"]["release"][0], "MAIL_HOST" in app.comments[0]) == ("alembic", True)
 
 
 @pytest.mark.parametrize(
@@ -233,7 +234,7 @@ def test_imported_code_gets_its_signing_key_and_migration(tmp_path: Path) -> Non
     ],
 )
 def test_missing_part_is_a_step(tmp_path: Path, files: dict[str, str], word: str) -> None:
-    [step] = describe(tmp_path, files)[0].steps
+    [step] = {*describe(tmp_path, files)[0].steps} - {NO_MIGRATION}
     assert word in step
 
 
@@ -267,15 +268,15 @@ def test_environment_file_that_selects_the_profiles_must_exist(tmp_path: Path) -
 @pytest.mark.parametrize("volume", ["", "VOLUME /data"])
 def test_service_without_a_volume_is_noted(tmp_path: Path, volume: str) -> None:
     app, _ = describe(tmp_path, {"Dockerfile": PLAIN["Dockerfile"] + volume})
-    assert any("lost at each restart" in note for note in app.notes) == (not volume)
+    assert any("lost at each restart" in note for note in app.comments) == (not volume)
 
 
 def test_backup_that_stops_the_service_is_noted(tmp_path: Path) -> None:
     app, _ = describe(tmp_path, RAILS | PLAIN, workers=2, can_back_up=True)
-    assert any("backup stops web" in note for note in app.notes)
+    assert any("backup stops web" in note for note in app.comments)
 
 
 def test_unknown_migration_and_optional_credentials_are_noted(tmp_path: Path) -> None:
     main = 'func main() { os.Getenv("DATABASE_URL"); os.Getenv("MAIL_API_KEY") }'
-    notes = " ".join(describe(tmp_path, {"go.mod": "require github.com/lib/pq v1.10.0", "main.go": main})[0].notes)
-    assert ("no migration command" in notes, "MAIL_API_KEY" in notes) == (True, True)
+    app = describe(tmp_path, {"go.mod": "require github.com/lib/pq v1.10.0", "main.go": main})[0]
+    assert (NO_MIGRATION in app.steps, "MAIL_API_KEY" in app.files["services.yml"]) == (True, True)

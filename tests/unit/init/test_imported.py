@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from fabfile.init.production import NO_MIGRATION
 from tests.unit.delivery.test_hidden_files import COPIES, commit
 from tests.unit.init.test_application import describe
 from tests.unit.init.test_code import PLAIN
@@ -27,7 +28,7 @@ def test_copied_code_is_not_mounted(tmp_path: Path, dockerfile: str, mount: str)
     files = project(f"volumes: [{mount}]", others=f"worker: {{image: shop, volumes: [{mount}]}}")
     app, services = describe(tmp_path, files | {"shop/views.py": "", "Dockerfile": f"FROM a AS first\n{dockerfile}"})
     assert not {"volumes", "files"} & {*services["web"], *services["worker"]}
-    assert any("/app/shop" in note for note in app.notes)
+    assert "/app/shop" in app.files["services.yml"]
 
 
 @pytest.mark.parametrize(
@@ -63,7 +64,7 @@ def test_image_overrides_development_values(tmp_path: Path, name: str, image: st
     others = f"worker: {{image: shop, {keys}}}, db: {{image: mysql, environment: [MYSQL_DATABASE=dev]}}"
     app, services = describe(tmp_path, project(keys, f'ENV A="b c" {name}={image}', others))
     assert [name in services[service].get("env", {}) for service in ("web", "worker")] == [is_kept] * 2
-    assert any(name in note for note in app.notes) != is_kept
+    assert (f"{name} had a" in app.files["services.yml"]) != is_kept
 
 
 def test_image_overrides_an_environment_file(tmp_path: Path) -> None:
@@ -77,7 +78,7 @@ def test_migration_next_to_the_dockerfile(tmp_path: Path, copy: str, is_found: b
     api = ALEMBIC | {"Dockerfile": f"FROM a\nWORKDIR /app\nCOPY {copy}"}
     app, services = describe(tmp_path, files | {f"api/{name}": text for name, text in api.items()})
     assert services["web"].get("release") == (["alembic", "upgrade", "head"] if is_found else None)
-    assert any("release" in note for note in app.notes) != is_found
+    assert any("release" in step for step in app.steps) != is_found
 
 
 @pytest.mark.parametrize(
@@ -97,10 +98,10 @@ def test_release_runs_like_the_command(tmp_path: Path, dockerfile: str, web: str
     ("web", "dockerfile"),
     [("", 'ENTRYPOINT ["/app/start.sh"]'), ("entrypoint: ./start.sh", ""), ("command: ./start.sh", "")],
 )
-def test_migration_that_is_left_to_a_script_is_noted(tmp_path: Path, web: str, dockerfile: str) -> None:
+def test_conditional_migration_becomes_a_release_or_a_step(tmp_path: Path, web: str, dockerfile: str) -> None:
     files = {"manage.py": "", "start.sh": '[ "$1" = /bin/uwsgi ] && python manage.py migrate\nexec "$@"'}
-    app, _ = describe(tmp_path, project(web, dockerfile) | files)
-    assert any("start.sh" in note and "release: [python, manage.py, migrate" in note for note in app.notes)
+    app, services = describe(tmp_path, project(web, dockerfile) | files)
+    assert ("release" in services["web"]) != ("release: [python, manage.py, migrate" in str(app.steps))
 
 
 def test_unset_variables_are_a_step(tmp_path: Path) -> None:
@@ -115,13 +116,13 @@ def test_unread_language_is_a_step(tmp_path: Path, manifest: str) -> None:
 
 
 def test_persistent_paths_are_named(tmp_path: Path) -> None:
-    assert any("only /app/data" in note for note in describe(tmp_path, project("volumes: ['data:/app/data']"))[0].notes)
+    assert any("only /app/data" in note for note in describe(tmp_path, project("volumes: ['data:/app/data']"))[0].comments)
 
 
 @pytest.mark.parametrize("client", ["'DATABASE_URL=postgresql://me:dev@db/me'", "DB_HOST=db, DB_USER=me, DB_PASSWORD=dev"])
 def test_database_without_a_password_gets_that_of_its_client(tmp_path: Path, client: str) -> None:
     app, services = describe(tmp_path, project(f"environment: [{client}]", others="db: {image: 'postgres:17'}"))
-    assert (app.random_secrets, app.missing_secrets, app.steps) == (["POSTGRES_PASSWORD"], [], [])
+    assert (app.random_secrets, app.missing_secrets, app.steps) == (["POSTGRES_PASSWORD"], [], [NO_MIGRATION])
     assert "POSTGRES_PASSWORD" in str(services["web"])
     assert services["db"]["env"]["POSTGRES_USER"] == "me"
 
@@ -133,7 +134,7 @@ def test_replaced_domain_is_replaced_in_urls(tmp_path: Path) -> None:
     app, services = describe(tmp_path, PLAIN | {"config/deploy.yml": kamal}, domain="new.org")
     [web] = services.values()
     assert web["env"] == others | {"ASSET_URL": "https://new.org/a,wss://new.org"}
-    assert [name for name in env if name in str(app.notes)] == ["SMTP_HOST", "ASSET_URL"]
+    assert [name for name in env if name in str(app.comments + app.steps)] == ["SMTP_HOST", "ASSET_URL"]
 
 
 def test_package_is_code_whatever_its_name(tmp_path: Path) -> None:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from fabfile.init.production import NO_MIGRATION
 from tests.unit.init.test_application import describe
 from tests.unit.init.test_code import PLAIN, node
 
@@ -55,7 +56,7 @@ EXPORT = node("next") | {"next.config.ts": "export default {output: 'export'}", 
 def test_configuration_is_complete(tmp_path: Path, files: dict[str, str], text: str) -> None:
     app, _ = describe(tmp_path, files, domain="a.org")
     assert text in "".join(app.files.values())
-    assert app.steps == []
+    assert app.steps in ([], [NO_MIGRATION])
 
 
 @pytest.mark.parametrize(

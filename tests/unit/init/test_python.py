@@ -43,12 +43,16 @@ RAILS_SERVER = RUNSERVER.replace("python manage.py runserver", "bin/rails s")
         (RAILS | {"Dockerfile": "FROM ruby\nCMD rails server"}, RAILS_SERVER, {"dockerfile": "Dockerfile.production"}),
     ],
 )
-def test_compose_file_for_development_gives_only_its_databases(
+def test_compose_file_for_development_gives_no_command_and_no_unused_database(
     tmp_path: Path, files: dict[str, str], web: str, build: object
 ) -> None:
     compose = f"services: {{web: {{{web}}}, cache: {{image: redis}}, jobs: {{build: ., command: work}}}}"
     app, services = describe(tmp_path, files | {"compose.yml": compose})
-    assert (list(services), services["web"]["build"], services["web"].get("args")) == (["web", "redis"], build, None)
+    assert (list(services), services["web"]["build"], services["web"].get("args")) == (
+        ["web", "redis"] if files is PLAIN else ["web"],
+        build,
+        None,
+    )  # only a known language shows what is unused
     assert ("Dockerfile" in app.files, any("jobs" in step for step in app.steps)) == (False, True)
 
 
