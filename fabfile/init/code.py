@@ -191,6 +191,7 @@ class CodeReader:
             if code:
                 del draft.keys["source"]
                 draft.keys |= {"build": self._build_key(code), "args": draft.keys.pop("command")}
+                draft.keys |= {"entrypoint": ["env"]} if production.ignores_arguments(code) else {}
             if draft.name == "web":
                 draft.keys["domain"] = self.domain
                 draft.notes = [note for note in draft.notes if note.key != "domain"]

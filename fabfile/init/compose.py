@@ -42,6 +42,7 @@ _DEVELOPMENT_BUILD = re.compile(r"(?i)(?<![a-z])(dev(el(op(ment)?)?|container)?|
 _DEVELOPMENT_TOOL = re.compile(
     r"\b(watch|css|sass|tailwind\w*|esbuild|webpack\w*|vite|storybook|lint|(py)?test|jest|rspec)\b|^js "
 )
+_WATCH_SCRIPT = re.compile(r"\b(npm run|yarn|pnpm) \S*watch")
 _WORKER = re.compile(r"work|celery|sidekiq|huey|queue|job|cron|schedul|beat|consum|cable|serve\b|corn")
 _START_SCRIPT = re.compile(r"\b(npm|yarn|pnpm)\W+(run\W+)?start(?![\w:-])")
 _RAILS_SERVER = re.compile(r"\b(rails\W+s(erver)?|puma)\b")  # in development mode unless RAILS_ENV says otherwise
@@ -76,7 +77,8 @@ def _drop_development_tools(project: ProjectDraft, app: Application) -> None:
         text = " ".join((draft.name, *as_list(draft.keys.get("entrypoint")), *as_list(draft.keys.get("args"))))
         is_used = draft.exposed_ports or {"domain", "schedule", "release"} & draft.keys.keys() or _WORKER.search(text)
         is_tool = _DEVELOPMENT_TOOL.search(text) or (draft.runs_once and not MIGRATION_COMMAND.search(text))
-        if draft.mounts_code and is_tool and not (is_used or draft.is_database or draft.name in _WEB_NAMES):
+        uses_checkout = draft.mounts_code or (draft.had_mounts and draft.builds_image and _WATCH_SCRIPT.search(text))
+        if uses_checkout and is_tool and not (is_used or draft.is_database or draft.name in _WEB_NAMES):
             tools.append(draft.name)
     if 0 < len(tools) < len(project.services):
         project.services = [draft for draft in project.services if draft.name not in tools]

@@ -91,9 +91,8 @@ def configure(code: Code, domain: str, images: Mapping[str, str], app: Applicati
         if is_connected or database.name in images:
             services.append(databases.service_for(database, images.get(database.name, "")))
         if not is_connected and database.name in images and database in databases.SQL_DATABASES:
-            has_server = databases.connect(
-                database, replace(variables, names=("DATABASE_URL",)), code.dependencies, settings
-            )
+            has_server, settings.has_unmounted_data = not code.is_generated, True  # only a generated image can move SQLite
+            databases.connect(database, replace(variables, names=("DATABASE_URL",)), code.dependencies, settings)
             app.steps.append(
                 f"Make the code read DATABASE_URL, which leads to {database.name}: a restart deletes local files"
             )
@@ -273,6 +272,13 @@ def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application,
         web.keys["release"] = release
     else:
         app.steps.append(f"Make the image migrate its database, or set {setting}")
+
+
+def ignores_arguments(code: Code) -> bool:
+    """Return whether the image's entrypoint is a command line or a script that would run instead of a given command."""
+    entrypoint = code.stage.entrypoint
+    scripts = [text for name, text in code.repository.shell_scripts.items() if posixpath.basename(name) in entrypoint]
+    return bool(entrypoint) and (not entrypoint.startswith("[") or any(not re.search(r"\$\{?[@*1]", t) for t in scripts))
 
 
 def _always_migrates(script: str, command: str) -> bool:

@@ -115,6 +115,7 @@ def read_variables(repository: Repository, dockerfile: str) -> Variables:
     names = [*examples, *(name for name in declared if name.isascii() and name.isidentifier())]
     names += (match[1] for pattern in _READS for _, match in repository.search(pattern))
     names += filter(is_signing_key, _library_variables(read_dependencies(repository)))
+    names += ["DATABASE_URL"] * any(repository.search(r"\bdj_database_url\.config\(|\benv\.db(_url)?\((\)|default)"))
     for _, match in repository.search(_DESTRUCTURING):
         names += re.findall(rf"(?:^|,)\s*{_NAME}", match[1])
     texts = [_OPTIONAL_BLOCK.sub("", text) for text in repository.sources.values()]

@@ -44,11 +44,15 @@ def convert_one_off_services(
             if may_exit and _is_migration(job)
             else []
         )
+        same_image.sort(key=lambda draft: not draft.exposed_ports)
         # A job cannot have a release command.
         candidates = [
             app
             for app in project.services
-            if app not in awaited and not app.is_disabled and _can_be_release_command(app, job)
+            if app not in awaited
+            and not app.is_disabled
+            and (app in waiting or app.exposed_ports or not app.runs_once)
+            and _can_be_release_command(app, job)
         ]
         if apps := [app for app in waiting if app in candidates] or [app for app in same_image if app in candidates][:1]:
             # The command must run once, and before all of them, so its service must not depend on another one.

@@ -156,3 +156,18 @@ def test_code_gets_the_variables_that_it_shared_with_its_database_through_dotenv
 )
 def test_required_action_is_a_step(tmp_path: Path, files: dict[str, str], word: str) -> None:
     assert word in str(describe(tmp_path, files)[0].steps)
+
+
+@pytest.mark.parametrize(("script", "entrypoint"), [("exec gunicorn app:app", ["env"]), ('exec "$@"', None)])
+def test_procfile_overrides_an_entrypoint_that_ignores_it(tmp_path: Path, script: str, entrypoint: object) -> None:
+    files = {**EVERYTHING, "Dockerfile": 'FROM python\nENTRYPOINT ["./boot.sh"]', "boot.sh": script}
+    assert describe(tmp_path, files, source="Procfile")[1]["web"].get("entrypoint") == entrypoint
+
+
+def test_migration_does_not_keep_a_tool(tmp_path: Path) -> None:
+    others = ", ".join(
+        f"{n}: {{build: ., command: make {n}, restart: 'no', volumes: ['.:/app']}}" for n in ("css", "migrate")
+    )
+    services = describe(tmp_path, compose("build: {context: ., args: [A=b]}, ports: ['80:80']", others))[1]
+    assert "css" not in services
+    assert "migrate" in str(services)

@@ -151,7 +151,7 @@ def test_compose_file_with_only_databases_does_not_hide_the_application(tmp_path
     compose = "services: {db: {image: 'postgres:16', environment: {POSTGRES_PASSWORD: dev}, ports: ['5432:5432']}}"
     app, services = describe(tmp_path, {**PLAIN, "compose.yml": compose})
     assert (services["web"]["port"], services["db"]["postgres"], services["db"].get("publish")) == (8000, 16, None)
-    assert (app.secrets, "Connect the application" in app.steps[0]) == ({}, True)
+    assert (app.secrets, "read DATABASE_URL" in app.steps[0]) == ({}, True)
 
 
 def test_example_file_gives_no_development_value(tmp_path: Path) -> None:

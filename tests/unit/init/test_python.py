@@ -92,7 +92,7 @@ def test_only_port_of_the_only_service_gets_the_domain(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("files", "text"),
     [
-        ({"compose.yml": "services: {db: {image: postgres}}", "a.py": "sqlite3.connect('a.db')"}, "each restart deletes"),
+        ({"compose.yml": "services: {db: {image: postgres}}", "a.py": "sqlite3.connect('a.db')"}, "restart deletes"),
         ({"compose.yml": "services: {web: {build: ., ports: ['80:80']}, db: {image: postgres}}"}, "POSTGRES_PASSWORD"),
     ],
 )
