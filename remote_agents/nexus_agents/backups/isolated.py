@@ -41,6 +41,7 @@ from .workspace import DOCKER, Workspace, scratch_name
 MIN_STOP_TIMEOUT = 120.0  # seconds; a database has much to write after it has loaded a dump
 SETTLE_TIME = 5.0  # seconds for which a copy that listens on no port must stay healthy
 _OPEN_PORT_DELAY = 2.0  # seconds; PostgreSQL rejects logins for a moment after it has opened its port
+_MEMBER_START = 600.0  # seconds for initdb, which runs at a low priority; a member's own check has no start period
 _POLL_INTERVAL = 0.5  # seconds
 _LOOPBACK = "127.0.0.1"
 _IDLE = ("sleep", str(2**31 - 1))
@@ -179,7 +180,7 @@ class IsolatedCopy:
         The official PostgreSQL, MySQL and MongoDB images first run a temporary server, which can pass the check. It accepts
         only local connections, so this also waits for a port, as long as the timeout allows.
         """
-        deadline = now() + HEALTHY_DEADLINE + (self._spec.check.start_period or 0)
+        deadline = now() + HEALTHY_DEADLINE + (self._spec.check.start_period or _MEMBER_START * self._spec.is_member)
         port, failed_at = self._spec.target_port or self._spec.port, now()
         while self.is_running():
             self._workspace.raise_if_aborted()

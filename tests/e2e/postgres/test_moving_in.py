@@ -31,7 +31,7 @@ def both(postgres_cluster: Postgres) -> Iterator[Postgres]:
     """Also the single server `solo`, whose client needs an extension in its first release command."""
     postgres_cluster.deploy(**SOLO)
     yield postgres_cluster
-    postgres_cluster.deploy()
+    postgres_cluster.deploy("--accept-risk", "remove:solo,backup-off:solo-data")
     postgres_cluster.lab.inv_ok("volume.remove", "solo-data", "--yes")
 
 
@@ -75,6 +75,7 @@ def test_forward_serves_a_connection_pool(both: Postgres, arguments: list[str]) 
         subprocess.Popen(argv, cwd=ROOT, env=both.lab.env(), stdout=subprocess.PIPE, text=True) as process,
         ExitStack() as stack,
     ):
+        stack.callback(process.wait, SECONDS)
         stack.callback(process.send_signal, signal.SIGINT)
         assert process.stdout
         url = urlsplit(process.stdout.readline().strip())
