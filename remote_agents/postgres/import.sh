@@ -10,6 +10,7 @@ shift
 read_dump() {
   if [ "$format" = custom ]; then
     pg_restore --no-owner --no-acl --no-tablespaces --no-publications --no-subscriptions --no-security-labels --file=-
+    cat >/dev/null # a dump that was written to stdout can end with a second table of contents
   else
     cat
   fi

@@ -194,12 +194,12 @@ def test_import_gives_the_tables_to_the_owner_and_changes_no_data(shell: Shell) 
             CREATE TABLE t AS SELECT 'CREATE EXTENSION x;'::ext.citext; ALTER TABLE t OWNER TO u1;
             SELECT lo_from_bytea(7, 'x')" >&2
         cd /tmp
-        pg_dump -Fc d1 >custom; pg_dump -Ox d1 >plain; pg_dump d1 >owned; pg_dump -OxC d1 >created
-        head -c -40 custom >truncated
+        pg_dump -Fc -f custom d1; pg_dump -Ox d1 >plain; pg_dump d1 >owned; pg_dump -OxC d1 >created
+        head -c -10 custom >truncated; head -c 1M /dev/zero >>custom; set -o pipefail
         psql -qd app -c 'DROP DATABASE d1' -c 'DROP ROLE u1'
         try() {
           dropdb app; createdb -O app app
-          bash /programs/import.sh "$1" bash /programs/server.sh <"$2" || { echo fails; return; }
+          cat "$2" | bash /programs/import.sh "$1" bash /programs/server.sh || { echo fails; return; }
           server psql -qAtc 'ALTER TABLE t ADD n int' -c 'SELECT *, length(lo_get(7)) FROM t'
         }
         try custom custom; try plain plain; try plain owned; try plain created; try custom truncated
