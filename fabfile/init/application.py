@@ -52,6 +52,7 @@ _NOT_CODE = re.compile(r"\..*|README.*|LICENSE.*|hosts\.yml|hello")
 _DEBUG_SETTING = r"""^DEBUG\s*=\s*True|^[^#\n]*FLASK_DEBUG[=: '"]+(1|[Tt]rue)"""
 _DEBUG_SERVER = r"^[^#\n]*\.run\(.*debug\s*=\s*True"
 _SERVES_UPLOADS = r"django\.views\.static|storages\.backends"  # `static()` in urls.py works only in debug mode
+_BUILD_STAND_INS = {"SECRET_KEY": "build", "DATABASE_URL": "postgresql://build@build/build"}  # the settings read them
 _HELLO_PAGE = "<!doctype html>\n<title>Hello</title>\n<h1>Hello from Nexus Ops</h1>\n"
 
 
@@ -290,7 +291,8 @@ class _Detector:
         commands = " ".join((*builds, *repository.shell_scripts.values(), texts[SERVICES_FILE]))
         if any(repository.search(r"django\.contrib\.staticfiles")) and "collectstatic" not in commands:
             serving = "" if any(repository.search("whitenoise")) else ", and serve the files, for example with WhiteNoise"
-            steps.append(f"Add `RUN python manage.py collectstatic --no-input` to the Dockerfile{serving}")
+            values = "".join(f"{n}={v} " for n, v in _BUILD_STAND_INS.items() if f"'{n}'" in texts[SERVICES_FILE])
+            steps.append(f"Add `RUN {values}python manage.py collectstatic --no-input` to the Dockerfile{serving}")
         has_server = re.search("gunicorn|uvicorn", texts["Dockerfile"] + texts[SERVICES_FILE])  # so `run()` is not called
         pattern = re.compile(_DEBUG_SETTING if has_server else f"{_DEBUG_SETTING}|{_DEBUG_SERVER}", re.MULTILINE)
         for draft in (draft for draft in services if draft.builds_image and "domain" in draft.keys):
