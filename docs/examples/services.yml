@@ -176,7 +176,7 @@ services:
 
   # PostgreSQL, with a volume, generated passwords and scheduled dumps. The short form is `postgres: 17`.
   orders:
-    postgres: {version: 17, parameters: {max_connections: 200}}
+    postgres: {version: 17, parameters: {max_connections: 200}, extensions: [earthdistance]}
     replicas: 3                  # survives the loss of any host; default: 1
 
   # A database that you configure yourself.

@@ -49,8 +49,8 @@ def script_text(path: Path) -> str:
 MULTIPART_DIRS = sorted(path.parent for path in SCRIPTS_DIR.glob(f"*/{FIRST_PART}"))
 PARTS = [path for path in shell_files() if any(path.is_relative_to(parent) for parent in (*MULTIPART_DIRS, LIBRARY))]
 COMPLETE_SCRIPTS = [*(path for path in shell_files() if path not in PARTS), *MULTIPART_DIRS]
-# server.sh runs only in PostgreSQL's images, whose own entrypoint needs Bash too. A dump must fail with any part of a pipe.
-BASH_SCRIPTS = (RESOURCES_DIR / ".ci/run", RESOURCES_DIR / "remote_agents/postgres/server.sh")
+# These run only in PostgreSQL's images, whose own entrypoint needs Bash too. A dump must fail with any part of a pipe.
+BASH_SCRIPTS = (RESOURCES_DIR / ".ci/run", *RESOURCES_DIR.glob("remote_agents/postgres/*.sh"))
 POSIX_SCRIPTS = [path for path in COMPLETE_SCRIPTS if path not in BASH_SCRIPTS]
 HOST_SCRIPTS = [path for path in COMPLETE_SCRIPTS if path.parent in DIRECTORIES]
 
