@@ -151,7 +151,6 @@ def connect(database: Database, variables: Variables, dependencies: frozenset[st
     )
     if database is REDIS:
         url = f"redis://:{password}@{database.service}:{database.port}/0"
-        urls += ["RQ_REDIS_URL"] if urls and "rq" in dependencies else []  # `rq worker` reads only this
     elif database is MONGODB:  # its user is in the database `admin`, which only a URL can say
         url, hosts = f"mongodb://{_ACCOUNT}:{password}@{database.service}:{database.port}/{_ACCOUNT}?authSource=admin", []
     elif "go-sql-driver/mysql" in dependencies and database is MYSQL:

@@ -135,7 +135,7 @@ def _complete_variables(
     if missing := [name for name in unset if name in needed]:
         app.steps.append(f"Set {', '.join(missing)} for {web.name} in services.yml: its code needs a value")
     if empty := [n for n, text in web.variables.items() if _OWN_LOGIN.fullmatch(n) and not try_interpolate(text, lookup)]:
-        app.steps.append(f"Set {', '.join(empty)} for {web.name}: without a value, the site may be open to everyone")
+        app.steps.append(f"Set {', '.join(empty)} in .env: without a value, {web.name} may be open to everyone")
     if others := [n for n in unset if n not in needed and (variables.examples.get(n) or n in variables.generated)]:
         app.comments.append(f"{web.name} does not set {join_truncated(others, 12)}, which its code may need")
 

@@ -109,7 +109,11 @@ def import_(
                 result = run_restore(context, plan, yes, as_backup(content, SnapshotKind.DUMP))
         except HostRunError as error:
             if error.failure.reason is FailureReason.LOAD_FAILED:
-                advice = "see docs/guides/postgres.md#import-a-database" if dump.is_custom else FORMATS_HINT
+                advice = (
+                    "unless the file is truncated, see docs/guides/postgres.md#import-a-database"
+                    if dump.is_custom
+                    else FORMATS_HINT
+                )
                 error.hint = f"{database.name} is unchanged; {advice}"
             raise
     print_message("If your code has newer migrations than the dump, run them with inv service.run.")
