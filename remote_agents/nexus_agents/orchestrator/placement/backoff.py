@@ -22,6 +22,7 @@ MAX_FAILURES = 5  # exits without a passing check in between, as reported by the
 START_TIMEOUT = 60.0  # seconds for which an instance may be down on the primary's clock, in addition to its start_period
 MISSING_VERSION_TIMEOUT = 3.0  # seconds; until then, the worker's report may describe its previous assignment
 BACKOFF_DURATION = 600.0  # seconds
+EARLY_RETRY = 60.0  # seconds until one early retry, if a backoff leaves all replicas on one host
 MAX_PER_SERVICE = 2  # workers to avoid per revision; if it also fails on a third, the service itself is the cause
 MAX_TOTAL = 200  # so that the value fits in one transaction
 PULLING, PULL_FAILED = InstanceState.PULLING, InstanceState.PULL_FAILED  # a pull has no time limit
@@ -36,6 +37,7 @@ class BackoffTracker:
 
     def __init__(self) -> None:
         self._backoffs: dict[ServiceHost, PlacementFailure] = {}
+        self._retried: set[tuple[str, str, str]] = set()  # (service, host, revision), until it is up there
         # (instance, host, revision, whether it is pulling) -> monotonic time
         self._down_since: dict[tuple[str, str, str, bool], float] = {}
 
@@ -88,6 +90,7 @@ class BackoffTracker:
             for (service, host), failure in self._backoffs.items()
             if failure.until > unix_now and service in desired and desired[service].revision == failure.revision
         }
+        self._retry_early(observed, desired, unix_now)
         down_since: dict[tuple[str, str, str, bool], float] = {}
         down: list[tuple[DesiredService, str, Instance | None, float]] = []
         for host, revisions in sorted(observed.assignments.items()):
@@ -102,6 +105,7 @@ class BackoffTracker:
                 instance = observed.instances.get((name, host))
                 if (service.name, service.revision) in up:
                     self._backoffs.pop((service.name, host), None)
+                    self._retried.discard((service.name, host, service.revision))
                 elif service.count is not None and not service.volumes:
                     state = instance.state if instance else None
                     if state is InstanceState.STOPPING:  # the previous process; the worker limits that time
@@ -122,6 +126,22 @@ class BackoffTracker:
                 self.add(service.name, service.revision, host, instance.note, unix_now)
             self._evaluate(service, host, instance, 0.0 if widespread or service.name in untimed else seconds, unix_now)
         return self._backoffs != before
+
+    def _retry_early(self, observed: ObservedState, desired: Mapping[str, DesiredService], unix_now: float) -> None:
+        """End the backoffs that cost a service its redundancy. The fault may be over, and a move stops nothing first."""
+        self._retried = {key for key in self._retried if key[0] in desired and desired[key[0]].revision == key[2]}
+        for (service, host), failure in list(self._backoffs.items()):
+            if (
+                service,
+                host,
+                failure.revision,
+            ) in self._retried or failure.until - unix_now > BACKOFF_DURATION - EARLY_RETRY:
+                continue
+            replicas = [(name, on) for on in observed.assignments for name in observed.assigned(service, on)]
+            are_up = all(is_up(observed.instances.get(replica), failure.revision) for replica in replicas)
+            if are_up and len(replicas) > 1 == len({on for _, on in replicas}):
+                self._retried.add((service, host, failure.revision))
+                del self._backoffs[service, host]
 
     def _evaluate(
         self, service: DesiredService, host: str, instance: Instance | None, down_seconds: float, unix_now: float

@@ -50,7 +50,7 @@ def plan_placement(observed: ObservedState, desired: Mapping[str, DesiredService
     assigned = {host: [keys.service_of(name) for name in observed.assignments.get(host, ())] for host in observed.workers}
     load = Counter(host for host, names in assigned.items() for name in names if name in desired)
     all_notes = [
-        f"{w.name} is flapping: other workers are preferred, and no healthy instance moves to it"
+        f"{w.name} is flapping: other workers are preferred"
         for _, w in sorted(observed.workers.items())
         if w.alive and w.flapping
     ]

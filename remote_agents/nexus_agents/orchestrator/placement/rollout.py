@@ -271,7 +271,9 @@ def _spreading_step(placement: ServicePlacement) -> tuple[Action, ...]:
     replicas, per_host = placement.well_placed, placement.per_host
     is_steady = len(replicas) == placement.count and all(r.up and not r.outdated for r in replicas)
     most, crowding = max(per_host.values(), default=0), max((r.crowding for r in replicas), default=0)
-    hosts = [host for host in placement.stable if per_host[host] + 1 < most and host not in placement.unreachable]
+    # Even a flapping host is better than a single one.
+    candidates = (*placement.stable, *placement.free) if len(per_host) == 1 else placement.stable
+    hosts = [host for host in candidates if per_host[host] + 1 < most and host not in placement.unreachable]
     hosts = [host for host in hosts if per_host[host] / placement.weights[host] < crowding]
     return _place(placement, hosts[:1], ["to spread the replicas over the workers"]) if is_steady else ()
 

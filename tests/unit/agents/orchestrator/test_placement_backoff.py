@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from nexus_agents.orchestrator.placement.backoff import (
     BACKOFF_DURATION,
+    EARLY_RETRY,
     MAX_FAILURES,
     MAX_PER_SERVICE,
     MISSING_VERSION_TIMEOUT,
@@ -298,3 +299,19 @@ def test_slow_stop_of_the_previous_process_does_not_move_the_instance() -> None:
     tracker = BackoffTracker()
     for now, state in ((0, InstanceState.STOPPING), (100, InstanceState.STOPPING), (101, InstanceState.STARTING)):
         assert plan_actions(tracker, make_state("w1 w2", "web@w1", w1=Instance("r1", False, state)), now=now) == []
+
+
+@pytest.mark.parametrize(
+    ("assigned", "is_retried"), [("web@w1 web.2@w1", True), ("web@w1 web@w3", False), ("web@w1", False)]
+)
+def test_host_is_retried_early_once_if_all_replicas_share_another(assigned: str, is_retried: bool) -> None:
+    tracker, cluster = BackoffTracker(), make_state("w1 w2 w3", assigned)
+
+    def is_avoided(wall: float) -> bool:
+        tracker.update(cluster, desired_services("web=2"), 0.0, wall)
+        return bool(tracker.reasons())
+
+    tracker.add("web", "r1", "w2", REASON, 0.0)
+    assert (is_avoided(EARLY_RETRY - 1), is_avoided(EARLY_RETRY)) == (True, not is_retried)
+    tracker.add("web", "r1", "w2", REASON, EARLY_RETRY)
+    assert is_avoided(3 * EARLY_RETRY)

@@ -113,7 +113,7 @@ CASES: dict[str, tuple[str, str, str, str, list[str], list[str]]] = {
         "data@w1",
         "db=1+data",
         ["place db w1"],
-        ["w1 is flapping: other workers are preferred, and no healthy instance moves to it"],
+        ["w1 is flapping: other workers are preferred"],
     ),
     "scaled to zero: the instance is removed": ("w1 w2", "db@w1", "data@w1", "db=0+data", ["remove db w1"], []),
     "scaled up from zero: returns to the volume host": ("w1 w2", "", "data@w2", "db=1+data", ["place db w2"], []),
