@@ -86,7 +86,7 @@ def fetch_events(fleet: Fleet, forever: bool) -> Iterator[LoggedEvent]:
     Raises:
         HostError: No manager has a Raft leader.
     """
-    store, seen_keys = KvStore(_consul_with_leader(manager_remotes(fleet))), set[str]()
+    store, seen_keys = KvStore(manager_remotes(fleet)), set[str]()
     for entries in store.watch_prefix(keys.EVENTS):
         for entry in sorted(entries, key=lambda entry: entry.create_index):
             if entry.key not in seen_keys:

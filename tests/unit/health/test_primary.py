@@ -10,6 +10,7 @@ from fabfile.common.errors import RefusedError
 from fabfile.consul_client.kv import KvEntry
 from fabfile.health import primary
 from fabfile.health.services import ServicesHealth
+from fabfile.ssh.consul_http import HttpResponse
 
 
 def promote(monkeypatch: pytest.MonkeyPatch, *terms: tuple[str, int]) -> int:
@@ -29,3 +30,15 @@ def test_request_is_repeated_after_a_lost_election(monkeypatch: pytest.MonkeyPat
 def test_decline_or_second_loss_is_final(monkeypatch: pytest.MonkeyPatch, terms: list[tuple[str, int]]) -> None:
     with pytest.raises(RefusedError):
         promote(monkeypatch, *terms)
+
+
+def test_events_come_from_another_manager_if_a_returned_one_fails() -> None:
+    def manager(status: int, body: bytes) -> Mock:
+        def respond(_: str, target: str, *__: object) -> HttpResponse:
+            answer = (200, b'"10.0.0.2:8300"') if "leader" in target else (status, body)
+            return HttpResponse(answer[0], {"X-Consul-Index": "1"}, answer[1])
+
+        return Mock(token=None, is_disconnected=False, http=Mock(request=respond))
+
+    fleet = Mock(select=lambda _: [manager(500, b"rpc error making call: EOF"), manager(404, b"")])
+    assert list(primary.fetch_events(fleet, forever=False)) == []
