@@ -207,7 +207,7 @@ class Lab:
 def run_toolkit(checkout: Path, arguments: Iterable[str], env: Mapping[str, str], directory: Path) -> str:
     """Run the `inv` of `checkout` in `directory`, assert that it succeeds, and return stdout and stderr."""
     argv = Lab.argv(*arguments, checkout=checkout)
-    result = subprocess.run(argv, cwd=directory, env=env, text=True, capture_output=True, timeout=400, check=False)
+    result = subprocess.run(argv, cwd=directory, env=env, text=True, capture_output=True, timeout=1200, check=False)
     assert result.returncode == 0, result.stdout + result.stderr
     return result.stdout + result.stderr
 

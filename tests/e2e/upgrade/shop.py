@@ -15,12 +15,13 @@ ORDER = LoadTarget("127.0.7.6", "shop.lab.test", "/order")
 SQL = ("service.exec", "db", "--", *PSQL, "-c")
 
 # Perl is the only interpreter with sockets in the database's image.
-_SERVER = r"""
+SERVER = r"""
 use IO::Socket::INET;
 my $server = IO::Socket::INET->new(LocalPort => 8080, Listen => 128, ReuseAddr => 1) or die;
+my $url = $ENV{DATABASE_URL} // "postgresql://postgres\@db";
 while (my $client = $server->accept) {
     my $request = do { local $/ = "\r\n\r\n"; <$client> } or next;
-    my $failed = $request =~ m{^GET /order } && system qw(psql -qh db -U postgres -c), "INSERT INTO orders DEFAULT VALUES";
+    my $failed = $request =~ m{^GET /order } && system "psql", $url, "-qc", "INSERT INTO orders DEFAULT VALUES";
     print $client "HTTP/1.0 ", $failed ? "500 Error" : "200 OK", "\r\nContent-Length: 0\r\n\r\n";
 }
 """
@@ -53,7 +54,7 @@ def create_shop(directory: Path) -> Repository:
     }
     shop = Repository.create(directory)
     document = {"app": "shop", "cluster": ENTRY_POINTS, "services": {"web": web, "db": db}}
-    shop.commit({"services.yml": document, "server.pl": _SERVER})
+    shop.commit({"services.yml": document, "server.pl": SERVER})
     return shop
 
 

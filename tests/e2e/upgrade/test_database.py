@@ -1,0 +1,53 @@
+"""A release's cluster with a replicated database is upgraded under load, and then the database is updated."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+
+from fabfile.chaos.runner.load import LoadGenerator
+from tests.e2e.support.baseline import Baseline
+from tests.e2e.support.postgres import CLIENT, SECONDS, Postgres, Writer
+from tests.e2e.upgrade.shop import ORDER, SERVER
+from tests.e2e.upgrade.test_from_release import PREVIOUS
+from tests.support.toolkit_releases import checked_out
+
+WEB = {
+    **CLIENT,
+    "command": ["perl", "/server.pl"],
+    "files": ["server.pl:/server.pl"],
+    "port": 8080,
+    "check": "/",
+    "replicas": 2,
+    "domain": ORDER.domain,
+}
+STARTED = "SELECT pg_postmaster_start_time()"
+
+
+def test_upgrade_fails_no_request_and_the_update_loses_no_row(baseline: Baseline, tmp_path: Path) -> None:
+    lab = baseline.new_nodes()
+    database = Postgres(lab)
+    database.provide_images()
+    database.configure(web=WEB)
+    lab.inventory.with_name("server.pl").write_text(SERVER)
+    with checked_out(PREVIOUS, tmp_path / "toolkit") as old:
+        lab.deploy_from(old)
+    database.wait_ready()
+    started = database.sql(f"CREATE TABLE orders (id serial); {STARTED}")
+
+    with Writer(database) as writer:
+        with LoadGenerator(ORDER, rate=2) as orders:
+            lab.inv_ok("deploy", "--yes", timeout=2 * SECONDS)
+            writer.wait_for_rows()
+        assert (orders.failed(), database.sql(STARTED)) == ([], started)
+        assert "nothing changed" in lab.deploy()
+
+        updated_at = time.monotonic()
+        database.deploy("--update-databases", web=WEB)
+        writer.wait_for_rows()
+    print(
+        f"{len(orders.samples)} requests, {len(writer.acknowledged)} rows, paused {writer.longest_pause(updated_at):.1f} s"
+    )
+    assert writer.missing() == set()
+    assert database.sql("SELECT count(*) FROM orders") == str(len(orders.samples))
+    assert database.sql(f"CREATE DATABASE queue; {STARTED}") != started
