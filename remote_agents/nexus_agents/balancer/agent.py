@@ -29,7 +29,7 @@ from .instance_checks import Check, http_check
 from .publisher import BalancerInput, Publisher
 from .route_versions import RouteHistory, can_serve, record_routes, serving_route
 from .traffic import ResponseWindow, TrafficCounter
-from .upstream_dns import RUNTIME_DIR, watch_dns_server
+from .upstream_dns import DOWN_DIRECTORY, RUNTIME_DIR, watch_dns_server
 from .upstreams import Instance, candidate_endpoints, instance_at, upstream_groups
 
 POLL_INTERVAL = 1.0  # seconds; bounds the time to detect that Caddy has lost its configuration
@@ -100,12 +100,18 @@ class BalancerAgent:
         self._fetch_at = 0.0  # the latest time for the next fetch
         self._last_error: str | None = None  # the type of the last fetch's error; None if it succeeded
 
-    def restore(self) -> None:
-        """Load the last good input into Caddy, without waiting for Consul."""
+    def restore(self, *, after_boot: bool = False) -> None:
+        """Load the last good input into Caddy.
+
+        After a boot, that lists this host's dead instances, so Consul gets one attempt first. Caddy 2.6 loses a request's
+        body with a failed connection, and responds with 502.
+        """
         if (last := self._last_good.load()) is not None:
             log("Loaded the last good routes and instances from disk")
             self._input = last
-            self._publisher.publish(last, now())
+            if after_boot:
+                self._fetch(now())
+            self._publisher.publish(self._input, now())
 
     def tick(self, changed: bool) -> None:
         """Fetch the input if a watch reported a change (`changed`) or a refresh is due, then publish it to Caddy."""
@@ -196,8 +202,9 @@ def main(settings: Mapping[str, Any], token: str | None) -> int:
     derived = {"listen": f"unix/{settings['admin']}", "static": f"{settings['state']}/static", "check_instances": True}
     publisher = Publisher(caddy, {**settings, **derived})
     balancer = BalancerAgent(consul, publisher, LastGoodInput(Path(settings["state"])), settings["host"])
-    balancer.restore()
-    Thread(target=watch_dns_server, args=(Path(settings.get("runtime") or RUNTIME_DIR),), daemon=True).start()
+    runtime = Path(settings.get("runtime") or RUNTIME_DIR)
+    balancer.restore(after_boot=not (runtime / DOWN_DIRECTORY).exists())
+    Thread(target=watch_dns_server, args=(runtime,), daemon=True).start()
     if settings.get("stats_dir"):
         # Not a clone: during an upgrade, the token may lack this permission, which must not mark the agent as failing.
         own_client = Consul(token, settings.get("consul", SOCKET))
