@@ -111,7 +111,7 @@ def open_own_snapshot(secrets: Secrets, content: bytes, name: str) -> Snapshot:
         raise RefusedError(
             Refusal.CLUSTER_FORMAT,
             f"{name} is from an older version of Nexus Ops, and cannot be restored",
-            "to continue without it: inv snapshot.restore none; see docs/guides/carry-over.md",
+            "to continue without it: inv snapshot.restore none; see docs/guides/upgrade.md#rebuild-a-cluster",
         )
     ownership = try_decode(Ownership, snapshot.values.get(keys.OWNERSHIP))
     # If the record had been deleted, the managed tokens show where the snapshot is from. The encryption does not: any

@@ -108,7 +108,7 @@ def _rename_risks(cluster: Cluster, new: ApplicationState, published: Published)
                 (old.name, new.name),
                 f"this project is deployed as {old.name}, which keeps running with its data and jobs; "
                 f"{new.name} would be a second copy of {join_truncated(copied, _MAX_NAMES)}, with empty volumes",
-                "undo the change of `app`, or move the data: docs/guides/rename-application.md",
+                "undo the change of `app`, or move the data: docs/guides/applications.md#rename-an-application",
             )
 
 

@@ -66,5 +66,5 @@ def _volume_remedy(service: Service) -> str:
     if database is POSTGRES:
         return "deploy a Debian image, adopt it, and replicate it: docs/guides/postgres.md"
     if database or database_data_directory(service.image or ""):
-        return "use a hosted database, or rely on backups: docs/guides/back-up-databases.md"
+        return "use a hosted database, or rely on backups: docs/guides/back-up-volumes.md"
     return "keep data in PostgreSQL and uploads in S3, then set replicas to 2: docs/guides/uploads.md"

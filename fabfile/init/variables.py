@@ -171,7 +171,7 @@ def choose_values(variables: Variables, domain: str, settings: Settings, app: Ap
         app.steps.append(f"Set {', '.join(open_names)} under env in services.yml: no value for production was found")
     if credentials:
         app.comments.append(
-            f"the code also reads {join_truncated(credentials, 12)}; to set them, see docs/guides/secrets.md"
+            f"the code also reads {join_truncated(credentials, 12)}; to set them, see docs/guides/configuration.md"
         )
     if optional:
         listed = join_truncated(optional, 12)

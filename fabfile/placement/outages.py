@@ -41,7 +41,7 @@ class Cause(Enum):
     BALANCER = "no other load balancer is available", "give another host the role loadbalancer in hosts.yml"
     QUORUM = "nothing moves without a quorum of managers", "run three managers: docs/guides/high-availability.md"
     VOLUME = "the volume {} is not replicated", "replicate the data or move it: docs/guides/high-availability.md"
-    POSTGRES = "the database is not replicated", "set replicas: 3, as in docs/guides/postgres-members.md"
+    POSTGRES = "the database is not replicated", "set replicas: 3, as in docs/guides/operate-postgres.md"
     MEMBERS = "no majority of its members would be ready", "inv status"
     WORKER = "no other worker is eligible", "start, undrain or add a worker with matching labels"
     PAUSED = "placement is paused", "inv resume"

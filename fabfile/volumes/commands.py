@@ -195,7 +195,7 @@ def rename(
             print_message(f"{old}: renamed to {new}")
             _wait_for_services(replace(context, survey=replace(context.survey, specs=plan.specs)), new, stopped_at)
         if plan.destinations:
-            print_message(f"the backups of {old} remain until you delete them: docs/guides/rename-volume.md")
+            print_message(f"the backups of {old} remain until you delete them: docs/guides/volumes.md#rename-a-volume")
         if app := next((service.app for service in context.services if old in service.pinned_volumes), None):
             change = f"{short_name(app, old)} to {short_name(app, new)}"
             print_message(f"hint: change {change} in services.yml before the next deploy")

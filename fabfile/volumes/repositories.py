@@ -65,7 +65,7 @@ def choose_reader(context: VolumeContext) -> Remote:
     """Return a manager to run restic on. It needs no quorum. Raises RefusedError if none is reachable."""
     managers = context.fleet.select(context.fleet.cluster.hosts_with_role("manager"))
     if not (reachable := context.servers or [remote for remote in managers if not remote.is_disconnected]):
-        hint = "open the repository with restic instead: docs/guides/read-backup.md"
+        hint = "open the repository with restic instead: docs/guides/restore-volume.md#open-it-with-restic"
         raise RefusedError(Refusal.HOST_UNREACHABLE, "no manager is reachable to read the repositories", hint)
     return min(reachable, key=lambda remote: remote.host.name in context.survey.dead)
 

@@ -325,8 +325,8 @@ INVENTORY_KEYS = (
     Key(
         "trusted_proxies",
         validators.validate_networks,
-        "the networks of a [CDN or a tunnel](../guides/cdn.md) in front of the load balancers; `allow_from`, the access log "
-        "and services get the visitor's address that it reports",
+        "the networks of a [CDN or a tunnel](../guides/domains.md#run-behind-a-cdn) in front of the load balancers; "
+        "`allow_from`, the access log and services get the visitor's address that it reports",
         "none: the connecting address is the client",
     ),
     BACKUPS_KEY,

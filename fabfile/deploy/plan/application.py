@@ -42,7 +42,7 @@ def check_conflicts(services: Services, published: Published) -> None:
         hint = "nothing was changed; inv app.list shows the applications"
         # A renamed application conflicts with its own domain before the plan can list the `rename` risk.
         if not (services.environment or application_in(published, services.app).specs):
-            hint += ". If you have changed `app`: docs/guides/rename-application.md"
+            hint += ". If you have changed `app`: docs/guides/applications.md#rename-an-application"
         raise InputError([error.render(services.file_name) for error in errors], hint)
 
 

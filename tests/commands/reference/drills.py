@@ -14,7 +14,7 @@ _NOTES = {
     "hang-service": "A `tcp` or `ttl` check cannot detect a hang, so use `http`. Requests in the first 5 s may fail.",
     "bad-release": "Jobs, stop-first services and those with `auto_revert: false` or a `ttl` check are not eligible.",
     "kill-database": """**Queries fail until a standby has taken over.** It needs three ready members. With `wan` timing,
-        the limit is 45 s. See [Test a database failover](../guides/test-database-failover.md).""",
+        the limit is 45 s. See [Test a database failover](../guides/drills.md#test-a-database-failover).""",
     "kill-balancer": "With a single load balancer, requests fail until it has restarted.",
     "kill-mesh": "A single host has no mesh, and refuses this drill.",
     "stop-host": "Outside the lab, it requires `--mode reboot`, which resets the host without a clean shutdown.",
@@ -23,7 +23,7 @@ _NOTES = {
     "fill-disk": "It is refused on hosts that are containers, as in the lab.",
     "skew-clock": "It is refused on hosts that are containers, as in the lab.",
     "stop-docker": "**It stops all containers on the host**, including unmanaged ones. The undo starts them again.",
-    "lose-manager-for-good": "If it is interrupted, [replace the host](../guides/replace-host.md) manually.",
+    "lose-manager-for-good": "If it is interrupted, [replace the host](../guides/hosts.md#replace-a-host) manually.",
     "lose-all-managers": """Run it only in the lab or before the cluster is in production. If it is interrupted,
         [restore the managers](../runbook/all-managers-lost.md) from `drill-*.snap` in the state directory.""",
 }

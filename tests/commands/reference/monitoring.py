@@ -24,7 +24,10 @@ _ALERT_RESPONSES = {
         "see [A service does not start](../runbook/service-not-starting.md)",
     ),
     "loop": ("no", "see [Crash loop](../runbook/crash-loop.md)"),
-    "release": ("no", "read `nexus service.logs NAME`, fix the [release command](../guides/migrations.md) and deploy again"),
+    "release": (
+        "no",
+        "read `nexus service.logs NAME`, fix the [release command](../guides/releases.md#run-migrations) and deploy again",
+    ),
     "rollout": ("no", "see [Failed rollout](../runbook/failed-rollout.md)"),
     "job": ("no", "read `nexus service.logs NAME`, then run the job again with `nexus service.start NAME`"),
     "disk": (f"from {DISK_CRITICAL_PERCENT}%", "free up space; nothing is deleted automatically"),
@@ -48,7 +51,7 @@ def metrics_page() -> str:
 
 
 def _metrics() -> Iterator[str]:
-    yield "Each host exports its metrics in the OpenMetrics format. To scrape them, see [the guide](../guides/metrics.md)."
+    yield "Each host exports OpenMetrics, which you can [scrape](../guides/monitoring.md#collect-metrics)."
     for subject, names in groupby(FAMILIES, lambda name: name.split("_")[1]):
         yield f"## {subject.capitalize()} metrics"
         yield bullets(map(_metric, names))

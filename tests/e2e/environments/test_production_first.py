@@ -16,7 +16,7 @@ from tests.e2e.support.backups import REPOSITORIES, VOLUMES, backup_health, writ
 from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.lab import Lab, eventually, service_host, service_hosts
 
-_GUIDE = Path(__file__).parents[3] / "docs/guides/restore-into-staging.md"
+_GUIDE = Path(__file__).parents[3] / "docs/guides/restore-volume.md"
 _IDLE = {"command": ["sleep", "infinity"], "replicas": 1, "memory": "32M"}
 # It crashes unless it can write to an existing, private file.
 _WRITER = "set -e; umask 077; cd /srv/data; mkdir -p db; echo $NEXUS_APP >>db/rows; exec sleep infinity"
@@ -64,7 +64,8 @@ def test_guide_restores_production_into_staging(cluster: Lab, volume: str, tmp_p
         return cluster.run("w1", f"uniq {VOLUMES}/shop-staging_{volume}/db/rows").split()
 
     before, values = production(), {"data": volume, "production.gz": str(tmp_path / "production.gz")}
-    for line in re.findall(r"^nexus (volume.*)", _GUIDE.read_text(), re.M):
+    section = _GUIDE.read_text().split("\n## Restore into staging\n")[1].partition("\n## ")[0]
+    for line in re.findall(r"^nexus (volume.*)", section, re.M):
         arguments = [values.get(word, word) for word in shlex.split(line)]
         print(cluster.inv_ok(*arguments, *["--yes"] * ("volume.restore" in arguments)))
     eventually(lambda: writers() == ["shop", "shop-staging"], 30, writers)

@@ -1,4 +1,4 @@
-"""Follow docs/guides/postgres.md and maintain-postgres.md, mostly with single servers beside the replicated database."""
+"""Follow docs/guides/postgres.md and operate-postgres.md, mostly with single servers beside the replicated database."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A cluster of an older format is refused, and docs/guides/carry-over.md moves its data to a new one."""
+"""A cluster of an older format is refused, and docs/guides/upgrade.md moves its data to a new one."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def assert_refused(lab: Lab) -> None:
         result = lab.inv(*command.split())
         assert result.returncode != 0, command
         assert "deployed by an older version" in result.stderr, (command, result.stdout, result.stderr)
-        assert "carry-over" in result.stderr, command
+        assert "guides/upgrade" in result.stderr, command
     assert (lab.run("m1", checksums), lab.secrets()) == before
 
 

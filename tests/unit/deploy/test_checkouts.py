@@ -179,7 +179,7 @@ def test_renamed_application_with_a_domain_is_referred_to_the_guide() -> None:
     web = {"image": "web:1", "port": 80, "domain": "a.test"}
     with pytest.raises(InputError) as caught:
         check_conflicts(parse_application("new", web=web), published_applications(parse_application("old", web=web)))
-    assert "docs/guides/rename-application.md" in caught.value.hint
+    assert "docs/guides/applications.md" in caught.value.hint
 
 
 def test_copy_without_git_may_replace_only_another_such_copy(deploys: Deploys, tmp_path: Path) -> None:

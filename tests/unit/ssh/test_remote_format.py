@@ -31,7 +31,7 @@ def identity(remote: Remote, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     return tmp_path / "host.json"
 
 
-@pytest.mark.parametrize(("fields", "hint"), [(OLDER, "carry-over"), (NEWER, "upgrade")])
+@pytest.mark.parametrize(("fields", "hint"), [(OLDER, "#rebuild-a-cluster"), (NEWER, "upgrade")])
 def test_manager_is_refused(remote: Remote, identity: Path, fields: dict[str, object], hint: str) -> None:
     identity.write_text(json.dumps(fields))
     with refused(Refusal.CLUSTER_FORMAT, naming="m1") as caught:

@@ -165,7 +165,7 @@ def validate_slo(value: object) -> Objective:
 CHECK_KEY = Key(
     "check",
     validate_health_check,
-    "the [health check](../guides/health-checks.md) of each instance",
+    "the [health check](../guides/releases.md#add-a-health-check) of each instance",
     "`tcp` with a port, otherwise `ttl`; an update also requests the route",
     range="at most one of `http`, `tcp`, `exec`, `ttl`",
     keys=CHECK_KEYS,

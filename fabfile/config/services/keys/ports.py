@@ -307,7 +307,7 @@ EXTRA_PORT_KEYS = (
     Key(
         "publish",
         _validate_publish,
-        "[host ports](../guides/publish-ports.md) that are forwarded to the service",
+        "[host ports](../guides/connect-services.md#publish-a-port) that are forwarded to the service",
         "none",
         entry_keys=_PUBLISH_ENTRY_KEYS,
     ),

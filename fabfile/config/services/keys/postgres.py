@@ -182,7 +182,7 @@ def _key_problems(service: Mapping[str, Any], refused: set[str]) -> _Problems:
         advice = "use a Debian-based one. Alpine sorts text differently, so move existing data by dump and restore"
         yield ("image",), f"cannot be an Alpine image; {advice}"
     elif (tagged := _TAGGED_VERSION.search(str(service.get("image")))) and tagged[1] != _version(service):
-        advice = "use the same major version in both. An upgrade is a dump and a restore: docs/guides/maintain-postgres.md"
+        advice = "use the same major version in both. An upgrade is a dump and a restore: docs/guides/operate-postgres.md"
         yield ("image",), f"has PostgreSQL {tagged[1]}, but postgres is {_version(service)}; {advice}"
 
 

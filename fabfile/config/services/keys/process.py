@@ -314,7 +314,7 @@ ENV_KEYS = (
         "env",
         {entry_name_validator(validate_env_name): validate_env_value},
         "environment variables: a mapping, or a list of `NAME=value`; in a list, a bare name takes its value from your "
-        "environment. `${secret:NAME}` in a value inserts a [secret](../guides/secrets.md)",
+        "environment. `${secret:NAME}` in a value inserts a [secret](../guides/configuration.md#pass-secrets)",
         "none",
         range=validate_env_value.range,
         schema={
@@ -370,7 +370,7 @@ RELEASE_KEYS = (
     Key(
         "release",
         validate_args,
-        "a [release command](../guides/migrations.md), such as a migration, that runs once before the first "
+        "a [release command](../guides/releases.md#run-migrations), such as a migration, that runs once before the first "
         "instance of a new version starts. The old version keeps running until it succeeds",
         "none",
         keep_spelling=True,

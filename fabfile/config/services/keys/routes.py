@@ -246,13 +246,14 @@ ROUTE_OPTION_KEYS = (
     Key(
         "basic_auth",
         validate_basic_auth,
-        "require HTTP basic authentication: maps each user to the [secret](../guides/secrets.md) with the password",
+        "require HTTP basic authentication: maps each user to the "
+        "[secret](../guides/configuration.md#pass-secrets) with the password",
         "no authentication",
     ),
     Key(
         "forward_auth",
         validate_forward_auth,
-        "an [authentication service](../guides/authentication.md) in this file, such as Authelia, that "
+        "an [authentication service](../guides/routes.md#restrict-access) in this file, such as Authelia, that "
         "authorizes each request",
         "no authentication",
         entry_keys=_FORWARD_AUTH_KEYS,
