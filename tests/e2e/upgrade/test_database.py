@@ -8,6 +8,7 @@ from pathlib import Path
 from fabfile.chaos.runner.load import LoadGenerator
 from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.postgres import CLIENT, SECONDS, Postgres, Writer
+from tests.e2e.support.postgres_image import TAGS
 from tests.e2e.upgrade.shop import ORDER, SERVER
 from tests.e2e.upgrade.test_from_release import PREVIOUS
 from tests.support.toolkit_releases import checked_out
@@ -28,6 +29,9 @@ def test_upgrade_fails_no_request_and_the_update_loses_no_row(baseline: Baseline
     lab = baseline.new_nodes()
     database = Postgres(lab)
     database.provide_images()
+    for node in database.workers:  # 0.4.0 did not pin Patroni, so its build would select the substitute's broken one
+        dockerfile = f"FROM {TAGS[0]}\\nRUN rm /etc/apt/sources.list.d/newer.list"
+        lab.run(node, f"printf '{dockerfile}' | docker build --network none --tag {TAGS[0]} -")
     database.configure(web=WEB)
     lab.inventory.with_name("server.pl").write_text(SERVER)
     with checked_out(PREVIOUS, tmp_path / "toolkit") as old:

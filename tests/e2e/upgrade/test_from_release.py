@@ -89,11 +89,13 @@ def test_upgrade_restarts_no_instance_and_keeps_the_stored_data(baseline: Baseli
     before = processes(lab)
     with LoadGenerator(_SITE, rate=20) as reads, LoadGenerator(ORDER, rate=5) as writes:
         eventually(lambda: len(writes.samples) >= 5)
-        lab.deploy()
+        print(lab.deploy())
         shop.inv_ok("deploy", "--yes")
         earlier = backup_ids(shop)
         eventually(lambda: bool(backup_ids(shop) - earlier), 180)  # the schedule continues
     print(f"{len(reads.samples)} reads and {len(writes.samples)} writes")
+    for load in (reads, writes):  # a queue builds up slowly, and an outage starts at once
+        print("milliseconds by second:", {round(sample.due_s): round(sample.ms) for sample in load.samples})
     assert reads.failed() + writes.failed() == []
     assert order_count(shop) == 1 + len(writes.samples)
     assert processes(lab) == before
