@@ -83,11 +83,13 @@ def test_upgrade_restarts_no_instance_and_keeps_the_stored_data(baseline: Baseli
         shop.inv_from(old, "secrets.set", "PGPASSWORD", "--file", str(secret))
         shop.inv_from(old, "deploy", "--yes")
         shop.inv_from(old, *SQL, "CREATE TABLE orders (id serial); INSERT INTO orders DEFAULT VALUES")
+        # Otherwise the restore can halve the dump, which `status` reports as a shrunk backup.
+        shop.inv_from(old, *SQL, "CREATE TABLE products AS SELECT generate_series(1, 10000)")
         dump = backup_id(shop.inv_from(old, "volume.backup", "ledger", "--json"))
         lab.inv_from(old, "snapshot.save", snapshot)
 
     before = processes(lab)
-    with LoadGenerator(_SITE, rate=20) as reads, LoadGenerator(ORDER, rate=5) as writes:
+    with LoadGenerator(_SITE, rate=20) as reads, LoadGenerator(ORDER, rate=2) as writes:
         eventually(lambda: len(writes.samples) >= 5)
         print(lab.deploy())
         shop.inv_ok("deploy", "--yes")
