@@ -99,10 +99,7 @@ def _build_checkout(repository: Repository, project: ProjectDraft, name: str, ap
     images = list(dict.fromkeys(str(draft.keys["image"]) for draft in own))
     ports = {port.container for draft in own for port in draft.exposed_ports}
     is_same = ports & {*stage.ports} or own[0].image_name in (repository.directory.name.lower(), *_WEB_NAMES)
-    has_inputs = all(
-        re.search(r"[*?]", path) or glob(f"./{path}*", root_dir=repository.directory) or path == "."
-        for path in copied_paths(text)
-    )
+    has_inputs = all(path == "." or glob(f"./{path}*", root_dir=repository.directory) for path in copied_paths(text))
     if len(images) == 1 and is_same and has_inputs:
         for draft in own:
             draft.keys = {key: value for key, value in draft.keys.items() if key not in ("image", "pull")} | {"build": "."}

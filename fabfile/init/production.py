@@ -82,10 +82,7 @@ def configure(code: Code, domain: str, images: Mapping[str, str], app: Applicati
             app.comments.append(f"the Compose file's {database.name} is not deployed: the code does not use it")
             continue
         if stack is RAILS and database is databases.POSTGRES:  # DATABASE_URL applies only to the primary one
-            for name in re.findall(
-                r"(?m)^  (?!primary)(\w+):.*\n(?:    .*\n)*?    migrations_paths:",
-                storage.rails_production_database(code.repository)[1],
-            ):
+            for name in storage.rails_other_databases(code.repository):
                 settings.env[f"{name.upper()}_DATABASE_URL"] = f"{settings.env['DATABASE_URL']}_{name}"
         has_server |= is_connected and database in databases.SQL_DATABASES
         if is_connected or database.name in images:

@@ -98,6 +98,12 @@ def rails_production_database(repository: Repository) -> tuple[str, str]:
     return next(iter(re.findall(r"adapter: *(\w+)", section + text)), ""), section
 
 
+def rails_other_databases(repository: Repository) -> list[str]:
+    """Return the names of Rails's production databases that have their own migrations, such as `queue`."""
+    section = rails_production_database(repository)[1]
+    return re.findall(r"(?m)^  (?!primary)(\w+):.*\n(?:    .*\n)*?    migrations_paths:", section)
+
+
 def _sqlite_names(repository: Repository) -> Iterator[tuple[str, str]]:
     adapter, section = rails_production_database(repository)
     if adapter:
