@@ -409,9 +409,8 @@ def _note_host_paths(project: ProjectDraft) -> None:
     if users:
         subject = users[0].name if len(users) == 1 else "a service with that mount"
         text = f"{', '.join(paths)} must exist on every worker that can run {subject}; use labels to select the workers"
-        users[0].note_decision("volumes", text, required=True) if len(users) == 1 else project.add_note(
-            "decide", "volumes", text, required=True
-        )
+        owner = users[0] if len(users) == 1 else project
+        owner.add_note("decide", "volumes", text, required=True)
 
 
 def _note_new_volumes(project: ProjectDraft) -> None:

@@ -159,6 +159,12 @@ class ServiceDraft:
         """All environment variables, from both `env_file` and `env`."""
         return {**self.env_from_files, **self.env}
 
+    def variables_and_build_args(self) -> list[tuple[str, str, dict[str, str]]]:
+        """Return the name and the value of each, and the mapping in which to store a new value."""
+        args = as_mapping(self.keys.get("build")).get("args", {})
+        variables = [(name, text, self.env) for name, text in self.variables.items()]
+        return variables + [(name, text, args) for name, text in args.items()]
+
     def rewrite_env(self, rewrite: Callable[[str, str], str]) -> None:
         """Replace each variable's value with `rewrite(name, value)`. A changed `env_file` variable moves to `env`."""
         current = self.variables

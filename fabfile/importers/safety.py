@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from ..config.yaml.interpolation import VariableLookup
-from .model import ACCESS_KEYS, ProjectDraft, ServiceDraft, as_mapping
+from .model import ACCESS_KEYS, ProjectDraft, ServiceDraft
 from .ports import format_port_list
 from .values import try_interpolate
 
@@ -133,27 +133,24 @@ def close_development_access(draft: ServiceDraft) -> None:
 
 def review_variables(draft: ServiceDraft, lookup: VariableLookup) -> None:
     """Turn off debug mode, and add steps for development modes and placeholders. Call it after extracting the secrets."""
-    placeholders, build_args = {}, as_mapping(draft.keys.get("build")).get("args", {})
+    placeholders = {}
 
     def without_debug(text: str) -> str:
         return _REFERENCE.sub(lambda match: _debug_off(match[1], try_interpolate(match[0], lookup)) or match[0], text)
 
-    for values, changed in ((draft.variables, draft.env), (dict(build_args), build_args)):
-        for name, text in values.items():
-            value = str(try_interpolate(text, lookup))
-            if (corrected := _debug_off(name, value) or without_debug(text)) != text:
-                changed[name] = corrected
-                draft.note_decision(
-                    "environment", f"{name} turned on debug mode, which can show code and settings to visitors"
-                )
-            elif _MODE_VARIABLE.fullmatch(name) and _DEVELOPMENT_MODE.fullmatch(value) and not draft.is_database:
-                if _PRODUCTION_DEFAULT.fullmatch(text):
-                    changed[name] = "production"
-                else:
-                    place = " under build.args" * (changed is build_args)
-                    draft.steps.append(f"Set {name}{place} for production: {value} can show code and settings to visitors")
-            elif requests_replacement(value):
-                placeholders[name] = value
+    for name, text, changed in draft.variables_and_build_args():
+        value = str(try_interpolate(text, lookup))
+        if (corrected := _debug_off(name, value) or without_debug(text)) != text:
+            changed[name] = corrected
+            draft.note_decision("environment", f"{name} turned on debug mode, which can show code and settings to visitors")
+        elif _MODE_VARIABLE.fullmatch(name) and _DEVELOPMENT_MODE.fullmatch(value) and not draft.is_database:
+            if _PRODUCTION_DEFAULT.fullmatch(text):
+                changed[name] = "production"
+            else:
+                place = " under build.args" * (changed is not draft.env)
+                draft.steps.append(f"Set {name}{place} for production: {value} can show code and settings to visitors")
+        elif requests_replacement(value):
+            placeholders[name] = value
     for key in ("args", "entrypoint", "release"):
         if isinstance(argv := draft.keys.get(key), list):
             draft.keys[key] = [without_debug(word) for word in argv]

@@ -278,18 +278,16 @@ def replace_domain(
 def _replace_host(repository: Repository, draft: ServiceDraft, old: str, new: str, app: Application) -> None:
     """Replace a host in web URLs. Otherwise the owner of the old name could supply the application's scripts."""
     host = rf"(?<![\w.-]){re.escape(old)}(?![\w.@-])"
-    args = as_mapping(draft.keys.get("build")).get("args", {})
-    for values, changed in ((draft.variables, draft.env), (dict(args), args)):
-        for name, text in values.items():
-            value = try_interpolate(text, repository.lookup)
-            can_substitute = value != text and old not in text and not (is_secret(name, text) or is_secret(name, value))
-            source = escape_interpolation(value) if can_substitute else text
-            result, count = re.subn(rf"(?i)((?:https?:|wss?:|^)//){host}", rf"\g<1>{new}", source)
-            if count:
-                changed[name] = result
-                app.comments.append(f"{draft.name}: {name} now has {new} instead of {old}")
-            elif re.search(host, value):
-                app.steps.append(f"Check whether {name} of {draft.name} should have {new} instead of {old}")
+    for name, text, changed in draft.variables_and_build_args():
+        value = try_interpolate(text, repository.lookup)
+        can_substitute = value != text and old not in text and not (is_secret(name, text) or is_secret(name, value))
+        source = escape_interpolation(value) if can_substitute else text
+        result, count = re.subn(rf"(?i)((?:https?:|wss?:|^)//){host}", rf"\g<1>{new}", source)
+        if count:
+            changed[name] = result
+            app.comments.append(f"{draft.name}: {name} now has {new} instead of {old}")
+        elif re.search(host, value):
+            app.steps.append(f"Check whether {name} of {draft.name} should have {new} instead of {old}")
 
 
 def _set_variable(draft: ServiceDraft, variable: str, value: str) -> None:

@@ -10,7 +10,7 @@ from ..common.formatting import join_truncated
 from ..config.yaml.interpolation import VariableLookup
 from ..importers.builds import read_stage
 from ..importers.convert import read_drafts
-from ..importers.model import ProjectDraft, ServiceDraft, as_mapping
+from ..importers.model import ProjectDraft, ServiceDraft
 from ..importers.safety import is_signing_key
 from ..importers.secrets import is_secret
 from ..importers.values import as_list, single_variable_name, try_interpolate
@@ -103,14 +103,10 @@ def _allow_domain(draft: ServiceDraft, domain: str) -> None:
 def _replace_local_urls(repository: Repository, draft: ServiceDraft, domain: str) -> None:
     """Replace the URL that the service had on the developer's machine, in its variables and its build arguments."""
     ports = "|".join(str(port.host) for port in draft.exposed_ports)
-    args = as_mapping(draft.keys.get("build")).get("args", {})
-    for values, changed in ((draft.variables, draft.env), (dict(args), args)):
-        for name, text in values.items():
-            local = re.fullmatch(
-                rf"https?://localhost(?::(?:{ports}))?(/[\w/-]*)?", try_interpolate(text, repository.lookup)
-            )
-            if local and (address := own_address(name, local[0], domain)):
-                changed[name] = address + (local[1] or "")
+    for name, text, changed in draft.variables_and_build_args():
+        local = re.fullmatch(rf"https?://localhost(?::(?:{ports}))?(/[\w/-]*)?", try_interpolate(text, repository.lookup))
+        if local and (address := own_address(name, local[0], domain)):
+            changed[name] = address + (local[1] or "")
 
 
 def _complete_variables(

@@ -16,7 +16,7 @@ from ..console.command import command
 from ..console.inputs import load_inventory
 from ..console.names import resolve_service
 from ..console.output import print_errors, print_message
-from ..health.queries import fetch_services_health, find_service, manager_remotes, require_not_stopped
+from ..health.queries import fetch_service_health, fetch_services_health, find_service, manager_remotes, require_not_stopped
 from ..postgres.queries import run_in_server
 from ..ssh.fleet import Fleet
 from ..ssh.forwarding import find_free_port, forward_local_port
@@ -90,7 +90,7 @@ def database_url(server: ServiceSpec, address: str, password: str) -> str:
 
 def _connect(fleet: Fleet, name: str, port: int) -> Channel:
     """Look the instance up each time: after a deploy, its address can belong to another service."""
-    service = find_service(fetch_services_health(manager_remotes(fleet)), name)
+    service = fetch_service_health(fleet, name)
     if not (running := [instance for instance in service.instances if not instance.host_down]):
         raise NexusError(f"{name} is not running on any host", "inv status")
     instance = min(running, key=lambda i: (not i.passing, not i.current))

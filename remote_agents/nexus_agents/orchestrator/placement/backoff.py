@@ -131,11 +131,8 @@ class BackoffTracker:
         """End the backoffs that cost a service its redundancy. The fault may be over, and a move stops nothing first."""
         self._retried = {key for key in self._retried if key[0] in desired and desired[key[0]].revision == key[2]}
         for (service, host), failure in list(self._backoffs.items()):
-            if (
-                service,
-                host,
-                failure.revision,
-            ) in self._retried or failure.until - unix_now > BACKOFF_DURATION - EARLY_RETRY:
+            is_recent = failure.until - unix_now > BACKOFF_DURATION - EARLY_RETRY
+            if is_recent or (service, host, failure.revision) in self._retried:
                 continue
             replicas = [(name, on) for on in observed.assignments for name in observed.assigned(service, on)]
             are_up = all(is_up(observed.instances.get(replica), failure.revision) for replica in replicas)
