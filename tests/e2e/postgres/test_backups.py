@@ -115,10 +115,9 @@ def test_empty_members_wait_for_a_dump_of_the_previous_release(database: Postgre
         held = encode(Placement("db-data", "w1", AWAITING_RESTORE).value()).decode()  # as in a recovered cluster
         lab.inv_ok("consul", "--", "kv", "put", keys.volume_key("db-data"), held)
         eventually(lambda: not database.members(), SECONDS)
-        lab.inv_ok("deploy", "--yes")
-        status = lab.inv("status")
-        assert status.returncode != 0
-        assert AWAITING_RESTORE in " ".join((status.stdout + status.stderr).split())
+        for result in (lab.inv("deploy", "--yes"), lab.inv("status")):
+            assert result.returncode != 0
+            assert AWAITING_RESTORE in " ".join((result.stdout + result.stderr).split())
     finally:
         lab.inv_ok("volume.restore", "db-data", str(file), "--yes", timeout=SECONDS)
     assert database.sql("TABLE note") == "saved"
