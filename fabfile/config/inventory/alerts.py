@@ -240,7 +240,7 @@ _RULE_KEYS = (
     _duration_rule("host_dead", "a host has been down", "10 s"),
     _duration_rule("quorum", "the cluster has been one manager failure away from losing quorum", "10 s"),
     _duration_rule(
-        "service_short", "a service has had too few instances, or a database a missing leader or standby,", "60 s"
+        "service_short", "a service has had too few instances, or a database a missing member or failing clients,", "60 s"
     ),
     _boolean_rule("loop", "an instance crashes or is in a restart loop"),
     _boolean_rule("release", "the release command of a new version has failed"),
