@@ -151,7 +151,7 @@ def plan_switchover(database: DatabaseHealth, to: str) -> tuple[MemberHealth, Me
     reasons += ["automatic failover is paused"] * database.is_paused
     synchronous = next((m for m in members if m.standby and m.standby.is_synchronous), None)
     if reasons or not (leader and synchronous and database.is_writable):
-        why = "; ".join(reasons) or "it has no writable leader with a synchronous standby"
+        why = "; ".join(reasons) or database.unknown_roles_note or "it has no writable leader with a synchronous standby"
         raise RefusedError(Refusal.CLUSTER_UNHEALTHY, f"cannot move the leader of {database.name}: {why}", "inv status")
     if requested and requested not in (leader, synchronous):
         raise RefusedError(

@@ -39,6 +39,11 @@ def test_switchover_needs_a_healthy_database(third: str, leader: MemberStatus) -
         successor("", third, leader)
 
 
+def test_unanswered_query_is_not_reported_as_a_missing_leader() -> None:
+    with refused(Refusal.CLUSTER_UNHEALTHY, naming="timed out"):
+        plan_switchover(replicated_databases(database_health())["db"], "")
+
+
 def test_name_is_optional_only_for_the_applications_one_database() -> None:
     one = database_health()
     two = replace(one, workload=one.workload.with_spec(make_spec("stats", engine="postgres")))
