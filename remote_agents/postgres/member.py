@@ -198,7 +198,7 @@ def _stop(children: list[subprocess.Popen[bytes]]) -> None:
 
 def main(verb: str) -> None:
     """Run a subcommand."""
-    if verb == "status":
+    if verb == "status":  # for the commands of Nexus Ops 0.4
         print(json.dumps(etcd.request("127.0.0.1", STATUS_PORT, "/status")))
         return
     os.umask(0o077)

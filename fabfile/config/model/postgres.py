@@ -28,7 +28,12 @@ MEMBER_OVERHEAD = 192 << 20  # bytes besides the data: etcd allocates two logs o
 
 PROGRAMS = "/usr/local/lib/nexus-postgres"  # in the containers
 SERVER = ("bash", f"{PROGRAMS}/server.sh")  # followed by serve, check, preflight, dump, load, psql or admin
-MEMBER = ("python3", f"{PROGRAMS}/member.py")  # followed by status
+# Prints a member's status as JSON. Starting Python for this can take longer than the query's timeout on a busy host.
+MEMBER_STATUS = (
+    "bash",
+    "-ec",
+    rf"exec <>/dev/tcp/127.0.0.1/{STATUS_PORT}; printf 'GET /status HTTP/1.0\r\n\r\n' >&0; timeout 8 grep '^{{'",
+)
 MEMBER_ENTRYPOINT = (*SERVER, "member")
 PROXY_ENTRYPOINT = ("haproxy", "-db", "-f", f"{PROGRAMS}/haproxy.cfg")
 

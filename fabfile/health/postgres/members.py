@@ -9,7 +9,7 @@ from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.concurrency import collect_within
-from ...config.model.postgres import MEMBER
+from ...config.model.postgres import MEMBER_STATUS
 from ...ssh.errors import checked
 from ...ssh.execute import CommandLimits
 from ...ssh.fleet import Fleet
@@ -29,7 +29,7 @@ def query_members(
     members = {member.name: member for member in map(Member, specs) if member.host and member.host not in skip}
 
     def query(name: str) -> MemberStatus | None:
-        status = try_decode(MemberStatus, run_in_member(fleet, members[name], (*MEMBER, "status"), timeout=timeout))
+        status = try_decode(MemberStatus, run_in_member(fleet, members[name], MEMBER_STATUS, timeout=timeout))
         return status if status and status.generation == members[name].spec.generation else None
 
     statuses = collect_within(members, query, timeout)

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any
 
-from fabfile.config.model.postgres import MEMBER, SERVER
+from fabfile.config.model.postgres import MEMBER_STATUS, SERVER
 from fabfile.lab import compose, engine, nodes
 from fabfile.lab.engine import Engine
 from fabfile.lab.power import LabPowerSwitch
@@ -83,7 +83,7 @@ class Postgres:
         found = {}
         for node in self.workers:
             with suppress(AssertionError):
-                found[node] = json.loads(self.in_member(node, *MEMBER, "status"))
+                found[node] = json.loads(self.in_member(node, *MEMBER_STATUS))
         return found
 
     def leader(self) -> str:
