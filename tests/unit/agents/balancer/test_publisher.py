@@ -175,7 +175,8 @@ def test_edit_through_the_admin_api_is_reverted_once(balancer: Balancer, capsys:
 
     def publish_at(interval: int) -> str:
         assert balancer.publisher.publish(desired, interval * COMPARE_INTERVAL)
-        return capsys.readouterr().out
+        # The instance checks log from their own threads, at any time.
+        return "".join(line for line in capsys.readouterr().out.splitlines() if "configuration" in line)
 
     publish_at(0)
     published = caddy.get_config()
