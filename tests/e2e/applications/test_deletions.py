@@ -69,7 +69,7 @@ def test_checkout_that_lacks_a_host_deletes_nothing(notes: Repository, lab: Lab,
     shutil.copy(lab.inventory.with_name("known_hosts"), tmp_path)
     for command in ("volume.remove notes_data", "app.remove notes --volumes", "destroy --cluster lab --volumes"):
         assert "does not list: w2" in Lab(tmp_path / "hosts.yml").inv(*command.split(), "--yes").stderr
-    assert "no-volume:notes_web" in Lab(tmp_path / "hosts.yml").inv("service.restart", "notes_web", "--yes").stderr
+    assert "unscanned:notes_web" in Lab(tmp_path / "hosts.yml").inv("service.restart", "notes_web", "--yes").stderr
 
 
 def test_another_checkout_restores_a_secret_but_cannot_remove_it(notes: Repository, tmp_path: Path) -> None:
