@@ -207,10 +207,11 @@ def test_deploys_of_one_application_queue_beside_a_broken_one(projects: dict[str
     document = definition("shop")
     document["services"]["crash"] = {"command": ["false"]}
     broken.commit({"services.yml": document})
-    copies = [projects["blog"].clone(tmp_path / name) for name in ("one", "two")]
-    for copy in copies:
+    first, *copies = (projects["blog"].clone(tmp_path / name) for name in ("first", "one", "two"))
+    for copy in (first, *copies):
         shutil.rmtree(copy.directory / ".git")
         (copy.directory / "site/index.html").write_text(copy.directory.name)
+    first.inv_ok("deploy", "--yes", "--accept-risk", "unrelated:blog")
     with LoadGenerator(target("blog"), rate=10) as load, ThreadPoolExecutor() as pool:
         failure = pool.submit(broken.refusal, "deploy", "--yes")
         outputs = list(pool.map(lambda copy: copy.inv_ok("deploy", "--yes"), copies))
