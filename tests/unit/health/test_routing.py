@@ -17,9 +17,9 @@ from fabfile.health.problems import ProblemKind
 from fabfile.health.reachability import passing_endpoints
 from fabfile.health.routing import Listeners, RoutingProbe, find_probe_problems, service_targets
 from remote_agents.scripts.python import check_routing
+from tests.support.local_servers import free_ports
 from tests.support.samples.network import SERVICE_ADDRESS
 from tests.unit.health.test_instances import read
-from tests.unit.health.test_verify_reachability import closed_port
 
 NETWORK = read().network
 ANSWERS = {"web.nexus.internal": SERVICE_ADDRESS, "www.nexus.internal": SERVICE_ADDRESS, "host.nexus.internal": "198.19.1.1"}
@@ -58,7 +58,7 @@ def test_loopback_listeners_are_told_from_others() -> None:
 
 @pytest.mark.skipif(not shutil.which("dnsmasq"), reason="dnsmasq is not installed")
 def test_resolver_reads_answers_and_detects_a_frozen_server(monkeypatch: pytest.MonkeyPatch) -> None:
-    server = ("127.0.0.1", closed_port())
+    server = ("127.0.0.1", free_ports(1)[0])
     options = (
         f"--no-daemon --conf-file=/dev/null --no-resolv --bind-interfaces --listen-address=127.0.0.1 --port={server[1]}"
     )

@@ -27,6 +27,7 @@ from fabfile.workspace.state import StateDirectory
 from nexus_agents.protocol import network
 from remote_agents.scripts.python import check_ports
 from tests.support.hosts.loopback_sshd import Sshd, make_remote, sshd
+from tests.support.local_servers import free_ports
 from tests.support.samples.cluster import active, bare_facts, make_cluster
 
 
@@ -42,13 +43,8 @@ def open_port() -> Iterator[int]:
         yield listener.getsockname()[1]
 
 
-def closed_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return int(listener.getsockname()[1])
-
-
 def test_probe_checks_many_ports_in_one_command(server: Sshd, tmp_path: Path, open_port: int) -> None:
-    remote, closed = make_remote(server, tmp_path), closed_port()
+    remote, closed = make_remote(server, tmp_path), free_ports(1)[0]
     ports = [Endpoint("w1", "127.0.0.1", number, "a test") for number in (open_port, closed, *[open_port] * 300)]
     assert probe_endpoints(remote, ports) == ("", "Connection refused", *[""] * 300)
     assert len(server.commands) == 1
@@ -101,7 +97,7 @@ def test_instance_unreachable_from_balancer_names_firewall(
     remotes: Any = {"m1": remote, "w1": make_remote(server, tmp_path)}
     monkeypatch.setattr(verify, "endpoints_to_probe", lambda *args: {"m1": tuple(args[2])})
     assert verify.probe_ports(remotes, health) == ([], "1 ports probed from 1 hosts")
-    port = closed_port()
+    port = free_ports(1)[0]
     [problem], _ = verify.probe_ports(remotes, cluster_health(tmp_path, port))
     assert problem.text.startswith(f"w1 is unreachable from m1 on {port} (service web): connection refused; iptables blocks")
     remote.close()

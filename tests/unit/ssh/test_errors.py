@@ -23,6 +23,7 @@ from fabfile.ssh.errors import translate_ssh_error
 from fabfile.ssh.host_keys.known_hosts import UnknownKeyError
 from fabfile.ssh.host_keys.trust import fetch_host_key
 from fabfile.ssh.remote import Remote
+from tests.support.local_servers import free_ports
 from tests.support.samples.cluster import make_cluster
 
 HOST = Host("w1", "10.0.0.2", ("worker",))
@@ -34,9 +35,7 @@ TARGET = SimpleNamespace(host="10.0.0.2", port=22, user="root", gateway=JUMP_HOS
 @pytest.fixture
 def closed_port() -> int:
     """A local port without a listener."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
+    return free_ports(1)[0]
 
 
 def cluster_with_config(directory: Path, config: str = "") -> Cluster:
