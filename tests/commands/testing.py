@@ -264,7 +264,7 @@ def _print_full_summary(results: Sequence[Result]) -> None:
     help={
         "unit": "run only the linter, the type checker and the fast tests that need no lab",
         "full": (
-            "run these parts of the full tier instead: --full volumes,hosts. Without a value: all parts (over 3 hours). "
+            "run these parts of the full tier instead: --full volumes,hosts. Without a value: all parts (many hours). "
             f"The parts are {EXTENDED}, {SIMULATION} and the directories with tests in tests/e2e"
         ),
         "resume": "with --full: run only the parts that have not passed yet",
