@@ -26,7 +26,7 @@ from .delivery import gap_problems
 from .dns import dns_problems
 from .drift import detect_drift
 from .ownership import ownership_problems
-from .postgres.status import DatabaseHealth, database_problems, durability_notes, listed_services, services_json
+from .postgres.status import DatabaseHealth, database_notes, database_problems, listed_services, services_json
 from .problems import Problem, ProblemKind
 from .services import InstanceNote, ServiceHealth, ServicesHealth, maintenance_lines
 
@@ -157,7 +157,7 @@ class ClusterHealth:
         errors = ({"name": s.name, "what": s.server_errors.describe()} for s in services.services if s.server_errors)
         return (
             *(Problem(ProblemKind.SERVER_ERRORS, values) for values in errors),
-            *durability_notes(services),
+            *database_notes(services),
             *(Problem.plain(ProblemKind.OTHER, line) for line in maintenance_lines(services)),
             *(_rollout_problem(service) for service in services.services if service.rollout_note),
             *(_instance_problem(service.name, note) for service in services.services for note in service.restart_notes()),

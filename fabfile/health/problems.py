@@ -113,6 +113,13 @@ class ProblemKind(Enum):
         "database {name} can lose acknowledged commits on {places}, because of {what}",
         "undo it with RESET: inv postgres.psql {name} --admin",
     )
+    DATABASE_OUTDATED = ProblemSpec(
+        "database update",
+        "each database has the checks and defaults of this release",
+        Severity.RISK,
+        "database {name} lacks this release's checks and defaults, so it can appear healthy while its clients fail",
+        "in its project: {command}",
+    )
     STANDBY_MISSING = ProblemSpec(
         "standby",
         "each member of a database is ready",

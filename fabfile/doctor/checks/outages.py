@@ -1,10 +1,9 @@
-"""Report the avoidable effects of each host's failure, and databases that are distant or outdated."""
+"""Report the avoidable effects of each host's failure, and databases that are far from their clients."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from ...config.model.postgres import RECIPE, UPDATE_COMMAND, find_databases, recipe_of
 from ...config.services.keys.image import database_data_directory
 from ...health.postgres.status import replicated_databases
 from ...health.problems import Severity
@@ -42,12 +41,6 @@ def _check_database_distances(diagnostics: Diagnostics) -> Iterator[Issue]:
                     yield Issue((link.source,), values)
 
 
-def _check_database_recipes(diagnostics: Diagnostics) -> Iterator[Issue]:
-    for name, database in find_databases(diagnostics.health.consul.services_health.workload.specs.values()).items():
-        if recipe_of(database.service) < RECIPE:
-            yield Issue((), {"name": name, "app": database.service.app})
-
-
 OUTAGE_CHECKS: tuple[Check[Diagnostics], ...] = (
     Check(
         "host failure",
@@ -64,13 +57,5 @@ OUTAGE_CHECKS: tuple[Check[Diagnostics], ...] = (
         "each query from {name} to {database} on {host} takes {ms} ms longer",
         "use hosts in one region, or give both the `labels` of nearby hosts",
         _check_database_distances,
-    ),
-    Check(
-        "database update",
-        "each database has the checks and defaults of this release",
-        Severity.RISK,
-        "database {name} lacks this release's checks and defaults, so it can appear healthy while its clients fail",
-        f"in the project of {{app}}: {UPDATE_COMMAND}",
-        _check_database_recipes,
     ),
 )

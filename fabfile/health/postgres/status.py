@@ -11,7 +11,7 @@ from nexus_agents.protocol.reports import RemarkKind
 
 from ...common.formatting import format_bytes, sanitize_line
 from ...config.model.cluster import majority
-from ...config.model.postgres import find_databases
+from ...config.model.postgres import RECIPE, UPDATE_COMMAND, find_databases, recipe_of
 from ..problems import Problem, ProblemKind
 from ..services import HOST_DOWN_LABEL, ServiceHealth, ServicesHealth
 from .model import Member, Standby, find_leader
@@ -170,10 +170,13 @@ def database_problems(health: ServicesHealth) -> Iterator[Problem]:
         yield from database.problems() if database else remark_problems([service], RemarkKind.UNUSABLE)
 
 
-def durability_notes(health: ServicesHealth) -> Iterator[Problem]:
-    """Yield the stored settings with which a database can lose commits."""
+def database_notes(health: ServicesHealth) -> Iterator[Problem]:
+    """Yield the stored settings with which a database can lose commits, and the databases that lack the current checks."""
     for service, database in listed_services(health):
         yield from remark_problems(database.services if database else [service], RemarkKind.UNSAFE)
+    for name, deployed in find_databases(health.workload.specs.values()).items():
+        if recipe_of(deployed.service) < RECIPE:
+            yield Problem(ProblemKind.DATABASE_OUTDATED, {"name": name, "command": UPDATE_COMMAND})
 
 
 def replicated_databases(health: ServicesHealth) -> dict[str, DatabaseHealth]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from fabfile.config.model.postgres import ENGINE, VERSION_VARIABLE, Layout, apply_layout
+from fabfile.config.model.postgres import ENGINE, RECIPE, RECIPE_VARIABLE, VERSION_VARIABLE, Layout, apply_layout
 from fabfile.consul_client.kv import KvEntry
 from fabfile.health.postgres.model import MemberStatus, Role, Standby
 from fabfile.health.services import ServicesHealth
@@ -41,11 +41,12 @@ _REPORTS = {
 }
 
 
-def _consul(states: str, failing_proxy: str = "") -> tuple[dict[str, object], dict[str, bool]]:
+def _consul(states: str, failing_proxy: str = "", recipe: int = RECIPE) -> tuple[dict[str, object], dict[str, bool]]:
     """Return the KV values and the hosts' liveness. `states` has a word for each member; proxies need two ready ones."""
     by_host = dict(zip(HOSTS, states.split(), strict=True))
     layout = Layout(1, tuple("" if state == "vacant" else host for host, state in by_host.items()))
-    proxy = make_spec("db", engine=ENGINE, group=Group(name="db"), replicas=Replicas(all=True), env={VERSION_VARIABLE: "17"})
+    env = {VERSION_VARIABLE: "17", RECIPE_VARIABLE: str(recipe)}
+    proxy = make_spec("db", engine=ENGINE, group=Group(name="db"), replicas=Replicas(all=True), env=env)
     members = [apply_layout(replace(proxy, name=f"db-{n}", group=Group(name="db", member=n)), layout) for n in (1, 2, 3)]
     hosts = {host: ClusterHost(address="198.18.0.1", roles=("worker",)) for host in HOSTS}
     values: dict[str, object] = {
@@ -65,9 +66,9 @@ def _consul(states: str, failing_proxy: str = "") -> tuple[dict[str, object], di
     return values, {host: state != "dead" for host, state in by_host.items()}
 
 
-def database_health(states: str = "ready ready ready", *statuses: MemberStatus) -> ServicesHealth:
+def database_health(states: str = "ready ready ready", *statuses: MemberStatus, recipe: int = RECIPE) -> ServicesHealth:
     """Return what a command reads. `statuses` are those of the first members."""
-    values, alive = _consul(states)
+    values, alive = _consul(states, recipe=recipe)
     checks = [{"Node": host, "CheckID": "serfHealth", "Status": "passing"} for host in HOSTS if alive[host]]
     health = parse_services_health([KvEntry(key, encode(value), 1) for key, value in values.items()], checks)
     return replace(health, primary="m1", member_statuses={f"db-{n}": status for n, status in enumerate(statuses, 1)})

@@ -519,7 +519,7 @@ def test_every_check_has_a_test_case() -> None:
     """A new check of doctor's own needs an entry in CASES."""
     covered = {case[1] for case in CASES} | {kind.value.name for kind in ProblemKind}
     covered |= {"any host"}  # it has its own test below
-    covered |= {"host failure", "database distance", "database update"}  # in test_outages.py
+    covered |= {"host failure", "database distance"}  # in test_outages.py
     covered |= {"environment memory", "overcommitted"}  # in tests/unit/placement/test_capacity.py
     assert {check.name for check in ALL_CHECKS} == covered
 

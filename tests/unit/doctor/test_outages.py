@@ -52,7 +52,7 @@ def test_only_clients_far_from_their_database_are_named() -> None:
 
 
 def test_outdated_and_unsafe_database_is_named() -> None:
-    consul = status(services_health=database_health("ready-unsafe ready ready"))
+    consul = status(services_health=database_health("ready-unsafe ready ready", recipe=1))
     assert {"database update", "database durability"} <= {
         f.check for f in diagnose(make_diagnostics(consul=consul)).findings
     }

@@ -20,6 +20,7 @@ from nexus_agents.protocol.delivery import Artifact, ArtifactKind, Cause
 from nexus_agents.protocol.delivery_health import Gap
 from nexus_agents.protocol.reports import InstanceState
 from tests.support.samples.cluster import active, bare_facts, desired_manifest, facts_for, make_cluster
+from tests.support.samples.database_health import database_health
 
 CLUSTER = make_cluster(m1="manager", m2="manager worker", m3="manager", lb1="loadbalancer")
 NAMES = [h.name for h in CLUSTER.hosts]
@@ -250,6 +251,12 @@ def test_agent_errors_are_suppressed_without_raft_leader() -> None:
     """No agent can write without a leader, so one problem is enough."""
     facts = facts_with_status(f"cannot write {keys.report_key('m2')} since 2026-11-25 03:00:00 UTC: 500 No cluster leader")
     assert evaluate(replace(HEALTHY, leader=None), facts).problems == ("the cluster has no Raft leader",)
+
+
+def test_database_without_the_current_checks_is_noted() -> None:
+    assert not evaluate(replace(HEALTHY, services_health=database_health())).notes
+    [note] = evaluate(replace(HEALTHY, services_health=database_health(recipe=1))).typed_notes
+    assert note.kind is ProblemKind.DATABASE_OUTDATED
 
 
 def test_acl_drift_is_a_problem() -> None:
