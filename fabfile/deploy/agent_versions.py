@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Collection, Iterable, Mapping
 
 from ..artifacts.agents import build_agents
@@ -13,16 +12,14 @@ from ..common.refusals import Refusal
 from ..common.version import PREVIOUS_RELEASE, VERSION
 from ..facts.model import Facts
 from ..facts.paths import AGENT_ZIPAPP
-from ..ssh.fleet import Fleet, for_each_host
+from ..health.agent_releases import fetch_releases
+from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 
 
 def find_outdated(remotes: Iterable[Remote], path: str = AGENT_ZIPAPP) -> dict[str, tuple[int, int]]:
     """Return the major and minor version of the hosts whose agents are too old. Agents that do not run are omitted."""
-    results, _ = for_each_host(remotes, lambda remote: remote.run(["python3", "-I", path, "--version"], repeat=True))
-    found = {host: re.match(rb"nexus-agents (\d{1,4})\.(\d{1,4})", result.stdout) for host, result in results.items()}
-    versions = {host: (int(match[1]), int(match[2])) for host, match in found.items() if match}
-    return {host: version for host, version in versions.items() if version < PREVIOUS_RELEASE}
+    return {host: version for host, version in fetch_releases(remotes, path).items() if version < PREVIOUS_RELEASE}
 
 
 def require_supported_cluster(fleet: Fleet, facts: Mapping[str, Facts]) -> frozenset[str]:

@@ -15,6 +15,7 @@ from nexus_agents.protocol.service_health import Availability, ServiceVerdict
 from nexus_agents.protocol.timing import TimingProfile
 
 from ..common.errors import HostError, HostKeyError
+from ..common.version import VERSION
 from ..config.model.cluster import Cluster, Host
 from ..facts.firewalls import blocking_firewalls
 from ..facts.identity import read_identities
@@ -44,6 +45,7 @@ class ConsulStatus:
         members: Whether each member is alive, by node name.
         unmanaged_services: (passing, total) instances of each service that Nexus Ops does not manage.
         acl_drift: One line for each missing or modified ACL policy or token.
+        other_release: The cluster's release, such as `0.4`, if the ACLs differ and it is not this toolkit's.
         node_id_conflicts: (the agent's node ID, the ID in the catalog) by node name, if the two differ.
         backups: None if backups are not enabled.
         gaps: The artifacts that hosts lack.
@@ -59,6 +61,7 @@ class ConsulStatus:
     node_id_conflicts: Mapping[str, tuple[str, str]] = field(default_factory=dict)
     backups: BackupHealth | None = None
     gaps: tuple[Gap, ...] = ()
+    other_release: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,6 +161,7 @@ class ClusterHealth:
         return (
             *(Problem(ProblemKind.SERVER_ERRORS, values) for values in errors),
             *database_notes(services),
+            *_release_notes(self.consul),
             *(Problem.plain(ProblemKind.OTHER, line) for line in maintenance_lines(services)),
             *(_rollout_problem(service) for service in services.services if service.rollout_note),
             *(_instance_problem(service.name, note) for service in services.services for note in service.restart_notes()),
@@ -288,8 +292,16 @@ def _quorum_problems(consul: ConsulStatus, hosts: Iterable[HostHealth]) -> Itera
         yield Problem(ProblemKind.MISSING_VOTERS, values)
 
 
+def _release_notes(consul: ConsulStatus) -> Iterator[Problem]:
+    if consul.other_release:
+        text = f"the cluster runs Nexus Ops {consul.other_release}, so {VERSION} cannot check its ACL policies"
+        yield Problem(ProblemKind.OTHER, {"what": text}, hint="inv help guides/upgrade")
+
+
 def _registration_problems(consul: ConsulStatus) -> Iterator[Problem]:
-    yield from (Problem.plain(ProblemKind.ACL_DRIFT, line) for line in consul.acl_drift)
+    for line in consul.acl_drift:
+        if not (consul.other_release and line.startswith("~ policy")):  # each release has its own rules
+            yield Problem.plain(ProblemKind.ACL_DRIFT, line)
     for name, (agent_id, catalog_id) in sorted(consul.node_id_conflicts.items()):
         yield Problem(ProblemKind.NODE_ID_CONFLICT, {"agent_id": agent_id, "catalog_id": catalog_id}, name)
 

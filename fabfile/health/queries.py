@@ -30,6 +30,7 @@ from ..facts.model import Facts
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from ..workspace.vault.store import Vault
+from .agent_releases import CURRENT_RELEASE, fetch_releases
 from .backups import parse_backup_health
 from .delivery import parse_gaps
 from .model import ClusterHealth, ConsulStatus, evaluate_health
@@ -72,6 +73,8 @@ def cluster_health_from_facts(fleet: Fleet, facts: Mapping[str, Facts], errors: 
         lines = detect_acl_drift(servers, fleet.cluster, Vault(fleet.cluster.state).load()) or ()
         # Surplus policies and tokens do not make the cluster unhealthy. The next deploy removes them.
         status = replace(status, acl_drift=tuple(line for line in lines if not line.startswith("-")))
+    if status.acl_drift and (newest := max(fetch_releases(servers).values(), default=CURRENT_RELEASE)) != CURRENT_RELEASE:
+        status = replace(status, other_release="{}.{}".format(*newest))
     return evaluate_health(fleet.cluster, facts, errors, status)
 
 

@@ -126,7 +126,8 @@ def current_diagnostics(state: DashboardState, now: float) -> Diagnostics | None
     facts = {name: fact for name, fact in diagnostics.facts.items() if name not in unreachable}
     errors = {h.host.name: h.error for h in diagnostics.health.hosts if h.host.name not in facts} | unreachable
     status = state.consul or diagnostics.health.consul
-    status = replace(status, acl_drift=diagnostics.health.consul.acl_drift)  # only the full check reads the ACLs
+    checked = diagnostics.health.consul  # only the full check reads the ACLs
+    status = replace(status, acl_drift=checked.acl_drift, other_release=checked.other_release)
     vitals = {name: r.vitals.with_full_scan(diagnostics.vitals.get(name)) for name, r in readings.items() if r.vitals}
     clocks = {name: r.clock for name, r in readings.items() if r.clock}
     health = evaluate_health(state.cluster, facts, [HostError(name, why) for name, why in errors.items()], status)

@@ -37,6 +37,7 @@ def test_upgrade_fails_no_request_and_the_update_loses_no_row(baseline: Baseline
     with checked_out(PREVIOUS, tmp_path / "toolkit") as old:
         lab.deploy_from(old)
     database.wait_ready()
+    lab.wait_healthy()  # although the releases' ACL policies differ
     started = database.sql(f"CREATE TABLE orders (id serial); {STARTED}")
 
     with Writer(database) as writer:

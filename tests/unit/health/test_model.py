@@ -264,6 +264,15 @@ def test_acl_drift_is_a_problem() -> None:
     assert problem == "Consul ACLs have drifted: + token worker/w1; inv deploy"
 
 
+def test_policies_of_another_release_are_a_note_but_a_missing_token_is_a_problem() -> None:
+    consul = replace(HEALTHY, acl_drift=("~ policy nexus-balancer-lb1", "+ token worker/w1"))
+    assert len(evaluate(consul).problems) == 2
+    health = evaluate(replace(consul, other_release="0.4"))
+    [problem], [note] = health.problems, health.notes
+    assert "worker/w1" in problem
+    assert "0.4" in note
+
+
 def test_node_id_conflict_is_reported_with_both_ids() -> None:
     [problem] = evaluate(replace(HEALTHY, node_id_conflicts={"m2": ("new-id", "old-id")})).problems
     assert (

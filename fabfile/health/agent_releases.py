@@ -1,0 +1,21 @@
+"""Find out which release of Nexus Ops the hosts' agents are from."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from ..artifacts.model import parse_version
+from ..common.version import VERSION
+from ..facts.paths import AGENT_ZIPAPP
+from ..ssh.fleet import for_each_host
+from ..ssh.remote import Remote
+
+CURRENT_RELEASE = parse_version(VERSION)[:2]
+
+
+def fetch_releases(remotes: Iterable[Remote], path: str = AGENT_ZIPAPP) -> dict[str, tuple[int, int]]:
+    """Return the major and minor version of each host's agents. Agents that do not run are omitted."""
+    results, _ = for_each_host(remotes, lambda remote: remote.run(["python3", "-I", path, "--version"], repeat=True))
+    found = {host: re.match(rb"nexus-agents (\d{1,4})\.(\d{1,4})", result.stdout) for host, result in results.items()}
+    return {host: (int(match[1]), int(match[2])) for host, match in found.items() if match}
