@@ -74,8 +74,9 @@ class Dependencies:
                 self.specs[n] for n in spec.awaited_releases if n in self.specs and not self._is_released(self.specs[n])
             ]
             unreadable = self.observed.unreadable & {*spec.depends_on, *spec.awaited_releases}
-            services.update([name] if unhealthy or owners or unreadable else [])
-            releases.update([name] if unhealthy or unreadable else [])
+            may_be_interrupted = spec.release and any(map(self._has_restarting_members, spec.depends_on))
+            releases.update([name] if unhealthy or unreadable or may_be_interrupted else [])
+            services.update([name] if name in releases or owners else [])
             needed.update(owner.name for owner in owners if _is_enabled(spec))
             awaited[name] = [other.name for other in (*unhealthy, *owners)]
             problems = [*map(self._release_problem, owners), *map(self._dependency_problem, unhealthy)]
@@ -131,6 +132,21 @@ class Dependencies:
             and all(revision == spec.revision or workers[host].paused for (_, host), revision in assigned.items())
             and any(is_up(self.observed.instances.get(key), spec.revision) for key in assigned)
         )
+
+    def _has_restarting_members(self, group: str) -> bool:
+        """Return whether the group's leader may be about to change, which would close a migration's connection.
+
+        An update that cannot proceed does not count, so that applications can be deployed while a member is missing.
+        """
+        members = [spec for spec in self.specs.values() if spec.member_of == group]
+        return all(map(self._can_take_turn, members)) and not all(map(self._is_healthy, members))
+
+    def _can_take_turn(self, member: ServiceSpec) -> bool:
+        observed = self.observed
+        if member.name in self.blocked or self._rollout_state(member) in (RolloutState.REVERTED, RolloutState.FAILED):
+            return False
+        hosts = {host for _, host in self._assigned(member).keys() & observed.recently_ready} - observed.stale
+        return any(not observed.workers[host].paused for host in hosts)
 
     def _dependency_problem(self, spec: ServiceSpec) -> str:
         """Return why an unhealthy dependency needs an operator, or an empty string if it may still become healthy."""

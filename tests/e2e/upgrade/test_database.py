@@ -22,6 +22,7 @@ WEB = {
     "replicas": 2,
     "domain": ORDER.domain,
 }
+MIGRATION = ["sh", "-c", "psql $$DATABASE_URL -c 'SELECT pg_sleep(45)'"]  # fails if the leader changes meanwhile
 STARTED = "SELECT pg_postmaster_start_time()"
 
 
@@ -48,7 +49,7 @@ def test_upgrade_fails_no_request_and_the_update_loses_no_row(baseline: Baseline
         assert "nothing changed" in lab.deploy()
 
         updated_at = time.monotonic()
-        database.deploy("--update-databases", web=WEB)
+        database.deploy("--update-databases", web=WEB | {"release": MIGRATION})
         writer.wait_for_rows()
     print(
         f"{len(orders.samples)} requests, {len(writer.acknowledged)} rows, paused {writer.longest_pause(updated_at):.1f} s"

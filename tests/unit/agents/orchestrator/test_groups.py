@@ -17,7 +17,7 @@ from nexus_agents.protocol.volumes import VolumeHold, VolumePlacement
 from nexus_agents.worker.health.checks import build_check
 from tests.support.messages import make_instance_report
 from tests.unit.agents.orchestrator import test_network
-from tests.unit.agents.orchestrator.test_dependencies import API, report, start, updated, versions
+from tests.unit.agents.orchestrator.test_dependencies import API, report, running_releases, start, updated, versions
 from tests.unit.agents.orchestrator.test_network import Primary, service
 
 server, primary = test_network.server, test_network.primary
@@ -138,6 +138,42 @@ def test_vacancy_blocks_only_the_members(primary: Primary) -> None:
     start(primary, *updated(*specs))
     assert versions(primary) == {"db:r2", "db-1:r1", "db-2:r1", "api:r2"}
     assert list(primary.get(keys.BLOCKED_SERVICES)) == ["db-1", "db-2"]
+
+
+MIGRATING = replace(API, release=("migrate",))
+
+
+def test_release_command_waits_until_the_last_member_is_updated(primary: Primary) -> None:
+    start(primary, PROXY, *MEMBERS, MIGRATING)
+    primary.deploy(PROXY, *updated(*MEMBERS, MIGRATING))
+    for expected in ("r2 r1 r1", "r2 r2 r1", "r2 r2 r2"):
+        assert (revisions(primary), running_releases(primary)) == (expected, [])
+        report(primary)
+    assert running_releases(primary) == ["api"]
+
+
+def test_release_command_does_not_wait_for_a_vacancy(primary: Primary) -> None:
+    specs = (*MEMBERS[:2], replace(MEMBERS[2], labels={}, replicas=Replicas(min=0, max=0)), MIGRATING)
+    start(primary, PROXY, *specs)
+    primary.deploy(PROXY, *updated(*specs))
+    assert running_releases(primary) == ["api"]
+
+
+def test_release_command_does_not_wait_for_a_reverted_update(primary: Primary) -> None:
+    start(primary, PROXY, *MEMBERS, MIGRATING)
+    primary.deploy(PROXY, *updated(*MEMBERS, MIGRATING))
+    report(primary, crashing="db-1:r2")
+    report(primary)
+    assert running_releases(primary) == ["api"]
+
+
+def test_release_command_waits_only_briefly_for_a_failing_member(primary: Primary, monkeypatch: pytest.MonkeyPatch) -> None:
+    start(primary, PROXY, *MEMBERS, MIGRATING)
+    report(primary, crashing="db-1:r1")
+    primary.deploy(PROXY, *MEMBERS, *updated(MIGRATING))
+    monkeypatch.setattr("nexus_agents.orchestrator.primary.now", lambda: now() + 2 * READINESS_GRACE)
+    primary.run()
+    assert running_releases(primary) == ["api"]
 
 
 def test_restarts_take_turns(primary: Primary) -> None:
