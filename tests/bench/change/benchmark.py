@@ -90,6 +90,8 @@ def measure(cluster: Cluster, runs: int, deploys: int, progress: Progress) -> li
                     results[name] = SiteBench(_SITE, deploy, _target("site", port), uploaded).measure(runs, progress)
             progress(f"bench.change: {NEIGHBORS} other applications")
             neighbors = _measure_neighbors(services(f"v{deploys}", with_site=True))
+            for failed in (response for response in neighbors.responses if response.error):
+                progress(f"  failed: {failed}")
             open_for = time.monotonic() - opened_at if websocket.echoes("open") else None
     finally:
         progress("bench.change: wiping the spare node")
