@@ -126,12 +126,12 @@ def current_diagnostics(state: DashboardState, now: float) -> Diagnostics | None
     facts = {name: fact for name, fact in diagnostics.facts.items() if name not in unreachable}
     errors = {h.host.name: h.error for h in diagnostics.health.hosts if h.host.name not in facts} | unreachable
     status = state.consul or diagnostics.health.consul
-    checked = diagnostics.health.consul  # only the full check reads the ACLs
-    status = replace(status, acl_drift=checked.acl_drift, other_release=checked.other_release)
+    checked = diagnostics.health  # only the full check reads the ACLs
+    status = replace(status, acl_drift=checked.consul.acl_drift, other_release=checked.consul.other_release)
     vitals = {name: r.vitals.with_full_scan(diagnostics.vitals.get(name)) for name, r in readings.items() if r.vitals}
     clocks = {name: r.clock for name, r in readings.items() if r.clock}
     health = evaluate_health(state.cluster, facts, [HostError(name, why) for name, why in errors.items()], status)
-    workload, checked = status.services_health.workload, diagnostics.health
+    workload = status.services_health.workload
     # A prediction takes about 0.1 s for 100 services on 30 hosts, so the full check's is reused while it is current.
     is_unchanged = workload == checked.consul.services_health.workload and health.gaps == checked.gaps
     return replace(
