@@ -83,7 +83,8 @@ def test_irreplaceable_instance_serves_throughout(cluster: Cluster, spec: Servic
     unit = host.units["api"]
     assert host.name in down
     for name in down:
-        cluster.kill_consul(cluster.hosts[name], 120)
+        # A worker that returned before the instance's own could replace it.
+        cluster.kill_consul(cluster.hosts[name], 130 if down == WORKERS and name != host.name else 120)
     run(cluster, 50, lambda: is_served(cluster))
     for restarted in filter(None, (cluster.resolve_target("primary"), host, cluster.hosts[BALANCER])):
         for agent in restarted.agents.values():
