@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from fabfile.facts.paths import AGENT_ZIPAPP
 from fabfile.lab import demo_services
 from tests.e2e.support.cluster_state import WORKERS
 from tests.e2e.support.lab import Lab, eventually, service_host, services
@@ -115,6 +116,18 @@ def test_failed_release_command_leaves_old_version_serving(services_lab: Lab) ->
         result = deploy(lab, {"ledger": with_releases(4)["ledger"]})
     assert result.returncode == 0, result.stderr
     assert lab.run(ledger_host, f"cat {LOG}") == f"{before}released 4\nruns 4\n"
+
+
+def test_failure_log_includes_lines_that_journald_reads_late(services_lab: Lab) -> None:
+    """The command suspends journald, which then reads the error only after the unit has ended, as on a busy host."""
+    lab = services_lab
+    journald = lab.run("w1", "systemctl show -P MainPID systemd-journald").strip()
+    start = "systemd-run --wait --collect --unit nexus-release-late -p LogExtraFields=NEXUS_REVISION=r1"
+    show = f"python3 -I {AGENT_ZIPAPP} failure-log late.release r1"
+    for table in ("users", "orders"):
+        script = f"echo migrating; journalctl --sync; kill -STOP {journald}; /bin/echo no table {table}; exit 3"
+        lab.run("w1", f"{start} sh -c '{script}' || true; kill -CONT {journald}; journalctl --sync")
+        assert lab.run("w1", show) == f"migrating\nno table {table}\n"
 
 
 def test_exec_runs_in_the_instance_environment(services_lab: Lab) -> None:

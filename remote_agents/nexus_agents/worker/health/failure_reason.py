@@ -61,7 +61,7 @@ def read_journal(
     instance: str, matches: Iterable[str], lines: int, timeout: float = JOURNAL_TIMEOUT
 ) -> list[Mapping[str, Any]]:
     """Return the last entries that journalctl's `matches` select, as `read_log` does."""
-    fields = "--output-fields=MESSAGE,SYSLOG_IDENTIFIER,_SYSTEMD_INVOCATION_ID"
+    fields = "--output-fields=MESSAGE,SYSLOG_IDENTIFIER,_SYSTEMD_INVOCATION_ID,INVOCATION_ID,_STREAM_ID,_PID"
     argv = ["journalctl", "--quiet", "--no-pager", "--output=json", fields, f"--lines={lines}", *matches]
     try:
         result = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=timeout, errors="replace")
