@@ -56,7 +56,7 @@ def test_subcommand_prints_the_masked_error_of_the_revision(
     """The last run was stopped before it failed, and journald encodes the colored line as bytes."""
     messages = [list(b"\x1b[31mError: bad password hunter2\x1b[0m"), "starting"]
     entries = "\n".join(json.dumps({"MESSAGE": text, "_SYSTEMD_INVOCATION_ID": n}) for n, text in enumerate(messages))
-    (tmp_path / "journalctl").write_text(f"#!/bin/sh\ncase $* in *web.2.service*REVISION=r2*) echo '{entries}' ;; esac")
+    (tmp_path / "journalctl").write_text(f"#!/bin/sh\ncase $* in *web.2.service*REVISION=r2' '*) echo '{entries}' ;; esac")
     (tmp_path / "journalctl").chmod(0o755)
     (tmp_path / "default").mkdir()
     (tmp_path / "default/web.secrets-1").write_text('{"values": {"DB": "hunter2"}}')
@@ -94,7 +94,9 @@ def test_release_command_shows_the_masked_end_of_its_last_run(
     deep = (TRACEBACK[0], *[TRACEBACK[1]] * 60)
     runs = [(*deep, "OSError: an earlier attempt", "with more lines"), (*deep, "ValueError: hunter2")]
     entries = "\n".join(json.dumps({"MESSAGE": m, "_SYSTEMD_INVOCATION_ID": n}) for n, run in enumerate(runs) for m in run)
-    (tmp_path / "journalctl").write_text(f"#!/bin/sh\ncase $* in *=nexus-release-web.service*=r2*) echo '{entries}' ;; esac")
+    (tmp_path / "journalctl").write_text(
+        f"#!/bin/sh\ncase $* in *=nexus-release-web.service*=r2' '*) echo '{entries}' ;; esac"
+    )
     (tmp_path / "journalctl").chmod(0o755)
     (tmp_path / "default").mkdir()
     (tmp_path / "default/web.secrets-1").write_text('{"values": {"DB": "hunter2"}}')
