@@ -121,3 +121,7 @@ def test_empty_members_wait_for_a_dump_of_the_previous_release(database: Postgre
     finally:
         lab.inv_ok("volume.restore", "db-data", str(file), "--yes", timeout=SECONDS)
     assert database.sql("TABLE note") == "saved"
+    # This supersedes the backup that failed above. Its host would otherwise retry it in a later test's failover.
+    latest = back_up(database, "restored")
+    eventually(lambda: (volume(database)["backup"]["last_backup"] or 0) >= latest["at"] - 1, SECONDS)
+    assert volume(database)["backup"]["state"] == "ok", volume(database)
