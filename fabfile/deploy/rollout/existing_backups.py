@@ -66,13 +66,15 @@ def guard_existing_backups(
 def guard_recovered_volumes(servers: Sequence[Remote], workers: Sequence[Remote], notice: Callable[[str], None]) -> None:
     """Block every volume with a backup policy that has no data. Call this on new managers, before an orchestrator runs.
 
-    A snapshot may predate a volume's placement, and the operator may have prepared an empty disk for it.
+    A snapshot may predate a volume's placement or its marker, and the operator may have prepared an empty disk for it.
     """
     policies, store = read_backup_policies(servers), PlacementStore(servers)
     volumes = list(policies.volumes) if policies else []
     record_discovered_volumes(store, workers, read_deployed_services(servers), lambda host, text: notice(f"{host}: {text}"))
-    for volume in sorted({*volumes} - store.all().keys()):
-        _block_empty_start(servers, volume, [host.name for host in servers[0].cluster.hosts_with_role("worker")])
+    placed_on = {name: [placement.host] for name, placement in store.all().items() if placement.host}
+    all_workers = [host.name for host in servers[0].cluster.hosts_with_role("worker")]
+    for volume in sorted(volumes):
+        _block_empty_start(servers, volume, placed_on.get(volume, all_workers))
     hold_empty_directories(servers, workers, volumes)
 
 
@@ -118,7 +120,7 @@ def _is_known(volume: str, workers: Iterable[str], stored: Collection[str]) -> b
 
 
 def _block_empty_start(servers: Sequence[Remote], volume: str, workers: Sequence[str]) -> None:
-    """Record that every worker has had the volume. Whichever the primary chooses then refuses to create it."""
+    """Record that these workers have had the volume. Whichever the primary chooses then refuses to create it."""
     store = KvStore(servers)
     for host in workers:
         store.put(keys.volume_marker_key(host, volume), True)

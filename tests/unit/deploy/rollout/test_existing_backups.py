@@ -7,7 +7,13 @@ from pathlib import Path
 import pytest
 
 from fabfile.common.refusals import Refusal
-from fabfile.deploy.rollout.existing_backups import check_no_earlier_cluster, guard_joining_workers, hold_empty_directories
+from fabfile.consul_client.kv import KvStore
+from fabfile.deploy.rollout.existing_backups import (
+    check_no_earlier_cluster,
+    guard_joining_workers,
+    guard_recovered_volumes,
+    hold_empty_directories,
+)
 from fabfile.volumes.host_runs import HostRunError
 from fabfile.volumes.model import AWAITING_RESTORE, Placement
 from fabfile.volumes.operations import hold_volume
@@ -86,3 +92,16 @@ def test_replicated_volume_is_held_only_if_no_member_has_data(tmp_path: Path) ->
         hosts.volume_dir("w2", "data").rename(tmp_path / "lost")
         hosts.volume_dir("w1", "data").rmdir()
         assert hold_empty_directories(servers, workers, ["data"]) == ["data"]
+
+
+@pytest.mark.skipif(not can_mount(), reason="needs root and mount namespaces")
+@pytest.mark.parametrize("is_placed", [False, True])
+def test_recovered_volume_cannot_start_empty_if_the_snapshot_has_no_marker(tmp_path: Path, is_placed: bool) -> None:
+    with volume_hosts(tmp_path) as hosts:
+        servers, users = [hosts.fleet["m1"]], services(db=entry(source="data"))
+        hosts.consul.put(keys.BACKUP_POLICIES, to_data(published_applications(users, cluster=BOTH).backups))
+        if is_placed:
+            hosts.consul.put(keys.volume_key("data"), {"host": "w1", "hold": None})
+        guard_recovered_volumes(servers, [hosts.fleet["w1"], hosts.fleet["w2"]], print)
+        marked = [host for host in ("w1", "w2") if KvStore(servers).list_keys(keys.volume_marker_key(host, "data"))]
+        assert marked == (["w1"] if is_placed else ["w1", "w2"])
