@@ -85,13 +85,13 @@ class AlertAgent:
 
     def tick(self) -> None:
         """Run one iteration of the main loop."""
-        ping_watchdog(self._consul.connection_status.status())
         if has_leader := self._has_leader():
             self._leader_seen_at, self._leader_seen_unix = now(), wall_time()
             with suppress(ConsulError):  # the unit's status reports the error
                 self._sync_with_cluster()
         self._check_no_leader(has_leader)
         self._retry_unsent(has_leader)
+        ping_watchdog(self._consul.connection_status.status())
 
     def _has_leader(self) -> bool:
         try:

@@ -118,7 +118,7 @@ def main(settings: Mapping[str, Any], token: str) -> int:
     notify("READY=1")
     log(f"serving the metrics of {settings['host']} on {settings['socket']}")
     while True:
+        recorder.tick()  # first, so that a deploy that waits for the tokens sees the latest result
         error = listener.error if listener else ""
         ping_watchdog(Status(error, errno.EADDRNOTAVAIL) if error else consul.connection_status.status())
-        recorder.tick()
         sleep(POLL_INTERVAL)

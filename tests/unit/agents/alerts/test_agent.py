@@ -13,7 +13,7 @@ import pytest
 
 from fabfile.consul_client import acl_policies
 from nexus_agents.alerts import agent, host_facts, incidents, no_leader, outbox
-from nexus_agents.common.consul import Consul, ConsulError
+from nexus_agents.common.consul import Consul, ConsulError, Status
 from nexus_agents.protocol import keys
 from tests.sim.consul_model.backends import RealConsul
 from tests.support.alert_receivers import ReceivedRequests, http_receiver
@@ -117,6 +117,17 @@ def test_tokens_grant_only_the_required_permissions(server: RealConsul, receiver
             consul.put(f"/v1/kv/{key}", 1)
     for alerter in agents:
         assert alerter._consul.connection_status.status().text == "reads and writes Consul"
+
+
+def test_rejected_token_is_reported_in_the_same_tick(
+    server: RealConsul, receiver: ReceivedRequests, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reported: list[Status] = []
+    monkeypatch.setattr("nexus_agents.common.consul.FAILURE_REPORT_DELAY", 0)
+    monkeypatch.setattr(agent, "ping_watchdog", reported.append)
+    monkeypatch.setitem(TOKENS, "w1", "cccccccc-0000-0000-0000-000000000000")
+    make_agent("w1", server, receiver, tmp_path).tick()
+    assert "ACL not found" in reported[-1].text
 
 
 @restarts_consul
