@@ -232,11 +232,16 @@ def declare_writers(project: ProjectDraft, accepted: Services) -> None:
                 by_path.setdefault(host_path(mount), {}).setdefault(service.name, n)
     for writers in (writers for writers in by_path.values() if len(writers) > 1):
         name, n = next(iter(writers.items()))
-        entries = drafts[name].keys["volumes"] = list(drafts[name].keys["volumes"])  # drafts may share the list
-        if not isinstance(entry := entries[n], dict):
-            source, target, _ = _parse_mount(drafts[name], entry, "volumes")
-            entry = {"source": source or target, "target": target}
-        entries[n] = entry | {"writers": list(writers)}
+        set_mount_keys(drafts[name], n, writers=list(writers))
+
+
+def set_mount_keys(draft: ServiceDraft, index: int, **keys: object) -> None:
+    """Add keys to one entry of the service's `volumes`, which gets the long form."""
+    entries = draft.keys["volumes"] = list(draft.keys["volumes"])  # drafts may share the list
+    if not isinstance(entry := entries[index], dict):
+        source, target, read_only = _parse_mount(draft, entry, "volumes")
+        entry = {"source": source or target, "target": target, **({"read_only": True} if read_only else {})}
+    entries[index] = entry | keys
 
 
 def _parse_mount(draft: ServiceDraft, entry: Any, key: str) -> tuple[str, str, bool]:

@@ -31,6 +31,7 @@ from ..importers.writer import list_required_variables, list_service_steps, rend
 from ..workspace.services_file import SERVICES_FILE
 from . import sites
 from .availability import service_points
+from .backups import LOCAL_KEEP, schedule_backups
 from .code import DJANGO_SETTINGS, OTHER_MANIFESTS, CodeReader, require_dockerfile
 from .compose import read_compose_project, read_development_services, runs_development_server
 from .ignore import build_paths, exclude_private_files
@@ -64,6 +65,7 @@ def describe_application(
     source: str = "",
     workers: int = 1,
     can_back_up: bool = False,
+    is_backup_local: bool = False,
     capacity: Mapping[str, ClusterHost] | None = None,
 ) -> Application:
     """Return the files and secrets that the application in `directory` needs.
@@ -73,6 +75,7 @@ def describe_application(
         source: The value of `--from`.
         workers: The number of workers in the cluster.
         can_back_up: Whether the cluster has or gets a backup repository.
+        is_backup_local: Whether that is only a size-limited one on the cluster's only server.
         capacity: The available workers, each with the memory that this application can use.
 
     Raises:
@@ -81,10 +84,10 @@ def describe_application(
     repository = Repository(directory, environment)
     detector = _Detector(repository, domain or ANY_DOMAIN, workers, parse_source(repository, source))
     if not os.path.lexists(directory / SERVICES_FILE):
-        return detector.describe(can_back_up, capacity or {})
+        return detector.describe(can_back_up, is_backup_local, capacity or {})
     if source:
         raise InputError([f"--from: {SERVICES_FILE} exists, and init does not change it"], "delete it to start again")
-    return detector.review(can_back_up)
+    return detector.review(can_back_up, is_backup_local)
 
 
 class _Detector:
@@ -93,9 +96,8 @@ class _Detector:
     def __init__(self, repository: Repository, domain: str, workers: int, source: Source) -> None:
         self._repository, self._domain, self._workers, self._source = repository, domain, workers, source
         self._app = Application("")
-        self._own: list[ServiceDraft] = []  # the services whose volumes were not imported
 
-    def review(self, can_back_up: bool) -> Application:
+    def review(self, can_back_up: bool, is_backup_local: bool) -> Application:
         """Return what an existing services.yml still needs."""
         app, repository, text = self._app, self._repository, self._repository.read(SERVICES_FILE)
         app.found = SERVICES_FILE
@@ -109,14 +111,18 @@ class _Detector:
             return app
         used = dict.fromkeys(name for service in services for name in all_secret_names(service))
         app.missing_secrets = [name for name in used if name not in database_secret_names(services)]
-        app.has_backups = can_back_up and any(service.postgres for service in services)
+        by_default = ", ".join(service.short_name for service in services if service.postgres and not service.volume_backups)
+        app.has_backups = can_back_up and bool(by_default or any(any(s.volume_backups.values()) for s in services))
+        if by_default and is_backup_local:
+            advice = f"set backup: {{every: 1h, keep: {LOCAL_KEEP}}} on its volume"
+            app.notes.append(f"{by_default}: 30 days of dumps may not fit in the repository; {advice}")
         app.single_points += service_points(services, {})
         app.domains = [name for keys in entries.values() for name in repository.domains_of(as_mapping(keys))]
         if self._domain not in (ANY_DOMAIN, *app.domains):
             app.steps.append(f"Set domain: {self._domain} in {SERVICES_FILE}, which init does not change")
         return app
 
-    def describe(self, can_back_up: bool, capacity: Mapping[str, ClusterHost]) -> Application:
+    def describe(self, can_back_up: bool, is_backup_local: bool, capacity: Mapping[str, ClusterHost]) -> Application:
         """Return a new services.yml and what it needs."""
         app, repository = self._app, self._repository
         app.found, project = self._detect() if self._source.kind is SourceKind.AUTOMATIC else self._read_chosen()
@@ -128,21 +134,9 @@ class _Detector:
                 [f"{app.found}: no service can be converted", *app.steps], "fix it, then run this command again"
             )
         convert_databases(repository, project, capacity, app)
-        self._own = [draft for draft in self._own if draft in project.services]
         app.single_points += service_points(repository.parse(project), app.single_reasons)
         app.steps += list_service_steps(project)
-        databases = [draft.name for draft in project.services if "postgres" in draft.keys]  # a deploy schedules their dumps
-        if databases and not can_back_up:
-            app.notes.append(
-                f"{', '.join(databases)}: no backups until you add a repository: docs/guides/back-up-volumes.md"
-            )
-        if can_back_up:
-            app.has_backups = sum(map(_schedule_backups, self._own)) > 0 or bool(databases)
-            app.comments += [
-                f"a daily backup stops {draft.name} for a few seconds; the first runs just after the deploy"
-                for draft in self._own
-                if "volumes" in draft.keys and "backup" not in draft.keys
-            ]
+        schedule_backups(repository, project, app, can_back_up=can_back_up, is_local=is_backup_local)
         collect_secrets(repository, project, app)
         self._summarize(project)
         if others := list_sources(repository, (app.found, *app.used_sources)):
@@ -172,7 +166,7 @@ class _Detector:
             project = read_compose_project(repository, source.path, domain, app, is_chosen=True)
         elif source.kind is SourceKind.KAMAL:
             project = read_kamal_project(repository, domain, app)
-        elif found := self._read_code(CodeReader(repository, domain, self._workers, app, ProjectDraft(), source=source)):
+        elif found := CodeReader(repository, domain, self._workers, app, ProjectDraft(), source=source).read():
             return found
         else:
             raise InputError(["--from: no framework that init can build was found"], "omit --from, or name a file")
@@ -184,7 +178,7 @@ class _Detector:
         if compose and (others := read_development_services(repository, compose)):
             reader = CodeReader(repository, self._domain, self._workers, Application(""), others, is_compose_unused=True)
             with suppress(InputError):  # without another way to run the code, the Compose file is used
-                if reader.read() and (found := self._read_code(replace(reader, app=self._app))):
+                if reader.read() and (found := replace(reader, app=self._app).read()):
                     self._app.notes.append(f"{compose} is for development, so only its databases are used")
                     return found
         trial = Application("")  # its notes apply only if the Compose file is used
@@ -201,18 +195,13 @@ class _Detector:
         if re.search(r"(?m)^service:", repository.read(KAMAL_FILE)):
             project = read_kamal_project(repository, self._domain, self._app)
             return KAMAL_FILE, complete_imported(repository, project, self._domain, self._app)
-        if found := self._read_code(CodeReader(repository, self._domain, self._workers, self._app, imported)):
+        if found := CodeReader(repository, self._domain, self._workers, self._app, imported).read():
             return found
         if site := sites.find_plain_site(repository, self._app):
             return site[0], self._single("web", **site[1])
         if self._has_code() or not all(map(_NOT_CODE.fullmatch, repository.names)):
             require_dockerfile("no application that init can build was found")
         return "", self._hello()
-
-    def _read_code(self, reader: CodeReader) -> tuple[str, ProjectDraft] | None:
-        if found := reader.read():
-            self._own = [draft for draft in found[1].services if draft not in reader.development.services]
-        return found
 
     def _has_code(self) -> bool:
         return bool(self._repository.sources) or any(map(self._repository.has, ("Dockerfile", "Procfile", *OTHER_MANIFESTS)))
@@ -308,14 +297,3 @@ class _Detector:
         if app.domains == [ANY_DOMAIN] and any(repository.search(r"^\s*config\.force_ssl = true")):
             steps.append(f"Set a domain in {SERVICES_FILE}: config.force_ssl requires HTTPS")
         return steps
-
-
-def _schedule_backups(draft: ServiceDraft) -> bool:
-    """Give the service's volumes a backup policy, and return whether it has any."""
-    # Without a dump command, each backup stops the service briefly.
-    policy = {"every": "1h" if "backup" in draft.keys else "1d", "keep": "14d"}
-    entries = (entry for entry in draft.keys.get("volumes", ()))
-    volumes = [e if isinstance(e, dict) else dict(zip(("source", "target"), e.split(":"), strict=True)) for e in entries]
-    if volumes:
-        draft.keys["volumes"] = [{**volume, "backup": policy} for volume in volumes]
-    return bool(volumes)

@@ -24,6 +24,7 @@ from .packages import PYTHON_MANIFESTS, read_dependencies
 from .production import Code
 from .repository import Repository
 from .sources import KAMAL_FILE
+from .storage import UPLOAD_PATH
 from .variables import Variables, find_fixed_signing_keys, library_values, own_address, read_variables
 
 _OWN_LOGIN = re.compile(r"(\w+_)?(PIN|PASSCODE|ACCESS_CODE)")
@@ -75,7 +76,7 @@ def complete_imported(top: Repository, project: ProjectDraft, domain: str, app: 
             # Docker would mount an anonymous volume over that part of a named one.
             parents = tuple(posixpath.join(path, "") for path in settings.volumes)
             declared = (path.rstrip("/") for path in stage.volumes if posixpath.join(path, "") not in parents)
-            settings.volumes += [path for path in declared if path.startswith(parents)]
+            settings.volumes += [path for path in declared if path.startswith(parents) or UPLOAD_PATH.search(path)]
             production.add_volumes(draft, settings.volumes[len(mounted) :], draft.name)
             _complete_variables(code, draft, project, domain, app, lookup=top.lookup)
             if not any("SECRET" in name for name in (*draft.variables, *draft.keys.get("secrets", ()))):

@@ -22,6 +22,7 @@ from ..importers.writer import render_value
 from ..placement.capacity import Workload
 from .model import Target, to_name
 
+LOCAL_BACKUP_LIMIT = "backups on the same server undo mistakes, but do not survive the loss of that server"
 _WEB_PORTS = {80, 443}
 _MIN_MEMORY_KB = 850_000  # what the kernel reports for a 1 GB server, with a margin
 _MIN_DISK_KB = 2 << 20
@@ -214,7 +215,7 @@ def _join(ports: Collection[int]) -> str:
     return ", ".join(map(str, sorted(ports)))
 
 
-def render_hosts_file(name: str, hosts: Sequence[Host], key: str, *, with_backups: bool = False) -> str:
+def render_hosts_file(name: str, hosts: Sequence[Host], key: str) -> str:
     """Render hosts.yml. `key` is the path of the SSH key, or an empty string."""
     lines = ["# The servers of this cluster. `nexus host.keys` lists all settings.", f"cluster: {render_value(name)}", ""]
     if key:
@@ -228,10 +229,18 @@ def render_hosts_file(name: str, hosts: Sequence[Host], key: str, *, with_backup
         keys = ("ssh", "user", "port", "roles", "advertise", "firewall_coexist")
         entry = {key: value for key in keys if (value := getattr(host, key))}
         lines.append(f"  {render_value(host.name)}: {render_value(entry)}")
-    if with_backups:
-        lines += [
-            "",
-            "# Two, so that every volume has a copy on another host. Only a bucket survives the loss of all hosts.",
-        ]
-        lines += ["backups:", *(f"  copy{n}: {render_value({'host': host.name})}" for n, host in enumerate(hosts[-2:], 1))]
     return "\n".join(lines) + "\n"
+
+
+def render_repositories(hosts: Sequence[Host], facts: Mapping[str, Facts]) -> str:
+    """Render the `backups` key of hosts.yml. On a single server, backups may use a quarter of the free space."""
+    if len(hosts) > 1:
+        comment = "Two, so that every volume has a copy on another host. Only a bucket survives the loss of all hosts."
+        entries = {f"copy{n}": {"host": host.name} for n, host in enumerate(hosts[-2:], 1)}
+    else:
+        comment = (
+            f"{LOCAL_BACKUP_LIMIT.capitalize()}.\n"
+            "# For that, add an entry for a bucket or another host. New backups fail when max_size is reached."
+        )
+        entries = {"local": {"host": hosts[0].name, "max_size": f"{max(1, (facts[hosts[0].name].disk_kb >> 20) // 4)}G"}}
+    return f"\n# {comment}\nbackups:\n" + "".join(f"  {name}: {render_value(entry)}\n" for name, entry in entries.items())

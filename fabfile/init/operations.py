@@ -75,8 +75,10 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
         excluded = inventory.exclude_balancers(names, inventory.visitor_addresses(facts, addresses), listening)
         proposed = inventory.propose_hosts(hosts, facts, addresses, excluded)
         capacity = inventory.worker_capacity(proposed, facts, Workload())
-        application = describe(workers=len(hosts), can_back_up=len(hosts) > 1, capacity=capacity)
-        files[HOSTS_FILE], cluster = _render(request, proposed, env, with_backups=application.has_backups)
+        is_local = len(hosts) == 1
+        application = describe(workers=len(hosts), can_back_up=True, is_backup_local=is_local, capacity=capacity)
+        backups = inventory.render_repositories(proposed, facts) if application.has_backups else ""
+        files[HOSTS_FILE], cluster = _render(request, proposed, env, backups)
     else:
         if is_new:
             cluster = join.find_cluster(request, cluster, env)
@@ -88,7 +90,11 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
             cluster.hosts, facts, _fetch_workload(cluster, facts), "" if is_new else DEFAULT_APP
         )
         workers = len(cluster.hosts_with_role("worker"))
-        application = describe(workers=workers, can_back_up=bool(cluster.backups), capacity=capacity)
+        can_back_up = bool(cluster.backups)
+        is_local = can_back_up and len(cluster.hosts) == 1 and all(entry.max_size for entry in cluster.backups.values())
+        application = describe(workers=workers, can_back_up=can_back_up, is_backup_local=is_local, capacity=capacity)
+    if application.has_backups and len(cluster.hosts) == 1 and not cluster.has_bucket:
+        application.notes.append(f"{inventory.LOCAL_BACKUP_LIMIT}; add a bucket: docs/guides/back-up-volumes.md")
     with suppress(InputError):  # the steps list the errors of an existing services.yml
         application.name = load_application(directory).name
     if is_new and members:
@@ -131,13 +137,11 @@ def apply(proposal: Proposal) -> None:
         undo.pop_all()
 
 
-def _render(
-    request: Request, hosts: Sequence[Host], env: Mapping[str, str], *, with_backups: bool = False
-) -> tuple[str, Cluster]:
+def _render(request: Request, hosts: Sequence[Host], env: Mapping[str, str], backups: str = "") -> tuple[str, Cluster]:
     key, home = request.key, home_directory(env)
     if Path(key).is_relative_to(home):  # undo the shell's expansion, so that the file also works on other machines
         key = f"~/{Path(key).relative_to(home)}"
-    text = inventory.render_hosts_file(request.name, hosts, key, with_backups=with_backups)
+    text = inventory.render_hosts_file(request.name, hosts, key) + backups
     return text, load_hosts_text(text, request.directory / HOSTS_FILE, env, request.directory)[0]
 
 

@@ -16,6 +16,7 @@ from .packages import python_requirements
 from .repository import Repository
 
 DATA_DIRECTORY = "/data"  # for the files whose location `init` can choose
+UPLOAD_PATH = re.compile(r"(?i)(?<![a-z])(uploads?|media(files)?)(?![a-z])")
 _SQLITE_SUFFIXES = (".db", ".sqlite", ".sqlite3")
 _PART = r"""["'`][\w./-]+["'`]"""
 _PARTS = rf"(?:{_PART}\s*[,/+]\s*){{0,6}}"  # as in `join(base, "data", …)` and `BASE / "data" / …`

@@ -174,6 +174,17 @@ def test_secrets_reach_only_the_vault_and_survive_further_runs(project: Project)
     assert project.files() == files
 
 
+def test_one_server_gets_a_limited_repository(project: Project) -> None:
+    (project.directory / "compose.yml").write_text(COMPOSE)
+    for _ in ("a new hosts.yml", "an existing one"):
+        assert any("do not survive" in note for note in project.init_confirmed()["notes"])
+        cluster = load_project(None, {}, project.directory)[0]
+        assert cluster.backups["local"].max_size
+        assert b"do not survive" in project.files()["hosts.yml"]
+        assert b"backup: {every: 1h, keep: 3d}" in project.files()["services.yml"]
+        (project.directory / "services.yml").unlink()
+
+
 @pytest.mark.slow
 def test_three_servers_behind_one_address(project: Project) -> None:
     (project.directory / "compose.yml").write_text(COMPOSE)
