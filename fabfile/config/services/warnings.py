@@ -77,7 +77,8 @@ def _backup_problems(volume: str, service: Service, cluster: Cluster, host: str 
     candidates = {host} if host else {h.name for h in cluster.hosts if service.can_run_on(h)}
     if len(stores) == 1 and stores <= candidates and not service.is_member:
         verb, advice = ("is", "") if stores == candidates else ("may be placed", ", or choose another worker with labels")
-        yield f"{verb} on {min(stores)}, which also has its only backups; add a repository elsewhere{advice}"
+        remedy = f"to survive the loss of that host, add a bucket or a repository on another host{advice}"
+        yield f"{verb} on {min(stores)}, which also has its only backups; {remedy}"
     if service.backup and len(service.pinned_volumes) > 1:
         yield f"is backed up as files: the backup command is not used, because {service.short_name} has several volumes"
     if backup.live and database_data_directory(service.image or ""):

@@ -191,7 +191,7 @@ def test_volumes_keep_their_policies_without_a_services_file() -> None:
         (entry(False), "m1", ""),
         (entry(), "w1", ""),
         (entry(POLICY | {"to": "nearby"}), "m1", ""),
-        (entry(POLICY | {"to": "nearby"}), "w1", "is on w1, which also has its only backups"),
+        (entry(POLICY | {"to": "nearby"}), "w1", "is on w1, which also has its only backups; to survive"),
         (entry(POLICY | {"to": "nearby"}), "", "may be placed on w1"),
         (entry(POLICY | {"live": True}) | {"image": "postgres:17"}, "m1", "may be corrupt"),
     ],
