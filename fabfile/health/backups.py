@@ -60,7 +60,8 @@ def findings_json(repository: RepositoryHealth) -> list[dict[str, Any]]:
 
 
 def _problem(kind: ProblemKind, source: RepositoryHealth | DrillHealth, now: float) -> Problem:
-    return Problem(kind, {"name": source.volume, "what": source.describe_problem(now)})
+    hint = source.remedy if isinstance(source, RepositoryHealth) else ""
+    return Problem(kind, {"name": source.volume, "what": source.describe_problem(now)}, hint=hint)
 
 
 def backup_rows(health: BackupHealth, volumes: Iterable[str] = ()) -> list[list[str]]:

@@ -67,7 +67,7 @@ def backup_conditions(cluster: AlertInputs, rules: Rules, now: float) -> Iterato
                 text=single_line(repository.describe_problem(now), _MAX_TEXT),
                 resolved_text=f"{repository.subject} is no longer failing or overdue",
                 action=f"changes since the last good backup cannot be restored from {repository.destination}",
-                next_command=_NEXT_COMMAND,
+                next_command=repository.remedy or _NEXT_COMMAND,
                 min_duration=rules["backup"],
                 level=int(repository.is_overdue),
                 urgent=repository.is_overdue,

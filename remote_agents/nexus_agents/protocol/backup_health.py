@@ -97,6 +97,13 @@ class RepositoryHealth:
         source = "the cluster state" if self.volume == CONSUL else f"volume {self.volume}"
         return f"the backup of {source} to {self.destination}"
 
+    @property
+    def remedy(self) -> str:
+        """What to do about a full repository, in which nothing expires. Empty for other failures."""
+        if self.failure and self.failure.reason is FailureReason.FULL:
+            return "free space, or raise the repository's max_size in hosts.yml and deploy with --hosts all"
+        return ""
+
     def describe_problem(self, now: float) -> str:
         """Describe a failed or overdue backup. The text may quote a host, and is not sanitized."""
         return _describe_problem(self.subject, f"last good backup: {self.describe_last_good(now)}", self.failure)

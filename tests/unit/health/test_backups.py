@@ -97,6 +97,13 @@ def test_a_cluster_that_is_not_the_owner_reports_one_problem(state: OwnershipSta
     assert (alert.urgent, alert.min_duration) == ((False, 3600) if state is OwnershipState.RECOVERED else (True, 10))
 
 
+@pytest.mark.parametrize("failure", [FULL, Failure(reason=FailureReason.DENIED)])
+def test_full_repository_names_the_remedy(failure: Failure) -> None:
+    values = backup_values(NOW) | {REPORT: BackupReport(results={"nearby": BackupResult(at=NOW, failure=failure)})}
+    [problem], [alert] = diagnostics(values).health.typed_problems, alerts(values).values()
+    assert ["max_size" in text for text in (problem.first_step, alert.next_command)] == [failure is FULL] * 2
+
+
 def test_the_outage_of_a_scheduled_backup_is_reported() -> None:
     result = BackupResult(at=NOW - 250, stopped_for=6.5)  # a run starts before its snapshot
     values = backup_values(NOW) | {REPORT: BackupReport(results={"nearby": result, "offsite": result})}

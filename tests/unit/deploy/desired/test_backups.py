@@ -49,6 +49,13 @@ def test_enabling_and_disabling_backups_restarts_only_the_metrics_agent(name: st
     assert NEARBY.path not in on.serialize(), "cleaning deletes the directories that a manifest lists"
 
 
+def test_raising_max_size_restarts_only_the_backup_server() -> None:
+    clusters = (replace(CLUSTER, backups={"local": BackupDestination(host="all1", max_size=n << 30)}) for n in (1, 2))
+    before, after = (desired_manifest("all1", context=replace(CONTEXT, cluster=cluster)) for cluster in clusters)
+    changes = [(unit.name, unit.action) for unit in diff_host("all1", after, facts_for(before)).units]
+    assert changes == [(paths.BACKUP_SERVER_UNIT, UnitAction.RESTART)]
+
+
 def test_only_managers_get_the_master_key() -> None:
     holders = {
         (host.name, file.mode, file.is_secret)
