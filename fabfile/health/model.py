@@ -15,8 +15,10 @@ from nexus_agents.protocol.service_health import Availability, ServiceVerdict
 from nexus_agents.protocol.timing import TimingProfile
 
 from ..common.errors import HostError, HostKeyError
+from ..common.formatting import sanitize_line
 from ..common.version import VERSION
 from ..config.model.cluster import Cluster, Host
+from ..config.model.postgres import find_databases
 from ..facts.firewalls import blocking_firewalls
 from ..facts.identity import read_identities
 from ..facts.model import Facts, LeftoverFault, UnmanagedFirewall
@@ -151,7 +153,7 @@ class ClusterHealth:
         These are maintenance, failed versions, recent restarts, running drills, and other firewalls (only `verify` tests
         whether they block cluster traffic).
         """
-        return tuple(note.line for note in self.typed_notes)
+        return (*(note.line for note in self.typed_notes), *_missing_backup_notes(self.consul))
 
     @property
     def typed_notes(self) -> tuple[Problem, ...]:
@@ -290,6 +292,16 @@ def _quorum_problems(consul: ConsulStatus, hosts: Iterable[HostHealth]) -> Itera
         missing = ", ".join(sorted({m.host.name for m in managers} - set(consul.voters)))
         values = {"voters": str(len(consul.voters)), "managers": str(len(managers)), "missing": missing}
         yield Problem(ProblemKind.MISSING_VOTERS, values)
+
+
+def _missing_backup_notes(consul: ConsulStatus) -> Iterator[str]:
+    """Name the databases without a schedule. These are not typed notes, because `doctor` checks all volumes itself."""
+    health, scheduled = consul.services_health, consul.backups.volumes if consul.backups else {}
+    exempt = {service.name for service in health.services if service.has_disposable_volume}
+    for name, database in find_databases(health.workload.specs.values()).items():
+        if not any(spec.name in exempt or scheduled.keys() & spec.pinned_volumes for spec in database.specs):
+            advice = "deploy its project again" if consul.backups else "add a repository: docs/guides/back-up-volumes.md"
+            yield sanitize_line(f"database {name} has no scheduled backup; {advice}")
 
 
 def _release_notes(consul: ConsulStatus) -> Iterator[Problem]:

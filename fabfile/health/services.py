@@ -159,6 +159,7 @@ class ServiceHealth:
         is_release_deferred: Whether it is stopped, and the release command of its version has yet to succeed.
         deferred_by: The stopped service that its new version waits for, or empty.
         server_errors: Its recent responses, if most of them had a 5xx status.
+        has_disposable_volume: Whether one of its volumes has `backup: false`.
         active_hosts: The live hosts that are assigned, or still report, an instance, a run or its release command.
         unconfirmed_hosts: Likewise, the hosts that are down.
     """
@@ -187,6 +188,7 @@ class ServiceHealth:
     is_release_deferred: bool = False
     deferred_by: str = ""
     server_errors: ResponseCount | None = None
+    has_disposable_volume: bool = False
     active_hosts: tuple[str, ...] = field(default=(), compare=False)
     unconfirmed_hosts: tuple[str, ...] = field(default=(), compare=False)
 

@@ -28,6 +28,7 @@ from nexus_agents.protocol.volumes import AnonymousVolumes, VolumePlacement
 
 from ..common.formatting import sanitize_line
 from ..config.model.overrides import list_overrides
+from ..config.model.record import ApplicationRecord
 from ..consul_client.kv import KvEntry, json_by_key, values_by_key
 from ..consul_client.published_services import parse_stops
 from ..placement.capacity import Workload
@@ -120,6 +121,8 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
     applied = try_from_data(StopStatus, values.get(keys.STOP_STATUS)) or StopStatus()
     idle, occupied = stops.keys() | applied.unstarted, _hosts_by_service(assignments, reports, values)
     failing = _failing_services(values, live)
+    records = (try_from_data(ApplicationRecord, value) for key, value in values.items() if key.startswith(keys.APPLICATIONS))
+    disposable = {name for record in records if record for name, settings in record.settings.items() if settings.disposable}
     for name in sorted({*_names(desired), *instances}):
         update = updates.get(name, Update())
         spec, reason = update.spec, sanitize_line(waiting.get(name, ""))
@@ -153,6 +156,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
                 is_release_deferred=name in stops and not update.rollout and _needs_release(spec, release),
                 deferred_by=sanitize_line(deferral.stopped) if deferral else "",
                 server_errors=None if any(override.service == name for override in overrides) else failing.get(name),
+                has_disposable_volume=name in disposable,
                 active_hosts=tuple(sorted(occupied[name] & live)),
                 unconfirmed_hosts=tuple(sorted(occupied[name] - live)),
             )

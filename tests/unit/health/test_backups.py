@@ -3,14 +3,24 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from fabfile.config.model.application import desired_application
 from fabfile.config.model.cluster import BackupDestination
+from fabfile.config.model.postgres import Layout
+from fabfile.config.model.record import ApplicationRecord
+from fabfile.config.model.service import desired_services
+from fabfile.config.services.parser import parse_services
+from fabfile.config.yaml.file_reader import null_reader
 from fabfile.doctor.diagnose import diagnose
 from fabfile.doctor.model import Diagnostics
 from fabfile.health.backups import backup_rows
+from fabfile.health.model import ClusterHealth, ConsulStatus
+from fabfile.health.services_parser import parse_services_health
+from fabfile.postgres.expand import with_layouts
 from nexus_agents.alerts.backup_rules import backup_conditions
 from nexus_agents.alerts.cluster_state import AlertInputs
 from nexus_agents.common.consul import KvSnapshot
@@ -29,6 +39,7 @@ from nexus_agents.protocol.backups import (
 )
 from nexus_agents.protocol.ownership import Ownership, OwnershipState
 from nexus_agents.protocol.spec import VolumeMount
+from tests.support.consul.kv_entries import from_api
 from tests.support.messages import make_spec
 from tests.support.samples.backup_health import (
     DAY,
@@ -41,6 +52,7 @@ from tests.support.samples.backup_health import (
     policies,
     repository_status,
 )
+from tests.support.samples.cluster import CLUSTER
 from tests.support.samples.diagnostics import NOW, make_diagnostics, status
 
 NEARBY, REPORT = keys.repository_status_key("data", "nearby"), keys.backup_report_key("w1", "data")
@@ -102,6 +114,23 @@ def test_full_repository_names_the_remedy(failure: Failure) -> None:
     values = backup_values(NOW) | {REPORT: BackupReport(results={"nearby": BackupResult(at=NOW, failure=failure)})}
     [problem], [alert] = diagnostics(values).health.typed_problems, alerts(values).values()
     assert ["max_size" in text for text in (problem.first_step, alert.next_command)] == [failure is FULL] * 2
+
+
+@pytest.mark.parametrize("members", [1, 3])
+@pytest.mark.parametrize(("setting", "is_scheduled"), [("", False), ("", True), ("backup: false", False)])
+def test_database_without_a_backup_is_a_note(members: int, setting: str, is_scheduled: bool) -> None:
+    volume = f"{{source: data, target: /var/lib/postgresql/data, {setting}}}"
+    text = f"services: {{db: {{postgres: 17, replicas: {members}, volumes: [{volume}]}}}}"
+    layouts = {"db": Layout(1, ("w1", "w2", "w3"))} if members == 3 else {}
+    services = with_layouts(parse_services(text, Path("services.yml"), null_reader, {}), layouts)
+    record = desired_application(CLUSTER, services, ApplicationRecord()).record
+    values = {keys.DESIRED_SERVICES: desired_services(services), f"{keys.APPLICATIONS}default": record}
+    consul = ConsulStatus(
+        services_health=parse_services_health(from_api(kv_entries(values)), []),
+        backups=backup_health(backup_values(NOW), NOW) if is_scheduled else None,
+    )
+    notes = ClusterHealth(CLUSTER, consul, ()).notes
+    assert sum("db has no scheduled backup" in note for note in notes) == (not (setting or is_scheduled))
 
 
 def test_the_outage_of_a_scheduled_backup_is_reported() -> None:

@@ -254,7 +254,7 @@ def test_agent_errors_are_suppressed_without_raft_leader() -> None:
 
 
 def test_database_without_the_current_checks_is_noted() -> None:
-    assert not evaluate(replace(HEALTHY, services_health=database_health())).notes
+    assert not evaluate(replace(HEALTHY, services_health=database_health())).typed_notes
     [note] = evaluate(replace(HEALTHY, services_health=database_health(recipe=1))).typed_notes
     assert note.kind is ProblemKind.DATABASE_OUTDATED
 
