@@ -25,5 +25,6 @@ services:
     env:
       POSTGRES_USER: guestbook
       POSTGRES_PASSWORD_FILE: /run/secrets/DB_PASSWORD
-    backup: [pg_dump, -U, guestbook]
+    # Saves only this database, without other users or their grants.
+    backup: [pg_dump, -U, guestbook, --no-owner, --no-acl]
     restore: [psql, -U, guestbook, -q, -v, ON_ERROR_STOP=1]

@@ -17,12 +17,14 @@ _ACCOUNT = "app"  # the name of the user and of its database
 _MYSQL_ROOT = "MYSQL_PWD=$$MYSQL_ROOT_PASSWORD"
 # The password is passed as a file, because every user of the host can read a command's arguments.
 _MONGO_LOGIN = f"""-u {_ACCOUNT} --config <(echo "password: '$$MONGO_INITDB_ROOT_PASSWORD'")"""
+_ONE_DATABASE = f"saves only the database {_ACCOUNT}, without other users or their grants"
 # Redis has no client command that loads a dump. The rewrite then stores the loaded data in its append-only file.
 _REDIS_RESTORE = """\
 cat >/data/dump.rdb
 redis-cli -e debug reload nosave
 redis-cli -e bgrewriteaof
-until redis-cli info persistence | grep -q aof_rewrite_in_progress:0; do sleep 1; done
+while redis-cli info persistence | grep -Eq 'aof_rewrite_(in_progress|scheduled):1'; do sleep 1; done
+redis-cli info persistence | grep aof_last_bgrewrite_status:ok
 """
 
 
@@ -35,6 +37,7 @@ class Database:
         drivers: The dependencies that show its use, each with the suffix of SQLAlchemy's URL scheme for it.
         password: The name of the secret with which the application logs in.
         prefixes: A pattern for the start of the variables that describe a connection.
+        dump_limit: What its `backup` command does not guarantee.
     """
 
     name: str
@@ -48,6 +51,7 @@ class Database:
     prefixes: str
     keys: Mapping[str, Any]
     env: Mapping[str, str]
+    dump_limit: str = ""
 
 
 POSTGRES = Database(
@@ -64,10 +68,11 @@ POSTGRES = Database(
     keys={  # the commands remain only if `postgres.convert_databases` must keep the container, as for PostGIS
         "secrets": {"POSTGRES_PASSWORD": "DB_PASSWORD"},
         "check": {"exec": ["pg_isready", "-h", "127.0.0.1"]},  # the temporary server of the first start has no TCP port
-        "backup": ["pg_dump", "-U", _ACCOUNT, "--clean", "--if-exists"],
+        "backup": ["pg_dump", "-U", _ACCOUNT, "--clean", "--if-exists", "--no-owner", "--no-acl"],
         "restore": ["psql", "-U", _ACCOUNT, "-q", "-v", "ON_ERROR_STOP=1"],
     },
     env={"POSTGRES_USER": _ACCOUNT},
+    dump_limit=_ONE_DATABASE,
 )
 MYSQL = Database(
     name="MySQL",
@@ -89,6 +94,7 @@ MYSQL = Database(
         "restore": ["sh", "-c", f"{_MYSQL_ROOT} mysql -uroot {_ACCOUNT}"],
     },
     env={"MYSQL_USER": _ACCOUNT, "MYSQL_DATABASE": _ACCOUNT},
+    dump_limit=f"{_ONE_DATABASE}, and only InnoDB tables consistently",
 )
 REDIS = Database(
     name="Redis",
@@ -132,6 +138,7 @@ MONGODB = Database(
         "restore": ["bash", "-c", f"mongorestore {_MONGO_LOGIN} --archive --drop --stopOnError --nsExclude 'admin.*'"],
     },
     env={"MONGO_INITDB_ROOT_USERNAME": _ACCOUNT},
+    dump_limit="is not consistent during writes, and other users are not restored",
 )
 SQL_DATABASES = (POSTGRES, MYSQL)
 DATABASES = (*SQL_DATABASES, REDIS, MONGODB)
@@ -184,4 +191,7 @@ def service_for(database: Database, image: str) -> ServiceDraft:
     image = image if image and database is POSTGRES else database.image
     volume = f"{database.service}-data:{database_data_directory(image)}"
     keys = {"image": image, "port": database.port, "volumes": [volume], **deepcopy(dict(database.keys))}
-    return ServiceDraft(database.service, keys, dict(database.env))
+    draft = ServiceDraft(database.service, keys, dict(database.env))
+    if database.dump_limit:
+        draft.note_decision("backup", f"this command {database.dump_limit}; without it, a short stop saves everything")
+    return draft

@@ -140,7 +140,7 @@ def _as_entry(draft: ServiceDraft, image: str) -> ServiceDraft:
     if keys.get("volumes") == [f"{draft.name}-data:{database_data_directory(f'postgres:{version}')}"]:
         del keys["volumes"]  # the default
     env = {"POSTGRES_USER": "postgres"} | {n: text for n, text in draft.variables.items() if _SERVER_VARIABLE.fullmatch(n)}
-    outdated = ("healthcheck", "check", "env_file", "volumes", "user", "hostname", "restart")
+    outdated = ("healthcheck", "check", "env_file", "volumes", "user", "hostname", "restart", "backup")
     notes = [note for note in draft.notes if not note.key.startswith(outdated)]
     entry = replace(draft, keys=keys, env=env, env_from_files={}, notes=notes)
     entry.note_decision(
