@@ -1,0 +1,27 @@
+"""Back up a single server's database to the repository that `init` writes, and fill that repository."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.e2e.support.lab import Lab
+from tests.e2e.support.new_user import BALANCER, BALANCER_ADDRESS, new_user
+from tests.e2e.support.postgres_image import provide_substitute
+
+COMPOSE = "services: {db: {image: 'postgres:17', environment: {POSTGRES_PASSWORD: dev}}}"
+PSQL = "nexus postgres.psql db -- -Atc"
+RESIZE = "sed -Ei 's/max_size: [0-9]+[GM]/max_size: {}/' hosts.yml && nexus deploy --hosts all"
+
+
+def test_full_repository_recovers_and_undoes_a_mistake(fresh_lab: Lab, tmp_path: Path) -> None:
+    with new_user(fresh_lab, tmp_path) as user:
+        user.run("mkdir shop && cd shop")
+        (user.directory / "compose.yml").write_text(COMPOSE)
+        provide_substitute(user.docker, BALANCER)
+        user.run(f"nexus init root@{BALANCER_ADDRESS} && {RESIZE.format('1M')}")
+        user.run(f"{PSQL} 'CREATE TABLE t AS SELECT md5(n::text) FROM generate_series(1, 200000) n'")  # noqa: S608
+        assert "max_size" in user.run("nexus volume.backup db --yes || nexus status || true")
+
+        user.run(f"{RESIZE.format('1G')} && nexus volume.backup db --yes")
+        user.run(f"{PSQL} 'DROP TABLE t' && nexus volume.restore db --yes")
+        assert "200000" in user.run(f"{PSQL} 'SELECT count(*) FROM t'")  # noqa: S608
