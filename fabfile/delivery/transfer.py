@@ -150,7 +150,7 @@ class _Distribution:
                 with upload.shared(self.fleet[origin], self.progress):
                     self._fetch([origin])  # the origin is a receiver too, so that all hosts load the image at once
                 is_direct = True
-            except HostError as error:  # it has no space for the archive, or the agents of 0.4.0
+            except HostError as error:  # it has no space for the archive
                 self.progress.failed(origin, f"cannot share the layers ({shorten(error.reason, 60)}); loading them there")
         self._send(lambda hosts: upload.load([self.fleet[host] for host in hosts], self.progress), is_direct)
 

@@ -1,6 +1,6 @@
 """Run etcd and Patroni for one member, and serve its status. server.sh has prepared the volume.
 
-Usage: member.py run|status|isolated
+Usage: member.py run|isolated
 
 Patroni elects the leader and PostgreSQL replicates. This program only starts them in order, and stops them in reverse.
 """
@@ -198,9 +198,6 @@ def _stop(children: list[subprocess.Popen[bytes]]) -> None:
 
 def main(verb: str) -> None:
     """Run a subcommand."""
-    if verb == "status":  # for the commands of Nexus Ops 0.4
-        print(json.dumps(etcd.request("127.0.0.1", STATUS_PORT, "/status")))
-        return
     os.umask(0o077)
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: stopping.set())
