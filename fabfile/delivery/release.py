@@ -27,6 +27,8 @@ from .source_variants import build_source_variants
 from .tags import pin_tags
 from .variants import Variants, images_of
 
+_SERVER_SCRIPTS = {"server.sh": "nexus-postgres-{}.sh", "backup.sh": "nexus-postgres-backup-{}.sh"}  # with the recipe
+
 
 @dataclass(frozen=True, slots=True)
 class Release:
@@ -72,23 +74,27 @@ def build_release(
 
 
 def with_server_scripts(services: Services, published: Published) -> Services:
-    """Mount the script of each single PostgreSQL server.
+    """Mount the scripts of each single PostgreSQL server.
 
-    A deployed server keeps its script until its image or recipe changes, so that upgrading Nexus Ops does not restart it.
+    A deployed server keeps its own until its image or recipe changes, so that upgrading Nexus Ops does not restart it.
     """
     if not any(service.postgres for service in services):
         return services
-    content = (REMOTE_DIR / postgres.SOURCES / "server.sh").read_bytes()
-    sha256 = hashlib.sha256(content).hexdigest()
+    scripts = {name: (REMOTE_DIR / postgres.SOURCES / name).read_bytes() for name in _SERVER_SCRIPTS}
+    digests = {name: hashlib.sha256(content).hexdigest() for name, content in scripts.items()}
 
     def mount(service: Service) -> Service:
-        deployed, source = published.services.get(service.name), f"nexus-postgres-{postgres.recipe_of(service)}.sh"
-        current = FileMount(source=source, target=postgres.SERVER[-1], sha256=sha256)
+        deployed, recipe = published.services.get(service.name), postgres.recipe_of(service)
+        current = [
+            FileMount(source=source.format(recipe), target=f"{postgres.PROGRAMS}/{name}", sha256=digests[name])
+            for name, source in _SERVER_SCRIPTS.items()
+        ]
         files = deployed.files if deployed and deployed.image == service.image else ()
-        return replace(service, files=(*service.files, next((file for file in files if file.source == source), current)))
+        retained = [file for file in files if any(file.source == script.source for script in current)]
+        return replace(service, files=(*service.files, *(retained or current)))
 
     entries = tuple(mount(service) if service.postgres else service for service in services)
-    return replace(services, entries=entries, contents={**services.contents, sha256: content})
+    return replace(services, entries=entries, contents={**services.contents, **{digests[n]: scripts[n] for n in scripts}})
 
 
 def _with_shared_builds(services: Services) -> Services:

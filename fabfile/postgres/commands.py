@@ -103,7 +103,8 @@ def import_(
             f"this replaces the roles of {database.name} and all its databases: {replaced}",
             f"{file} is trusted code: it can run any command in the database's container",
         )
-        plan = replace(plan, request=replace(plan.request, load=dump.load_command), warnings=(*plan.warnings, *warnings))
+        request = replace(plan.request, load=dump.load_command(plan.request.load))
+        plan = replace(plan, request=request, warnings=(*plan.warnings, *warnings))
         try:
             with open_backup_for_reading(file) as content:
                 result = run_restore(context, plan, yes, as_backup(content, SnapshotKind.DUMP))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -11,7 +12,7 @@ from ..common.errors import InputError
 from ..common.formatting import quote_value
 from ..common.paths import explain_read_error
 from ..common.resources import REMOTE_DIR
-from ..config.model.postgres import SERVER, SOURCES
+from ..config.model.postgres import SOURCES
 
 FORMATS_HINT = "use pg_dump --format=custom, or make a plain dump with --no-owner --no-acl"
 _CUSTOM_MAGIC = b"PGDMP"
@@ -26,11 +27,10 @@ class Dump:
     size: int
     is_custom: bool
 
-    @property
-    def load_command(self) -> tuple[str, ...]:
-        """The command that reads it from stdin, in a database's container."""
+    def load_command(self, loader: Sequence[str]) -> tuple[str, ...]:
+        """Return the command that reads it from stdin in a database's container, given the `loader` of backups."""
         script = (REMOTE_DIR / SOURCES / "import.sh").read_text()
-        return ("bash", "-c", script, "import.sh", "custom" if self.is_custom else "plain", *SERVER)
+        return ("bash", "-c", script, "import.sh", "custom" if self.is_custom else "plain", *loader)
 
 
 def inspect_dump(name: str) -> Dump:

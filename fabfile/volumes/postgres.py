@@ -15,12 +15,15 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.postgres import BACKUP_SCRIPT
 from nexus_agents.protocol.volumes import members_by_host
 
 from ..common.errors import HostError, MultipleErrors, RefusedError, parsing_host_data
 from ..common.formatting import Reporter, sanitize_line
 from ..common.refusals import Refusal
+from ..common.resources import REMOTE_DIR
 from ..config.model.postgres import Database, find_databases
+from ..config.model.service import Services
 from ..consul_client.published_services import desired_services_value, fetch_published_services, parse_published
 from ..ssh.fleet import for_each_host
 from ..ssh.remote import Remote
@@ -83,6 +86,15 @@ def read_disk(remote: Remote, volume: str) -> Disk:
     with parsing_host_data(remote.host.name, "the volume list"):
         free, directories = parse_volume_listing(remote.host.name, run_volume_script(remote, "list", volume, repeat=True))
     return next((Disk(d.size, d.free if d.mounted else free) for d in directories if d.name == volume), Disk(0, free))
+
+
+def load_command(services: Services, name: str) -> tuple[str, ...]:
+    """Return this release's `restore` command of a database, which also works before the cluster is upgraded.
+
+    It gets the checkout's extensions, because the spec lists only those with which the database last started.
+    """
+    extensions = (extension for s in services if s.name == name and s.postgres for extension in s.postgres.extensions)
+    return ("bash", "-c", (REMOTE_DIR / BACKUP_SCRIPT).read_text(), "backup.sh", "load", *extensions)
 
 
 def next_generation(now: float, *known: int) -> int:

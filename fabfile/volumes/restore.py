@@ -27,7 +27,7 @@ from .host_runs import HostRunError, run_on_host
 from .integrity import fetch_drills, fetch_status, report_restore
 from .model import COMMITTING_RESTORE, PERSISTENT_HOLDS, Placement
 from .operations import VolumeContext
-from .postgres import fetch_unchanged_database, start_generation
+from .postgres import fetch_unchanged_database, load_command, start_generation
 from .repositories import fetch_policy, list_backups, load_keyring
 from .restore_plan import (
     NEWEST,
@@ -77,6 +77,7 @@ def prepare_restore(context: VolumeContext, name: str, kind: SnapshotKind, *, ho
     warnings += absent_member_warnings(survey, name)
     if kind is SnapshotKind.DUMP:
         spec, load = select_dump_loader(name, context.services, workload.specs, fetch_policy(context.servers, name))
+        load = load_command(context.services, spec.entry_name) if spec.engine else load
         request = replace(request, spec=survey.members(name).get(host, spec), load=load)
         if others := ", ".join(other for other in spec.pinned_volumes if other != name):
             warnings.append(f"only {name} is restored: what {spec.name} writes to {others} while loading is discarded")

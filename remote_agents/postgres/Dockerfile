@@ -9,7 +9,7 @@ RUN command -v apt-get >/dev/null || { echo "a replicated database needs an imag
     && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
         patroni python3-etcd python3-psycopg2 etcd-server haproxy \
     && rm -rf /var/lib/apt/lists/* /var/cache/apt/archives/*.deb
-COPY *.py server.sh haproxy.cfg /usr/local/lib/nexus-postgres/
+COPY *.py server.sh backup.sh haproxy.cfg /usr/local/lib/nexus-postgres/
 RUN chmod -R a+rX /usr/local/lib/nexus-postgres \
     && install /usr/local/lib/nexus-postgres/member_patroni.py /usr/local/bin/patroni
 # member_patroni.py relies on Patroni's internals. It has no effect on Debian 12's Patroni 3, for example.

@@ -1,7 +1,7 @@
 #!/bin/bash
 # Load the pg_dump on stdin into a new server, as its owner. The operator sends this script, so it suits every recipe.
 #
-# usage: import.sh custom|plain SERVER...    where SERVER is the command line of server.sh
+# usage: import.sh custom|plain LOAD...    where LOAD is the command line of `backup.sh load`
 set -euo pipefail
 
 format=$1
@@ -35,7 +35,7 @@ adapt_preamble() {
 # The dump has rows for the configuration tables of extensions, such as PostGIS's spatial_ref_sys.
 grants="DECLARE t regclass; BEGIN FOR t IN SELECT unnest(extconfig) FROM pg_extension LOOP
   EXECUTE format('GRANT ALL ON %s TO %I', t, '$POSTGRES_USER'); END LOOP; END"
-read_dump | adapt_preamble |
-  "$@" admin --no-psqlrc --set ON_ERROR_STOP=1 --set "owner=$POSTGRES_USER" --set "grants=$grants" \
-    --command "SET SESSION AUTHORIZATION \"$POSTGRES_USER\"" --file=- >/dev/null
-"$@" load </dev/null
+{
+  printf '%s\n' "SELECT \$\$$grants\$\$ AS grants \\gset" 'SET SESSION AUTHORIZATION :"owner";'
+  read_dump | adapt_preamble
+} | "$@"

@@ -6,7 +6,7 @@
 #        server.sh check             succeed if the local server commits a transaction, and print like `inspect`
 #        server.sh inspect           print a problem that no restart would fix, as `unusable: TEXT` or `unsafe: TEXT`
 #        server.sh preflight [LIBC]  fail if a member could not start from the data, which a server with LIBC is using
-#        server.sh dump | load       print all roles and databases as SQL, or read them into a new server
+#        server.sh dump | load       run backup.sh, for agents that do not send their own
 #        server.sh psql | admin ...  run psql on the leader, as the owner or as the superuser
 #
 # In the volume:
@@ -46,7 +46,7 @@ write_file() {
 offline_sql() {
   postgres --single -D "$1" "${options[@]}" -c exit_on_error=on -c log_min_error_statement=panic -c log_statement=none \
     -c log_min_duration_statement=-1 -c log_checkpoints=off -c default_transaction_read_only=off \
-    -c synchronous_standby_names= "${@:2}" "${offline_database:-template1}"
+    -c synchronous_standby_names= "${@:2}" template1
 }
 
 offline_is_true() {
@@ -127,14 +127,18 @@ adopt_data() {
 }
 
 # Once per list. A dump brings its own, perhaps in other schemas. The deploy reports a failure, so the server still starts.
+# Single-user mode would assign OIDs that pg_dump takes as built in, so this starts a server that no client or check finds.
 create_extensions() {
-  local name names=${NEXUS_PG_EXTENSIONS:-}
+  local name names=${NEXUS_PG_EXTENSIONS:-} created=yes
   [[ -z ${NEXUS_ISOLATED:-} && $names != "$(read_file "$PGDATA/nexus-extensions")" ]] || return 0
+  pg_ctl start --silent --timeout=600 -o "${options[*]@Q} -c listen_addresses= -c port=5433 -c synchronous_standby_names="
   for name in $names; do
-    echo "CREATE EXTENSION IF NOT EXISTS $(identifier "$name") CASCADE" |
-      offline_database=$database offline_sql "$PGDATA" -c search_path=public >/dev/null || return 0
+    PGPASSWORD=$NEXUS_PG_ADMIN_PASSWORD local_query -p 5433 -U $ADMIN -d "$database" \
+      -c 'SET search_path = public; SET default_transaction_read_only = off; SET statement_timeout = 0; SET ROLE NONE' \
+      -c "CREATE EXTENSION IF NOT EXISTS $(identifier "$name") CASCADE" || created=
   done
-  write_file "$PGDATA/nexus-extensions" "$names"
+  pg_ctl stop --silent --timeout=600 --mode=fast
+  [ -z "$created" ] || write_file "$PGDATA/nexus-extensions" "$names"
 }
 
 prepare_data() {
@@ -311,43 +315,12 @@ check() {
   fi
 }
 
-# The target may already have any role, and keeps its own passwords for the owner and the superusers.
-dump_roles() {
-  local role
-  role=$(query -c "SELECT quote_ident($(literal "$owner"))")
-  # shellcheck disable=SC2016 # SQL's quotes
-  pg_dumpall --roles-only | grep -vF -e "ALTER ROLE $ADMIN WITH " -e "ALTER ROLE $role WITH " |
-    sed -E 's/^CREATE ROLE .*;$/DO $role$ BEGIN & EXCEPTION WHEN duplicate_object THEN END $role$;/; s/^(GRANT .*) GRANTED BY .*;$/\1;/'
-  query -c "SELECT concat_ws(' ', 'ALTER ROLE', quote_ident(rolname), 'LOGIN', CASE WHEN rolsuper THEN 'SUPERUSER' END,
-    CASE WHEN rolcreatedb THEN 'CREATEDB' END, CASE WHEN rolcreaterole THEN 'CREATEROLE' END,
-    CASE WHEN rolreplication THEN 'REPLICATION' END, CASE WHEN rolbypassrls THEN 'BYPASSRLS' END, ';')
-    FROM pg_roles WHERE rolname = $(literal "$owner")"
-}
-
-# The application's database comes first and without its name, so that it loads into any database.
-# A connection limit of -2 marks a database whose DROP was interrupted.
-dump() {
-  local other
-  dump_roles
-  pg_dump
-  query --record-separator-zero -c "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2
-    AND datname NOT IN (current_database(), 'template0', 'template1') AND datname NOT LIKE 'nexus\_drill%' ORDER BY 1" |
-    while IFS= read -r -d '' other; do
-      if [ "$other" = postgres ]; then
-        printf '%s\n' '\connect postgres'
-        PGDATABASE=$other pg_dump
-      else
-        PGDATABASE=$other pg_dump --create
-      fi
-    done
-}
-
 main() {
   case $1 in serve | member) open_volume "$1" ;; preflight) ;; *) connect_to_leader ;; esac
   case $1 in
-    serve | member | dump | check | preflight) "$@" ;;
+    serve | member | check | preflight) "$@" ;;
     inspect) report_problem "$(unsafe_setting 2>/dev/null)" ;;
-    load) psql --no-psqlrc --set ON_ERROR_STOP=1 >/dev/null && PGOPTIONS='-c statement_timeout=0' vacuumdb --all --analyze-only --quiet ;;
+    dump | load) exec bash "${0%/*}/backup.sh" "$@" ;;
     psql) PGUSER=$owner PGPASSWORD=$password exec psql "${@:2}" ;;
     admin) exec psql "${@:2}" ;;
     *) exit 64 ;;

@@ -209,6 +209,6 @@ def with_undeployed(deployed: Services, configured: Iterable[Service]) -> Servic
             services[service.name] = service
         else:
             services[service.name] = replace(
-                old, backup=service.backup or old.backup, restore=service.restore or old.restore
+                old, backup=service.backup or old.backup, restore=service.restore or old.restore, postgres=service.postgres
             )
     return Services(tuple(services.values()))

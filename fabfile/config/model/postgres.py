@@ -10,6 +10,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
+from nexus_agents.protocol.postgres import PARAMETER_PREFIX as PARAMETER_PREFIX
+from nexus_agents.protocol.postgres import PROGRAMS as PROGRAMS
+from nexus_agents.protocol.postgres import SERVER as SERVER
 from nexus_agents.protocol.spec import Replicas, ServiceSpec
 
 ENGINE = "postgres"
@@ -21,13 +24,11 @@ READY_PATH = "/ready"
 SOURCES = "postgres"  # the directory in remote_agents/
 # The version of the programs and defaults. A deployed database keeps its own until the operator updates it, or changes its
 # `image` or its number of members. 0.4.0 had the first, and did not record it.
-RECIPE = 2
+RECIPE = 3
 UPDATE_COMMAND = "inv service.deploy --update-databases"
 MIN_MEMBER_MEMORY_MB = 256  # an idle member uses about 175
 MEMBER_OVERHEAD = 192 << 20  # bytes besides the data: etcd allocates two logs of 64 MB, and PostgreSQL needs its own
 
-PROGRAMS = "/usr/local/lib/nexus-postgres"  # in the containers
-SERVER = ("bash", f"{PROGRAMS}/server.sh")  # followed by serve, check, preflight, dump, load, psql or admin
 # Prints a member's status as JSON. Starting Python for this can take longer than the query's timeout on a busy host.
 MEMBER_STATUS = (
     "bash",
@@ -51,7 +52,6 @@ INTERNAL_VARIABLES = (
     VERSION_VARIABLE,
     VOLUME_VARIABLE,
 )
-PARAMETER_PREFIX = "NEXUS_PG_SET_"  # followed by a parameter's name, with `__` for a dot
 PASSWORD_VARIABLE = "POSTGRES_PASSWORD"  # the owner's
 ADMIN_PASSWORD_VARIABLE = "NEXUS_PG_ADMIN_PASSWORD"
 

@@ -2,39 +2,14 @@
 
 from __future__ import annotations
 
-import subprocess
-from collections.abc import Callable
-
 import pytest
 
-from fabfile.common.resources import REMOTE_DIR
-from tests.e2e.support.postgres import lab_docker
-from tests.e2e.support.postgres_image import build_substitute
-
-Shell = Callable[[str], str]
-_PRELUDE = """
-export NEXUS_PG_VOLUME=$PGDATA NEXUS_PG_VERSION=17 NEXUS_PG_ADMIN_PASSWORD="ad'min" POSTGRES_USER=app POSTGRES_PASSWORD="p'w"
-server() { bash /programs/server.sh "$@"; }
-start() { "$@" >&2 & until pg_isready -qh 127.0.0.1; do kill -0 $!; sleep 0.2; done; }
-serve() { start bash /programs/server.sh serve; }
-stop() { kill $!; wait $!; }
-refused() { timeout 60 bash /programs/server.sh "$1" 2>&1 | tail -n 1; }
-"""
+from tests.e2e.support.postgres_shell import Shell, make_shell
 
 
 @pytest.fixture(scope="module")
-def shell(postgres_cluster: object) -> Shell:
-    """Run a script in a new container, and return its stdout."""
-    docker = lab_docker()
-    argv = ["docker", "run", "--rm", "--init", "--network=none", f"--volume={REMOTE_DIR / 'postgres'}:/programs:ro"]
-    argv += [build_substitute(docker), "bash", "-ec"]
-
-    def run(script: str) -> str:
-        result = subprocess.run([*argv, _PRELUDE + script], env=docker.env, text=True, capture_output=True, check=False)
-        assert result.returncode == 0, result.stdout + result.stderr
-        return result.stdout
-
-    return run
+def shell(docker_compose_file: str) -> Shell:
+    return make_shell()
 
 
 def test_dump_restores_roles_and_databases_but_not_the_owners_password(shell: Shell) -> None:
@@ -199,7 +174,7 @@ def test_import_gives_the_tables_to_the_owner_and_changes_no_data(shell: Shell) 
         psql -qd app -c 'DROP DATABASE d1' -c 'DROP ROLE u1'
         try() {
           dropdb app; createdb -O app app
-          cat "$2" | bash /programs/import.sh "$1" bash /programs/server.sh || { echo fails; return; }
+          cat "$2" | bash /programs/import.sh "$1" bash /programs/backup.sh load || { echo fails; return; }
           server psql -qAtc 'ALTER TABLE t ADD n int' -c 'SELECT *, length(lo_get(7)) FROM t'
         }
         try custom custom; try plain plain; try plain owned; try plain created; try custom truncated

@@ -1,0 +1,293 @@
+#!/bin/bash
+# Dump a PostgreSQL server, load a dump, and verify the result. It runs in the database's container.
+#
+# A deployed database keeps its own programs, so the agents and the operator send this script. It must suit every recipe.
+#
+# usage: backup.sh dump                 print all roles and databases as input for psql
+#        backup.sh load [EXTENSION...]  read a dump into a new server, with the extensions that an older dump may lack
+#        backup.sh verify               log in as the owner, and print the numbers of tables and rows in all databases
+#
+# A drill limits `load` with NEXUS_PG_SPACE (bytes) and NEXUS_PG_WORK_MEMORY (KiB).
+set -euo pipefail
+shopt -s inherit_errexit
+
+EXIT_NO_MEMORY=71 EXIT_NO_SPACE=73 # as in nexus_agents/backups/postgres.py
+HEADER='-- Nexus Ops dump. Size of the databases in bytes: '
+ENTRY='^-- (Data for )?Name: .*; Type: ' # pg_dump's comment before each object
+FOOTER='^-- PostgreSQL database dump complete'
+# A connection limit of -2 marks a database whose DROP was interrupted.
+DATABASES="pg_database WHERE datallowconn AND datconnlimit <> -2 AND datname !~ '^(template[01]$|nexus_drill)'"
+owner=${POSTGRES_USER:-app}
+database=${POSTGRES_DB:-$owner}
+
+fail() {
+  echo "error: $1" >&2
+  exit "${2:-1}"
+}
+
+query() {
+  psql --no-psqlrc --quiet --no-align --tuples-only --set ON_ERROR_STOP=1 --set "owner=$owner" --set "database=$database" "$@"
+}
+
+# Run the arguments with PGDATABASE set to each database except the application's.
+in_other_databases() {
+  local name
+  query --record-separator-zero -c "SELECT datname FROM $DATABASES AND datname <> current_database() ORDER BY 1" |
+    while IFS= read -r -d '' name; do PGDATABASE=$name "$@" </dev/null; done
+}
+
+# Print the options of CREATE DATABASE. Each major version has other columns for them.
+creation_options() {
+  query <<'SQL'
+SELECT concat_ws(' ',
+  format('TEMPLATE template0 ENCODING %L LC_COLLATE %L LC_CTYPE %L', pg_encoding_to_char(encoding), datcollate, datctype),
+  'LOCALE_PROVIDER ' || provider,
+  upper(provider) || '_LOCALE ' || quote_literal(coalesce(fields->>'datlocale', fields->>'daticulocale')),
+  'ICU_RULES ' || quote_literal(fields->>'daticurules'))
+FROM pg_database, to_jsonb(pg_database) AS fields,
+  jsonb_extract_path_text('{"c": "libc", "i": "icu", "b": "builtin"}', fields->>'datlocprovider') AS provider
+WHERE datname = current_database()
+SQL
+}
+
+# Two lines for `load`. They change nothing, so plain psql can read the dump into an existing database.
+dump_header() {
+  local options
+  options=$(creation_options)
+  query --set "options=$options" <<SQL
+SELECT '$HEADER' || sum(pg_database_size(oid)) FROM $DATABASES;
+SELECT format('SELECT %L AS nexus_source \\gset',
+  jsonb_build_object('options', :'options', 'owner', :'owner', 'roles', jsonb_agg(rolname))) FROM pg_roles;
+SQL
+}
+
+# The target may already have any role, and keeps its own passwords for the owner and the superuser.
+# The roles' settings, which can span lines, are left to `dump_settings`.
+dump_roles() {
+  local role
+  role=$(query <<<"SELECT quote_ident(:'owner')")
+  # shellcheck disable=SC2016 # SQL's quotes
+  pg_dumpall --roles-only | grep -avF -e "ALTER ROLE $PGUSER WITH " -e "ALTER ROLE $role WITH " | LC_ALL=C sed -E '
+    /^ALTER ROLE (\w+|("[^"]*")+) SET / {
+      :more
+      /^("[^"]*"|\x27[^\x27]*\x27|[^"\x27])*;$/ d
+      N
+      b more
+    }
+    s/^CREATE ROLE .*;$/DO $role$ BEGIN & EXCEPTION WHEN duplicate_object THEN END $role$;/
+    s/^(GRANT .*) GRANTED BY .*;$/\1;/'
+  query <<'SQL'
+SELECT concat_ws(' ', 'ALTER ROLE', quote_ident(rolname), 'LOGIN', CASE WHEN rolsuper THEN 'SUPERUSER' END,
+  CASE WHEN rolcreatedb THEN 'CREATEDB' END, CASE WHEN rolcreaterole THEN 'CREATEROLE' END,
+  CASE WHEN rolreplication THEN 'REPLICATION' END, CASE WHEN rolbypassrls THEN 'BYPASSRLS' END,
+  CASE WHEN NOT rolinherit THEN 'NOINHERIT' END, 'CONNECTION LIMIT', rolconnlimit, ';')
+FROM pg_roles WHERE rolname = :'owner'
+SQL
+}
+
+# 0.5.0 created extensions in single-user mode. Their OIDs are below 16384, so pg_dump omits them as built in.
+# They belong after the schemas, and before the extensions that may require them.
+dump_objects() {
+  local omitted line
+  omitted=$(query -c "SELECT format('CREATE EXTENSION IF NOT EXISTS %I WITH SCHEMA %s;', extname, extnamespace::regnamespace)
+    FROM pg_extension WHERE oid < 16384 AND extname <> 'plpgsql' ORDER BY oid")
+  pg_dump --no-tablespaces | {
+    LC_ALL=C
+    while [ -n "$omitted" ] && IFS= read -r line; do
+      if [[ $line =~ $ENTRY|$FOOTER && ! $line =~ Type:\ (SCHEMA|COMMENT|SECURITY\ LABEL)\; ]]; then
+        printf '%s\n' "$omitted"
+        omitted=
+      fi
+      printf '%s\n' "$line"
+    done
+    cat
+  }
+}
+
+# The statements use psql's DBNAME, because the target's database may have another name.
+dump_properties() {
+  query <<'SQL'
+SELECT concat_ws(E';\n',
+  CASE WHEN datname <> 'postgres' OR datdba <> 10 THEN 'ALTER DATABASE :"DBNAME" OWNER TO ' || datdba::regrole END,
+  format('ALTER DATABASE :"DBNAME" CONNECTION LIMIT %s IS_TEMPLATE %s', datconnlimit, datistemplate::text),
+  'COMMENT ON DATABASE :"DBNAME" IS ' || quote_literal(shobj_description(oid, 'pg_database')),
+  CASE WHEN datacl IS NOT NULL THEN 'REVOKE ALL ON DATABASE :"DBNAME" FROM PUBLIC, ' || datdba::regrole END,
+  (SELECT string_agg(format('GRANT %s ON DATABASE :"DBNAME" TO %s%s', privilege_type,
+    coalesce(nullif(grantee, 0)::regrole::text, 'PUBLIC'), CASE WHEN is_grantable THEN ' WITH GRANT OPTION' END), E';\n')
+    FROM aclexplode(datacl)), '')
+FROM pg_database WHERE datname = current_database()
+SQL
+}
+
+# Print the stored settings of the current `database`, or of the whole `server`. They affect only later sessions.
+# Another version or image may reject one, which must not cost the data. The items of a list are quoted separately.
+dump_settings() {
+  query --set "scope=$1" <<'SQL'
+SELECT format('DO %L;', format(
+  $$BEGIN EXECUTE %L || %s || %L; EXCEPTION WHEN OTHERS THEN RAISE WARNING 'the setting %% was not restored: %%', %L, SQLERRM; END$$,
+  'ALTER ROLE ' || coalesce(nullif(setrole, 0)::regrole::text, 'ALL'),
+  CASE WHEN setdatabase = 0 THEN $$''$$ ELSE $$' IN DATABASE ' || quote_ident(current_database())$$ END,
+  format(' SET %I TO %s', option_name, coalesce(items, quote_literal(option_value))),
+  concat(option_name, ' of ' || nullif(setrole, 0)::regrole, ' in ' || datname)))
+FROM pg_db_role_setting LEFT JOIN pg_database ON oid = setdatabase, pg_options_to_table(setconfig), LATERAL (
+  SELECT string_agg(quote_literal(coalesce(replace(item[1], '""', '"'), item[2])), ', ') AS items
+  FROM regexp_matches(option_value, '"((?:[^"]|"")*)"|([^,"\s]+)', 'g') AS item
+  WHERE option_name ~ '^(search_path|temp_tablespaces|\w+_preload_libraries)$'
+) AS list
+WHERE CASE :'scope' WHEN 'server' THEN setdatabase = 0 ELSE datname = current_database() END
+SQL
+}
+
+dump_database() {
+  dump_objects
+  dump_properties
+  dump_settings database
+}
+
+# Names are stored without an encoding, so SQL_ASCII passes them on unchanged.
+dump_other_database() {
+  local options
+  options=$(creation_options)
+  printf '%s\n' '\encoding SQL_ASCII'
+  PGCLIENTENCODING=SQL_ASCII query --set "options=$options" <<'SQL'
+SELECT format('CREATE DATABASE %I %s;', current_database(), :'options') WHERE current_database() <> 'postgres';
+SELECT format('SELECT %L AS nexus_next \gset', 'dbname=''' || regexp_replace(current_database(), '[''\\]', '\\\&', 'g') || '''');
+SQL
+  printf '%s\n' '\connect -reuse-previous=on :"nexus_next"'
+  dump_database
+}
+
+# The application's database comes first and without its name, so that it loads into any database.
+dump() {
+  dump_header
+  dump_roles
+  dump_database
+  in_other_databases dump_other_database
+  printf '%s\n' '\encoding SQL_ASCII'
+  PGCLIENTENCODING=SQL_ASCII dump_settings server
+}
+
+# Give the copy's empty database the source's encoding and locale. Its owner has the name of the source's owner during the
+# load, and so gets that role's objects, grants and settings.
+adapt_current_dump() {
+  local source
+  LC_ALL=C IFS= read -r source
+  printf '%s\n' "$source"
+  [ -z "${NEXUS_ISOLATED:-}" ] || cat <<'SQL'
+\connect template1
+DROP DATABASE :"database" WITH (FORCE);
+SELECT format('CREATE DATABASE %I OWNER %I %s', :'database', :'owner', :'nexus_source'::jsonb->>'options') \gexec
+\connect :database
+SQL
+  cat <<'SQL'
+SELECT source->>'owner' AS source_owner, NOT source->'roles' ? :'owner' AS renames FROM jsonb(:'nexus_source') AS source \gset
+SELECT format('ALTER ROLE %I RENAME TO %I', :'owner', :'source_owner') WHERE :'renames' \gexec
+SQL
+  cat
+  cat <<'SQL'
+SELECT format('ALTER ROLE %I RENAME TO %I', :'source_owner', :'owner') WHERE :'renames' \gexec
+SQL
+}
+
+# A dump of 0.5.0 lacks the extensions that the server created at its start, also in copies of the application's database.
+# In each database, create those that one of the dump's own requires before it, and the configured ones after the last.
+# The hold space is empty until a database's first other object. Nothing from there on is edited.
+adapt_older_dump() {
+  LC_ALL=C sed -E "
+    /^\\\\connect / { /^.connect postgres$/ !{ x; z; x; }; b; }
+    x; /./ { x; b; }; x
+    s/^CREATE EXTENSION IF NOT EXISTS \"?([a-z0-9_-]+)\"? WITH /SET nexus.required_by = '\\1'; DO :'create_extensions'; &/
+    /; Type: (SCHEMA|COMMENT|SECURITY LABEL|COLLATION|EXTENSION|DATABASE[A-Z ]*);/ b
+    /$ENTRY|$FOOTER/ {
+      h
+      i SET nexus.required_by = ''; DO :'create_extensions';
+    }"
+}
+
+# Print the body of the DO statement for `adapt_older_dump`. If the dump needs an extension that fails, so does the load.
+extension_block() {
+  cat <<SQL
+DECLARE missing text; dependent text := current_setting('nexus.required_by');
+BEGIN
+  SET LOCAL SESSION AUTHORIZATION DEFAULT;
+  SET LOCAL search_path = public;
+  FOR missing IN SELECT word FROM string_to_table('$*', ' ') AS word WHERE word <> '' AND dependent = ''
+    UNION SELECT unnest(requires) FROM pg_available_extension_versions JOIN pg_available_extensions USING (name)
+    WHERE name = dependent AND version = default_version
+  LOOP
+    BEGIN
+      EXECUTE format('CREATE EXTENSION IF NOT EXISTS %I CASCADE', missing);
+    EXCEPTION WHEN OTHERS THEN RAISE WARNING 'the extension % was not created: %', missing, SQLERRM;
+    END;
+  END LOOP;
+END
+SQL
+}
+
+# Reduce psql's messages to one line that names the object. Details can quote rows, and a statement can end with a password.
+describe_error() {
+  local statement reason
+  statement=$(sed -nE '/^STATEMENT: +/ { s///; s/ ?([(;\x27]| (WITH|OPTIONS|USING|OWNER|TEMPLATE|AS|FROM)\b).*//; p; q; }' <<<"$1")
+  reason=$(sed -nE '/^(ERROR|FATAL): +/ { s///p; q; }' <<<"$1")
+  echo "${statement:+${statement:0:100}: }${reason:-${1##*$'\n'}}"
+}
+
+load() {
+  local first='' size messages is_limited=f
+  LC_ALL=C IFS= read -r first || true
+  if [[ $first =~ ^"$HEADER"([0-9]+)$ ]] && size=${BASH_REMATCH[1]} && ((size > ${NEXUS_PG_SPACE:-$size})); then
+    fail "the databases need $((size / 1000000)) MB of disk space, but $((NEXUS_PG_SPACE / 1000000)) MB are free" $EXIT_NO_SPACE
+  fi
+  if [ -n "${NEXUS_PG_WORK_MEMORY:-}" ]; then
+    is_limited=$(query -c "SELECT setting::int > $NEXUS_PG_WORK_MEMORY FROM pg_settings WHERE name = 'maintenance_work_mem'")
+    [ "$is_limited" = f ] || PGOPTIONS+=" -c maintenance_work_mem=$NEXUS_PG_WORK_MEMORY"
+  fi
+  if ! messages=$(
+    if [[ $first == "$HEADER"* ]]; then adapt_current_dump; else { printf '%s\n' "$first" && cat; } | adapt_older_dump; fi |
+      query --echo-errors --set "create_extensions=$(extension_block "${NEXUS_PG_EXTENSIONS:-}" "$@")" 2>&1 >/dev/null
+  ); then
+    messages=$(describe_error "$messages")
+    # pgvector refuses to build some indexes in little memory.
+    [[ $is_limited == f || $messages != *maintenance_work_mem* ]] || fail "$messages" $EXIT_NO_MEMORY
+    fail "the dump does not load: $messages"
+  fi
+  sed -n 's/^WARNING: */warning: /p' <<<"$messages" >&2
+  vacuumdb --all --analyze-only --quiet || echo "warning: the planner's statistics are incomplete; run ANALYZE" >&2
+}
+
+# Print one line for each table, except those of PostgreSQL and its extensions.
+count_rows() {
+  query <<'SQL'
+SELECT format('SELECT count(*) FROM ONLY %s', oid::regclass) FROM pg_class
+WHERE relkind = 'r' AND relpersistence <> 't' AND oid >= 16384
+  AND oid NOT IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e') \gexec
+SQL
+}
+
+verify() {
+  local password=${POSTGRES_PASSWORD:-$(cat "${POSTGRES_PASSWORD_FILE:-/dev/null}")} output count tables=0 rows=0
+  if ! output=$(PGOPTIONS='' PGPASSWORD=$password query -h 127.0.0.1 -U "$owner" -c 'SELECT 1' 2>&1); then
+    output=${output%%$'\n'*}
+    fail "$owner cannot log in: ${output#*FATAL:  }"
+  fi
+  output=$(
+    count_rows
+    in_other_databases count_rows
+  )
+  for count in $output; do tables=$((tables + 1)) rows=$((rows + count)); done
+  echo "$tables $rows"
+}
+
+main() {
+  export PGHOST=/run/postgresql PGUSER=nexus_admin PGPASSWORD=$NEXUS_PG_ADMIN_PASSWORD PGDATABASE=$database
+  if [[ -n ${NEXUS_PG_GENERATION:-} && -z ${NEXUS_ISOLATED:-} ]]; then
+    export PGHOST=$PGHOST,$NEXUS_PG_NAME-1,$NEXUS_PG_NAME-2,$NEXUS_PG_NAME-3 PGTARGETSESSIONATTRS=primary PGCONNECT_TIMEOUT=3
+  fi
+  # These override stored settings. The owner's search path must not choose the functions that the superuser calls.
+  export PGOPTIONS="-c search_path=pg_catalog -c role=none -c default_transaction_read_only=off -c lc_messages=C
+    -c statement_timeout=0 -c idle_session_timeout=0 -c standard_conforming_strings=on -c quote_all_identifiers=off"
+  PATH=/usr/lib/postgresql/$NEXUS_PG_VERSION/bin:$PATH # Debian's wrappers would start Perl for each query
+  case $1 in dump | load | verify) "$@" ;; *) exit 64 ;; esac
+}
+
+main "$@"

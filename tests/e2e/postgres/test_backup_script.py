@@ -1,0 +1,123 @@
+"""remote_agents/postgres/backup.sh restores what the source has, and says why if it cannot."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.e2e.support.catalogs import CONTENTS, EXTENSIONS
+from tests.e2e.support.postgres_shell import Shell, make_shell
+from tests.support.toolkit_releases import RELEASE_COMMITS, checked_out
+
+WITH_EXTENSIONS = f"NEXUS_PG_EXTENSIONS='{' '.join(EXTENSIONS)}'"
+
+
+@pytest.fixture(scope="module")
+def shell(docker_compose_file: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
+    """The programs of 0.5.0 are in /released."""
+    with checked_out(RELEASE_COMMITS["0.5.0"], tmp_path_factory.mktemp("release") / "toolkit") as old:
+        yield make_shell(released=old / "remote_agents/postgres")
+
+
+@pytest.mark.parametrize("creator", ["programs", "released"])
+def test_restore_has_the_catalogs_and_rows_of_the_source(shell: Shell, creator: str) -> None:
+    output = shell(f"""
+        {WITH_EXTENSIONS} POSTGRES_INITDB_ARGS='--locale-provider=icu --icu-locale=de' start bash /{creator}/server.sh serve
+        sql </sql/schema.sql >&2; sql </sql/settings.sql
+        describe >source; server dump >dump
+        isolated_copy
+        server load <dump 2>&1
+        describe | diff -I '^database|nexus_admin|' source -  # postgres and template1 have the target's locale
+        bash /programs/backup.sh verify
+    """)
+    assert output == "{tables} {rows}\n".format_map(CONTENTS)
+
+
+def test_dump_of_0_5_0_gets_its_missing_extensions(shell: Shell) -> None:
+    shell(f"""
+        export {WITH_EXTENSIONS}
+        start bash /released/server.sh serve
+        sql </sql/schema.sql >&2
+        describe >source; bash /released/server.sh dump >dump
+        isolated_copy
+        server load unavailable <dump
+        describe >restored
+        diff <(sed '/^== swedish/,$ d' source) <(sed '/^== swedish/,$ d' restored)  # that one gains the extensions
+        diff <(grep ^rows source) <(grep ^rows restored)
+    """)
+
+
+def test_users_own_dump_is_complete_and_one_from_0_5_0_can_be_imported(shell: Shell) -> None:
+    output = shell("""
+        export NEXUS_PG_EXTENSIONS=vector
+        serve; pg_dump -U app | grep -c '^CREATE EXTENSION'; stop; rm -r "$PGDATA"/*
+        start bash /released/server.sh serve
+        server psql -qc "CREATE TABLE t AS SELECT '[7]'::vector"; pg_dump -U app -Fc >dump
+        isolated_copy
+        bash /programs/import.sh custom bash /programs/backup.sh load <dump
+        server psql -Atc 'TABLE t'
+    """)
+    assert output.split() == ["1", "[7]"]
+
+
+def test_staging_keeps_its_names_and_password_and_owns_the_data(shell: Shell) -> None:
+    output = shell(f"""
+        {WITH_EXTENSIONS} serve
+        sql </sql/schema.sql >&2; sql </sql/settings.sql
+        server dump >dump
+        export POSTGRES_USER=Stage-1 POSTGRES_DB=Stage-db POSTGRES_PASSWORD=staging
+        isolated_copy
+        server load <dump
+        server psql -qh 127.0.0.1 -Atc 'ALTER TABLE shop.items ADD n int' -c 'SHOW timezone' -c 'SELECT current_catalog'
+    """)
+    assert output.split() == ["Asia/Tokyo", "Stage-db"]
+
+
+def test_rejected_setting_is_a_warning_and_a_missing_locale_an_error(shell: Shell) -> None:
+    *warnings, error = shell("""
+        serve
+        sql -c 'ALTER DATABASE app SET jit = off' -c 'ALTER ROLE app SET jit = on'
+        server dump >dump
+        isolated_copy
+        sed s/jit/removed/g dump | server load 2>&1
+        ! sed s/en_US/xx_XX/g dump | server load 2>&1
+    """).splitlines()
+    assert [line.partition(" was ")[0] for line in warnings] == [
+        f"warning: the setting removed {x} app" for x in ("in", "of")
+    ]
+    assert "xx_XX" in error
+
+
+@pytest.mark.parametrize(
+    "schema",
+    [
+        """CREATE EXTENSION unaccent;
+        CREATE FUNCTION plain(text) RETURNS text LANGUAGE sql IMMUTABLE AS 'SELECT unaccent($1)';
+        CREATE TABLE broken (n text, p text GENERATED ALWAYS AS (plain(n)) STORED); INSERT INTO broken VALUES ('private')""",
+        "CREATE TABLE broken (n text, at timestamptz CHECK (at >= now())); INSERT INTO broken VALUES ('private', now())",
+    ],
+    ids=["function", "check"],
+)
+def test_error_names_the_object_that_no_dump_restores_but_not_its_rows(shell: Shell, schema: str) -> None:
+    (line,) = shell(
+        f"serve; sql <<'SQL'\n{schema}\nSQL\nserver dump >dump; isolated_copy; ! server load <dump 2>&1"
+    ).splitlines()
+    assert ("public.broken" in line, "private" in line) == (True, False), line
+
+
+def test_limits_of_a_drill_have_their_own_exit_codes(shell: Shell) -> None:
+    output = shell("""
+        NEXUS_PG_EXTENSIONS=vector serve
+        sql -c 'CREATE TABLE t (v vector(500))'
+        sql -c 'INSERT INTO t SELECT array_fill(n, ARRAY[500]) FROM generate_series(1, 999) n'
+        sql -c 'CREATE INDEX ON t USING ivfflat (v)'
+        server dump >dump
+        isolated_copy
+        NEXUS_PG_SPACE=$((2 * $(wc -c <dump))) server load <dump || echo $?
+        NEXUS_PG_WORK_MEMORY=1024 server load <dump || echo $?
+        NEXUS_PG_SPACE=100000000 NEXUS_PG_WORK_MEMORY=999999 server load <dump
+        sql -c 'REVOKE CONNECT ON DATABASE app FROM app, PUBLIC'
+        bash /programs/backup.sh verify || echo $?
+    """)
+    assert output.split() == ["73", "71", "1"]
