@@ -10,8 +10,10 @@ from collections.abc import Iterator
 from importlib.metadata import distribution
 from pathlib import Path
 
+from nexus_agents.protocol.postgres import BACKUP_SCRIPT
+
 from ..common.atomic_write import write_atomically
-from ..common.resources import AGENT_SOURCES_DIR
+from ..common.resources import AGENT_SOURCES_DIR, REMOTE_DIR
 from ..common.version import VERSION
 from .model import AgentProgram
 
@@ -45,6 +47,7 @@ def _read_sources() -> Iterator[tuple[str, bytes]]:
     """Yield the agents' source files. Bytecode is omitted because the host may run another Python version."""
     for path in SOURCES.rglob("*.py"):
         yield f"nexus_agents/{path.relative_to(SOURCES).as_posix()}", path.read_bytes()
+    yield BACKUP_SCRIPT, (REMOTE_DIR / BACKUP_SCRIPT).read_bytes()
 
 
 def _library_entries() -> Iterator[tuple[str, bytes]]:

@@ -14,6 +14,8 @@ from typing import Any
 
 from nexus_agents.protocol import backups, keys
 from nexus_agents.protocol.backups import DrillResult, FailureReason
+from nexus_agents.protocol.capacity import drill_request_mb
+from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.restores import DrillRequest, StoredBackup
 from nexus_agents.protocol.spec import CheckKind, ServiceSpec
 from nexus_agents.protocol.timing import format_duration
@@ -34,7 +36,8 @@ from .limits import Verdict
 from .verdict.record import DrillRecord, TimelineEvent
 
 NAME = "restore-volume"
-_INCONCLUSIVE = (FailureReason.NO_SPACE, FailureReason.NO_MEMORY, FailureReason.INTERRUPTED)  # not caused by the backup
+# These are not caused by the backup.
+_INCONCLUSIVE = (FailureReason.NO_SPACE, FailureReason.NO_MEMORY, FailureReason.INTERRUPTED, FailureReason.CANCELLED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +86,8 @@ class RestoreDrill:
 
 
 def _describe_check(spec: ServiceSpec) -> str:
+    if spec.engine:
+        return "the owner can log in, and every table can be read"
     if spec.is_job:
         return "the files are intact and not empty; the job does not run"
     return {
@@ -96,6 +101,7 @@ def _describe_check(spec: ServiceSpec) -> str:
 def choose_worker(workload: Workload, survey: VolumeSurvey, spec: ServiceSpec, holder: str, requested: str = "") -> str:
     """Prefer a worker other than the volume's `holder`, then its architecture. Raises RefusedError if none is suitable."""
     members = survey.members(spec.pinned_volumes[0]) if spec.is_member else {}
+    spec = replace(spec, memory_mb=drill_request_mb(spec))
 
     def obstacle(name: str) -> str:
         host, free = workload.hosts.get(name), workload.free_mb(name)
@@ -153,7 +159,8 @@ def run(context: VolumeContext, plan: RestoreDrill) -> DrillResult:
         reported = run_on_host(context.fleet[plan.host], "drill", plan.volume, plan.request, DrillResult, context.report)
     except HostError as error:
         return replace(result, failure=backups.Failure(reason=FailureReason.INTERRUPTED, detail=error.reason))
-    result = replace(result, duration=reported.duration, failure=reported.failure)  # the worker decides nothing else
+    # The worker decides nothing else.
+    result = replace(result, duration=reported.duration, failure=reported.failure, contents=reported.contents)
     if verdict_of(result) != "UNKNOWN":
         key = keys.drill_record_key(plan.volume)
         stored = context.kv_store.read(key, backups.DrillRecord) or backups.DrillRecord()
@@ -175,6 +182,7 @@ def to_record(plan: RestoreDrill, result: DrillResult, cluster: str) -> DrillRec
     else:
         age = format_duration(_data_age(plan, result))
         message = f"{plan.volume} was restored on {plan.host} in {format_seconds(result.duration)}; the data was {age} old"
+        message += f" ({result.contents.describe()})" if result.contents else ""
     return DrillRecord(
         drill=NAME,
         verdict=verdict_of(result),
@@ -197,6 +205,7 @@ def result_json(plan: RestoreDrill, result: DrillResult, record: DrillRecord) ->
         "reason": result.failure.reason.value if result.failure else None,
         "started_at": result.at,
         "duration_s": result.duration,
+        "restored": to_data(result.contents),
         "data_age_s": _data_age(plan, result),
     }
 

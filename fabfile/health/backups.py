@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 
 from nexus_agents.protocol.backup_health import (
     BackupHealth,
+    BackupState,
     DrillHealth,
     RepositoryHealth,
     VolumeBackups,
@@ -15,6 +16,7 @@ from nexus_agents.protocol.backup_health import (
     format_age,
 )
 from nexus_agents.protocol.backups import Failure
+from nexus_agents.protocol.codec import to_data
 
 from ..consul_client.kv import KvEntry
 from .problems import Problem, ProblemKind
@@ -42,6 +44,13 @@ def backup_problems(health: BackupHealth) -> Iterator[Problem]:
         if volume.drill.is_problem:
             yield _problem(ProblemKind.RESTORE_DRILL, volume.drill, health.at)
     yield from (_problem(ProblemKind.SNAPSHOT_UPLOAD, r, health.at) for r in health.cluster_state if r.is_failing)
+
+
+def skipped_drills(health: BackupHealth) -> Iterator[Problem]:
+    """Yield a note for each default drill whose copy did not fit."""
+    for volume in health.volumes.values():
+        if volume.drill.state is BackupState.SKIPPED:
+            yield _problem(ProblemKind.DRILL_SKIPPED, volume.drill, health.at)
 
 
 def finding_problems(repository: RepositoryHealth) -> Iterator[Problem]:
@@ -81,7 +90,9 @@ def backup_rows(health: BackupHealth, volumes: Iterable[str] = ()) -> list[list[
 
 def _describe_drill(drill: DrillHealth, now: float) -> str:
     age = format_age(drill.passed.at if drill.passed else None, now)
-    return f"{age}; drill {drill.state}" if drill.state.is_problem else age
+    if drill.is_problem or drill.skipped:
+        return f"{age}; drill {drill.state}"
+    return f"{age} ({drill.passed.contents.describe()})" if drill.passed and drill.passed.contents else age
 
 
 def backups_json(health: BackupHealth) -> dict[str, Any]:
@@ -95,14 +106,16 @@ def backups_json(health: BackupHealth) -> dict[str, Any]:
 def volume_backups_json(volume: VolumeBackups) -> dict[str, Any]:
     """Return the stable `--json` representation of one volume's backups. Times are Unix seconds, or None for never."""
     drill = volume.drill
+    failure = drill.failure or (drill.skipped.failure if drill.skipped else None)
     return {
         "state": volume.state.value,
         "last_backup": volume.last_backup,
         "downtime": volume.downtime,
         "last_proven_restore": drill.passed.at if drill.passed else None,
         "restore_seconds": drill.passed.duration if drill.passed else None,
+        "restored": to_data(drill.passed.contents) if drill.passed else None,
         "destinations": _destinations_json(volume.repositories),
-        "drill": {"state": drill.state.value, "scheduled": drill.is_scheduled, **_failure_json(drill.failure)},
+        "drill": {"state": drill.state.value, "scheduled": drill.is_scheduled, **_failure_json(failure)},
     }
 
 

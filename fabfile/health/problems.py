@@ -117,7 +117,7 @@ class ProblemKind(Enum):
         "database update",
         "each database has the checks and defaults of this release",
         Severity.RISK,
-        "database {name} lacks this release's checks and defaults, so it can appear healthy while its clients fail",
+        "database {name} lacks this release's fixes, checks and defaults",
         "in its project: {command}",
     )
     STANDBY_MISSING = ProblemSpec(
@@ -238,6 +238,13 @@ class ProblemKind(Enum):
         Severity.BROKEN,
         "{what}",
         "inv chaos.restore-volume {name}\ndocs/runbook/backup-errors.md",
+    )
+    DRILL_SKIPPED = ProblemSpec(
+        "skipped drill",
+        "a host has the memory and disk space for each database's default restore drill",
+        Severity.RISK,
+        "{what}",
+        "add memory or disk space, then: inv chaos.restore-volume {name}\ndocs/guides/test-restores.md",
     )
     SNAPSHOT_UPLOAD = ProblemSpec(
         "snapshot upload",

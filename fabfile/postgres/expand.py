@@ -15,7 +15,6 @@ from ..config.model.service import Service, Services, VolumeBackup
 from ..config.services.keys.image import database_data_directory
 from ..config.services.postgres import member_names_of
 
-_DEFAULT_BACKUP = VolumeBackup(every=3600.0, keep=30 * 86400.0)
 _PROXY_MEMORY_MB = 128
 _SHARED_MEMORY_MB = 256  # with Docker's 64, concurrent parallel queries fail
 _GROUP_CHECK = HealthCheck(
@@ -29,7 +28,7 @@ def with_default_backups(services: Services, cluster: Cluster) -> Services:
     def schedule(service: Service) -> Service:
         if not (cluster.backups and service.postgres) or service.volume_backups:
             return service
-        return replace(service, volume_backups=dict.fromkeys(service.pinned_volumes, _DEFAULT_BACKUP))
+        return replace(service, volume_backups=dict.fromkeys(service.pinned_volumes, VolumeBackup()))
 
     return replace(services, entries=tuple(map(schedule, services)))
 

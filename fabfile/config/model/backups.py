@@ -11,6 +11,8 @@ from ...common.formatting import format_bytes, format_interval
 from .cluster import Cluster
 from .service import Services
 
+_DATABASE_DRILL_INTERVAL = 86400.0  # seconds
+
 
 def backup_policies(cluster: Cluster, services: Services) -> dict[str, BackupPolicy]:
     """Return the policy of each volume that opts in to backups, by volume name."""
@@ -20,6 +22,7 @@ def backup_policies(cluster: Cluster, services: Services) -> dict[str, BackupPol
             if settings is None:
                 continue
             owner = services.dump_service(volume)
+            is_default_drill = settings.drill is None and bool(service.engine)
             policies[volume] = BackupPolicy(
                 service=service.group.name if service.group else (owner or service).name,
                 every=settings.every,
@@ -31,7 +34,8 @@ def backup_policies(cluster: Cluster, services: Services) -> dict[str, BackupPol
                 load=(owner or service).restore,  # earlier backups may be dumps
                 dump_only=service.group is not None,
                 live=settings.live,
-                drill_every=settings.drill,
+                drill_every=_DATABASE_DRILL_INTERVAL if is_default_drill else settings.drill or None,
+                is_default_drill=is_default_drill,
                 limit_kib=settings.limit and settings.limit >> 10,
             )
     return policies

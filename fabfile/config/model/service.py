@@ -73,11 +73,11 @@ class UpdateOrder(StrEnum):
 class VolumeBackup:
     """The `backup` setting of a volume. Durations are in seconds."""
 
-    every: float
-    keep: float
+    every: float = 3600.0  # only a database's volume may omit these two
+    keep: float = 30 * 86400.0
     to: tuple[str, ...] = ()  # names of `Cluster.backups`; empty means all
     live: bool = False
-    drill: float | None = None
+    drill: float | None = None  # None for the default, and 0 for `false`
     limit: int | None = None  # bytes per second
 
 

@@ -3,32 +3,27 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
 from dataclasses import replace
-from pathlib import Path
 
 from ..common.consul import Consul, ConsulError
 from ..common.manager_client import ManagerError
 from ..common.runtime import now, sleep, wall_time
 from ..protocol import keys
-from ..protocol.assignments import Assignment
-from ..protocol.backups import BackupPolicies, DrillAssignment, DrillResult, FailureReason, SnapshotKind
-from ..protocol.capacity import request_mb
+from ..protocol.backups import BackupPolicies, DatabaseContents, DrillAssignment, DrillResult, FailureReason, SnapshotKind
 from ..protocol.codec import decode, to_data, try_from_data
 from ..protocol.restores import DrillRequest, StoredBackup
-from ..protocol.spec import ServiceSpec
-from ..worker.systemd import systemctl
 from ..worker.units.service import RUNTIME_DIR
+from . import postgres
 from .errors import BackupError
 from .isolated import IsolatedCopy
 from .key_client import fetch_credentials
+from .memory import HostMemory
 from .progress import Progress
 from .settings import load_settings
 from .staging import failure_of, has_data, host_name, load_dump, restore_files
 from .workspace import Workspace, hold_lock, open_workspace
 
 MIN_HEALTHY_TIME = 3.0  # seconds; a database can open its port before it finds that its files are corrupt
-_ASSIGNMENTS = Path("/var/lib/nexus-worker/assignments.json")
 _RETRY_DELAY = 5.0  # seconds
 
 
@@ -41,7 +36,7 @@ def drill(volume: str, request: bytes, progress: Progress) -> DrillResult:
 
 def run_drill(volume: str, request: DrillRequest, progress: Progress, timeout: float = math.inf) -> DrillResult:
     """Run a drill. Its duration ends when the restored service is first healthy, or at the failure."""
-    source = request.source
+    source, spec = request.source, request.spec
     progress.step("preparing the drill")
     # The memory check counts only one copy.
     with hold_lock(f"{RUNTIME_DIR}/drill.lock", on_wait=lambda: progress.step("waiting for another drill on this host")):
@@ -54,19 +49,43 @@ def run_drill(volume: str, request: DrillRequest, progress: Progress, timeout: f
             own_host=request.own_host,
         )
         try:
-            require_memory(request.spec, _assigned_specs(), _allocatable_mb())
-            with open_workspace(volume, request.spec.name, for_commit=False, timeout=timeout) as workspace:
-                healthy_at = _restore_and_check(workspace, request, result.host, progress)
+            memory = HostMemory()
+            free_mb = memory.require_copy(spec)
+            with open_workspace(volume, spec.name, for_commit=False, timeout=timeout, check=memory.require_margin) as space:
+                if spec.engine:
+                    healthy_at, contents = _drill_database(space, request, free_mb, progress)
+                    result = replace(result, contents=contents)
+                else:
+                    space.require_space(source.snapshot.size)
+                    healthy_at = _restore_and_check(space, IsolatedCopy(space, spec, result.host), request, progress)
                 progress.step("removing the copy")
         except (BackupError, OSError) as error:
             return replace(result, duration=round(now() - started, 2), failure=failure_of(error))
     return replace(result, duration=round(healthy_at - started, 2))
 
 
-def _restore_and_check(workspace: Workspace, request: DrillRequest, host: str, progress: Progress) -> float:
+def _drill_database(
+    workspace: Workspace, request: DrillRequest, free_mb: int, progress: Progress
+) -> tuple[float, DatabaseContents]:
+    """Like `_restore_and_check`, in a server with little memory. Also log in as the owner, and count the rows."""
+    snapshot = request.source.snapshot
+    # A dump's size says little about the database's, which the loader finds in its first line.
+    workspace.require_space(postgres.COPY_OVERHEAD if snapshot.kind is SnapshotKind.DUMP else snapshot.size)
+    spec = postgres.drill_spec(request.spec, free_mb=free_mb, free_bytes=workspace.free_space())
+    copy = IsolatedCopy(workspace, spec, host_name())
+    try:
+        healthy_at = _restore_and_check(workspace, copy, request, progress)
+        progress.step("counting the rows")
+        return healthy_at, postgres.parse_contents(copy.read_output(postgres.verify_command()))
+    except BackupError as error:
+        if copy.ran_out_of_memory():
+            message = f"a copy of {spec.entry_name} needs more than the {spec.memory_mb} MiB of memory that it may use"
+            raise BackupError(FailureReason.NO_MEMORY, message) from error
+        raise
+
+
+def _restore_and_check(workspace: Workspace, copy: IsolatedCopy, request: DrillRequest, progress: Progress) -> float:
     """Return when the copy became healthy. Raises BackupError or OSError."""
-    workspace.require_space(request.source.snapshot.size)
-    copy = IsolatedCopy(workspace, request.spec, host)
     copy.prepare()
     if request.source.snapshot.kind is SnapshotKind.DUMP:
         load_dump(workspace, copy, request.load, request.source, progress)
@@ -87,22 +106,6 @@ def _restore_and_check(workspace: Workspace, request: DrillRequest, host: str, p
         message = f"the copy of {request.spec.name}, which runs {copy.isolation}, {problem}"
         raise BackupError(FailureReason.CHECK_FAILED, message)
     return healthy_at
-
-
-def require_memory(spec: ServiceSpec, assigned: Iterable[ServiceSpec], allocatable_mb: int | None) -> None:
-    """Raise BackupError unless placement would have room for one more instance on this host."""
-    if allocatable_mb is not None and (free := allocatable_mb - sum(map(request_mb, assigned))) < request_mb(spec):
-        message = f"a copy of {spec.name} needs {request_mb(spec)} MiB of memory, but only {max(free, 0)} MiB is free"
-        raise BackupError(FailureReason.NO_MEMORY, message)
-
-
-def _assigned_specs() -> Iterable[ServiceSpec]:
-    return decode(Assignment, _ASSIGNMENTS.read_bytes()).services.values() if _ASSIGNMENTS.exists() else ()
-
-
-def _allocatable_mb() -> int | None:
-    limit = systemctl("show", "--property", "MemoryMax", "--value", keys.SERVICES_SLICE).strip()
-    return int(limit) >> 20 if limit.isdecimal() else None
 
 
 def _run_assigned(volume: str, progress: Progress) -> DrillResult:

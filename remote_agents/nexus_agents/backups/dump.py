@@ -22,6 +22,7 @@ from ..worker import systemd
 from ..worker.files.secret_masking import make_masker
 from ..worker.namespaces import instance_environment, make_enter_hook
 from .errors import BackupError
+from .postgres import with_current_script
 
 _CHUNK_SIZE = 1 << 20
 
@@ -35,7 +36,7 @@ def main(argv: Sequence[str]) -> int:
             raise BackupError(FailureReason.DUMP_FAILED, f"{instance} is not running")
         # The command must never inherit this environment, which has the repository's secrets.
         if kind == "image":
-            copy_output(["/usr/bin/docker", "exec", instance_id(instance), *command], mask, env={})
+            copy_output(["/usr/bin/docker", "exec", instance_id(instance), *with_current_script(command)], mask, env={})
         else:
             copy_output(command, mask, env=instance_environment(instance, pid), preexec_fn=make_enter_hook(pid))
         # A program that handles SIGTERM can exit with 0, and so can `docker exec` when it loses its connection.

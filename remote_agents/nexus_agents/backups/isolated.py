@@ -23,6 +23,7 @@ from ..protocol.backups import FailureReason
 from ..protocol.keys import instance_id
 from ..protocol.rollouts import HEALTHY_DEADLINE
 from ..protocol.spec import CheckKind, NetworkMode, ServiceSpec, VolumeMount
+from ..worker.files.secret_masking import make_masker
 from ..worker.health.checks import build_check
 from ..worker.health.exec_checks import check_container, make_result
 from ..worker.health.failure_reason import JOURNAL_LINES, explain, read_journal
@@ -124,11 +125,12 @@ class IsolatedCopy:
     def __init__(self, workspace: Workspace, spec: ServiceSpec, host: str) -> None:
         self.name, self._unit = workspace.copy_name, workspace.copy_unit
         self.isolation = describe_isolation(spec, workspace.volume)
+        self.is_database = bool(spec.engine)
         self._workspace, self._host = workspace, host
         self._spec = isolated_spec(spec, isolated_mounts(spec, workspace.volume), host)
         self._target = build_check(replace(spec, address=_LOOPBACK), _LOOPBACK).target
         self._may_use_loopback = spec.network is not NetworkMode.CLUSTER
-        self._started_at = 0.0
+        self._created_at, self._started_at = wall_time(), 0.0
 
     def prepare(self) -> None:
         """Provide the copy's image, secrets, files and empty volumes."""
@@ -207,7 +209,22 @@ class IsolatedCopy:
         matches = [f"--unit={self._unit}", f"--unit={volumes_unit(self.name)}", f"--since=@{self._started_at:.6f}"]
         return f"exited: {explain(read_journal(self.name, matches, JOURNAL_LINES)).text or 'no output'}"
 
-    def execute(self, argv: Sequence[str]) -> subprocess.Popen[bytes]:
+    def ran_out_of_memory(self) -> bool:
+        """Return whether the kernel has killed a process of the container so far. It may be gone by now."""
+        period = [f"--since={self._created_at:.3f}", f"--until={wall_time():.3f}"]
+        argv = [DOCKER, "events", *period, "--filter=event=oom", f"--filter=container={instance_id(self.name)}"]
+        return bool(subprocess.run(argv, capture_output=True, check=False).stdout)
+
+    def read_output(self, argv: Sequence[str]) -> str:
+        """Run a command that checks the copy, and return its stdout."""
+        process = self.execute(argv, stdout=subprocess.PIPE)
+        output, errors = (data.decode(errors="replace") for data in process.communicate())
+        if process.returncode:
+            problem = make_masker(self.name)(errors).strip().removeprefix("error: ") or f"exit code {process.returncode}"
+            raise BackupError(FailureReason.CHECK_FAILED, f"in the restored copy, {problem}")
+        return output
+
+    def execute(self, argv: Sequence[str], stdout: int = subprocess.DEVNULL) -> subprocess.Popen[bytes]:
         """Start a command in the copy, with unbuffered pipes for its stdin and stderr."""
         env, enter = None, None
         if self._spec.image is not None:
@@ -216,9 +233,7 @@ class IsolatedCopy:
             pid = self._pid()
             env, enter = instance_environment(self.name, pid), make_enter_hook(pid)
         pipe = subprocess.PIPE
-        return subprocess.Popen(
-            argv, bufsize=0, stdin=pipe, stdout=subprocess.DEVNULL, stderr=pipe, env=env, preexec_fn=enter
-        )
+        return subprocess.Popen(argv, bufsize=0, stdin=pipe, stdout=stdout, stderr=pipe, env=env, preexec_fn=enter)
 
     def _check(self) -> CheckResult:
         check = self._spec.check

@@ -16,7 +16,7 @@ import shutil
 import stat
 import subprocess
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import IO, cast
 
@@ -32,6 +32,7 @@ from ..worker.volumes.mounts import VOLUMES_DIR
 from .errors import BackupError
 from .file_owners import adopt_files
 from .isolated import IsolatedCopy
+from .postgres import LOAD_EXIT_REASONS, with_current_script
 from .progress import Progress
 from .restic import Restic
 from .workspace import Workspace, open_workspace
@@ -188,11 +189,12 @@ def load_dump(
     progress.step("loading the dump")
     size = source.snapshot.size if source else 0
     try:
-        pipe_dump(
+        warnings += pipe_dump(
             lambda output: _write_dump(source, output),
-            copy.execute(argv),
+            copy.execute(with_current_script(argv)),
             on_progress=lambda done: progress.update(done, size),
             mask=make_masker(copy.name),
+            exit_reasons=LOAD_EXIT_REASONS if copy.is_database else None,
         )
     except BackupError as error:
         if problem and error.reason is FailureReason.LOAD_FAILED:
@@ -223,8 +225,12 @@ def pipe_dump(
     *,
     on_progress: Callable[[int], None],
     mask: Callable[[str], str],
-) -> None:
-    """Pass what `write` writes to a descriptor on to the loader's stdin.
+    exit_reasons: Mapping[int, FailureReason] | None = None,
+) -> list[str]:
+    """Pass what `write` writes to a descriptor on to the loader's stdin. Return the loader's `warning: ` lines.
+
+    Args:
+        exit_reasons: For a loader of our own, whose errors need no introduction, the exit codes that are not LOAD_FAILED.
 
     Raises:
         BackupError: Either side failed or ended early. A loader usually accepts an empty or truncated dump.
@@ -256,12 +262,15 @@ def pipe_dump(
         raise outcome[-1] or BackupError(FailureReason.DAMAGED, "the dump is empty")
     code = loader.wait()
     collector.join(1)  # a background process can keep the pipe open
+    lines = mask(errors.decode(errors="replace")).strip().splitlines() or ["no output"]
     if code:
-        lines = mask(errors.decode(errors="replace")).strip().splitlines() or ["no output"]
         line = next((line for line in reversed(lines) if "error" in line.lower()), lines[-1])
+        if exit_reasons and line.startswith("error: "):
+            raise BackupError(exit_reasons.get(code, FailureReason.LOAD_FAILED), line.removeprefix("error: "))
         raise BackupError(FailureReason.LOAD_FAILED, f"the restore command exited with code {code}: {line}")
     if not is_complete:
         raise BackupError(FailureReason.LOAD_FAILED, "the restore command exited before the end of the dump")
+    return [line.removeprefix("warning: ") for line in lines if line.startswith("warning: ")]
 
 
 def _read_tail(pipe: IO[bytes], tail: bytearray) -> None:

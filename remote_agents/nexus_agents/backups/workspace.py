@@ -69,10 +69,14 @@ class Workspace:
         self._error: BackupError | None = None
         self._closed = Event()
 
+    def free_space(self) -> int:
+        """Return the `usable_space` of its disk."""
+        total, _, free = shutil.disk_usage(self.directory)
+        return usable_space(total, free)
+
     def require_space(self, size: int) -> None:
         """Raise BackupError unless `size` more bytes fit."""
-        total, _, free = shutil.disk_usage(self.directory)
-        if (missing := size - usable_space(total, free)) > 0:
+        if (missing := size - self.free_space()) > 0:
             needed = f"{math.ceil(missing / 1e6)} MB more are needed" if size else "the disk is almost full"
             raise BackupError(FailureReason.NO_SPACE, f"not enough free space for a copy of {self.volume}: {needed}")
 
@@ -141,9 +145,9 @@ class Workspace:
         self.directory.chmod(0o755)  # like a new volume
 
     @contextlib.contextmanager
-    def watched(self, timeout: float) -> Iterator[None]:
+    def watched(self, timeout: float, check: Callable[[], None] = lambda: None) -> Iterator[None]:
         """Abort the block before it fills the disk, because the size of a loaded dump is unknown, or after the timeout."""
-        watcher = Thread(target=self._watch, args=(now() + timeout,), daemon=True)
+        watcher = Thread(target=self._watch, args=(now() + timeout, check), daemon=True)
         watcher.start()
         try:
             yield
@@ -155,10 +159,11 @@ class Workspace:
             self._closed.set()
             watcher.join()
 
-    def _watch(self, deadline: float) -> None:
+    def _watch(self, deadline: float, check: Callable[[], None]) -> None:
         while not self._closed.wait(_WATCH_INTERVAL):
             try:
                 self.require_space(0)
+                check()
             except BackupError as error:
                 self._error = error
             except FileNotFoundError:  # `keep` has just renamed it
@@ -177,15 +182,23 @@ class Workspace:
 
 
 @contextlib.contextmanager
-def open_workspace(volume: str, service: str, *, for_commit: bool, timeout: float = math.inf) -> Iterator[Workspace]:
+def open_workspace(
+    volume: str, service: str, *, for_commit: bool, timeout: float = math.inf, check: Callable[[], None] = lambda: None
+) -> Iterator[Workspace]:
     """Yield an empty workspace, and discard it afterwards. Raises BackupError or OSError.
 
     Args:
-        for_commit: True for a restore, which kills any other user of the volume's workspace. A drill waits instead.
+        for_commit: True for a restore, which kills any other user of the volume's workspace. A drill is cancelled instead.
         timeout: Seconds after which its units are killed.
+        check: Is called repeatedly. If it raises BackupError, the units are killed.
     """
+
+    def cancel_drill() -> None:
+        if not for_commit:
+            raise BackupError(FailureReason.CANCELLED, f"a restore of {volume} is in progress")
+
     workspace = Workspace(volume, service)
-    with hold_lock(f"{RUNTIME_DIR}/{volume}.staging", take_over=for_commit):
+    with hold_lock(f"{RUNTIME_DIR}/{volume}.staging", take_over=for_commit, on_wait=cancel_drill):
         systemctl("stop", workspace.guard_unit, timeout=_CLEANUP_TIMEOUT)
         workspace.delete_directories()
         try:
@@ -197,7 +210,7 @@ def open_workspace(volume: str, service: str, *, for_commit: bool, timeout: floa
                 *("/usr/bin/tail", f"--pid={os.getpid()}", "-f", "/dev/null"),
             )
             workspace.create_directory(for_commit=for_commit)
-            with workspace.watched(timeout):
+            with workspace.watched(timeout, check):
                 yield workspace
         finally:
             systemctl("stop", workspace.guard_unit, timeout=_CLEANUP_TIMEOUT)

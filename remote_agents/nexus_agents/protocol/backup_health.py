@@ -60,6 +60,7 @@ class BackupState(StrEnum):
 
     OK = "ok"
     PENDING = "pending"  # none has finished, and none is overdue
+    SKIPPED = "skipped"  # the copy of a default drill did not fit
     OVERDUE = "overdue"
     FAILED = "failed"
     READ_ONLY = "read-only"  # this cluster is not the owner, so it attempts none
@@ -143,10 +144,12 @@ class DrillHealth:
     passed: DrillResult | None = None  # the last proven restore
     failure: Failure | None = None  # of a scheduled or manual drill
     is_overdue: bool = False
+    skipped: DrillResult | None = None  # the last attempt, if its copy did not fit
 
     @property
     def state(self) -> BackupState:
-        return _state(self.failure, self.is_overdue, has_succeeded=self.passed is not None)
+        state = _state(self.failure, self.is_overdue, has_succeeded=self.passed is not None)
+        return BackupState.SKIPPED if self.skipped and not state.is_problem else state
 
     @property
     def is_problem(self) -> bool:
@@ -157,8 +160,10 @@ class DrillHealth:
         return f"the restore drill of volume {self.volume}"
 
     def describe_problem(self, now: float) -> str:
-        """Describe a failed or overdue drill. The text may quote a host, and is not sanitized."""
+        """Describe a failed, overdue or skipped drill. The text may quote a host, and is not sanitized."""
         last = f"last proven restore: {format_age(self.passed.at if self.passed else None, now)}"
+        if self.skipped and self.skipped.failure and not self.is_problem:
+            return f"{self.subject} was skipped on {self.skipped.host} ({last}): {self.skipped.failure.detail}"
         return _describe_problem(self.subject, last, self.failure)
 
 
@@ -243,11 +248,13 @@ def _volume_backups(read: MessageReader, volume: str, policy: BackupPolicy, now:
         )
     record = read(DrillRecord, keys.drill_record_key(volume)) or DrillRecord()
     has_backup = any(repository.newest for repository in repositories)
-    age = now - (record.passed.at if record.passed else policy.since)
+    skipped = record.skipped if policy.is_default_drill else None
+    age = now - max([policy.since, *(result.at for result in (record.passed, skipped) if result)])
     drill = DrillHealth(
         volume=volume,
         is_scheduled=policy.drill_every is not None,
         passed=record.passed,
+        skipped=skipped,
         failure=record.failure(policy.destinations),
         is_overdue=has_backup and policy.drill_every is not None and age > _max_age(policy.drill_every, _MIN_DRILL_GRACE),
     )

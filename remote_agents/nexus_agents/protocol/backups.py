@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hmac
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from .applications import DEFAULT_APP
 from .codec import LENIENT, OPTIONAL, TIMESTAMP, StrEnum, TracksRejected, short_text, wire
@@ -197,6 +197,7 @@ class BackupPolicy:
     dump_only: bool = field(default=False, metadata=OPTIONAL)  # the files of a stopped member may be outdated
     live: bool = field(default=False, metadata=OPTIONAL)
     drill_every: float | None = field(default=None, metadata=OPTIONAL)
+    is_default_drill: bool = field(default=False, metadata=OPTIONAL)  # it is skipped if the copy does not fit
     limit_kib: int | None = field(default=None, metadata=OPTIONAL)  # the upload rate per second
     since: float = field(default=0, compare=False, metadata=OPTIONAL)  # when its destinations or drills last changed
 
@@ -266,7 +267,13 @@ class FailureReason(StrEnum):
     CHECK_FAILED = "check-failed"
     NO_SPACE = "no-space"  # on the host that restores
     NO_MEMORY = "no-memory"  # for the isolated copy of a drill
+    CANCELLED = "cancelled"  # a drill gave way to a deploy or a restore
     OTHER = "other"
+
+    @property
+    def is_shortage(self) -> bool:
+        """Whether a copy did not fit, which shows nothing about the backup."""
+        return self in (FailureReason.NO_SPACE, FailureReason.NO_MEMORY)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -311,6 +318,17 @@ class DrillAssignment:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class DatabaseContents:
+    """What a drill counted in all databases of a restored PostgreSQL server."""
+
+    tables: int
+    rows: int
+
+    def describe(self) -> str:
+        return f"{self.tables:,} table{'s' * (self.tables != 1)}, {self.rows:,} row{'s' * (self.rows != 1)}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class DrillResult:
     """A worker writes it to `keys.drill_report_key`. It counts only if it has the `id` of the worker's assignment."""
 
@@ -322,6 +340,7 @@ class DrillResult:
     snapshot: SnapshotInfo | None = field(default=None, metadata=OPTIONAL)
     failure: Failure | None = field(default=None, metadata=OPTIONAL)
     own_host: bool = field(default=False, metadata=OPTIONAL)
+    contents: DatabaseContents | None = field(default=None, metadata=OPTIONAL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -332,6 +351,9 @@ class DrillRecord:
     passed: DrillResult | None = None  # the last proven restore
     # By destination, the first failure since the last pass there. A pass in another destination proves nothing about it.
     failed: Mapping[str, DrillResult] = field(default_factory=dict, metadata=OPTIONAL)
+    # Since `last`. Neither is a failure or a proof.
+    skipped: DrillResult | None = field(default=None, metadata=OPTIONAL)  # a default drill whose copy did not fit
+    cancelled_at: float = field(default=0, metadata=OPTIONAL)
 
     def with_result(self, result: DrillResult) -> DrillRecord:
         if result.failure:
@@ -340,7 +362,7 @@ class DrillRecord:
 
     def without_failures(self, destinations: Collection[str]) -> DrillRecord:
         failed = {name: result for name, result in self.failed.items() if name not in destinations}
-        return DrillRecord(last=self.last, passed=self.passed, failed=failed)
+        return replace(self, failed=failed)
 
     def failure(self, destinations: Collection[str]) -> Failure | None:
         """Return a failure in these destinations that no pass has followed and no operator has accepted."""

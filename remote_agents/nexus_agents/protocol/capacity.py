@@ -10,6 +10,7 @@ from .spec import ServiceSpec
 
 # For a service without `memory`. It is not a limit. Six such services and a rollout fit on a 1 GB host with all roles.
 DEFAULT_REQUEST_MB = 64
+MIN_DATABASE_COPY_MB = 96  # the smallest limit of the PostgreSQL server in a restore drill
 BASE_RESERVE_MB = 192  # the kernel, systemd, sshd, a Consul client and the agents that every host runs
 ROLE_RESERVE_MB = {"manager": 112, "worker": 112, "loadbalancer": 64}
 RESERVE_PERCENT = 2  # of the host's memory, because the kernel's own use grows with it
@@ -28,6 +29,11 @@ def allocatable_mb(total_mb: int, roles: Collection[str]) -> int:
 def request_mb(spec: ServiceSpec) -> int:
     """Return the memory that placement counts for one instance, job run or release command."""
     return spec.memory_mb or DEFAULT_REQUEST_MB
+
+
+def drill_request_mb(spec: ServiceSpec) -> int:
+    """Return the memory that the copy in a restore drill needs. That of a database runs with small buffers."""
+    return MIN_DATABASE_COPY_MB if spec.engine else request_mb(spec)
 
 
 def missing_labels(required: Mapping[str, str], host: str, labels: Mapping[str, str]) -> dict[str, str]:

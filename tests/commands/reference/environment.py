@@ -48,7 +48,7 @@ _VARIABLES = {
         "NEXUS_ISOLATED": "`1` in the isolated copy that a restore or a restore drill starts.",
         "POSTGRES_USER POSTGRES_DB": "The owner and the database of a `postgres` service.",
         "NEXUS_PG_NAME NEXUS_PG_VERSION NEXUS_PG_VOLUME NEXUS_PG_RECIPE NEXUS_PG_GENERATION "
-        "NEXUS_PG_EXTENSIONS NEXUS_PG_ADMIN_PASSWORD NEXUS_PG_SET_": (
+        "NEXUS_PG_EXTENSIONS NEXUS_PG_SPACE NEXUS_PG_WORK_MEMORY NEXUS_PG_ADMIN_PASSWORD NEXUS_PG_SET_": (
             "Internal settings of a [`postgres` service](../guides/postgres.md). The last one is the prefix of parameters."
         ),
     },

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import time
 from pathlib import Path
 
 from fabfile.chaos.runner.load import LoadGenerator
 from tests.e2e.support.baseline import Baseline
-from tests.e2e.support.postgres import CLIENT, SECONDS, Postgres, Writer
-from tests.e2e.support.postgres_image import TAGS
+from tests.e2e.support.catalogs import EXTENSIONS, SCHEMA, describe, run_sql
+from tests.e2e.support.postgres import CLIENT, DB, SECONDS, Postgres, Writer
 from tests.e2e.upgrade.shop import ORDER, SERVER
 from tests.e2e.upgrade.test_from_release import PREVIOUS
 from tests.support.toolkit_releases import checked_out
@@ -22,6 +23,7 @@ WEB = {
     "replicas": 2,
     "domain": ORDER.domain,
 }
+EXTENDED = {**DB, "postgres": {"version": 17, "extensions": EXTENSIONS}}
 MIGRATION = ["sh", "-c", "psql $$DATABASE_URL -c 'SELECT pg_sleep(45)'"]  # fails if the leader changes meanwhile
 STARTED = "SELECT pg_postmaster_start_time()"
 
@@ -30,14 +32,17 @@ def test_upgrade_fails_no_request_and_the_update_loses_no_row(baseline: Baseline
     lab = baseline.new_nodes()
     database = Postgres(lab)
     database.provide_images()
-    for node in database.workers:  # 0.4.0 did not pin Patroni, so its build would select the substitute's broken one
-        dockerfile = f"FROM {TAGS[0]}\\nRUN rm /etc/apt/sources.list.d/newer.list"
-        lab.run(node, f"printf '{dockerfile}' | docker build --network none --tag {TAGS[0]} -")
-    database.configure(web=WEB)
+    database.configure(db=EXTENDED, web=WEB)
+    with lab.inventory.open("a") as file:
+        file.write("backups:\n  local: {host: m2}\n")
     lab.inventory.with_name("server.pl").write_text(SERVER)
     with checked_out(PREVIOUS, tmp_path / "toolkit") as old:
         lab.deploy_from(old)
-    database.wait_ready()
+        database.wait_ready()
+        run_sql(lab, "db-1", f"{SCHEMA}ALTER ROLE app RESET search_path")
+        saved = describe(lab, "db-1")
+        lab.inv_from(old, "volume.backup", "db-data")
+    old_dump = max(json.loads(lab.inv("volume.backups", "db-data", "--json").stdout)["backups"], key=lambda b: b["at"])["id"]
     lab.wait_healthy()  # although the releases' ACL policies differ
     started = database.sql(f"CREATE TABLE orders (id serial); {STARTED}")
 
@@ -49,7 +54,7 @@ def test_upgrade_fails_no_request_and_the_update_loses_no_row(baseline: Baseline
         assert "nothing changed" in lab.deploy()
 
         updated_at = time.monotonic()
-        database.deploy("--update-databases", web=WEB | {"release": MIGRATION})
+        database.deploy("--update-databases", db=EXTENDED, web=WEB | {"release": MIGRATION})
         writer.wait_for_rows()
     print(
         f"{len(orders.samples)} requests, {len(writer.acknowledged)} rows, paused {writer.longest_pause(updated_at):.1f} s"
@@ -57,3 +62,6 @@ def test_upgrade_fails_no_request_and_the_update_loses_no_row(baseline: Baseline
     assert writer.missing() == set()
     assert database.sql("SELECT count(*) FROM orders") == str(len(orders.samples))
     assert database.sql(f"CREATE DATABASE queue; {STARTED}") != started
+
+    lab.inv_ok("volume.restore", "db-data", "--at", old_dump, "--yes", timeout=SECONDS)
+    assert set(describe(lab, "db-1")) == set(saved)

@@ -54,18 +54,30 @@ def _validate_repository_names(value: object) -> tuple[str, ...]:
     raise schema.MessageOnlyError("must name repositories from `backups` in hosts.yml, such as [offsite]")
 
 
+_validate_drill_interval = validators.interval_validator(30, 365 * _DAY, "1d")
+
+
+@validator({"anyOf": [{"enum": [False]}, _validate_drill_interval.schema]}, f"`false`, or {_validate_drill_interval.range}")
+def _validate_drill(value: object) -> float:
+    return 0.0 if value is False else float(_validate_drill_interval(value))
+
+
+_REQUIRED_WITHOUT_POSTGRES = {
+    "every": "is required: the time between two backups, such as 10m",
+    "keep": "is required: how long backups are retained, such as 30d",
+}
 _POLICY_KEYS = (
     Key(
         "every",
         validators.interval_validator(10, 31 * _DAY, "10m"),
         "the time between two backups",
-        missing_message="is required: the time between two backups, such as 10m",
+        "required, or `1h` with `postgres`",
     ),
     Key(
         "keep",
         validators.interval_validator(_HOUR, 3650 * _DAY, "30d"),
         "how long backups are retained; older ones are thinned out, and the newest is never deleted",
-        missing_message="is required: how long backups are retained, such as 30d",
+        "required, or `30d` with `postgres`",
     ),
     Key("to", _validate_repository_names, "the repositories, from `backups` in hosts.yml", "all"),
     Key(
@@ -74,7 +86,7 @@ _POLICY_KEYS = (
         "copy the files while the service runs, which is unsafe for a database",
         "`false`: the service's `backup` command, or else a short stop",
     ),
-    Key("drill", validators.interval_validator(30, 365 * _DAY, "1d"), "the time between two restore drills", "none"),
+    Key("drill", _validate_drill, "the time between two restore drills", "`false`, or `1d` with `postgres`"),
     Key("limit", validators.size_validator("1K", "10M"), "the maximum upload rate, in bytes per second", "none"),
 )
 _POLICY_SCHEMA = Schema(schema.schema_for_keys(_POLICY_KEYS))
@@ -87,6 +99,8 @@ def _validate_backup(value: object) -> VolumeBackup | None:
     if not isinstance(value, dict):
         raise Invalid("is not false or a mapping such as {every: 10m, keep: 30d}")
     backup = VolumeBackup(**_POLICY_SCHEMA(value))
+    if backup.keep < backup.every and "keep" not in value:
+        raise Invalid("is longer than the default of `keep`; set `keep` too", ["every"])
     if backup.keep < backup.every:
         raise Invalid("is shorter than `every`, so only one backup would exist", ["keep"])
     return backup
@@ -319,6 +333,10 @@ def _find_service_volume_errors(
     path = ("services", name)
     for n, volume in enumerate(volumes):
         entry_path, entry = (*path, "volumes", n), service["volumes"][n]
+        if isinstance(entry, dict) and isinstance(backup := entry.get("backup"), dict) and "postgres" not in service:
+            for key, message in _REQUIRED_WITHOUT_POSTGRES.items():
+                if key not in backup:
+                    yield tree.error_at((*entry_path, "backup", key), message)
         if "image" in service:
             if isinstance(entry, str) and ":" not in entry:
                 yield tree.error_at(

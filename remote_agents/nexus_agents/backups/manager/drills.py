@@ -11,13 +11,17 @@ from dataclasses import replace
 from ...protocol import keys
 from ...protocol.assignments import Assignment
 from ...protocol.backups import CLOCK_TOLERANCE, BackupPolicy, DrillAssignment, DrillResult, Failure, FailureReason
-from ...protocol.capacity import can_run_on, missing_labels, request_mb
+from ...protocol.capacity import can_run_on, drill_request_mb, missing_labels, request_mb
 from ...protocol.hosts import Pause, is_active
 from ...protocol.spec import ServiceSpec
 from ...protocol.volumes import members_by_host
 from .store import State
 
 RETRY_INTERVAL = 3600.0  # seconds after a failed drill, unless the schedule is shorter
+SLOW_RETRY_INTERVAL = 86400.0  # seconds after a database's drill that would only repeat its load and its outcome
+CANCEL_INTERVAL = 600.0  # seconds after a cancelled drill
+FIRST_DRILL_DELAY = 5400.0  # seconds for a default drill; a new database's first dump is empty, but its second is not
+_MAX_BRIEF_DURATION = 60.0  # seconds of a drill that costs little to repeat
 BASE_TIMEOUT = 3600.0  # seconds
 MIN_RATE = 1_000_000  # bytes per second; extends the timeout for a large backup
 
@@ -37,25 +41,39 @@ def plan_drills(state: State, alive: Collection[str], now: float) -> Mapping[str
 
 
 def _due_at(state: State, volume: str, every: float, now: float) -> float:
-    last = state.drill_record(volume).last
-    if last is None or last.at > now + CLOCK_TOLERANCE:
-        return 0
-    return last.at + (min(every, RETRY_INTERVAL) if last.failure else every)
+    record, policy = state.drill_record(volume), state.policies.volumes[volume]
+    spec, waits = state.services.get(policy.service), [(record.cancelled_at, CANCEL_INTERVAL)]
+    if last := record.skipped or record.last:
+        waits.append((last.at, _interval_after(last, every, is_database=bool(spec and spec.engine))))
+    elif policy.is_default_drill:
+        waits.append((policy.since, FIRST_DRILL_DELAY))
+    # A time in the future means that a clock was set back.
+    return max((since + min(wait, every) for since, wait in waits if 0 < since <= now + CLOCK_TOLERANCE), default=0)
+
+
+def _interval_after(last: DrillResult, every: float, *, is_database: bool) -> float:
+    if last.failure is None:
+        return every
+    is_wasteful = last.failure.reason is FailureReason.LOAD_FAILED or last.duration > _MAX_BRIEF_DURATION
+    return SLOW_RETRY_INTERVAL if is_database and is_wasteful else RETRY_INTERVAL
 
 
 def _finish(
     state: State, host: str, volume: str, assignment: DrillAssignment, *, alive: bool, now: float
 ) -> Mapping[str, object]:
-    """End a drill that has a result or has timed out. One that is cancelled leaves no record, and is assigned again."""
+    """End a drill that has a result or has timed out. One whose host is lost leaves no record, and is assigned again."""
     ended: dict[str, object] = {keys.drill_assignment_key(host, volume): None}
     result = state.values.get(DrillResult, keys.drill_report_key(host, volume))
+    policy = state.policies.volumes.get(volume)
+    if policy is None or policy.drill_every is None:
+        return ended
     if result is None or result.id != assignment.id:
-        if not alive or volume not in state.policies.volumes:
+        if not alive:
             return ended
         if assignment.at - CLOCK_TOLERANCE < now < assignment.deadline:
             return {}
         failure = Failure(reason=FailureReason.INTERRUPTED, detail=f"{host} reported no result before the deadline")
-        result = DrillResult(id=assignment.id, host=host, at=assignment.at, failure=failure)
+        result = DrillResult(id=assignment.id, host=host, at=assignment.at, duration=now - assignment.at, failure=failure)
     # The worker decides only the outcome. A date of its choice could postpone all further drills.
     result = replace(
         result,
@@ -65,7 +83,21 @@ def _finish(
         snapshot=assignment.snapshot,
         own_host=assignment.own_host,
     )
-    return {**ended, keys.drill_record_key(volume): state.drill_record(volume).with_result(result)}
+    record, reason = state.drill_record(volume), result.failure.reason if result.failure else None
+    if reason and (reason is FailureReason.CANCELLED or _was_disturbed(state, host, volume, assignment, now)):
+        record = replace(record, cancelled_at=now)
+    elif reason and reason.is_shortage and policy.is_default_drill:
+        record = replace(record, skipped=result)
+    else:
+        record = record.with_result(result)
+    return {**ended, keys.drill_record_key(volume): record}
+
+
+def _was_disturbed(state: State, host: str, volume: str, assignment: DrillAssignment, now: float) -> bool:
+    """Return whether a deploy, a restore or host maintenance may have removed what the copy needed."""
+    spec = state.services.get(assignment.spec.name)
+    is_current = spec is not None and spec.revision == assignment.spec.revision
+    return bool(state.placement(volume).hold) or not (is_current and _is_available(state, host, now))
 
 
 def _assign(state: State, volume: str, alive: Collection[str], now: float) -> Mapping[str, object]:
@@ -119,7 +151,8 @@ def _choose_host(state: State, volume: str, available: Mapping[str, ServiceSpec]
 
     Among equals, stay with the host of the last drill if it passed, so that few hosts ever see the volume's key and data.
     """
-    holder, last = state.placement(volume).host, state.drill_record(volume).last
+    holder, record = state.placement(volume).host, state.drill_record(volume)
+    last = record.skipped or record.last
     architecture = state.hosts[holder].architecture if holder in state.hosts else None
 
     def may_run(name: str) -> bool:
@@ -129,7 +162,7 @@ def _choose_host(state: State, volume: str, available: Mapping[str, ServiceSpec]
 
     def rank(name: str) -> tuple[bool, bool, bool, int, str]:
         history = (1 if last.failure else -1) if last and last.host == name else 0
-        fits = _fits(state, name, available[name])
+        fits = _fits(state, name, available[name]) and not (record.skipped and record.skipped.host == name)
         return not fits, name == holder, state.hosts[name].architecture != architecture, history, name
 
     return min(filter(may_run, available), key=rank, default=None)
@@ -138,4 +171,4 @@ def _choose_host(state: State, volume: str, available: Mapping[str, ServiceSpec]
 def _fits(state: State, host: str, spec: ServiceSpec) -> bool:
     assignment, allocatable = state.values.get(Assignment, keys.assignment_key(host)), state.hosts[host].allocatable_mb
     assigned = assignment.services.values() if assignment else ()
-    return allocatable is None or sum(map(request_mb, (spec, *assigned))) <= allocatable
+    return allocatable is None or drill_request_mb(spec) + sum(map(request_mb, assigned)) <= allocatable

@@ -12,8 +12,9 @@ from pathlib import Path
 import pytest
 
 from nexus_agents.backups import isolated
-from nexus_agents.backups.drill import require_memory
 from nexus_agents.backups.errors import BackupError
+from nexus_agents.backups.memory import read_unused_mb, require_memory
+from nexus_agents.backups.postgres import drill_spec
 from nexus_agents.backups.progress import Progress
 from nexus_agents.backups.restic import Restic
 from nexus_agents.backups.staging import download, has_data, pipe_dump
@@ -185,9 +186,30 @@ def test_a_temporary_server_on_loopback_does_not_count_as_listening() -> None:
 
 def test_the_copy_must_fit_in_the_memory_budget() -> None:
     spec = make_spec("db", memory_mb=256)
-    require_memory(spec, [spec], 512)
+    require_memory(spec, [spec], 512, 1000)
     with pytest.raises(BackupError, match="only 255 MiB"):
-        require_memory(spec, [spec], 511)
+        require_memory(spec, [spec], 511, 1000)
+
+
+def test_a_databases_copy_is_small_but_must_fit_beside_the_memory_in_use() -> None:
+    spec = make_spec("db", engine="postgres", memory_mb=256)
+    free = require_memory(spec, [spec], 460, 200)
+    assert drill_spec(spec, free_mb=free, free_bytes=0).memory_mb == 96
+    with pytest.raises(BackupError) as caught:
+        require_memory(spec, [spec], 460, 140)
+    assert caught.value.reason is FailureReason.NO_MEMORY
+
+
+@pytest.mark.parametrize(
+    ("hierarchy", "names"),
+    [("", ("anon", "shmem", "file", "anon_thp")), ("memory", ("total_rss", "total_shmem", "total_cache"))],
+)
+def test_unused_memory_includes_the_page_cache(tmp_path: Path, hierarchy: str, names: tuple[str, ...]) -> None:
+    for directory in (tmp_path / "proc", cgroup := tmp_path / "sys/fs/cgroup" / hierarchy / "nexus.slice"):
+        directory.mkdir(parents=True)
+    (tmp_path / "proc/meminfo").write_text("MemFree:  1024 kB\nMemAvailable:   512000 kB\n")
+    (cgroup / "memory.stat").write_text("".join(f"{name} {100 << 20}\n" for name in names))
+    assert [read_unused_mb(limit, tmp_path) for limit in (460, 4000, None)] == [260, 500, 500]
 
 
 def test_a_failed_copy_names_the_data_that_it_lacks() -> None:

@@ -7,12 +7,15 @@ from typing import Any
 
 import pytest
 
+from fabfile.config.model.backups import backup_policies
+from fabfile.health.backups import skipped_drills
 from nexus_agents.backups.manager.agent import obsolete_keys
-from nexus_agents.backups.manager.drills import RETRY_INTERVAL, plan_drills
+from nexus_agents.backups.manager.drills import CANCEL_INTERVAL, FIRST_DRILL_DELAY, RETRY_INTERVAL, plan_drills
 from nexus_agents.backups.manager.key_service import granted_destinations
 from nexus_agents.backups.manager.store import State
 from nexus_agents.common.manager_client import RequestRefused
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.backup_health import BackupHealth, BackupState, evaluate_backups
 from nexus_agents.protocol.backups import (
     BackupPolicies,
     BackupPolicy,
@@ -29,6 +32,8 @@ from nexus_agents.protocol.spec import DesiredServices
 from nexus_agents.protocol.volumes import VolumeHold, VolumePlacement
 from tests.support.kv_snapshots import kv_snapshot
 from tests.support.messages import make_spec
+from tests.support.samples.cluster import make_cluster
+from tests.support.samples.plans import parse_application
 from tests.support.samples.replicated_volume import database_specs
 
 NOW, DAY = 1e9, 86400
@@ -147,3 +152,55 @@ def test_a_group_is_drilled_with_the_member_of_the_chosen_host(second: str, expe
     cluster = Cluster()
     cluster.values[keys.DESIRED_SERVICES] = DesiredServices(services=database_specs("w1", second, ""))
     assert {host: drill.spec.name for host, drill in cluster.step().items()} == expected
+
+
+class DatabaseCluster(Cluster):
+    """`db` has the `postgres` key, and was just deployed with these `backup` settings."""
+
+    def __init__(self, **backup: object) -> None:
+        super().__init__()
+        mount = {"source": "data", "target": "/data", "backup": {"to": "a", **backup}}
+        services = parse_application("", db={"postgres": 17, "volumes": [mount]})
+        self.spec, policy = services.service("db").spec(), backup_policies(make_cluster(w1="worker"), services)["data"]
+        self.values[keys.BACKUP_POLICIES] = BackupPolicies(volumes={"data": replace(policy, since=NOW)})
+        self.values[keys.DESIRED_SERVICES] = DesiredServices(services={"db": self.spec})
+
+    def drill(self, after: float, reason: FailureReason | None = None) -> BackupState:
+        """Check that the next drill starts exactly `after` these seconds, and end it."""
+        assert not after or self.step(after - 1) == {}
+        ((host, assignment),) = self.step(1).items()
+        self.report(host, assignment.id, Failure(reason=reason) if reason else None)
+        self.step()
+        return self.health.volumes["data"].drill.state
+
+    @property
+    def health(self) -> BackupHealth:
+        health = evaluate_backups(self.state.values.get, self.now)
+        assert health
+        return health
+
+
+def test_database_is_drilled_daily_unless_it_opts_out() -> None:
+    cluster = DatabaseCluster()
+    assert cluster.drill(FIRST_DRILL_DELAY) is BackupState.OK
+    assert cluster.drill(DAY, FailureReason.LOAD_FAILED) is BackupState.FAILED
+    assert cluster.drill(DAY, FailureReason.NO_SPACE) is BackupState.FAILED
+    assert DatabaseCluster(drill=False).step(9 * DAY) == {}
+
+
+@pytest.mark.parametrize("reason", [FailureReason.NO_MEMORY, FailureReason.NO_SPACE])
+def test_only_a_default_drill_is_skipped_if_its_copy_does_not_fit(reason: FailureReason) -> None:
+    cluster = DatabaseCluster()
+    assert {cluster.drill(wait, reason) for wait in (FIRST_DRILL_DELAY, *[RETRY_INTERVAL] * 48)} == {BackupState.SKIPPED}
+    assert (len(list(skipped_drills(cluster.health))), cluster.state.drill_record("data").passed) == (1, None)
+    assert cluster.drill(RETRY_INTERVAL) is BackupState.OK
+    assert DatabaseCluster(drill="1d").drill(0, reason) is BackupState.FAILED
+
+
+def test_drill_that_a_restore_or_a_deploy_cancels_is_no_failure() -> None:
+    cluster = DatabaseCluster()
+    assert cluster.drill(FIRST_DRILL_DELAY, FailureReason.CANCELLED) is BackupState.PENDING
+    cluster.report("w2", cluster.step(CANCEL_INTERVAL)["w2"].id, Failure())
+    cluster.values[keys.DESIRED_SERVICES] = DesiredServices(services={"db": replace(cluster.spec, revision="new")})
+    assert (cluster.step(), cluster.state.drill_record("data").failed) == ({}, {})
+    assert cluster.drill(CANCEL_INTERVAL) is BackupState.OK
