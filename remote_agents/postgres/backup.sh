@@ -16,7 +16,7 @@ HEADER='-- Nexus Ops dump. Size of the databases in bytes: '
 ENTRY='^-- (Data for )?Name: .*; Type: ' # pg_dump's comment before each object
 FOOTER='^-- PostgreSQL database dump complete'
 # A connection limit of -2 marks a database whose DROP was interrupted.
-DATABASES="pg_database WHERE datallowconn AND datconnlimit <> -2 AND datname !~ '^(template[01]$|nexus_drill)'"
+DATABASES="pg_database WHERE datallowconn AND datconnlimit <> -2 AND datname !~ '^(template[01]|nexus_drill_[0-9a-f]{8})$'"
 owner=${POSTGRES_USER:-app}
 database=${POSTGRES_DB:-$owner}
 
@@ -226,17 +226,18 @@ SQL
 
 # Reduce psql's messages to one line that names the object. Details can quote rows, and a statement can end with a password.
 describe_error() {
-  local statement reason
+  local statement reason cause
   statement=$(sed -nE '/^STATEMENT: +/ { s///; s/ ?([(;\x27]| (WITH|OPTIONS|USING|OWNER|TEMPLATE|AS|FROM)\b).*//; p; q; }' <<<"$1")
   reason=$(sed -nE '/^(ERROR|FATAL): +/ { s///p; q; }' <<<"$1")
-  echo "${statement:+${statement:0:100}: }${reason:-${1##*$'\n'}}"
+  cause=$(sed -n '/^WARNING: *the extension / { s/WARNING: */; /p; q; }' <<<"$1")
+  echo "${statement:+${statement:0:100}: }${reason:-${1##*$'\n'}}$cause"
 }
 
 load() {
   local first='' size messages is_limited=f
   LC_ALL=C IFS= read -r first || true
   if [[ $first =~ ^"$HEADER"([0-9]+)$ ]] && size=${BASH_REMATCH[1]} && ((size > ${NEXUS_PG_SPACE:-$size})); then
-    fail "the databases need $((size / 1000000)) MB of disk space, but $((NEXUS_PG_SPACE / 1000000)) MB are free" $EXIT_NO_SPACE
+    fail "a copy of the databases needs $(((size - NEXUS_PG_SPACE) / 1000000 + 1)) MB more disk space" $EXIT_NO_SPACE
   fi
   if [ -n "${NEXUS_PG_WORK_MEMORY:-}" ]; then
     is_limited=$(query -c "SELECT setting::int > $NEXUS_PG_WORK_MEMORY FROM pg_settings WHERE name = 'maintenance_work_mem'")
@@ -283,9 +284,12 @@ main() {
   if [[ -n ${NEXUS_PG_GENERATION:-} && -z ${NEXUS_ISOLATED:-} ]]; then
     export PGHOST=$PGHOST,$NEXUS_PG_NAME-1,$NEXUS_PG_NAME-2,$NEXUS_PG_NAME-3 PGTARGETSESSIONATTRS=primary PGCONNECT_TIMEOUT=3
   fi
-  # These override stored settings. The owner's search path must not choose the functions that the superuser calls.
-  export PGOPTIONS="-c search_path=pg_catalog -c role=none -c default_transaction_read_only=off -c lc_messages=C
+  # These override stored settings.
+  export PGOPTIONS="-c role=none -c default_transaction_read_only=off -c lc_messages=C
     -c statement_timeout=0 -c idle_session_timeout=0 -c standard_conforming_strings=on -c quote_all_identifiers=off"
+  # The owner's search path must not choose the functions that the superuser calls. A dump sets its own, and the scripts of
+  # PostGIS's extensions need the default as the session's initial one.
+  [ "$1" = load ] || PGOPTIONS+=' -c search_path=pg_catalog'
   PATH=/usr/lib/postgresql/$NEXUS_PG_VERSION/bin:$PATH # Debian's wrappers would start Perl for each query
   case $1 in dump | load | verify) "$@" ;; *) exit 64 ;; esac
 }

@@ -133,7 +133,7 @@ create_extensions() {
   [[ -z ${NEXUS_ISOLATED:-} && $names != "$(read_file "$PGDATA/nexus-extensions")" ]] || return 0
   pg_ctl start --silent --timeout=600 -o "${options[*]@Q} -c listen_addresses= -c port=5433 -c synchronous_standby_names="
   for name in $names; do
-    PGPASSWORD=$NEXUS_PG_ADMIN_PASSWORD local_query -p 5433 -U $ADMIN -d "$database" \
+    PGPASSWORD=$NEXUS_PG_ADMIN_PASSWORD psql --no-psqlrc --quiet -h /run/postgresql -p 5433 -U $ADMIN -d "$database" \
       -c 'SET search_path = public; SET default_transaction_read_only = off; SET statement_timeout = 0; SET ROLE NONE' \
       -c "CREATE EXTENSION IF NOT EXISTS $(identifier "$name") CASCADE" || created=
   done

@@ -121,3 +121,15 @@ def test_limits_of_a_drill_have_their_own_exit_codes(shell: Shell) -> None:
         bash /programs/backup.sh verify || echo $?
     """)
     assert output.split() == ["73", "71", "1"]
+
+
+def test_scripts_of_extensions_see_the_default_search_path(shell: Shell) -> None:
+    """PostGIS's geocoder looks for its requirements there, and its topology stores it as the database's."""
+    output = shell("""
+        probe=/usr/share/postgresql/17/extension/probe
+        echo 'default_version = 1' >$probe.control
+        echo "CREATE TABLE seen AS SELECT reset_val FROM pg_settings WHERE name = 'search_path'" >$probe--1.sql
+        NEXUS_PG_EXTENSIONS=probe serve; sql -c 'TABLE seen'; server dump >dump
+        isolated_copy; server load <dump; sql -c 'TABLE seen'
+    """)
+    assert output.splitlines() == ['"$user", public'] * 2
