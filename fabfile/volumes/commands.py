@@ -136,7 +136,9 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
             for name, backups in scheduled.items():
                 if backups.downtime:
                     print_message(f"note: the last backup of {name} caused an outage of {backups.downtime:.1f} s")
-            for problem in (*backup_problems(health), *skipped_drills(health)):
+            for note in skipped_drills(health):
+                print_message(f"note: {note.line}")
+            for problem in backup_problems(health):
                 print_message(problem.line)
         for host, reason in context.survey.unreachable.items():
             print_message(f"{host} is unreachable: {reason}")

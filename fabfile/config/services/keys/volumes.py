@@ -54,7 +54,7 @@ def _validate_repository_names(value: object) -> tuple[str, ...]:
     raise schema.MessageOnlyError("must name repositories from `backups` in hosts.yml, such as [offsite]")
 
 
-_validate_drill_interval = validators.interval_validator(30, 365 * _DAY, "1d")
+_validate_drill_interval = validators.interval_validator(30, 365 * _DAY, "1d, or false")
 
 
 @validator({"anyOf": [{"enum": [False]}, _validate_drill_interval.schema]}, f"`false`, or {_validate_drill_interval.range}")
@@ -100,7 +100,7 @@ def _validate_backup(value: object) -> VolumeBackup | None:
         raise Invalid("is not false or a mapping such as {every: 10m, keep: 30d}")
     backup = VolumeBackup(**_POLICY_SCHEMA(value))
     if backup.keep < backup.every and "keep" not in value:
-        raise Invalid("is longer than the default of `keep`; set `keep` too", ["every"])
+        raise Invalid("requires a `keep` that is at least as long", ["every"])
     if backup.keep < backup.every:
         raise Invalid("is shorter than `every`, so only one backup would exist", ["keep"])
     return backup
