@@ -7,7 +7,7 @@ import tempfile
 from pathlib import Path
 
 from fabfile.artifacts.debian import mirror_sites
-from fabfile.lab import compose, node_image, os_releases
+from fabfile.lab import apt, compose, node_image, os_releases
 from fabfile.lab.engine import Engine
 from fabfile.lab.node_image import bootstrap_image
 from fabfile.lab.nodes import STATE_DIRECTORY
@@ -53,7 +53,8 @@ def build_substitute(docker: Engine) -> str:
     if not image_exists(docker, base):
         log("building the substitute for PostgreSQL's image (once; about two minutes)")
         node_image.ensure_mmdebstrap(log)
-        command.append(os_releases.apt_source_line("13", mirror_sites()))
+        if apt.read_os_release().get("ID") == "debian":  # elsewhere, mmdebstrap uses its default mirror
+            command.append(os_releases.apt_source_line("13", mirror_sites()))
         bootstrap_image(docker, "PostgreSQL image", command, ROOT, '["sh"]', base, STATE_DIRECTORY / "postgres-image.log")
     tag = recipe_tag("postgres", base, _STEPS, _ENTRYPOINT.read_text())
     if not image_exists(docker, tag):
