@@ -22,7 +22,7 @@ repos:
         types_or: [python, toml]
       - id: shellcheck
         name: shellcheck and the script conventions
-        entry: .venv/bin/python -m pytest -q -p no:cacheprovider tests/shell/test_shellcheck.py
+        entry: .venv/bin/python -m pytest -q -p no:cacheprovider tests/integration/shell/test_shellcheck.py
         language: system
         pass_filenames: false
         types_or: [shell]

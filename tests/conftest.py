@@ -10,11 +10,14 @@ import sys
 import tempfile
 import time
 from collections.abc import Generator
+from contextlib import ExitStack
+from types import FrameType
 
 import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
+from fabfile.console.signals import raise_on_ctrl_c
 from tests.support import platforms
 
 pytest.register_assert_rewrite("tests.support.golden")  # so that a mismatch is shown as a diff
@@ -61,9 +64,9 @@ REMOVED_VARIABLES = (
     "PYTHONDONTWRITEBYTECODE",
 )
 FIXED_VARIABLES = {"LANG": "C.UTF-8", "TERM": "xterm", "TZ": "UTC"}
-LINUX_DIRECTORIES = ("tests/shell/", "tests/e2e/")
+LINUX_DIRECTORIES = ("tests/integration/shell/", "tests/e2e/")
 RAM_DISK = "/dev/shm"
-RAM_DISK_BYTES = 4 << 30  # the unit tier writes about 1 GiB; the rest is a margin for the memory that the tests need
+RAM_DISK_BYTES = 4 << 30  # the tests write about 1 GiB; the rest is a margin for the memory that the tests need
 
 
 def pytest_cmdline_main(config: pytest.Config) -> None:
@@ -103,6 +106,27 @@ def pytest_configure() -> None:
         # Hypothesis mixes literals from all imported project modules into its examples, so they would depend on which
         # tests ran before. Finding the literals also takes several seconds per process. There is no public setting.
         providers.is_local_module_file = lambda _path: False
+
+
+def pytest_sessionstart(session: pytest.Session) -> None:
+    """End the run after SIGTERM or Ctrl-C, with its teardown and its report.
+
+    `timeout` signals the whole process group, and `inv test` then sends SIGINT too. The two count as one interruption.
+    """
+    if hasattr(session.config, "workerinput"):  # xdist's controller stops its workers
+        return
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    session.config.add_cleanup((stack := ExitStack()).close)
+    stack.enter_context(raise_on_ctrl_c())
+    interrupt = signal.getsignal(signal.SIGINT)
+
+    def stop(_number: int, frame: FrameType | None) -> None:
+        # A test's cleanup can replace KeyboardInterrupt with its own error, after which pytest would continue.
+        session.shouldstop = "by a signal"
+        interrupt(signal.SIGINT, frame)
+
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, stop)
 
 
 @pytest.hookimpl(wrapper=True)

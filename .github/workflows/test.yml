@@ -1,4 +1,4 @@
-# Runs the default test tier against the publishers' releases of Consul and Caddy.
+# Runs .ci/run against the publishers' releases of Consul and Caddy.
 # This file has been checked with actionlint, but has not run on GitHub yet.
 name: test
 
@@ -16,10 +16,10 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  default-tier:
-    name: default tier (${{ matrix.arch }})
+  ci:
+    name: CI (${{ matrix.arch }})
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 30
+    timeout-minutes: 60
     strategy:
       fail-fast: false
       matrix:
@@ -33,12 +33,12 @@ jobs:
       # Root is needed for network namespaces and to install missing packages.
       # NEXUS_TEST_RELEASED turns a failed download into an error instead of a fallback to Debian's older packages.
       - name: Run the tests
-        run: sudo env CI=true NEXUS_TEST_RELEASED=1 ./inv test
+        run: sudo env CI=true NEXUS_TEST_RELEASED=1 bash .ci/run
 
   # Untested: nothing has run on macOS yet. Once this job passes, remove "untested" here and in docs/install.md,
   # and remove continue-on-error.
-  unit-tier-macos:
-    name: unit tier (macOS, untested)
+  macos:
+    name: without a lab (macOS, untested)
     runs-on: macos-15
     timeout-minutes: 30
     continue-on-error: true
@@ -47,4 +47,4 @@ jobs:
         with:
           persist-credentials: false
       - name: Run the tests
-        run: ./inv test --unit
+        run: ./inv test --full lint,format,types,docs,unit,integration

@@ -1,4 +1,4 @@
-"""The `test` command and its three tiers: unit, default and full."""
+"""The `test` command and its tiers. CONTRIBUTING.md describes them."""
 
 from __future__ import annotations
 
@@ -10,8 +10,9 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from xml.etree import ElementTree
@@ -21,7 +22,7 @@ from invoke.exceptions import Exit
 
 from fabfile.common.atomic_write import write_atomically
 from fabfile.common.errors import InputError
-from fabfile.common.formatting import quote_value
+from fabfile.common.formatting import format_file_timestamp, quote_value
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.console.command import command
 from fabfile.console.options import parse_comma_list
@@ -34,9 +35,9 @@ from nexus_agents.protocol.codec import encode, try_decode
 
 SIMULATION = "simulation"
 EXTENDED = "extended"
-_UNIT_PATHS = ("tests/sim", "tests/shell", "tests/unit")  # the slowest files first, so that the workers finish together
-# Many tests wait for a subprocess, so one worker per core would leave the cores partly idle.
-_PARALLEL = ("-n", str(min(2 * (os.cpu_count() or 1), 8)), "--dist", "loadfile", "--no-loadscope-reorder")
+_UNIT_PATH = "tests/unit"
+_INTEGRATION_PATHS = ("tests/sim", "tests/integration")
+_CORES = os.cpu_count() or 1
 # Programs without which some tests are skipped, and their Debian packages.
 _TEST_PROGRAMS = {
     "nft": "nftables",
@@ -49,7 +50,9 @@ _TEST_PROGRAMS = {
     "wireguard-go": "wireguard-go",
 }
 _DURATIONS = ("--durations=0", "--durations-min=3")  # list every test and fixture that takes 3 s or more
-_RESULTS_DIRECTORY = ".cache/full-tier"  # in the checkout; one file per finished part
+# In the checkout, but not in .cache, which the site's build erases.
+_RESULTS_DIRECTORY = ".test-results/parts"  # one file per finished part
+_REPORTS_DIRECTORY = ".test-results/reports"  # one JUnit file per run of pytest, with the time of each test
 _SIMULATION_TEST = "tests/sim/test_simulation.py::test_invariants_hold"
 _SIMULATION_SECONDS = 120
 _NO_TESTS_SELECTED = 5  # pytest's exit code
@@ -93,45 +96,53 @@ SITE_STEP = Step("docs", ("zensical", "build", "--strict", "--clean"))
 CAN_BUILD_SITE = sys.version_info >= (3, 11)  # required by Zensical
 
 
-def parts() -> list[str]:
-    """Return the parts of the full tier: one per directory of tests in tests/e2e, and two that need no lab."""
-    features = {module.parent.name for module in (RESOURCES_DIR / "tests/e2e").glob("*/test_*.py")}
-    return [*sorted(features), EXTENDED, SIMULATION]
+def _all_steps(only: str = "") -> dict[str, Step]:
+    """Return the parts of the full tier by name, the fast ones first. `only` is a pytest -k expression.
 
-
-def default_steps(*, unit: bool, only: str) -> list[Step]:
-    """Return the steps of the unit tier, followed by the smoke tests unless `unit` is set.
-
-    `only` is a pytest -k expression. With one, the linter, the site build and the type checker do not run.
+    With one, the linter, the site build and the type checker are omitted.
     """
     static_checks = [
         Step("lint", ("ruff", "check", ".")),
         Step("format", ("ruff", "format", "--check", ".")),
-        *([SITE_STEP] if CAN_BUILD_SITE else []),
         Step("types", ("mypy",), background=True),
+        *([SITE_STEP] if CAN_BUILD_SITE else []),
     ]
-    steps = [] if only else static_checks
-    steps.append(_pytest("unit", only, *_UNIT_PATHS, *_PARALLEL, "-rfE", "-m", "not slow"))
-    if not unit:
-        steps.append(_pytest("smoke", only, "tests/e2e", "-m", "smoke", "--verbose", "--durations=15"))
-    return steps
+    features = sorted({module.parent.name for module in (RESOURCES_DIR / "tests/e2e").glob("*/test_*.py")})
+    waiting = _parallel(2 * _CORES)  # many of these tests wait for a subprocess, which would leave the cores partly idle
+    tests = {
+        "unit": (_UNIT_PATH, *_parallel(_CORES), "-rfE", "-m", "not slow"),
+        "integration": (*_INTEGRATION_PATHS, *waiting, "-rfE", "-m", "not slow"),
+        "smoke": ("tests/e2e", "-m", "smoke", "--verbose", "--durations=15"),
+        **{name: (f"tests/e2e/{name}", "-m", "not smoke", "--verbose", *_DURATIONS) for name in features},
+        EXTENDED: (*_INTEGRATION_PATHS, _UNIT_PATH, *waiting, "-m", "slow or hypothesis", "--hypothesis-profile", "explore"),
+        SIMULATION: (_SIMULATION_TEST, "--sim-seconds", str(_SIMULATION_SECONDS)),
+    }
+    steps = [*([] if only else static_checks), *(_pytest(name, only, *arguments) for name, arguments in tests.items())]
+    return {step.name: step for step in steps}
+
+
+def parts() -> list[str]:
+    """Return the names of the full tier's parts."""
+    return list(_all_steps())
+
+
+def default_steps(*, unit: bool, only: str) -> list[Step]:
+    """Return the steps of the unit tier or, unless `unit` is set, of the default tier."""
+    return full_steps(["lint", "format", *(["unit"] if unit else ["types", "unit", "smoke"])], only)
 
 
 def full_steps(names: Sequence[str], only: str) -> list[Step]:
     """Return one step per named part of the full tier. Raises InputError if a name is not a part."""
-    known = parts()
-    if unknown := [name for name in names if name not in known]:
+    known, steps = parts(), _all_steps(only)
+    if unknown := [name for name in names if name not in (*known, SITE_STEP.name)]:
         raise InputError(
             [f"--full {quote_value(name)}: unknown part" for name in unknown], f"choose from: {', '.join(known)}"
         )
-    without_lab = {
-        SIMULATION: (_SIMULATION_TEST, "--sim-seconds", str(_SIMULATION_SECONDS)),
-        EXTENDED: (*_UNIT_PATHS, *_PARALLEL, "-m", "slow or hypothesis", "--hypothesis-profile", "explore"),
-    }
-    return [
-        _pytest(name, only, *without_lab.get(name, (f"tests/e2e/{name}", "-m", "not smoke", "--verbose", *_DURATIONS)))
-        for name in dict.fromkeys(names)
-    ]
+    return [steps[name] for name in dict.fromkeys(names) if name in steps]
+
+
+def _parallel(workers: int) -> tuple[str, ...]:
+    return ("-n", str(min(workers, 8)), "--dist", "loadfile", "--no-loadscope-reorder")
 
 
 def _pytest(name: str, only: str, *arguments: str) -> Step:
@@ -168,14 +179,13 @@ def run_parts(steps: Sequence[Step], *, resume: bool) -> list[Result]:
     return results
 
 
-def _run(step: Step, output: int | None = None) -> Result:
+def _run(step: Step) -> Result:
     if step.arguments[0] != "pytest":
-        return _run_process(step, output)
+        return _run_process(step)
     # pytest also exits 0 if it skipped every test, so read the counts from its report.
-    with tempfile.TemporaryDirectory() as directory:
-        report = Path(directory, "report.xml")
-        result = _run_process(replace(step, arguments=(*step.arguments, f"--junitxml={report}")), output)
-        return _with_report(result, report) if report.exists() else result
+    report = RESOURCES_DIR / _REPORTS_DIRECTORY / f"{format_file_timestamp(time.time())}-{step.name}.xml"
+    result = _run_process(replace(step, arguments=(*step.arguments, f"--junitxml={report}")))
+    return _with_report(result, report) if report.exists() else result
 
 
 def _with_report(result: Result, report: Path) -> Result:
@@ -193,32 +203,41 @@ def _with_report(result: Result, report: Path) -> Result:
     )
 
 
-def _run_process(step: Step, output: int | None) -> Result:
-    if output is None:
-        print_message(f"test: {step.name}")
-    started = time.monotonic()
+@contextmanager
+def _started(step: Step, output: int | None = None) -> Iterator[subprocess.Popen[bytes]]:
     env = {**os.environ, "PYTHONHASHSEED": "0"}  # the order of sets is the same in every run and every worker
     process = subprocess.Popen(
         [sys.executable, "-m", *step.arguments], cwd=RESOURCES_DIR, env=env, stdout=output, stderr=output
     )
     try:
-        code = process.wait()
-    except KeyboardInterrupt as interrupt:
-        # Let pytest remove the lab and report the failures so far. Ctrl-C has already reached it through the terminal.
-        if isinstance(interrupt, TerminationInterrupt):
-            process.send_signal(signal.SIGINT)
-        print_message(f"test: waiting for {step.name} to clean up; press Ctrl-C again to kill it")
-        process.wait()
-        raise
+        yield process
     finally:
         process.kill()
-    return Result(step.name, code, time.monotonic() - started)
+
+
+def _wait(step: Step, process: subprocess.Popen[bytes]) -> Result:
+    started = time.monotonic()
+    return Result(step.name, process.wait(), time.monotonic() - started)
+
+
+def _run_process(step: Step) -> Result:
+    print_message(f"test: {step.name}")
+    with _started(step) as process:
+        try:
+            return _wait(step, process)
+        except KeyboardInterrupt as interrupt:
+            # Let pytest remove the lab and report the failures so far. Ctrl-C has already reached it through the terminal.
+            if isinstance(interrupt, TerminationInterrupt):
+                process.send_signal(signal.SIGINT)
+            print_message(f"test: waiting for {step.name} to clean up; press Ctrl-C again to kill it")
+            process.wait()
+            raise
 
 
 def _run_together(background: Step, foreground: Step) -> list[Result]:
     """Run both steps at once, and print the output of the background step afterwards."""
-    with tempfile.TemporaryFile() as output, ThreadPoolExecutor(1) as pool:
-        pending = pool.submit(_run, background, output.fileno())
+    with tempfile.TemporaryFile() as output, ThreadPoolExecutor(1) as pool, _started(background, output.fileno()) as process:
+        pending = pool.submit(_wait, background, process)
         finished = _run(foreground)
         results = [pending.result(), finished]
         output.seek(0)
@@ -260,12 +279,20 @@ def _print_full_summary(results: Sequence[Result]) -> None:
     print_table(["part", "result", "time", "commit"], [[*_summary_row(result), result.commit] for result in results])
 
 
+def _print_other_tiers(*, unit: bool) -> None:
+    print(f"\nEach test's time is in {_REPORTS_DIRECTORY}.\n")
+    rows = [["types and smoke tests", "./inv test"]] * unit
+    rows += [["the rest of CI", "./inv test --full docs,integration,headline"], ["all other lab tests", "./inv test --full"]]
+    print_table(["not run", "command"], rows)
+
+
 @command(
     help={
-        "unit": "run only the linter, the type checker and the fast tests that need no lab",
+        "unit": "run only the linter and the unit tests, which start no server",
         "full": (
             "run these parts of the full tier instead: --full volumes,hosts. Without a value: all parts (many hours). "
-            f"The parts are {EXTENDED}, {SIMULATION} and the directories with tests in tests/e2e"
+            f"The parts are lint, format, types, docs, unit, integration, smoke, {EXTENDED}, {SIMULATION} "
+            "and the directories with tests in tests/e2e"
         ),
         "resume": "with --full: run only the parts that have not passed yet",
         "only": "run only the tests that match this pytest -k expression",
@@ -290,7 +317,7 @@ def test(c: Context, unit: bool = False, full: str = "", resume: bool = False, o
         steps = default_steps(unit=unit, only=only)
     if any(argument.startswith("tests/e2e") for step in steps for argument in step.arguments):
         require_linux("run the tests that need no lab: ./inv test --unit")
-    if seed < 0:
+    if seed < 0 and not unit:
         _install_test_programs()
     results = run_parts(steps, resume=resume) if runs_whole_parts else run_steps(steps, keep_going=bool(full))
     print()
@@ -299,6 +326,8 @@ def test(c: Context, unit: bool = False, full: str = "", resume: bool = False, o
     else:
         _print_skips(results)
         print_table(["step", "result", "time"], [_summary_row(result) for result in results])
+    if not full and seed < 0:
+        _print_other_tiers(unit=unit)
     empty = [result.code == _NO_TESTS_SELECTED for result in results]
     # --only may leave some steps without tests. Otherwise an empty step means that a marker or a path is wrong.
     if any(result.failed for result in results) or (all(empty) if only else any(empty)):

@@ -9,13 +9,11 @@ NEXUS_LAB_KEEP=1 leaves the nodes running afterwards. NEXUS_TEST_DEBIAN=13 selec
 from __future__ import annotations
 
 import os
-import signal
 from collections.abc import Generator, Iterator
 
 import pytest
 
 from fabfile.common.errors import NexusError
-from fabfile.console.signals import raise_on_ctrl_c
 from fabfile.lab import compose, engine, nodes
 from fabfile.lab.keys import write_if_changed
 from tests.e2e.support import host_events
@@ -56,18 +54,6 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
         terminalreporter.write_line(f"tested with {', '.join(sorted(baseline.versions))}")
 
 
-@pytest.fixture(scope="session", autouse=True)
-def _clean_up_after_sigterm(_default_signals: None) -> Iterator[None]:
-    """Treat SIGTERM like Ctrl-C, so that pytest removes the lab.
-
-    `timeout` signals the whole process group, and `inv test` then sends SIGINT too. The two count as one interruption.
-    """
-    with raise_on_ctrl_c():
-        before = signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
-        yield
-        signal.signal(signal.SIGTERM, before)
-
-
 @pytest.fixture(scope="session")
 def docker_compose_project_name() -> str:
     return compose.PROJECT
@@ -106,8 +92,9 @@ def docker_cleanup() -> list[str]:
 @pytest.fixture(scope="session")
 def baseline(docker_services: object, request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Baseline:
     """The running nodes, with an inventory outside the checkout."""
-    # The default tier may need only PyPI and Debian packages.
-    full_tier = any(_starting_points(item) and not item.get_closest_marker("smoke") for item in request.session.items)
+    # The smoke tests and the headline test may need only PyPI and Debian packages.
+    others = (i for i in request.session.items if not i.get_closest_marker("smoke") and i.path.parent.name != "headline")
+    full_tier = any(map(_starting_points, others))
     settings = program_settings(tmp_path_factory.mktemp("programs"), current_caddy=full_tier)
     request.config.stash[_BASELINE] = Baseline(Lab(tmp_path_factory.mktemp("inventory") / "hosts.yml"), settings)
     return request.config.stash[_BASELINE]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from nexus_agents.protocol.alerts import Notification, NotificationState
 from nexus_agents.protocol.reports import InstanceReport, InstanceState
 from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import NetworkMode, ServiceSpec
@@ -23,3 +24,18 @@ def make_route(service: str = "web", **fields: Any) -> Route:
 def make_instance_report(**fields: Any) -> InstanceReport:
     """Return the report of an instance that runs in revision `r1`."""
     return replace(InstanceReport(revision="r1", state=InstanceState.RUNNING), **fields)
+
+
+def make_notification(**fields: Any) -> Notification:
+    """Return a firing notification that m1 sends first, to the webhook."""
+    base = Notification(
+        id="x",
+        title="t",
+        text="t",
+        state=NotificationState.FIRING,
+        cluster="prod",
+        at=0.0,
+        pending_channels=("webhook",),
+        first_sender="m1",
+    )
+    return replace(base, **fields)

@@ -1,4 +1,4 @@
-"""Run the unit tier on macOS, where the tests of code that needs Linux are skipped."""
+"""Run the tests without a lab on macOS, where the tests of code that needs Linux are skipped."""
 
 from __future__ import annotations
 

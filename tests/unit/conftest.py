@@ -1,38 +1,54 @@
-"""Fixtures that run commands in process, from their command-line arguments."""
+"""Unit tests start no server and wait for no clock. One that tries to fails, and belongs in tests/integration."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import os
+import sys
+import threading
+import time
+from collections.abc import Generator
+from typing import Any
 
 import pytest
 
-from fabfile.cli.namespace import namespace
-from fabfile.cli.program import NexusProgram
-from fabfile.ssh.fleet import close_spare_remotes
-from fabfile.state import copies, operations
-from tests.support.cli_types import RunCli
+from tests.support.cli_fixtures import _unreachable_managers, run_cli
+
+__all__ = ["_unreachable_managers", "run_cli"]
+
+_ALLOWED_PROGRAMS = ("git", "ssh", "lint-imports")  # they only read or write files; `ssh -G` prints its configuration
+_running = threading.local()  # in the test's own thread, because one that an integration test has left may still sleep
+_sleep = time.sleep
 
 
-@pytest.fixture(autouse=True)
-def _unreachable_managers(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Keep commands from pulling the cluster's state from the example addresses. tests/unit/state overrides this."""
-    monkeypatch.setattr(operations, "CopyReader", lambda *_: copies.CopyReader([], None))
-    yield
-    close_spare_remotes()
+def _refuse(action: str) -> None:
+    if getattr(_running, "is_unit_test", False):
+        pytest.fail(f"a unit test must not {action}; move it to tests/integration")
 
 
-@pytest.fixture
-def run_cli(capsys: pytest.CaptureFixture[str]) -> RunCli:
-    """Return a function that runs a command line as `inv` does and returns its exit code, stdout and stderr."""
-    root = namespace()
+def _audit(event: str, arguments: tuple[Any, ...]) -> None:
+    if event == "socket.bind" and sys._getframe(1).f_code.co_name != "_has_ipv6":  # urllib3 tries that when it is imported
+        _refuse("listen on a socket")
+    elif event == "subprocess.Popen" and (program := os.path.basename(os.fsdecode(arguments[0]))) not in _ALLOWED_PROGRAMS:
+        _refuse(f"run {program}")
 
-    def run(*args: str) -> tuple[int, str, str]:
-        code = 0
-        try:
-            NexusProgram(root).run(["inv", *args])
-        except SystemExit as exit_error:
-            code = int(exit_error.code or 0)
-        captured = capsys.readouterr()
-        return code, captured.out, captured.err
 
-    return run
+def _checked_sleep(seconds: float) -> None:
+    if seconds > 0 and sys._getframe(1).f_globals["__name__"] != "subprocess":  # it polls a program with a timeout
+        _refuse("sleep")
+    _sleep(seconds)
+
+
+sys.addaudithook(_audit)
+time.sleep = _checked_sleep  # it has an audit event only since Python 3.13
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call() -> Generator[None, None, None]:
+    _running.is_unit_test = True
+    try:
+        return (yield)
+    finally:
+        _running.is_unit_test = False
+
+
+pytest_runtest_setup = pytest_runtest_call

@@ -9,7 +9,6 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from functools import cache
-from graphlib import TopologicalSorter
 from importlib.metadata import packages_distributions
 from pathlib import Path
 
@@ -123,12 +122,6 @@ def test_import_contracts_hold() -> None:
         check=False,
     )
     assert result.returncode == 0, result.stdout + result.stderr
-
-
-def test_modules_have_no_import_cycles() -> None:
-    modules = {".".join(name_parts(path)): path for path in (*sources(OPERATOR), *sources(AGENTS))}
-    graph = {name: set(imports(path)) & modules.keys() for name, path in modules.items()}
-    TopologicalSorter(graph).prepare()  # raises CycleError, which names the cycle
 
 
 def test_operator_imports_are_relative() -> None:

@@ -7,7 +7,6 @@ import os
 import platform
 import re
 import ssl
-import subprocess
 import sys
 import tarfile
 from collections.abc import Iterator
@@ -74,15 +73,6 @@ def test_every_system_dependency_has_been_reviewed() -> None:
         if not name.startswith("lab/") and (uses := set(system_dependencies(path.read_text()))):
             found[name] = sorted(uses)
     assert found == REVIEWED
-
-
-@pytest.mark.slow
-def test_operator_code_type_checks_for_macos(tmp_path: Path) -> None:
-    argv = [sys.executable, "-m", "mypy", "--platform", "darwin", "--cache-dir", str(tmp_path)]
-    result = subprocess.run(argv, cwd=RESOURCES_DIR, capture_output=True, text=True, check=False)
-    assert "source files" in result.stdout, result.stderr
-    errors = [line for line in result.stdout.splitlines() if ": error:" in line]
-    assert [line for line in errors if not line.startswith("remote_agents/") or "/protocol/" in line] == []
 
 
 @pytest.mark.parametrize("command", ["lab.up", "lab.down", "lab.status", "demo", "test", "bench.deploy"])

@@ -92,7 +92,7 @@ def test_state_serves_a_project_without_hosts_yml(lab: Lab, tmp_path: Path) -> N
     cluster = load_hosts_file(str(lab.inventory), {}, tmp_path)[0]
     m1, m2 = cluster.host("m1"), cluster.host("m2")
     (tmp_path / ".ssh").mkdir()
-    (tmp_path / ".ssh/config").write_text(f"IdentityFile {m2.key}\nUserKnownHostsFile {tmp_path}/.ssh/known_hosts\n")
+    (tmp_path / ".ssh/config").write_text(f'IdentityFile "{m2.key}"\nUserKnownHostsFile {tmp_path}/.ssh/known_hosts\n')
     addresses = [f"{host.user}@{host.ssh}:{host.port or 22}" for host in (m1, m2)]
     (tmp_path / "services.yml").write_text(f"app: shop\ncluster: {json.dumps(addresses)}\nservices: {{}}\n")
     project, home = Lab(tmp_path / "hosts.yml"), {"HOME": str(tmp_path)}

@@ -57,7 +57,7 @@ def test_too_many_agent_keys_are_reported_and_identity_file_fixes_it(
     refused = _inventory(bare_lab, tmp_path, box).inv("detect", env=seven_keys)
     assert refused.returncode == 1
     assert "after 6 keys: too many keys were offered" in refused.stderr
-    (tmp_path / "more").write_text(f"{box}  IdentityFile {KEY}\n  IdentitiesOnly yes\n")
+    (tmp_path / "more").write_text(f'{box}  IdentityFile "{KEY}"\n  IdentitiesOnly yes\n')
     assert "m1" in _inventory(bare_lab, tmp_path, f"Include {tmp_path}/mor*\n").inv_ok("detect", env=seven_keys)
 
 

@@ -67,7 +67,7 @@ def test_gateway_is_used_and_its_host_key_is_checked(bare_lab: Lab, tmp_path: Pa
     target = f"198.18.7.12 {host_key(bare_lab, 'm2')}\n"
     known_hosts.write_text(f"{target}127.0.7.1 {host_key(bare_lab, 'm1')}\n")
     (tmp_path / "config").write_text(
-        f"Host inner\n  HostName 198.18.7.12\n  ProxyJump root@127.0.7.1\nHost inner 127.0.7.1\n  IdentityFile {KEY}\n"
+        f'Host inner\n  HostName 198.18.7.12\n  ProxyJump root@127.0.7.1\nHost inner 127.0.7.1\n  IdentityFile "{KEY}"\n'
     )
     lab = Lab(tmp_path / "hosts.yml")
     lab.inventory.write_text(

@@ -43,7 +43,7 @@ class VirtualMachine(Lab):
     def ssh_argv(self, command: str) -> list[str]:
         """Return the argv that runs a shell command as root with OpenSSH, independently of the toolkit."""
         options = (
-            f"UserKnownHostsFile={keys.known_hosts_file(vm.STATE_DIRECTORY)}",
+            f'UserKnownHostsFile="{keys.known_hosts_file(vm.STATE_DIRECTORY)}"',
             "StrictHostKeyChecking=yes",
             "BatchMode=yes",
         )

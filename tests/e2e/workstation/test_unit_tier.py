@@ -1,4 +1,4 @@
-"""The unit tier passes for an ordinary user on a minimal Debian 13, in a new checkout with an empty home directory."""
+"""The tests without a lab pass for a new, ordinary user on a minimal Debian 13, in a checkout whose path has a space."""
 
 from __future__ import annotations
 
@@ -62,7 +62,8 @@ def workstation(docker_compose_file: str) -> Iterator[list[str]]:
 def test_unit_tier_passes_without_root_and_never_calls_sudo(workstation: list[str]) -> None:
     pack = "git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T -"
     files = subprocess.run(["sh", "-c", pack], cwd=ROOT, capture_output=True, check=True).stdout
-    script = "mkdir nexus-ops; cd nexus-ops; tar -x; git init -q; git add .; ./inv test --unit"
+    script = "mkdir 'nexus ops'; cd 'nexus ops'; tar -x; git init -q; git add .; "
+    script += "./inv test --full lint,format,types,docs,unit,integration"
     code = subprocess.run([*workstation, script], input=files, timeout=3600, check=False).returncode
     callers = subprocess.run([*workstation, f"sort -u {_SUDO_CALLS}"], capture_output=True, text=True, check=False).stdout
     assert (code, callers) == (0, "")

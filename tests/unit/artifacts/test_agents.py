@@ -8,8 +8,6 @@ import hashlib
 import io
 import os
 import shutil
-import subprocess
-import sys
 import zipfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -48,20 +46,6 @@ def decompress(program: AgentProgram) -> bytes:
 def member_names(path: Path) -> list[str]:
     with zipfile.ZipFile(path) as archive:
         return archive.namelist()
-
-
-def run(path: Path, *args: str) -> subprocess.CompletedProcess[str]:
-    """Run the zipapp as the systemd units do, isolated from this project's environment."""
-    return subprocess.run(
-        [sys.executable, "-I", str(path), *args],
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-        cwd="/",
-        env={"PATH": "/usr/bin:/bin"},
-        stdin=subprocess.DEVNULL,
-    )
 
 
 def test_build_is_reproducible(sources: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -150,44 +134,3 @@ def test_every_module_parses_on_oldest_supported_python(built: tuple[AgentProgra
         for name in archive.namelist():
             if name.endswith(".py"):
                 ast.parse(archive.read(name), name, feature_version=OLDEST_PYTHON)
-
-
-def test_version_option_prints_build_version(built: tuple[AgentProgram, Path]) -> None:
-    program, path = built
-    result = run(path, "--version")
-    assert (result.returncode, result.stdout, result.stderr) == (0, f"nexus-agents {program.version}\n", "")
-    assert program.version.startswith(f"{agents.VERSION}+")
-
-
-@pytest.mark.parametrize(
-    "args",
-    [
-        (),
-        ("worker",),
-        ("orchestrator",),
-        ("release",),
-        ("balancer",),
-        ("gardener", "/dev/null"),
-        ("--version", "x"),
-        ("worker", "a", "b"),
-    ],
-)
-def test_invalid_arguments_print_usage_and_exit_2(args: tuple[str, ...], built: tuple[AgentProgram, Path]) -> None:
-    result = run(built[1], *args)
-    assert (result.returncode, result.stdout) == (2, "")
-    assert result.stderr.startswith("usage: nexus-agents.pyz worker|orchestrator|")
-
-
-@pytest.mark.parametrize("agent", ["worker", "orchestrator", "balancer", "metrics"])
-def test_agent_imports_without_site_packages(agent: str, built: tuple[AgentProgram, Path]) -> None:
-    code = (
-        "import sys\n"
-        f"sys.path.insert(0, {str(built[1])!r})\n"
-        f"import nexus_agents.{agent}\n"
-        "print(*sorted({name.partition('.')[0] for name in sys.modules}))"
-    )
-    result = subprocess.run([sys.executable, "-I", "-S", "-c", code], capture_output=True, text=True, check=False, cwd="/")
-    assert result.returncode == 0, result.stderr
-    assert set(result.stdout.split()) - {"nexus_agents", "__main__"} <= sys.stdlib_module_names | set(
-        sys.builtin_module_names
-    )

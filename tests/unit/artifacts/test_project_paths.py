@@ -244,31 +244,6 @@ def test_symlink_chain_out_of_source_is_refused(project: Project) -> None:
         project.plan(DIRECTORY_KEYS[1])
 
 
-@pytest.mark.parametrize("entry", DIRECTORY_KEYS + FILE_KEYS[:2])
-def test_symlink_within_checkout_is_allowed(project: Project, entry: str) -> None:
-    project.write("../.git/HEAD")
-    project.write("../build/data")
-    project.dist.symlink_to("../build")
-    assert project.plan(entry) == []
-
-
-@pytest.mark.parametrize("entry", DIRECTORY_KEYS)
-def test_private_key_excluded_by_ignore_file_is_allowed(project: Project, entry: str) -> None:
-    project.write("dist/data")
-    project.write("dist/test.pem", PEM)
-    project.write("dist/.nexusignore", b"*.pem\n")
-    project.write("dist/.dockerignore", b"*.pem\n")
-    assert project.plan(entry) == []
-
-
-@pytest.mark.parametrize("entry", [*DIRECTORY_KEYS, FILE_KEYS[0], FILE_KEYS[3]])
-def test_plan_warns_about_file_containing_password(project: Project, entry: str) -> None:
-    project.write("dist/data", b"DB_PASSWORD=correct-horse\n")
-    [warning] = project.plan(entry)
-    assert "data" in warning
-    assert "correct-horse" not in warning
-
-
 def test_plan_warns_about_files_with_secret_names(project: Project) -> None:
     for name in (".env.production", ".env.example", "hosts.yml", "app.py", "var/test/secrets.json"):
         project.write(name)

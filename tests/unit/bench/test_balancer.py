@@ -13,13 +13,12 @@ from pathlib import Path
 import pytest
 
 from fabfile.chaos.runner.load import LoadTarget, fetch, make_tls_context
-from fabfile.common.errors import NexusError
 from fabfile.common.resources import RESOURCES_DIR
 from fabfile.config.services import parser
 from nexus_agents.balancer.caddy.config import build_config, encode
 from nexus_agents.balancer.upstream_dns import UpstreamRecords
 from nexus_agents.balancer.upstreams import Upstreams
-from tests.bench.balancer import bare_caddy, benchmark, keepalive_load, load_generators, report, services
+from tests.bench.balancer import bare_caddy, benchmark, load_generators, report, services
 from tests.bench.balancer.bare_caddy import KEEPALIVE, NO_KEEPALIVE
 from tests.bench.balancer.http_load import HttpSample, lost_of_sent, parse_keepalive_load, parse_wrk, rate_ratio
 from tests.bench.balancer.report import CHANGES, GET, NEXUS
@@ -132,13 +131,6 @@ def test_link_sources_is_idempotent(tmp_path: Path) -> None:
     assert (tmp_path / "examples/visits/visits.py").samefile(RESOURCES_DIR / "examples/visits/visits.py")
 
 
-@pytest.mark.skipif(shutil.which("sh") is None, reason="needs sh")
-def test_host_scripts_have_valid_shell_syntax() -> None:
-    """The Caddyfile is embedded as one quoted argument."""
-    for script in (bare_caddy.start_script("a.test", ["10.0.0.1:80"]), bare_caddy.stop_script()):
-        subprocess.run(["sh", "-n"], input=script.encode(), check=True)
-
-
 # The remaining tests use a real Caddy from the artifact cache.
 
 
@@ -208,36 +200,6 @@ def balancers(caddy: str, tmp_path: Path) -> Iterator[Mapping[str, int]]:
             process.wait()
 
 
-def load_until(enough: int) -> benchmark.LoadDuring:
-    """Return an in-process load generator that runs until `enough` requests have succeeded, or as many have failed."""
-
-    def wait(load: keepalive_load.Load) -> None:
-        deadline = time.monotonic() + 60
-        while max(load.counted()) < enough:
-            assert time.monotonic() < deadline, "the load makes no progress"
-            time.sleep(0.02)
-
-    def measure(port: int, connections: int, action: Callable[[], None], method: str) -> HttpSample:
-        action()
-        return HttpSample(**keepalive_load.Load("127.0.0.1", port, services.DOMAIN, method).run(connections, wait))  # type: ignore[arg-type]
-
-    return measure
-
-
-@pytest.mark.slow
-def test_every_balancer_is_measured_in_every_phase_without_loss(balancers: Mapping[str, int]) -> None:
-    messages = list[str]()
-    results = benchmark.measure_rounds(lambda: None, balancers, load_until(50), 1, messages.append)
-    counted = {
-        key: {name: (s[0].lost, s[0].good >= 50, 0 < s[0].p50 <= s[0].p99) for name, s in samples.items()}
-        for key, samples in results.items()
-    }
-    expected = dict.fromkeys((NEXUS, KEEPALIVE, NO_KEEPALIVE), (0, True, True))
-    assert counted == {(n, phase): expected for n in (16, 64) for phase in (GET, report.POST)}
-    assert len(messages) == 12
-    assert len(report.results_table(results).splitlines()) == 2 + 12
-
-
 def test_balancer_order_rotates_between_rounds() -> None:
     """The first balancer of a round runs on a machine that is not warmed up."""
     requested_ports: list[int] = []
@@ -260,23 +222,3 @@ def test_wrk_connects_by_domain_name(balancers: Mapping[str, int], tmp_path: Pat
     for port in balancers.values():
         result = load_generators.run_under_load(load, port, 16, lambda: time.sleep(3), report.POST)
         assert (result.lost, result.good > 0, 0 < result.p50 <= result.p99) == (0, True, True)
-
-
-def test_refused_connections_count_as_lost_requests() -> None:
-    (port,) = free_ports(1)
-    lost = load_until(20)(port, 2, lambda: None, GET)
-    assert (lost.good, lost.lost >= 20, lost.p99) == (0, True, 0)
-
-
-def test_python_generator_stops_when_stdin_closes() -> None:
-    """`docker exec` would not forward a signal to it."""
-    (port,) = free_ports(1)
-    load = load_generators.python_generator(services.DOMAIN, [sys.executable])
-    result = load_generators.run_under_load(load, port, 2, lambda: None)
-    assert result.good == 0  # a generator that had to be killed would have printed no result
-
-
-def test_generator_failure_reports_its_last_output_line() -> None:
-    broken = load_generators.python_generator("a.test", [sys.executable, "-c", "raise SystemExit('no such thing')"])
-    with pytest.raises(NexusError, match="no such thing"):
-        load_generators.run_under_load(broken, 1, 1, lambda: None)

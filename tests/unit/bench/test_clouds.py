@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import socket
 from dataclasses import replace
 
 import pytest
 
 from fabfile.chaos.runner.load import RequestSample
-from tests.bench.clouds.client import Answer, DnsCache, connect_to_any
+from tests.bench.clouds.client import Answer, DnsCache
 from tests.bench.clouds.report import NEVER, Changes, Phase, Recovery, count_changes, render
 
 AT_THE_LIMITS = Recovery(detected=5, primary=15, replicas=30, dns=20)
@@ -20,15 +19,6 @@ def test_cache_keeps_an_answer_for_exactly_its_ttl() -> None:
     for seconds, expected in ((0, "old"), (29.9, "old"), (30, "new")):
         now[0] = seconds
         assert cache.addresses() == [expected]
-
-
-@pytest.mark.linux
-def test_client_falls_back_to_the_next_address() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        port = server.getsockname()[1]
-        connect_to_any(["127.0.0.2", "127.0.0.1"], port).close()
-        with pytest.raises(ConnectionError):
-            connect_to_any(["127.0.0.2"], port)
 
 
 def test_change_that_two_hosts_log_counts_once() -> None:

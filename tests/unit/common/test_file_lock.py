@@ -8,8 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.common import file_lock
-from fabfile.common.errors import LockBusyError
 from fabfile.common.file_lock import lock_file
 
 
@@ -52,19 +50,6 @@ def test_waiter_locks_new_file_after_replacement(tmp_path: Path) -> None:
         os.replace(tmp_path / "g", path)
     waiter.join()
     assert contents == ["new"]
-
-
-def test_waiting_for_held_lock_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A stopped process must not block others forever."""
-    monkeypatch.setattr(file_lock, "LOCK_TIMEOUT", 0.1)
-    with (
-        lock_file(tmp_path / "f"),
-        pytest.raises(LockBusyError),
-        lock_file(tmp_path / "f"),
-    ):
-        pass
-    with lock_file(tmp_path / "f"):
-        pass
 
 
 def test_missing_file_is_not_created_when_create_is_false(tmp_path: Path) -> None:

@@ -97,10 +97,3 @@ def test_connected_server_is_queried_before_one_that_may_be_down() -> None:
     down: Any = fake_remote("m1", 200, b"")
     down.is_disconnected = True
     assert query_first_server([down, fake_remote("m2", 200, b"")], lambda consul: consul.host) == "m2"
-
-
-def test_kv_read_outlasts_the_loss_of_the_leader() -> None:
-    server: Any = fake_remote("m2", 200, b"")
-    responses = iter([(500, b"rpc error getting client: connection refused"), (200, b'{"Results": []}')])
-    server.http.request = lambda *_: fake_remote("m2", *next(responses)).http.request("", "", None, {})
-    assert KvStore([server]).get_prefixes(["x"]) == []

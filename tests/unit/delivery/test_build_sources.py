@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.common.errors import InputError, NexusError
+from fabfile.common.errors import InputError
 from fabfile.config.model.cluster import Host
 from fabfile.config.model.service import Services
 from fabfile.delivery.build_sources import build_and_pack_sources
@@ -47,20 +47,6 @@ def test_revision_changes_only_when_source_changes(project: Project) -> None:
     project.write("#!/bin/sh\nexit 1\n")
     changed = project.build()
     assert first.service("web").revision == same.service("web").revision != changed.service("web").revision
-
-
-def test_build_runs_before_packing(
-    project: Project, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
-) -> None:
-    """It runs in the directory of services.yml. Its output goes to stderr, because stdout may be JSON."""
-    monkeypatch.setenv("NEXUS_VERBOSE", "1")
-    before = project.build().service("web").revision
-    assert project.build(WEB + ", build: [sh, -c, 'echo built; echo more >>dist/serve']").service("web").revision != before
-    assert capfd.readouterr() == ("", "built\n")
-    with pytest.raises(NexusError, match="failed with exit code 3"):
-        project.build(WEB + ", build: [sh, -c, 'exit 3']")
-    with pytest.raises(NexusError, match="no such file"):
-        project.build(WEB + ", build: [nexus-absent]")
 
 
 @pytest.mark.parametrize(

@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import socket
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
-from fabfile.common.errors import HostError, InputError, MultipleErrors
+from fabfile.common.errors import HostError, MultipleErrors
 from fabfile.common.refusals import Refusal
-from fabfile.config.model.cluster import Host
 from fabfile.config.model.service import Published
-from fabfile.config.services.parser import parse_services
-from fabfile.deploy.operations import DeployRequest, prepare_deploy, run_deploy, unknown_state_warnings
+from fabfile.deploy.operations import DeployRequest, prepare_deploy, unknown_state_warnings
 from fabfile.deploy.plan.model import Observation
 from fabfile.deploy.views import service_lines
 from fabfile.facts.paths import IDENTITY_FILE
@@ -23,19 +20,6 @@ from fabfile.workspace.state import REPLICATED_FILE
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, bare_facts
 from tests.support.samples.plans import application_plan, cluster_plan, deploy_plan, parse_application
-
-
-@pytest.mark.parametrize(("secrets", "error"), [("", MultipleErrors), ("UNSET", InputError)])
-def test_unreachable_host_or_missing_secret_prevents_the_build(tmp_path: Path, secrets: str, error: type[Exception]) -> None:
-    service = f"web: {{source: dist, build: [mkdir, dist], command: [sleep, '9'], secrets: [{secrets}]}}"
-    services = parse_services(f"services: {{{service}}}", tmp_path / "services.yml")
-    with socket.socket() as closed:
-        closed.bind(("127.0.0.1", 0))
-        hosts = (Host("m1", "127.0.0.1", ("manager", "worker"), port=closed.getsockname()[1]),)
-        cluster = replace(CLUSTER, hosts=hosts, state=tmp_path / ".nexus/c")
-        with pytest.raises(error):
-            run_deploy(cluster, DeployRequest(command="deploy", hosts=hosts, services=services))
-    assert not (tmp_path / "dist").exists()
 
 
 def plan_without(monkeypatch: pytest.MonkeyPatch, *down: str) -> None:

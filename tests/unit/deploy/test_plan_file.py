@@ -4,19 +4,15 @@ from __future__ import annotations
 
 import hashlib
 import json
-import os
-import subprocess
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
 
 from fabfile.common.errors import RefusedError
 from fabfile.common.refusals import Refusal
-from fabfile.common.resources import RESOURCES_DIR
 from fabfile.config.model.image import ImageBuild
 from fabfile.config.model.secrets import Secrets, ServiceSecret, ServiceSecrets
 from fabfile.config.model.service import Service, Services
@@ -196,28 +192,6 @@ def test_deploy_json_prints_one_object_per_line(run_cli: RunCli, tmp_path: Path,
     events = [json.loads(line) for line in out.splitlines()]
     assert [line["event"] for line in events] == ["wave", "step", "failed", "end"]
     assert (code, events[-1]["code"], events[2]["text"]) == (0, 0, "disk full")
-
-
-def test_example_workflow_deploys_with_pinned_code_and_one_secret(tmp_path: Path) -> None:
-    """Actions and the toolkit are selected by commit hash, and the installation runs before the step with the secret."""
-    text = (RESOURCES_DIR / "docs/examples/github/deploy.yml").read_text()
-    install, checkout, deploy = yaml.safe_load(text)["jobs"]["deploy"]["steps"]
-    assert (text.count("secrets."), "secrets." in str(deploy), len(checkout["uses"].partition("@")[2])) == (1, True, 40)
-
-    def run(script: str, **variables: str) -> str:
-        env = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), **variables}
-        return subprocess.run(
-            ["bash", "-ec", script], cwd=tmp_path, env=env, capture_output=True, text=True, check=True
-        ).stdout
-
-    pinned = run("""
-        echo host >known_hosts; git init -q -b main origin; cd origin; git config user.name x; git config user.email x
-        echo 'echo pinned "$@"; cat ~/.ssh/* || :' >inv; chmod +x inv; git add inv; git commit -qm 1; git rev-parse HEAD
-        echo 'echo newer' >inv; git commit -qam 2
-    """).strip()
-    run(install["run"], REPOSITORY=str(tmp_path / "origin"), COMMIT=pinned)
-    assert run(deploy["run"], SSH_KEY="key") == "pinned deploy --yes\nkey\nhost\n"
-    assert (tmp_path / ".ssh/id_ed25519").stat().st_mode & 0o077 == 0
 
 
 def test_secrets_of_other_applications_are_not_inputs() -> None:

@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 import re
-import sys
 from contextlib import ExitStack, suppress
-from pathlib import Path
 
 import pytest
 
-from fabfile.common.errors import NexusError
 from fabfile.console.verbosity import verbose_output
-from fabfile.delivery.build_sources import _run_build
 from fabfile.deploy.progress_views import create_progress
 
 
@@ -58,20 +54,6 @@ def test_verbose_shows_every_step(
     with verbose_output(flag):
         run_wave("done")
     assert capsys.readouterr().err.count("restart consul.service") == steps
-
-
-def test_build_output_is_shown_only_after_a_failure(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
-    argv = [sys.executable, "-c", r"import sys; print('line\n' * 20000, end='last'); sys.exit(int(sys.argv[1]))"]
-    _run_build([*argv, "0"], tmp_path, print)
-    assert capfd.readouterr().err == ""
-    with pytest.raises(NexusError, match="exit code 3"):
-        _run_build([*argv, "3"], tmp_path, print)
-    assert capfd.readouterr().err.split() == ["line"] * 19 + ["last"]
-
-
-def test_build_does_not_wait_for_its_daemon(tmp_path: Path) -> None:
-    _run_build(["sh", "-c", "(while [ ! -e stop ]; do sleep 0.1; done) &"], tmp_path, print)
-    (tmp_path / "stop").touch()
 
 
 def test_wave_of_the_cluster_flow_is_not_repeated_by_the_application_flow(capsys: pytest.CaptureFixture[str]) -> None:

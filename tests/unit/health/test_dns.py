@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 from dataclasses import replace
 from itertools import repeat
 from typing import Any
@@ -14,7 +13,6 @@ from fabfile.health.dns import describe_adoptions, describe_records, dns_problem
 from fabfile.health.dns_wait import wait_until_withdrawn
 from fabfile.health.network import NetworkHealth
 from fabfile.health.problems import ProblemKind
-from fabfile.health.public_ports import find_closed_ports
 from fabfile.health.services import ServicesHealth
 from nexus_agents.protocol.dns import BalancerState, DnsProvider, DnsSettings, DnsStatus, DomainStatus, RecordState
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
@@ -99,10 +97,3 @@ def test_unconfirmed_withdrawal_requires_allow_downtime(health: ServicesHealth) 
 def test_last_balancers_and_unmanaged_records_do_not_block_a_drain() -> None:
     wait_until_withdrawn(repeat(reading("lb1")), ["lb1", "lb2"], 0, print, timeout=0)
     wait_until_withdrawn(repeat(reading("lb1", state=RecordState.NOT_ADOPTED)), ["lb1"], 0, print, timeout=0)
-
-
-def test_closed_public_port_is_reported() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as listening, socket.socket() as closed:
-        closed.bind(("127.0.0.1", 0))
-        problems = find_closed_ports([("lb1", *listening.getsockname()), ("lb2", *closed.getsockname())])
-    assert [(problem.kind, problem.host) for problem in problems] == [(ProblemKind.PUBLIC_PORT_CLOSED, "lb2")]

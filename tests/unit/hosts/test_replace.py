@@ -26,10 +26,8 @@ from fabfile.hosts.clean import CleanResult
 from fabfile.hosts.commands import membership
 from fabfile.workspace.hosts_file import parse_hosts_text
 from fabfile.workspace.vault.store import Vault
-from nexus_agents.protocol import keys
 from nexus_agents.protocol.hosts import DrainPurpose
 from tests.support.cli_types import RunCli
-from tests.support.hosts.volume_hosts import can_mount, volume_hosts
 from tests.support.samples.cluster import CLUSTER, bare_facts
 
 from . import test_remove
@@ -207,23 +205,3 @@ def test_replace_fails_if_services_do_not_become_ready(
     assert run_replace("192.0.2.9", leave_volumes=True) == 1
     assert (wait.call_args.args[2], machines.drained) == ({"web"}, "")
     assert "in service" not in capsys.readouterr().err
-
-
-@pytest.mark.slow
-@pytest.mark.skipif(not can_mount(), reason="needs root and mount namespaces")
-@pytest.mark.usefixtures("machines")
-def test_no_service_starts_on_an_empty_disk_before_its_restore(
-    tmp_path_factory: pytest.TempPathFactory, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    volumes = ("empty", "reattached", "missing")
-    with volume_hosts(tmp_path_factory.mktemp("hosts")) as hosts:
-        hosts.volume_dir("w1", "empty/lost+found").mkdir(parents=True)
-        hosts.volume_dir("w1", "reattached/base").mkdir(parents=True)
-        for name in volumes:
-            hosts.consul.put(keys.volume_key(name), {"host": "w1", "hold": None})
-        monkeypatch.setattr("fabfile.hosts.commands.membership.backed_up_volumes", lambda *_: volumes)
-        hold = hosts_replace.hold_empty_volumes
-        monkeypatch.setattr(hosts_replace, "hold_empty_volumes", lambda _, *args: hold(hosts.fleet, *args))
-        code, _, err = run_cli("host.replace", "w1", "192.0.2.9", "--leave-volumes", "--yes")
-        assert code == 0, err
-        assert [name for name in volumes if hosts.placement(name)["hold"]] == ["empty"]

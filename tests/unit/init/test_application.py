@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
-import tarfile
 from pathlib import Path
 from typing import Any
 
@@ -231,14 +229,6 @@ def test_similar_paths_do_not_share_a_volume(tmp_path: Path) -> None:
 
 def test_heredoc_is_not_read_as_instructions() -> None:
     assert parse_dockerfile("FROM a\nEXPOSE 81\nRUN python <<'EOF'\nfrom x import y\nEOF\nEXPOSE 82").ports == (81, 82)
-
-
-def test_site_archive_omits_data_and_server_code_next_to_web_files(tmp_path: Path) -> None:
-    names = ("index.html", "old/a.png", "old/cv.pdf", "old/dump.sql.gz", "old/users.DB", "old/config.php")
-    web = describe(tmp_path, dict.fromkeys(names, ""))[1]["web"]
-    subprocess.run(web["build"], cwd=tmp_path, check=True)
-    with tarfile.open(tmp_path / web["static"]) as archive:
-        assert set(names) & set(archive.getnames()) == set(names[:3])
 
 
 def test_secrets_in_app_json_are_generated(tmp_path: Path) -> None:

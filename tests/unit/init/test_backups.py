@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import subprocess
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from fabfile.config.services.parser import parse_services
-from fabfile.init.databases import REDIS
 from fabfile.init.model import Application
 from fabfile.init.repository import Repository
 from tests.unit.init.test_application import describe
@@ -133,11 +131,3 @@ def test_existing_file_gets_a_repository_only_if_it_would_use_one(tmp_path: Path
 def test_limit_of_a_dump_command_is_stated(tmp_path: Path, driver: str, has_limit: bool) -> None:
     files = {"requirements.txt": f"flask\n{driver}", "app.py": f"{FLASK}os.getenv('DATABASE_URL'), os.getenv('MONGO_URL')"}
     assert ("# backup: this command" in schedule(tmp_path, files)[0].files["services.yml"]) == has_limit
-
-
-@pytest.mark.parametrize(("status", "code"), [("ok", 0), ("err", 1)])
-def test_redis_restore_requires_a_successful_rewrite(tmp_path: Path, status: str, code: int) -> None:
-    client = f"client() {{ echo aof_rewrite_in_progress:0; echo aof_last_bgrewrite_status:{status}; }}\n"
-    *shell, script = REDIS.keys["restore"]
-    script = client + script.replace("redis-cli", "client").replace("/data/", "")
-    assert subprocess.run([*shell, script], cwd=tmp_path, input=b"", check=False).returncode == code

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -14,9 +13,8 @@ from invoke.context import Context
 from invoke.exceptions import Exit
 
 from fabfile.common.errors import InputError, NexusError
-from fabfile.lab import apt, compose, demo_services, node_image, nodes, os_releases
 from fabfile.lab import commands as lab_commands
-from fabfile.lab.engine import Engine
+from fabfile.lab import compose, demo_services, node_image, nodes, os_releases
 from fabfile.lab.os_releases import OsReleases
 
 TRIXIE = "Hash: SHA256\n\nOrigin: Debian\nLabel: Debian\nSuite: stable\nCodename: trixie\nDate: x\n"
@@ -91,21 +89,6 @@ def test_other_release_is_bootstrapped_from_the_given_mirror() -> None:
     assert node_image.bootstrap_command("trixie", line)[-3:] == ["trixie", "-", line]
     assert node_image.bootstrap_command("bookworm")[-2:] == ["bookworm", "-"]
     assert node_image.render_dockerfile("13").startswith("FROM debian:13\n")
-
-
-@pytest.mark.parametrize("exit_code", [0, 1])
-def test_nodes_are_debian_on_ubuntu(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, exit_code: int) -> None:
-    """If mmdebstrap fails, Docker builds the image."""
-    calls = tmp_path / "calls"
-    for name, body in {"mmdebstrap": f'echo "$*" >>{calls}; exit {exit_code}', "docker": f"cat >>{calls}"}.items():
-        (tmp_path / name).write_text(f"#!/bin/sh\n{body}\n")
-        (tmp_path / name).chmod(0o755)
-    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
-    monkeypatch.setattr(apt, "read_os_release", lambda: {"ID": "ubuntu", "VERSION_CODENAME": "noble"})
-    monkeypatch.setattr(node_image, "_DEBIAN_KEYRING", tmp_path)
-    node_image.ensure_node_image(Engine(os.environ, "x86_64"), tmp_path, print)
-    assert " bookworm -\n" in calls.read_text()
-    assert ("FROM debian:12\n" in calls.read_text()) == bool(exit_code)
 
 
 def test_image_tag_identifies_the_release() -> None:

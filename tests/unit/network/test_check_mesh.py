@@ -1,4 +1,4 @@
-"""How check_mesh.py samples round trips. tests/shell/test_network_sh.py runs it on a real mesh."""
+"""How check_mesh.py samples round trips. tests/integration/shell/test_network_sh.py runs it on a real mesh."""
 
 from __future__ import annotations
 

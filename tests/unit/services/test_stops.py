@@ -30,8 +30,8 @@ from nexus_agents.protocol.routes import RouteTable
 from nexus_agents.protocol.spec import DesiredServices, VolumeMount
 from tests.support.messages import make_spec
 from tests.support.samples.cluster import CLUSTER, SECRETS
+from tests.support.samples.network_services import HOSTS
 from tests.support.samples.plans import deploy_plan, no_databases, parse_application, published_applications
-from tests.unit.agents.orchestrator.test_network import HOSTS
 
 WEB = {"image": "web:1", "port": 80, "domain": "a.test"}
 REQUEST = OperatorRequest(since=1_800_000_000, requested_by="ann@laptop")

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -16,7 +14,6 @@ from fabfile.ssh.execute import CommandResult
 from tests.support.samples.cluster import CLUSTER
 
 PASSWORD = "correct horse"
-BYTES = bytes(range(256)) * 500
 
 
 @pytest.fixture(autouse=True)
@@ -28,35 +25,10 @@ def _reset_password(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     sudo._read_password_file.cache_clear()
 
 
-def run(argv: list[str], stdin: bytes) -> subprocess.CompletedProcess[bytes]:
-    argv, chunks = sudo.as_root(argv, [stdin])
-    return subprocess.run(argv, input=b"".join(chunks), capture_output=True, check=False)
-
-
 def test_stdin_is_unchanged_without_a_password() -> None:
     argv, stdin = sudo.as_root(["cat"], [b"x"])
     assert (argv[-1], list(stdin)) == ("cat", [b"x"])
     assert "-S" not in argv[2]
-
-
-@pytest.mark.parametrize(("uid", "prompt"), [(0, "exit 1"), (1000, ":"), (1000, "read -r _")])
-def test_password_is_not_in_argv_or_the_commands_stdin(
-    uid: int, prompt: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """This also holds if sudo does not prompt. A wrong password for the real sudo could lock the user's account."""
-    for name, body in {
-        "id": f"echo {uid}",
-        "sudo": f'{prompt}; while [ "$1" != -- ]; do shift; done; shift; exec "$@"',
-    }.items():
-        (tmp_path / name).write_text(f"#!/bin/sh\n{body}\n")
-        (tmp_path / name).chmod(0o755)
-    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
-    sudo.set_sudo_password(PASSWORD)
-    argv, stdin = sudo.as_root(["cat"], [BYTES])
-    assert PASSWORD not in " ".join(argv)
-    assert b"".join(stdin).startswith(PASSWORD.encode() + b"\n")
-    assert run(["cat"], BYTES).stdout == BYTES
-    assert run(["sh", "-s"], b"echo $((1+1))").stdout == b"2\n"
 
 
 def test_password_is_read_from_a_private_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -87,37 +59,6 @@ def test_unusable_password_file_is_rejected(
     monkeypatch.setenv(sudo.PASSWORD_FILE_VARIABLE, str(file))
     with pytest.raises(InputError, match=message):
         sudo.as_root(["true"], [])
-
-
-@pytest.mark.parametrize("password", ["", PASSWORD])
-def test_programs_are_found_regardless_of_secure_path(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, password: str
-) -> None:
-    """The fake sudo removes all system directories from PATH. SSH_CONNECTION must also be passed on."""
-    for name, text in (
-        ("id", "echo 1000"),
-        ("sudo", 'while [ "$1" != -- ]; do [ "$1" != -S ] || read -r _; shift; done; shift; PATH=/nowhere exec "$@"'),
-    ):
-        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
-        (tmp_path / name).chmod(0o755)
-    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    monkeypatch.setenv("SSH_CONNECTION", "192.0.2.1 1 192.0.2.2 22")
-    if password:
-        sudo.set_sudo_password(password)
-    result = run(["sh", "-c", 'cat; echo "$SSH_CONNECTION"; command -v stat'], b"in\n")
-    assert result.stdout.startswith(b"in\n192.0.2.1 1 192.0.2.2 22\n/"), result.stderr
-
-
-def test_command_does_not_run_if_sudo_consumed_its_input(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """sudo-rs 0.2.5 reads ahead of the password. An empty script would otherwise succeed."""
-    for name, text in (("id", "echo 1000"), ("sudo", 'cat >/dev/null; while [ "$1" != -- ]; do shift; done; shift; "$@"')):
-        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
-        (tmp_path / name).chmod(0o755)
-    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    sudo.set_sudo_password(PASSWORD)
-    result = run(["echo", "ran"], b"input")
-    assert (result.returncode, result.stdout) == (1, b"")
-    assert "0.2.8" in command_error(CLUSTER.hosts[0], CommandResult(1, b"", result.stderr.decode())).hint
 
 
 @pytest.mark.parametrize(

@@ -11,8 +11,7 @@ from nexus_agents.alerts import no_leader, outbox
 from nexus_agents.alerts.evaluator import EvaluatorElection
 from nexus_agents.protocol.alerts import Notification, NotificationState
 from nexus_agents.protocol.codec import to_data, try_from_data
-
-from .conftest import make_notification
+from tests.support.messages import make_notification
 
 ORDER = ["m1", "m2", "w1"]
 NEW = outbox.new_message(make_notification(), ["slack", "email"], "m2", 100.0)

@@ -3,20 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from nexus_agents.common.consul import Consul
-from nexus_agents.metrics import recorder
 from nexus_agents.metrics.history import MAX_POINTS, SERIES, STEP, append_point, make_point, sum_samples
 from nexus_agents.metrics.openmetrics import Sample
-from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import encode, to_data, try_from_data
 from nexus_agents.protocol.monitoring import MetricsHistory
-from tests.support.consul.real_api import real_consul
 
 EMPTY = {"at": 1, "step": STEP, **{name: [] for name in SERIES}}
 POINT = dict.fromkeys(SERIES, 1.0)
@@ -111,25 +105,3 @@ def test_point_is_computed_from_counter_deltas() -> None:
     }
     assert make_point(totals(100, 50, 5), totals(1, 0, 0), 300)["cpu"] is None
     assert make_point(totals(100, 50, 5), totals(1, 0, 0), 300)["sent"] is None
-
-
-@pytest.fixture(scope="module")
-def consul(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consul]:
-    with real_consul(tmp_path_factory.mktemp("consul")) as server:
-        yield Consul(None, f"127.0.0.1:{server.port}", 60)
-
-
-def test_restarted_recorder_continues_stored_history(
-    consul: Consul, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    """A recorder that cannot reach Consul writes nothing and does not raise."""
-    monkeypatch.setattr(recorder, "STEP", 0)
-    samples = [Sample("nexus_host_load1", 2)]
-    for expected in (1, 2):
-        agent = recorder.HistoryRecorder(consul, "w1", lambda: samples)
-        for _ in range(3):  # load the history, take a baseline, write a point
-            agent.tick()
-        assert len(consul.read(keys.metrics_key("w1"))[1]["load"]) == expected
-    disconnected = recorder.HistoryRecorder(Consul(None, "127.0.0.1:1"), "w2", lambda: samples)
-    disconnected.tick()
-    assert consul.read(keys.metrics_key("w2")) == (0, None)

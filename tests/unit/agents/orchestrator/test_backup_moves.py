@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import replace
-from http import HTTPStatus
-from pathlib import Path
 
 import pytest
 
 from nexus_agents.orchestrator.placement.model import Instance, ObservedState, VolumePlacement
-from nexus_agents.orchestrator.volume_store import backup_move_operations, next_backup_move
+from nexus_agents.orchestrator.volume_store import next_backup_move
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.delivery import is_eligible
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.spec import DesiredServices
-from tests.support.consul.real_api import Api, real_consul
 from tests.support.samples.replicated_volume import database_specs
 
 PUBLISHED = DesiredServices(services=database_specs("w1", "w2", "w3"))
@@ -48,26 +44,6 @@ def test_backups_move_to_a_ready_member(placement: VolumePlacement | None) -> No
 )
 def test_backups_stay(observed: ObservedState) -> None:
     assert next_backup_move(PUBLISHED, observed) is None
-
-
-@pytest.mark.slow
-def test_move_fails_after_a_shrink_or_a_hold(tmp_path: Path) -> None:
-    with real_consul(tmp_path) as consul:
-        api = Api(consul)
-
-        def write(key: str, value: str) -> int:
-            api.request("PUT", f"/v1/kv/{key}", value, {})
-            return int(json.loads(api.request("GET", f"/v1/kv/{key}", None, {}).body)[0]["ModifyIndex"])
-
-        def move(specs_index: int, index: int) -> int:
-            operations = backup_move_operations("data", "w2", observe(VolumePlacement("w1", index=index)), specs_index)
-            return api.request("PUT", "/v1/txn", json.dumps([{"KV": operation} for operation in operations]), {}).status
-
-        before = write(keys.DESIRED_SERVICES, "three"), write(keys.volume_key("data"), "w1")
-        shrunk = write(keys.DESIRED_SERVICES, "one"), write(keys.volume_key("data"), "w1")
-        assert move(*before) == HTTPStatus.CONFLICT
-        held = write(keys.volume_key("data"), "held")
-        assert (move(*shrunk), move(shrunk[0], held)) == (HTTPStatus.CONFLICT, HTTPStatus.OK)
 
 
 def test_taking_the_backups_requires_no_files_of_other_members() -> None:

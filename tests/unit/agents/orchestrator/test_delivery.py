@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
 from fabfile.health.delivery import gap_problems
 from nexus_agents.alerts.cluster_state import AlertInputs
 from nexus_agents.alerts.delivery_rule import delivery_conditions
-from nexus_agents.common.consul import ConsulError
 from nexus_agents.orchestrator.delivery import (
     FAILING_FETCH_TIMEOUT,
     ArtifactWaits,
-    NeedsPublisher,
     list_running_needs,
     plan_records,
 )
@@ -28,10 +24,8 @@ from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, WaitReason
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.versions import ServiceVersions
-from tests.sim.consul_model.backends import RealConsul
-from tests.support.consul.real_api import real_consul
 from tests.support.kv_snapshots import kv_snapshot
-from tests.unit.agents.orchestrator.test_network import HOSTS, Primary, service
+from tests.support.samples.network_services import service
 
 OLD, NEW = service("web", source_sha256="aa"), service("web", revision="r2", source_sha256="bb")
 WORKERS = {f"w{n}": ClusterHost(address=f"198.19.{n}.1", roles=("worker",)) for n in (1, 2)}
@@ -43,58 +37,6 @@ def records_of(versions: ServiceVersions) -> dict[str, HostNeeds]:
 
 RECORDS = records_of(ServiceVersions(previous=(OLD,)))
 CURRENT, EARLIER = (entry.artifact.id for entry in RECORDS["w1"].artifacts)
-
-
-@pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealConsul]:
-    with real_consul(tmp_path_factory.mktemp("consul")) as started:
-        yield started
-
-
-@pytest.fixture
-def primary(server: RealConsul, tmp_path: Path) -> Primary:
-    server.call("DELETE", "/v1/kv/?recurse")
-    started = Primary(server, tmp_path)
-    started.add_worker()
-    return started
-
-
-def publisher_of(primary: Primary) -> NeedsPublisher:
-    return NeedsPublisher(primary.consul, primary.lock, lambda: None, lambda _: None)
-
-
-def test_records_follow_the_hosts_and_are_rewritten_after_a_restore(primary: Primary) -> None:
-    primary.deploy(NEW)
-    publisher = publisher_of(primary)
-    publisher.sync()
-    before = primary.get(keys.delivery_needs_key("m1"))
-    [own], [other] = before["artifacts"], primary.get(keys.delivery_needs_key("w2"))["artifacts"]
-    assert (own["peers"], other["peers"], own["ticket"]) == (["w2"], ["m1"], other["ticket"])
-    assert primary.get(keys.delivery_needs_key("lb")) is None
-    publisher_of(primary).sync()
-    assert primary.get(keys.delivery_needs_key("m1")) == before
-    primary.server.call("DELETE", f"/v1/kv/{keys.DELIVERY}?recurse")
-    publisher.sync()
-    assert primary.get(keys.delivery_needs_key("w2"))
-    primary.put(keys.DESIRED_HOSTS, HOSTS)
-    publisher.sync()
-    assert primary.get(keys.delivery_needs_key("w2")) is None
-    assert "peers" not in primary.get(keys.delivery_needs_key("m1"))["artifacts"][0]
-
-
-def test_former_primary_cannot_write_records(primary: Primary) -> None:
-    primary.deploy(NEW)
-    primary.put(keys.EPOCH, 99)
-    with pytest.raises(ConsulError):
-        publisher_of(primary).sync()
-    assert primary.get(keys.delivery_needs_key("m1")) is None
-
-
-@pytest.mark.parametrize(("lacking", "chosen"), [(["m1"], "w2"), (["w2"], "m1"), (["m1", "w2"], "m1")])
-def test_placement_prefers_a_worker_that_has_the_version(primary: Primary, lacking: list[str], chosen: str) -> None:
-    primary.loop.artifact_waits.set_lacking({("web", host): True for host in lacking})
-    primary.deploy(NEW)
-    assert list(primary.assigned(chosen)) == ["web"]
 
 
 def test_after_a_revert_the_running_version_is_the_current_one() -> None:

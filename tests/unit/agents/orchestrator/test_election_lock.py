@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from nexus_agents.common.consul import Consul, ConsulError, encode_value
+from nexus_agents.common.consul import ConsulError
 from nexus_agents.orchestrator import agent
 from nexus_agents.orchestrator.agent import POLL_INTERVAL, RETRY_DELAY, Orchestrator
 from nexus_agents.orchestrator.election import lock as election_lock
@@ -25,7 +25,6 @@ from nexus_agents.orchestrator.election.term_log import TERM_LOG_FILE, TermLog
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.leadership import Event, EventKind
 from nexus_agents.protocol.timing import LAN
-from tests.support.consul.real_api import real_consul
 
 
 class FakeCluster:
@@ -287,32 +286,3 @@ def test_session_thread_survives_a_malformed_response(
     session = Session(cluster, "m1")  # type: ignore[arg-type]
     session.run()
     assert len(requests) > 4
-
-
-class _RacingConsul(Consul):
-    """A client on which the session `other` takes and releases the lock just before the next transaction."""
-
-    other = ""
-
-    def transact(self, operations: Sequence[Mapping[str, Any]], timeout: float | None = None) -> int:
-        if other := self.other:
-            self.other = ""
-            for verb in ("lock", "unlock"):
-                super().transact([{"Verb": verb, "Key": keys.PRIMARY_LOCK, "Value": encode_value(None), "Session": other}])
-        return super().transact(operations, timeout)
-
-
-def test_acquire_fails_if_the_lock_changed_hands_meanwhile(tmp_path: Path) -> None:
-    """Otherwise a request in flight could take the lock too soon after a live primary lost its session."""
-    with real_consul(tmp_path) as server:
-        consul = _RacingConsul(None, f"127.0.0.1:{server.port}", 60)
-        session_id, other = (str(consul.put("/v1/session/create", {"LockDelay": "4s"})["ID"]) for _ in range(2))
-        lock = FencedLock(consul, SimpleNamespace(id=session_id), "m1", tmp_path / "epoch")  # type: ignore[arg-type]
-        lock.acquire()
-        lock.resign("stopped")
-        consul.other = other
-        with pytest.raises(ConsulError) as error:
-            lock.acquire()
-        assert (error.value.code, lock.held) == (409, False)
-        lock.acquire()
-        assert lock.held

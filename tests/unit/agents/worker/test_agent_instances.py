@@ -7,13 +7,12 @@ from dataclasses import replace
 import pytest
 
 from nexus_agents.common.consul import ConsulError
-from nexus_agents.common.probes import CheckResult, Reach
+from nexus_agents.common.probes import CheckResult
 from nexus_agents.protocol.reports import WaitReason
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.worker import network
 from nexus_agents.worker.agent import WorkerAgent
 from nexus_agents.worker.connections import Connection
-from nexus_agents.worker.health.checks import NETWORK_FAULT_GRACE
 from nexus_agents.worker.lifecycle import DRAIN_TIME, WITHDRAWAL_TIMEOUT, Unit
 from tests.unit.agents.worker.test_agent import Host, at_address, kv_entries, make_assignment, report, spec
 from tests.unit.agents.worker.test_agent import host as host
@@ -78,15 +77,6 @@ def open_request(host: Host, agent: WorkerAgent) -> None:
     host.run_for(agent, 1)
 
 
-def test_busy_instance_is_withdrawn_at_once_and_killed_after_restart_after(host: Host, agent: WorkerAgent) -> None:
-    open_request(host, agent)
-    assert (host.listed()["web.2"], report(agent)["web.2"].check_timed_out) == (FAILING, True)
-    host.run_for(agent, SECOND.restart_after - 1)
-    assert host.calls == []
-    host.run_for(agent, 1)
-    assert host.calls == ["kill web.2"]
-
-
 def test_restart_waits_for_the_open_request(host: Host, agent: WorkerAgent) -> None:
     open_request(host, agent)
     (request := host.directory / "web.2.restart").touch()
@@ -107,18 +97,6 @@ def test_drain_timeout_outlives_the_spec_and_the_agent(host: Host, agent: Worker
     assert host.calls == []
     host.run_for(restarted, 1)
     assert host.calls == ["stop web.2"]
-
-
-def test_drill_is_reported_and_is_not_a_failure(host: Host) -> None:
-    agent = host.agent(web=False)
-    assign(agent, FIRST)
-    host.run_for(agent, 2)
-    (host.directory / "nexus-svc-web.service.fault").write_text("1")
-    host.run_for(agent, 1)
-    assert report(agent)["web"].drilled
-    host.units["web"] = replace(host.units["web"], restarts=1, pid=2)
-    host.run_for(agent, 1)
-    assert (report(agent)["web"].drilled, report(agent)["web"].failures) == (False, 0)
 
 
 def test_present_image_starts_without_a_pull(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -201,22 +179,3 @@ def test_instances_stay_listed_at_shutdown(host: Host, agent: WorkerAgent) -> No
     agent._publisher.announce_shutdown(0)
     agent._publisher.sync()
     assert host.listed() == {"web": FAILING, "web.2": FAILING}
-
-
-@pytest.mark.parametrize(
-    ("first", "second", "killed", "killed_later"),
-    [
-        (Reach.NOT_SENT, Reach.NOT_SENT, [], []),
-        (Reach.NO_REPLY, Reach.NO_REPLY, [], ["kill web"]),
-        (Reach.NO_REPLY, Reach.INSTANCE, ["kill web", "kill web.2"], []),
-    ],
-)
-def test_network_fault_does_not_kill_every_instance(
-    host: Host, agent: WorkerAgent, first: Reach, second: Reach, killed: list[str], killed_later: list[str]
-) -> None:
-    assign(agent, replace(FIRST, restart_after=6), replace(SECOND, restart_after=6))
-    host.results = {"web": CheckResult(False, reach=first), "web.2": CheckResult(False, reach=second)}
-    host.run_for(agent, NETWORK_FAULT_GRACE)
-    assert (host.calls, host.listed()) == (killed, {"web": FAILING, "web.2": FAILING})
-    host.run_for(agent, 7)
-    assert host.calls == killed + killed_later

@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import errno
 import json
-import shutil
-from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -19,7 +16,6 @@ from nexus_agents.worker.health import failure_reason
 from nexus_agents.worker.jobs import QUEUE_TIMEOUT, with_result
 from nexus_agents.worker.lifecycle import Unit
 from nexus_agents.worker.units.service import render_unit
-from tests.support.systemd import verify_unit
 from tests.unit.agents.worker.test_agent import Host, kv_entries, make_assignment, report, spec
 from tests.unit.agents.worker.test_agent import host as host
 from tests.unit.config.services.test_parser import RUN, service
@@ -221,14 +217,3 @@ def test_corrupt_jobs_file_does_not_crash_agent(text: str, job_host: Host) -> No
     (job_host.directory / "jobs.json").write_text(text)
     start_run(job_host, job_host.agent())
     assert job_host.calls == ["start job"]
-
-
-@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd-analyze is not installed")
-@pytest.mark.parametrize("image", [None, "r.test/job:1"])
-def test_systemd_accepts_job_unit(image: str | None, tmp_path: Path) -> None:
-    """systemd rejects a oneshot unit that has Restart=always."""
-    text = render_unit(replace(job_spec(), image=image, command=("/bin/true",)))
-    assert "Restart=no" in text.splitlines()[-4:]
-    stderr = verify_unit(tmp_path, text)
-    assert "Restart=" not in stderr
-    assert "oneshot" not in stderr

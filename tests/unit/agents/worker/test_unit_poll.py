@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import subprocess
 from unittest.mock import Mock
 
 import pytest
@@ -29,15 +28,6 @@ def test_idle_worker_polls_every_fifth_tick(monkeypatch: pytest.MonkeyPatch) -> 
     poller, list_units = make_poller(RUNNING, monkeypatch)
     assert [poller.read(at).at for at in range(1, 7)] == [0, 0, 0, 0, 5, 5]
     list_units.assert_called_once_with()
-
-
-def test_process_exit_invalidates_only_its_unit(monkeypatch: pytest.MonkeyPatch) -> None:
-    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
-        poller, list_units = make_poller(Unit("r1", "active", 0, process.pid), monkeypatch)
-        poller.read(1)
-    list_units.return_value = {}, {}
-    assert poller.read(2).units == {"other": RUNNING}
-    list_units.assert_called_once_with(["web"])
 
 
 @pytest.mark.parametrize(

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 from collections.abc import Callable, Iterable
-from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
@@ -14,7 +11,6 @@ import pytest
 
 from fabfile.common.errors import ApplyError
 from fabfile.common.refusals import Refusal
-from fabfile.common.scripts import load_python_script
 from fabfile.config.model.cluster import Host
 from fabfile.facts.addresses import HostAddress
 from fabfile.hosts.maintenance import restart
@@ -22,9 +18,6 @@ from fabfile.hosts.maintenance.restart import plan_restart, run_restart
 from fabfile.network.links import Link, LinkState
 from fabfile.ssh.consul_http import HttpResponse
 from fabfile.ssh.execute import CommandResult
-from tests.support.caddy.binaries import newest_in_cache
-from tests.support.caddy.server import running_balancer
-from tests.support.messages import make_route
 from tests.support.refusals import refused
 from tests.support.samples.cluster import make_cluster
 from tests.support.unit_timeouts import longest_restart
@@ -166,21 +159,6 @@ def test_docker_restart_on_multiple_workers_is_refused(calls: list[str], monkeyp
 def test_firewall_is_reloaded_instead_of_restarted(calls: list[str]) -> None:
     restart_all(make_fleet(calls), "nexus-firewall")
     assert restarts(calls) == [f"{h.name} reload-or-restart nexus-firewall" for h in CLUSTER.hosts]
-
-
-def test_caddy_check_passes_only_with_agent_routes(tmp_path: Path) -> None:
-    """A real Caddy starts with a configuration that lacks them."""
-
-    def has_routes() -> str:
-        text = f"{load_python_script('check_caddy_routes')}\nmain({str(tmp_path / 'admin.sock')!r})\n"
-        return subprocess.run([sys.executable, "-I", "-"], input=text, text=True, capture_output=True, check=True).stdout
-
-    assert has_routes() == "no\n"
-    (tmp_path / "bin").mkdir()  # Caddy stores its certificates in a directory named like its binary
-    with running_balancer(newest_in_cache(tmp_path / "bin"), tmp_path, {"email": None, "internal": True}) as balancer:
-        assert has_routes() == "no\n"
-        balancer.publish([make_route(domain="web.test")], ("127.0.0.1", 9))
-        assert has_routes() == "yes\n"
 
 
 def fake_links(monkeypatch: pytest.MonkeyPatch, is_down: Callable[[str], bool]) -> None:

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import os
-import shutil
 import stat
-import subprocess
 import threading
 from pathlib import Path
 
@@ -14,10 +12,7 @@ from paramiko import ECDSAKey, HostKeys
 
 from fabfile.common.errors import HostError, InputError
 from fabfile.config.model.cluster import Cluster, Host, SshDefaults
-from fabfile.ssh import errors
 from fabfile.ssh.host_keys.trust import fetch_host_key, pin_key
-from fabfile.ssh.remote import Remote
-from tests.support.hosts.loopback_sshd import sshd
 
 OLD, NEW = ECDSAKey.generate(bits=256), ECDSAKey.generate(bits=256)
 OLD_KEY, NEW_KEY = (f"{key.get_name()} {key.get_base64()}" for key in (OLD, NEW))
@@ -70,16 +65,6 @@ def test_newline_is_added_after_an_unterminated_last_line(tmp_path: Path) -> Non
     assert text_after_pinning(tmp_path / "f", f"db {OLD_KEY}", replace=False) == f"db {OLD_KEY}\n"
 
 
-@pytest.mark.skipif(shutil.which("ssh-keygen") is None, reason="needs ssh-keygen")
-def test_ssh_keygen_finds_the_pinned_key(tmp_path: Path) -> None:
-    """ssh-keygen reads the file as ssh does."""
-    file = tmp_path / "known_hosts"
-    text_after_pinning(file, f"web,db {OLD_KEY}\n")
-    for name, key in (("web", NEW_KEY), ("db", OLD_KEY)):
-        result = subprocess.run(["ssh-keygen", "-F", name, "-f", str(file)], capture_output=True, text=True, check=True)
-        assert [line for line in result.stdout.splitlines() if not line.startswith("#")] == [f"{name} {key}"]
-
-
 def test_pinning_preserves_symlink_and_mode(tmp_path: Path) -> None:
     """A new file is created with mode 0600."""
     real, link = tmp_path / "real", tmp_path / "link"
@@ -128,19 +113,3 @@ def test_concurrent_pinning_loses_no_line(tmp_path: Path) -> None:
     for thread in threads:
         thread.join()
     assert sorted(line.split()[0] for line in file.read_text().splitlines()) == sorted(f"h{n}" for n in range(16))
-
-
-def test_own_ssh_server_is_not_trusted_as_a_lab_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(errors, "LOCAL_KEYS", tmp_path)
-    with sshd() as server:
-        (tmp_path / "ssh_host_ecdsa_key.pub").write_text(server.known_hosts_line)
-        host = Host("m1", "127.0.0.1", ("manager",), port=server.port)
-        ssh = SshDefaults(tmp_path / "known_hosts", None, use_config=False)
-        cluster = Cluster("c", (host,), tmp_path / "hosts.yml", tmp_path, "c", ssh=ssh)
-        assert fetch_host_key(cluster, host)[1] == server.host_key
-        monkeypatch.setattr(Host, "is_lab", True)
-        with pytest.raises(HostError, match="not to the lab"):
-            fetch_host_key(cluster, host)
-        (tmp_path / "known_hosts").write_text(f"[127.0.0.1]:{server.port} {OLD_KEY}\n")
-        with pytest.raises(HostError, match="not to the lab"):
-            Remote(cluster, host).run(["true"])

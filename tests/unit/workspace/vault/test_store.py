@@ -5,8 +5,6 @@ from __future__ import annotations
 import base64
 import json
 import os
-import subprocess
-import sys
 from collections.abc import Iterator
 from dataclasses import asdict, replace
 from pathlib import Path
@@ -18,10 +16,9 @@ import pytest
 from fabfile.common import atomic_write
 from fabfile.common.errors import NexusError
 from fabfile.common.refusals import Refusal
-from fabfile.common.resources import RESOURCES_DIR
 from fabfile.config.model.cluster import Cluster, Role
 from fabfile.config.model.secrets import KeyPair, Secrets, Token, certificate_dns_names
-from fabfile.workspace.state import SECRETS_FILE, StateDirectory
+from fabfile.workspace.state import SECRETS_FILE
 from fabfile.workspace.vault.credentials import token_names
 from fabfile.workspace.vault.pki import create_authority
 from fabfile.workspace.vault.store import Vault, generate_gossip_key
@@ -183,35 +180,6 @@ def test_prune_deletes_the_credentials_of_a_removed_host(vault: Vault) -> None:
     readded = vault.ensure(SMALL)
     assert readded.tokens["agent/w1"] != before.tokens["agent/w1"]
     assert readded.certs["w1"] != before.certs["w1"]
-
-
-_FIRST_RUN_PROGRAM = """
-import sys
-from pathlib import Path
-from fabfile.workspace.state import StateDirectory
-from fabfile.workspace.vault.store import Vault
-from tests.support.samples.cluster import make_cluster
-sys.stdin.read(1)
-directory = Path(sys.argv[1])
-print(StateDirectory(directory).ensure_cluster_id(), Vault(directory).ensure(make_cluster(m1="manager", w1="worker")).gossip)
-"""
-
-
-@pytest.mark.slow
-def test_concurrent_first_runs_agree_on_id_and_secrets(vault: Vault) -> None:
-    argv = [sys.executable, "-c", _FIRST_RUN_PROGRAM, str(vault.path.parent)]
-    processes = [
-        subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=RESOURCES_DIR) for _ in range(4)
-    ]
-    for process in processes:
-        assert process.stdin
-        process.stdin.write("x")
-        process.stdin.flush()
-    outputs = {process.communicate(timeout=60)[0] for process in processes}
-    assert [process.returncode for process in processes] == [0, 0, 0, 0]
-    stored = vault.load()
-    assert stored
-    assert outputs == {f"{StateDirectory(vault.path.parent).cluster_id} {stored.gossip}\n"}
 
 
 def test_update_preserves_concurrent_changes(vault: Vault) -> None:

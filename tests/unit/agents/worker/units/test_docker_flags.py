@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
-import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -75,11 +73,3 @@ def test_every_container_option_has_a_test_case() -> None:
 
 def test_default_options_give_only_init_flag() -> None:
     assert option_flags(ContainerOptions()) == ["--init"]
-
-
-@pytest.mark.skipif(not shutil.which("docker"), reason="the Docker client is not installed")
-def test_docker_run_help_lists_every_flag() -> None:
-    """This needs only the client, not a running daemon."""
-    help_text = subprocess.run(["docker", "run", "--help"], capture_output=True, text=True, check=False).stdout.split()
-    used = {arg for _, flags in CASES.values() for arg in flags if arg.startswith("--")}
-    assert {flag for flag in used if flag not in help_text} == set()

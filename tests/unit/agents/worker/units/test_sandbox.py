@@ -12,8 +12,7 @@ import pytest
 from nexus_agents.worker.units.one_off import render_one_off_unit
 from nexus_agents.worker.units.sandbox import sandbox_lines
 from nexus_agents.worker.units.service import render_unit
-
-from .test_service import spec, values
+from tests.unit.agents.worker.units.test_service import spec, values
 
 SOCKETS = ("/run/systemd/private", "/run/dbus/system_bus_socket", "/run/docker.sock", "/run/consul/a", "/run/nexus-consul/a")
 DIRECTORIES = (

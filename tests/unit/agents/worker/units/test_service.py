@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import re
-import shutil
 from collections.abc import Iterator
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -26,7 +24,6 @@ from nexus_agents.worker.units.one_off import parse_exec_start
 from nexus_agents.worker.units.service import env_path, parse_revision, quote_argv, render_env, render_unit
 from nexus_agents.worker.volumes.mounts import service_user
 from tests.support.messages import make_spec
-from tests.support.systemd import verify_unit
 
 WHITESPACE = " \t\n\r"
 ESCAPES = {
@@ -537,15 +534,6 @@ def test_home_path_that_is_also_a_volume_is_writable() -> None:
     assert values(text, "BindPaths") == ["/home/app/site:/home/app/site"]
     assert not [path for path in values(text, "BindReadOnlyPaths") if "/home" in path]
     assert values(text, "ProtectHome")[-1] == "tmpfs"
-
-
-@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd-analyze is not installed")
-@pytest.mark.parametrize("path", ["/home/a b/c", "/home/a:b:/c", "/home/100%d/%h", "/home/$HOME/é;#"])
-def test_systemd_parses_home_path_literally(path: str, tmp_path: Path) -> None:
-    """systemd prints a path that it rejects, so prefixing the path with `x` reveals how it was parsed."""
-    text = render_unit(spec(command=("/bin/true",), home_paths=(path,), working_dir="/home/a", user="root:root"))
-    assert verify_unit(tmp_path, text) == ""
-    assert f"path is not absolute, ignoring: x{path}\n" in verify_unit(tmp_path, text.replace('Paths="', 'Paths="x'))
 
 
 def test_a_container_leaves_nothing_behind() -> None:

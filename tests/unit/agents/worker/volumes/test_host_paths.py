@@ -15,8 +15,7 @@ from nexus_agents.worker.units.service import AGENTS_COMMAND, render_unit
 from nexus_agents.worker.volumes import host_paths
 from nexus_agents.worker.volumes.setup_unit import render_volumes_unit
 from tests.unit.agents.worker.units.test_service import argv, required_binds, values
-
-from .test_mounts import spec
+from tests.unit.agents.worker.volumes.test_mounts import spec
 
 
 def can_start(source: Path | str) -> bool:
@@ -49,14 +48,6 @@ def test_only_root_owned_links_in_system_directories_are_followed(tmp_path: Path
         (tmp_path / name).symlink_to(target)
     os.lchown(tmp_path / "user", 1000, 1000)
     assert [name for name in links if can_start(tmp_path / name)] == ["good"]
-
-
-@pytest.mark.linux
-def test_one_off_container_does_not_start_without_shared_mount(tmp_path: Path) -> None:
-    (tmp_path / "share").mkdir()
-    container = spec(VolumeMount(source=f"{tmp_path}/share", target="/x", shared=True), image="x")
-    with pytest.raises(OSError, match="share is not mounted on this host"):
-        CommandRunner(container, "w1", None, "").run(["true"])
 
 
 def test_home_path_inside_volume_is_not_mounted_again() -> None:

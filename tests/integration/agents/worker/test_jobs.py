@@ -1,0 +1,25 @@
+"""The counterpart of tests/unit/agents/worker/test_jobs.py: the cases that need real processes."""
+
+from __future__ import annotations
+
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from nexus_agents.worker.units.service import render_unit
+from tests.support.systemd import verify_unit
+from tests.unit.agents.worker.test_agent import host as host
+from tests.unit.agents.worker.test_jobs import job_spec
+
+
+@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd-analyze is not installed")
+@pytest.mark.parametrize("image", [None, "r.test/job:1"])
+def test_systemd_accepts_job_unit(image: str | None, tmp_path: Path) -> None:
+    """systemd rejects a oneshot unit that has Restart=always."""
+    text = render_unit(replace(job_spec(), image=image, command=("/bin/true",)))
+    assert "Restart=no" in text.splitlines()[-4:]
+    stderr = verify_unit(tmp_path, text)
+    assert "Restart=" not in stderr
+    assert "oneshot" not in stderr

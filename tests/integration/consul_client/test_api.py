@@ -1,0 +1,15 @@
+"""The counterpart of tests/unit/consul_client/test_api.py: the cases that need the real clock."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from fabfile.consul_client.kv import KvStore
+from tests.unit.consul_client.test_api import fake_remote
+
+
+def test_kv_read_outlasts_the_loss_of_the_leader() -> None:
+    server: Any = fake_remote("m2", 200, b"")
+    responses = iter([(500, b"rpc error getting client: connection refused"), (200, b'{"Results": []}')])
+    server.http.request = lambda *_: fake_remote("m2", *next(responses)).http.request("", "", None, {})
+    assert KvStore([server]).get_prefixes(["x"]) == []
