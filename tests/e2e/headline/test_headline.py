@@ -50,8 +50,8 @@ WEB = {
 def shop(fresh_lab: Lab) -> Postgres:
     """Three servers with all roles, two repositories, a web service and a database with three members."""
     lab, database = fresh_lab, Postgres(fresh_lab)
-    hosts = {name: {"ssh": address, "roles": ["manager", "worker", "loadbalancer"]} for name, address in ADDRESSES.items()}
     inventory = yaml.safe_load(lab.inventory.read_text())
+    hosts = {name: inventory["hosts"][name] | {"roles": ["manager", "worker", "loadbalancer"]} for name in WORKERS}
     lab.inventory.write_text(json.dumps(inventory | {"hosts": hosts, "backups": {h: {"host": h} for h in WORKERS[:2]}}))
     lab.inventory.with_name("server.pl").write_text(SERVER)
     database.provide_images()
@@ -104,12 +104,15 @@ def test_no_write_is_lost_with_the_leaders_host_and_a_backup_undoes_a_mistake(sh
     assert set(orders) - stored == set()
 
     eventually(lambda: all(len(service_hosts(lab, name)) == len(WORKERS) for name in ("db", "web")), SECONDS, lab.status)
-    backup = json.loads(lab.inv("volume.backup", "db-data", "--json", timeout=SECONDS).stdout)
-    assert not backup["errors"]
+    shop.admin_sql("CREATE RULE closed AS ON INSERT TO public.orders DO INSTEAD NOTHING")  # a request may still be queued
+    result = lab.inv("volume.backup", "db-data", "--json", timeout=SECONDS)
+    assert result.returncode == 0, result.stderr
+    backup = json.loads(result.stdout)
     saved = describe(lab, "db-1")
     shop.admin_sql("DELETE FROM public.orders")
     assert describe(lab, "db-1") != saved
     lab.inv_ok("volume.restore", "db-data", "--at", backup["backups"][0]["id"], "--yes", timeout=2 * SECONDS)
     assert describe(lab, "db-1") == saved
+    shop.admin_sql("DROP RULE closed ON public.orders")
     with placing_orders() as orders:
         wait_for_more(orders, shop)
