@@ -40,6 +40,7 @@ _INTEGRATION_PATHS = ("tests/sim", "tests/integration")
 _CORES = os.cpu_count() or 1
 # Programs without which some tests are skipped, and their Debian packages.
 _TEST_PROGRAMS = {
+    "ssh": "openssh-client",
     "nft": "nftables",
     "ip": "iproute2",
     "dnsmasq": "dnsmasq-base",
@@ -316,7 +317,7 @@ def test(c: Context, unit: bool = False, full: str = "", resume: bool = False, o
     else:
         steps = default_steps(unit=unit, only=only)
     if any(argument.startswith("tests/e2e") for step in steps for argument in step.arguments):
-        require_linux("run the tests that need no lab: ./inv test --unit")
+        require_linux("run the tests that need no lab: ./inv test --full unit,integration")
     if seed < 0 and not unit:
         _install_test_programs()
     results = run_parts(steps, resume=resume) if runs_whole_parts else run_steps(steps, keep_going=bool(full))

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/test_architecture.py: the cases that need real processes."""
+"""Check the architecture rules against the source: import order, pure modules, and the agents' dependencies.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

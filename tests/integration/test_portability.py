@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/test_portability.py: the cases that need real processes."""
+"""The operator's side works on macOS. These tests run on Linux too, and reproduce the differences that matter.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ COMMANDS = [shlex.split(line, comments=True) for script in SCRIPTS for line in s
 
 
 def test_ci_runs_the_readme_test_command() -> None:
-    assert "./inv test" in (RESOURCES_DIR / ".ci/run").read_text().splitlines()
+    assert "./inv test &" in (RESOURCES_DIR / ".ci/run").read_text().splitlines()
     assert ["./inv", "test"] in COMMANDS
 
 

@@ -59,7 +59,7 @@ def workstation(docker_compose_file: str) -> Iterator[list[str]]:
     docker.run("rm", "--force", _CONTAINER)
 
 
-def test_unit_tier_passes_without_root_and_never_calls_sudo(workstation: list[str]) -> None:
+def test_suite_passes_without_root_and_never_calls_sudo(workstation: list[str]) -> None:
     pack = "git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T -"
     files = subprocess.run(["sh", "-c", pack], cwd=ROOT, capture_output=True, check=True).stdout
     script = "mkdir 'nexus ops'; cd 'nexus ops'; tar -x; git init -q; git add .; "

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/artifacts/test_agents.py: the cases that need real processes."""
+"""Tests for building the agents' zipapp: it is reproducible and runs on every supported Python.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

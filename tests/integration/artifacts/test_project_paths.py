@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/artifacts/test_project_paths.py: the cases that need real processes."""
+"""Tests that every key with a local path refuses state directories, private keys and links out of the project.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/bench/test_clouds.py: the cases that need a real server."""
+"""Tests for bench.clouds.
+
+These cases need a real server. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

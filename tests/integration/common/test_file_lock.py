@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/common/test_file_lock.py: the cases that need the real clock."""
+"""Tests for the file lock that serializes processes on one machine.
+
+These cases need the real clock. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/console/test_signals.py: the cases that need a real server."""
+"""Signal handling: an interrupted command cleans up.
+
+These cases need a real server. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

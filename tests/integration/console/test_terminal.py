@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/console/test_terminal.py: the cases that need real processes."""
+"""Terminal output: control characters from any source are escaped, and the toolkit's own colours are kept.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

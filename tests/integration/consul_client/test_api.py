@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/consul_client/test_api.py: the cases that need the real clock."""
+"""Test the Consul client, and how it turns failed requests into errors with a host, a path and a hint.
+
+These cases need the real clock. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/dashboard/test_collector.py: the cases that need a real Consul server."""
+"""The dashboard's collector.
+
+These cases need a real Consul server. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

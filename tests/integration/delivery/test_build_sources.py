@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/delivery/test_build_sources.py: the cases that need real processes."""
+"""Tests for building, packing and validating service sources on the operator's machine.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/delivery/test_transfer.py: the cases that need real processes."""
+"""Tests for a delivery to hosts whose answers are scripted.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

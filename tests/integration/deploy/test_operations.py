@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/deploy/test_operations.py: the cases that need a real server."""
+"""Tests for the order of the steps that prepare a deploy.
+
+These cases need a real server. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/deploy/test_plan_file.py: the cases that need real processes."""
+"""Tests for saved plans (`plan --out FILE`, `deploy FILE`) and `deploy --json`.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/deploy/test_progress_views.py: the cases that need real processes."""
+"""The default output of a deploy hides steps and builds, but not after a failure.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

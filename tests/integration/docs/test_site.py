@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/docs/test_site.py: the cases that need real processes."""
+"""The documentation site. CI builds the real one in a step of its own.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/facts/test_probe_untrusted.py: the cases that need real processes."""
+"""Tests that untrusted probe output yields usable facts or an error, and cannot exhaust memory.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/health/test_dns.py: the cases that need a real server."""
+"""Tests for the health of the public DNS records, and for the wait before a load balancer stops.
+
+These cases need a real server. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/hosts/test_replace.py: the cases that need a real server."""
+"""Tests for `host.replace`, including resuming after an interruption at each step.
+
+These cases need a real server. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

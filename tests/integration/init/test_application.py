@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/init/test_application.py: the cases that need real processes."""
+"""The services that `init` generates for different projects.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

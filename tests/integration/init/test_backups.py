@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/init/test_backups.py: the cases that need real processes."""
+"""The backups that `init` schedules. Each generated file is parsed as a deploy would parse it.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

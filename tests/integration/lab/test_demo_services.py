@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/lab/test_demo_services.py: the cases that need a real server."""
+"""The services of `inv demo`: the visit counter, its secret, and the responses that the demo prints.
+
+These cases need a real server. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

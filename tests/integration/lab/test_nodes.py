@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/lab/test_nodes.py: the cases that need real processes."""
+"""The lab's Compose file, known_hosts, image recipe and apt mirrors.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/lab/test_os_releases.py: the cases that need real processes."""
+"""The Debian release of the lab's nodes: options, mirror selection, images and the Compose file.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/ssh/test_errors.py: the cases that need a real server."""
+"""Test that SSH connection errors name the server that failed, which may be a jump host.
+
+These cases need a real server. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/ssh/test_sudo.py: the cases that need real processes."""
+"""Test running commands through sudo.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/volumes/test_download.py: the cases that need real processes."""
+"""Tests for reading backups after their service has changed.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/volumes/test_rename.py: the cases that need real processes."""
+"""Tests for `volume.rename`.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

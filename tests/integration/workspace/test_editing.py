@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/workspace/test_editing.py: the cases that need real processes."""
+"""Test edits of the operator's files.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

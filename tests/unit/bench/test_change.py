@@ -1,4 +1,4 @@
-"""bench.change: its load against a real server, its report, and the files that it generates."""
+"""Tests for bench.change."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""bench.clouds: its client, its counters and its goals."""
+"""Tests for bench.clouds."""
 
 from __future__ import annotations
 

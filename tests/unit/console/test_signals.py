@@ -1,4 +1,4 @@
-"""Signal handling, with real processes: an interrupted command undoes its edits."""
+"""Signal handling: an interrupted command cleans up."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The dashboard's collector, against a real SSH server and a real Consul on this machine."""
+"""The dashboard's collector."""
 
 from __future__ import annotations
 

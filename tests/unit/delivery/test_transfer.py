@@ -1,4 +1,4 @@
-"""Tests for planning a delivery, and for the order in which origins are tried. The hosts' answers are scripted."""
+"""Tests for a delivery to hosts whose answers are scripted."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tests for saved plans (`plan --out FILE`, `deploy FILE`), `deploy --json` and the example CI workflow."""
+"""Tests for saved plans (`plan --out FILE`, `deploy FILE`) and `deploy --json`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The site's navigation, strict build and search. `./inv test` builds the real site in a step of its own."""
+"""The documentation site. CI builds the real one in a step of its own."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The lab's pure parts: the Compose file, known_hosts, the image recipe, os-release and apt's mirrors."""
+"""The lab's Compose file, known_hosts, image recipe and apt mirrors."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Test running commands through sudo, and that the password never reaches the command."""
+"""Test running commands through sudo."""
 
 from __future__ import annotations
 

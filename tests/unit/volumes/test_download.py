@@ -1,4 +1,4 @@
-"""Tests for reading backups after their service has changed, with real restic."""
+"""Tests for reading backups after their service has changed."""
 
 from __future__ import annotations
 

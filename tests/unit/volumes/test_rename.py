@@ -1,4 +1,4 @@
-"""Tests for `volume.rename`. The command runs with real Consul, restic and scripts, over real SSH."""
+"""Tests for `volume.rename`."""
 
 from __future__ import annotations
 

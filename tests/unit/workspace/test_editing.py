@@ -1,4 +1,4 @@
-"""Test concurrent edits of the operator's files, and undoing one edit without affecting others."""
+"""Test edits of the operator's files."""
 
 from __future__ import annotations
 

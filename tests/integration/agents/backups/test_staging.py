@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/agents/backups/test_staging.py: the cases that need a real server."""
+"""Tests for staging and the isolated copy. tests/e2e/backups/test_restore_drills.py covers their units.
+
+These cases need a real server. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

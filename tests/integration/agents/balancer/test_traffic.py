@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/agents/balancer/test_traffic.py: the cases that need a real Caddy."""
+"""Tests of counting requests per service from Caddy's access log.
+
+These cases need a real Caddy. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/agents/metrics/test_history.py: the cases that need a real Consul server."""
+"""Test the 24-hour metrics history that each host stores in Consul.
+
+These cases need a real Consul server. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/agents/orchestrator/test_backup_moves.py: the cases that need a real server."""
+"""Test which member takes the backups of a group's volume.
+
+These cases need a real server. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/agents/orchestrator/test_delivery.py: the cases that need a real Consul server."""
+"""The hosts' needs, and their effect on placement, `status` and the alerts.
+
+These cases need a real Consul server. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/agents/orchestrator/test_election_lock.py: the cases that need a real Consul server."""
+"""Tests of the fenced lock: only a committed fenced write extends the lease, and a session renewal does not.
+
+These cases need a real Consul server. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

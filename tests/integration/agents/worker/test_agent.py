@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/agents/worker/test_agent.py: the cases that need real processes."""
+"""Test the worker's main loop with a fake systemd that records its calls.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

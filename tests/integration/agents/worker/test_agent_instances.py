@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/agents/worker/test_agent_instances.py: the cases that need real processes."""
+"""Test how the worker handles the addresses and the published health of its instances.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/agents/worker/test_jobs.py: the cases that need real processes."""
+"""Test that a worker starts each job run at most once and reports its result until it is unassigned.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

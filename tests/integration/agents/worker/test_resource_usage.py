@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/agents/worker/test_resource_usage.py: the cases that need a real server."""
+"""Test measuring CPU time through Docker's API and /proc where systemd does not measure it.
+
+These cases need a real server. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

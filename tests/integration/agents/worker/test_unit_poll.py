@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/agents/worker/test_unit_poll.py: the cases that need real processes."""
+"""Test when the worker polls systemd for unit states.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

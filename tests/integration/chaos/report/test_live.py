@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/chaos/report/test_live.py: the cases that need the real clock."""
+"""The live view of a running drill, on a pipe and on a terminal.
+
+These cases need the real clock. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/deploy/desired/test_firewall.py: the cases that need real processes."""
+"""Tests for the rendered firewall rules: nftables, ufw and coexistence with other firewalls.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/hosts/maintenance/test_restart.py: the cases that need a real Caddy."""
+"""Tests for `host.restart`: one host at a time, under the cluster lock, with quorum and health checks.
+
+These cases need a real Caddy. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/ssh/host_keys/test_trust.py: the cases that need a real server."""
+"""Test pinning a host key in a known_hosts file.
+
+These cases need a real server. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

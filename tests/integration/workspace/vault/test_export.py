@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/workspace/vault/test_export.py: the cases that need real processes."""
+"""Test exporting and importing a cluster's secrets. Most files use a low scrypt work factor, for speed.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/workspace/vault/test_store.py: the cases that need real processes."""
+"""Test the vault: generating, extending, pruning and safely storing a cluster's secrets.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

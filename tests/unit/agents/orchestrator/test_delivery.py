@@ -1,4 +1,4 @@
-"""The hosts' needs: their records in a real Consul, and their effect on placement, `status` and the alerts."""
+"""The hosts' needs, and their effect on placement, `status` and the alerts."""
 
 from __future__ import annotations
 

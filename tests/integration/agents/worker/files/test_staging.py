@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/agents/worker/files/test_staging.py: the cases that need real processes."""
+"""Test that an instance gets the right version of its secrets and files, or reports why it cannot start.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

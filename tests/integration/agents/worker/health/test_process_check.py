@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/agents/worker/health/test_process_check.py: the cases that need real processes."""
+"""Test the `exec` health checks of command services.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/agents/worker/images/test_pulls.py: the cases that need real processes."""
+"""Test image pulls, which must finish before an instance starts or its old version stops.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

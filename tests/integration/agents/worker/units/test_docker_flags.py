@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/agents/worker/units/test_docker_flags.py: the cases that need real processes."""
+"""Test the translation of container options to `docker run` flags.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

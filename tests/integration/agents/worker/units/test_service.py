@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/agents/worker/units/test_service.py: the cases that need real processes."""
+"""Test a service's unit and environment file by parsing them as systemd and Docker do. No value may be interpreted.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

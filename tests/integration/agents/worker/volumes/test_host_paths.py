@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/agents/worker/volumes/test_host_paths.py: the cases that need real processes."""
+"""Test that root does not mount a host path through a symlink that a service may have created.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

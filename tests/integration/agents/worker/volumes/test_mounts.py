@@ -1,4 +1,7 @@
-"""The counterpart of tests/unit/agents/worker/volumes/test_mounts.py: the cases that need real processes."""
+"""Test an instance's volume mounts in systemd and Docker.
+
+These cases need real processes. The others are in tests/unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Test `exec` health checks of command services by running the unit's real check script and reading its result file."""
+"""Test the `exec` health checks of command services."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Test an instance's volume mounts in systemd and Docker, and the directories that are prepared before it starts."""
+"""Test an instance's volume mounts in systemd and Docker."""
 
 from __future__ import annotations
 
