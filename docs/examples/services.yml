@@ -35,6 +35,7 @@ services:
       interval: 2s               # at least 1s
       timeout: 1s
       restart_after: 2m          # how long the check may fail before a restart; default: 1m
+      route: /                   # the page that an update must answer, or false; default: the path of its route
 
     # The service level objective. Drills send requests, and fail if it is not met.
     slo: {p99: 500ms, errors: 0.1%}

@@ -2,23 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
+from dataclasses import replace
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.rollouts import start_period_of
 from nexus_agents.protocol.service_health import Availability
 
+from ..config.model.service import Service
 from ..console.output import print_message
 from ..health.dns_wait import report_records
 from ..health.endpoints import endpoint_lines
 from ..health.services import ServicesHealth
-from ..health.url_checks import UrlFinding, UrlProblem, check_urls, served_routes, url_targets
+from ..health.url_checks import STARTING_PROBLEMS, UrlFinding, UrlProblem, UrlTarget, check_urls, served_routes, url_targets
 from ..health.wait import poll_services
 from ..placement.dependencies import find_dependencies
 from ..ssh.fleet import Fleet
 from .failure_log import print_longest_log
 from .plan.dns import route_domains
 from .plan.model import ApplicationPlan
-from .wait import wait_for_services
+from .wait import ROUTE_CHECK_HINT, wait_for_services
 
 
 def check_application_works(
@@ -44,15 +47,40 @@ def check_application_works(
     if has_changes and (lines := endpoint_lines(cluster, plan.services, plan.after.routes)):
         print_message("".join(f"\n  {line}" for line in lines) + "\n")
     routes = [route for route in served_routes(plan.after.routes, plan.after.specs, _idle(health)) if route.service in names]
-    findings = check_urls(url_targets(cluster, plan.facts, routes, plan.before.routes))
-    findings = [finding for finding in findings if has_changes or finding.problem is UrlProblem.SERVER_ERROR]
+    # A service without an instance has been drained or waits for its data. Otherwise the wait above would have failed.
+    passing = {service.name for service in health.services if service.passing}
+    running = [service for service in plan.services if service.name in passing]
+    targets = url_targets(cluster, plan.facts, routes, plan.before.routes)
+    findings = check_urls([with_route_check(target, running) for target in targets])
+    findings = [f for f in findings if has_changes or f.problem is UrlProblem.SERVER_ERROR or _is_outage(plan, f)]
     for finding in findings:
         print_message(f"{'error' if is_failure(plan, finding) else 'warning'}: {finding.line}")
     failed = {finding.target.route.service for finding in findings if is_failure(plan, finding)}
     for service in (service for service in health.services if service.name in failed):
         serving = [(i.host, keys.instance_name(service.name, i.slot)) for i in service.instances if i.current and i.passing]
         print_longest_log(fleet, serving, service.revision)
+    if any(finding.target.start_period and is_failure(plan, finding) for finding in findings):
+        print_message(f"hint: {ROUTE_CHECK_HINT}")
     return findings
+
+
+def with_route_check(target: UrlTarget, services: Iterable[Service]) -> UrlTarget:
+    """Apply `check.route` and `start_period`, if the target is the checked route of one of the services."""
+    service = _checking_service(target, services)
+    if not (service and service.route_check) or target.route.maintenance_page is not None:
+        return target
+    return replace(target, check_path=service.route_path or "", start_period=start_period_of(service.check))
+
+
+def _checking_service(target: UrlTarget, services: Iterable[Service]) -> Service | None:
+    url = target.route.domain, target.route.path
+    return next((s for s in services if (route := s.checked_route) and (route.domain, route.path) == url), None)
+
+
+def _is_outage(plan: ApplicationPlan, finding: UrlFinding) -> bool:
+    """Return whether a `checked_route` accepts connections, but answers with 5xx or not at all."""
+    is_down = finding.problem in (UrlProblem.SERVER_ERROR, *STARTING_PROBLEMS)
+    return is_down and _checking_service(finding.target, plan.services) is not None
 
 
 def down_services(health: ServicesHealth) -> set[str]:
@@ -72,11 +100,14 @@ def _idle(health: ServicesHealth) -> set[str]:
 
 
 def is_failure(plan: ApplicationPlan, finding: UrlFinding) -> bool:
-    """Return whether the URL is broken for everyone. For an unchanged service, an explicit check takes precedence.
+    """Return whether the URL is broken for everyone.
 
+    A service's other routes fail only with 500 or 502, and if it is unchanged, an explicit check takes precedence.
     Every other problem can be intended, or depend on where the operator is, and must not fail each deploy of a pipeline.
     """
+    if _is_outage(plan, finding):
+        return bool(finding.target.start_period)
     name = finding.target.route.service
     is_changed = finding.target.is_new or name in plan.updated_services
-    is_unchecked = any(service.name == name and service.route_check for service in plan.services)
+    is_unchecked = any(s.name == name and s.has_default_check and s.port and s.route_path != "" for s in plan.services)
     return finding.problem is UrlProblem.SERVER_ERROR and (is_changed or is_unchecked)

@@ -31,6 +31,9 @@ from .previous_versions import can_roll_back
 from .release_commands import show_failed_release_commands
 
 WATCH_PERIOD = 5.0  # seconds for which the command watches a new version that serves; the primary watches longer
+ROUTE_CHECK_HINT = (
+    "if that page is meant to fail, set check.route to another path or false; if it is slow, raise check.start_period"
+)
 
 
 class _Observer:
@@ -191,7 +194,7 @@ def _report_failed_version(fleet: Fleet, service: ServiceHealth, record: Rollout
     for line in _outcome_lines(service, record, configured):
         _print_wrapped(line)
     if failure and configured and failure.cause is FailureCause.NEVER_HEALTHY:
-        for hint in start_hints(configured, failure.status):
+        for hint in [ROUTE_CHECK_HINT] if failure.is_route else start_hints(configured, failure.status):
             _print_wrapped(f"hint: {hint}")
     print_message(f"hint: full log: inv service.logs {name}")
     print_message("hint: fix the cause and deploy again; an unchanged deploy retries this version")

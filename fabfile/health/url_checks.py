@@ -54,11 +54,16 @@ class UrlProblem(StrEnum):
     CLOSED_PORT = "this machine cannot connect to {detail}; allow TCP ports 80 and 443 in your provider's firewall"
     NO_CERTIFICATE = "no valid certificate yet ({detail}); if that lasts, see docs/runbook/certificate-errors.md"
     NO_RESPONSE = "no response ({detail}); see {logs}"
+    UNFINISHED = "the check timed out; see inv status"
     REDIRECT_LOOP = "redirects in a loop; make the application trust the X-Forwarded-Proto header"
     REJECTED = "status {detail}; if the application has a list of allowed hosts, add {domain}, or see {logs}"
     NOT_FOUND = "status {detail}; unless the service has no page at this path, see {logs}"
     UNAVAILABLE = "status {detail}; see inv status"
+    PROXY_ERROR = "status {detail}, which a CDN sends if it cannot use the server; check its DNS record and TLS mode"
     SERVER_ERROR = "status {detail}; see {logs}"
+
+
+STARTING_PROBLEMS = (UrlProblem.UNAVAILABLE, UrlProblem.NO_RESPONSE)  # typical of an application that is still loading
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,6 +77,8 @@ class UrlTarget:
         has_public_ca: Whether the certificate is verified. A public CA issues it only once DNS is correct.
         uses_dns: False in a lab, whose names do not exist.
         has_proxy: Whether other addresses in DNS are assumed to be those of a CDN.
+        check_path: What to request instead of the route's own path.
+        start_period: The seconds for which it may be unavailable. 0 unless that would fail the deploy.
     """
 
     route: Route
@@ -82,6 +89,12 @@ class UrlTarget:
     has_public_ca: bool = False
     uses_dns: bool = False
     has_proxy: bool = False
+    check_path: str = ""
+    start_period: float = 0
+
+    @property
+    def path(self) -> str:
+        return self.check_path or self.route.path
 
     @property
     def host(self) -> str:
@@ -90,7 +103,7 @@ class UrlTarget:
 
     @property
     def url(self) -> str:
-        return route_url(self.route.domain, self.route.path, self.host)
+        return route_url(self.route.domain, self.path, self.host)
 
     @property
     def uses_tls(self) -> bool:
@@ -179,12 +192,13 @@ def check_urls(targets: Sequence[UrlTarget], lookup: Callable[[str], list[str]] 
         return findings
 
     activity.update(pending)
+    deadline = _DEADLINE + 2 * max((target.start_period for target in targets), default=0)  # the last request may hang
     with activity:
-        results = _in_parallel((partial(check, target) for target in targets), _DEADLINE)
+        results = _in_parallel((partial(check, target) for target in targets), deadline)
     return [
         finding
         for target, findings in zip(targets, results, strict=True)
-        for finding in ([UrlFinding(target, UrlProblem.NO_RESPONSE, "timed out")] if findings is None else findings)
+        for finding in ([UrlFinding(target, UrlProblem.UNFINISHED)] if findings is None else findings)
     ]
 
 
@@ -223,8 +237,12 @@ def _check(target: UrlTarget, lookup: Callable[[str], list[str]]) -> list[UrlFin
         waits[UrlProblem.NO_CERTIFICATE] = _CERTIFICATE_WAIT if expects_certificate else 0
     context = probe_context(verify=target.has_public_ca and is_resolved)
     first_seen: dict[UrlProblem, float] = {}  # a slow certificate or response must not use up the retries of an error
+    started = time.monotonic()
     while found := _request(target, address, context):
         now = time.monotonic()
+        if found.problem in STARTING_PROBLEMS and now - started < target.start_period:
+            time.sleep(_SETTLE_WAIT)
+            continue
         if now - first_seen.setdefault(found.problem, now) >= waits.get(found.problem, 0):
             break
         time.sleep(0.25)
@@ -235,7 +253,7 @@ def _check(target: UrlTarget, lookup: Callable[[str], list[str]]) -> list[UrlFin
 
 def _request(target: UrlTarget, address: str, context: ssl.SSLContext) -> UrlFinding | None:
     """Send a GET and follow its redirects within the same origin. No body is read."""
-    origin, path = f"{'https' if target.uses_tls else 'http'}://{target.host}", target.route.path
+    origin, path = f"{'https' if target.uses_tls else 'http'}://{target.host}", target.path
     for _ in range(_MAX_REDIRECTS):
         with closing(http.client.HTTPConnection(target.host, 80)) as connection:
             problem = UrlProblem.CLOSED_PORT
@@ -245,7 +263,7 @@ def _request(target: UrlTarget, address: str, context: ssl.SSLContext) -> UrlFin
                     problem = UrlProblem.NO_CERTIFICATE
                     connection.sock = context.wrap_socket(connection.sock, server_hostname=target.host)
                 problem = UrlProblem.NO_RESPONSE
-                connection.sock.settimeout(_RESPONSE_TIMEOUT)
+                connection.sock.settimeout(target.start_period or _RESPONSE_TIMEOUT)
                 connection.request("GET", path, headers={"Host": target.host, "User-Agent": "nexus-ops", "Accept": "*/*"})
                 with connection.getresponse() as response:
                     status, headers = response.status, response.headers
@@ -269,9 +287,11 @@ def _status_problem(route: Route, status: int) -> UrlProblem | None:
         return None
     if status == 503 and route.maintenance_page is not None:
         return None
+    if 520 <= status <= 530:
+        return UrlProblem.PROXY_ERROR
     if status in (500, 502):
         return UrlProblem.SERVER_ERROR
-    if status > 502:
+    if status > 500:
         return UrlProblem.UNAVAILABLE
     return UrlProblem.REJECTED if status in (400, 403, 421) else UrlProblem.NOT_FOUND
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, fields, replace
 
 from nexus_agents.protocol.backups import BackupPolicy
 from nexus_agents.protocol.routes import Route
-from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.spec import CheckKind, ServiceSpec
 
 from .backups import backup_policies
 from .cluster import Cluster
@@ -183,7 +183,7 @@ def _rebuild_service(spec: ServiceSpec, application: ApplicationState) -> Servic
         volume_backups=backups,
         volume_writers=settings.writers,
         slo=settings.slo,
-        has_default_check=spec.route_check is not None,
+        has_default_check=spec.route_check is not None and spec.check.kind is CheckKind.TCP,
     )
 
 

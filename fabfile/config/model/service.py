@@ -98,6 +98,7 @@ class Service(ServiceSpec):
     exclusive: bool = field(default=False, init=False)
 
     has_default_check: bool = False  # services.yml names no kind of check
+    route_path: str | None = None  # `check.route`: a path of its URLs, or an empty string for `false`
     update: UpdateOrder | None = None  # None selects the default; `in_place` has the result
     route: ServiceRoute | None = None  # from `domain` and the keys that go with it
     routes: tuple[ServiceRoute, ...] = ()  # additional routes
@@ -132,12 +133,25 @@ class Service(ServiceSpec):
         object.__setattr__(self, "exclusive", self.update is UpdateOrder.STOP_FIRST)
         object.__setattr__(self, "revision", _as_message(ServiceSpec, self).with_computed_revision().revision)
 
+    @property
+    def checked_route(self) -> ServiceRoute | None:
+        """The route that has `route_path`, or else the first one that a request without a login can test. Never gRPC."""
+        routes = [route for route in self.all_routes if (port := route.port or self.port) and port not in self.h2c_ports]
+        if not self.route_path:
+            return next((route for route in routes if not route.forward_auth), None)
+        path = self.route_path.partition("?")[0]
+        matching = (route for route in routes if f"{path}/".startswith(f"{route.path.rstrip('/')}/"))
+        return max(matching, key=lambda route: len(route.path), default=None)
+
     def _route_check(self) -> RouteCheck | None:
-        """Return the request for the first route that is not gRPC, as the instance would receive it."""
-        for route in self.all_routes if self.has_default_check and self.port else ():
-            if (port := route.port or self.port) and port not in self.h2c_ports:
-                return RouteCheck(path="/" if route.strip else route.path, port=port, host=route.probe_host)
-        return None
+        """Return the request for the `checked_route` as the instance would receive it, or None if that is turned off."""
+        is_on_by_default = self.has_default_check or self.check.kind in (CheckKind.HTTP, CheckKind.EXEC)
+        route = self.checked_route
+        if not route or not (is_on_by_default if self.route_path is None else self.route_path):
+            return None
+        path = self.route_path or route.path
+        path = f"/{path.removeprefix(route.path).lstrip('/')}" if route.strip else path
+        return RouteCheck(path=path, port=route.port or self.port or 0, host=route.probe_host)
 
     def spec(self) -> ServiceSpec:
         """Return the spec to publish."""

@@ -126,7 +126,7 @@ def _describe_change(before: ServiceSpec, after: ServiceSpec, service: Service) 
         return "rollout settings"
     before = replace(before, route_check=after.route_check)
     if before == after:
-        return f"future updates request {after.route_check.path}" if after.route_check else "rollout settings"
+        return f"future updates request {after.route_check.path}" if after.route_check else "no route check"
     if replace(before, routed=after.routed) == after:
         return "it has a route" if after.routed else "it has no route"
     only_check_host = replace(before, routed=after.routed, check_host=after.check_host) == after

@@ -176,6 +176,9 @@ def parse_services(
         volumes.NESTED_MOUNT_HINT,
     )
     schema.raise_if_errors(volumes.find_backup_errors(services, tree), source.name, volumes.BACKUP_HINT)
+    schema.raise_if_errors(
+        health.find_route_check_errors(services), source.name, "see docs/reference/rollouts.md#route-check"
+    )
     services = attach_route_files(attach_file_contents(services, contents), contents)
     services = qualify(services, environments.application_name(value.get("app", DEFAULT_APP), environment))
     schema.raise_if_errors(find_long_names(services), source.name, LONG_NAME_HINT)
@@ -343,9 +346,10 @@ def _build_service(name: str, service: Mapping[str, Any], networks: Mapping[str,
     if not health.names_kind(check):
         kind = CheckKind.TTL if service.get("port") is None else CheckKind.TCP
         values |= {"check": replace(values.get("check", HealthCheck(kind=kind)), kind=kind), "has_default_check": True}
-    values["restart_after"] = health.declared_restart_after(check) or rollout.default_restart_after(values)
+    values["restart_after"] = health.declared_setting(check, "restart_after") or rollout.default_restart_after(values)
     return Service(
         name=name,
+        route_path=health.declared_setting(check, "route"),
         line=tree.line(path),
         key_lines=tree.lines,
         **{KEY_TO_FIELD[key].name: value for key, value in values.items()},

@@ -23,10 +23,12 @@ from .runtime import now
 MAX_REQUESTS = 10  # per probe, including redirects; Consul has the same limit
 MAX_HEADER_SIZE = 1 << 16  # bytes
 MAX_BODY_SIZE = 1 << 20  # bytes that are read and discarded
+_BODY_TIMEOUT = 2.0  # seconds; a page can be an endless stream
 _CHUNK_SIZE = 1 << 14
 _REDIRECTS = (301, 302, 303, 307, 308)
 # The headers of Consul's own checks, which log filters commonly recognize.
 _HEADERS = "User-Agent: Consul Health Check\r\nAccept: text/plain, text/*, */*\r\nConnection: close\r\n"
+_VISITOR_HEADERS = "User-Agent: nexus-ops\r\nAccept: */*\r\nVia: 1.1 Caddy\r\nConnection: close\r\n"
 _STATUS_LINE = re.compile(r"HTTP/\d\.\d +(\d{3})\b *([ -~]{0,200})")
 _END_OF_HEADER = re.compile(rb"\n\r?\n")
 _LOCAL_ERRORS = frozenset(
@@ -67,6 +69,7 @@ class Target:
     https: bool = False
     h2c: bool = False
     host: str | None = None  # the Host header and the TLS server name
+    as_visitor: bool = False  # request a page, with all headers that a load balancer adds
 
     @property
     def url(self) -> str:
@@ -141,19 +144,32 @@ def _redirect_target(target: Target, location: str) -> Target | None:
 
 def _get(sock: socket.socket, target: Target, deadline: float) -> tuple[int, str, str]:
     """Send a request, and return the status code, its reason and the Location header. Raises OSError or ValueError."""
-    # Many programs reject an unknown Host or redirect plain HTTP, so these are the headers of the load balancer.
-    host = f"{target.host}\r\nX-Forwarded-Proto: https" if target.host else f"{target.address}:{target.port}"
     path = quote((target.path or "/").partition("#")[0], safe="/%?&=:;@+,$!*'()[]")
     if target.h2c:
         return _get_h2c(sock, target, path, deadline), "", ""
     if target.https:
         sock = _tls_context().wrap_socket(_until(sock, deadline), server_hostname=target.host)
     with sock:
-        _until(sock, deadline).sendall(f"GET {path} HTTP/1.1\r\nHost: {host}\r\n{_HEADERS}\r\n".encode())
+        _until(sock, deadline).sendall(
+            f"GET {path} HTTP/1.1\r\n{_request_headers(target, sock.getsockname()[0])}\r\n".encode()
+        )
         status, reason, headers, body = _read_header(sock, deadline)
+        deadline = min(deadline, now() + _BODY_TIMEOUT)
         with contextlib.suppress(OSError, ValueError):  # only the status decides
             _discard_body(sock, body, 0 if status == 204 else int(headers.get("content-length", MAX_BODY_SIZE)), deadline)
-    return status, reason, headers.get("location", "")
+    needs_cookie = target.as_visitor and "set-cookie" in headers  # without it, the next response would be misleading
+    return status, reason, "" if needs_cookie else headers.get("location", "")
+
+
+def _request_headers(target: Target, own_address: str) -> str:
+    """Many programs reject an unknown Host or redirect plain HTTP, so even a health check imitates the load balancer."""
+    host = target.host or f"{target.address}:{target.port}"
+    lines = f"Host: {host}\r\n"
+    if target.host or target.as_visitor:
+        lines += f"X-Forwarded-Proto: {'https' if target.host else 'http'}\r\n"
+    if not target.as_visitor:
+        return lines + _HEADERS
+    return f"{lines}X-Forwarded-For: {own_address}\r\nX-Forwarded-Host: {host}\r\n{_VISITOR_HEADERS}"
 
 
 def _get_h2c(sock: socket.socket, target: Target, path: str, deadline: float) -> int:

@@ -49,7 +49,7 @@ from .placement.model import Action, DesiredService, InstanceReports, ObservedSt
 from .release_commands import IndexedRelease, ReleaseStep, next_release_step, ready_specs
 from .restarts import RestartTracker, apply_restarts
 from .rollouts.store import RolloutStore
-from .rollouts.tracker import RolloutInputs, RolloutTracker, assigned_instances
+from .rollouts.tracker import Instances, RolloutInputs, RolloutTracker, assigned_instances
 from .rollouts.versions import network_specs, reverted_specs, route_check_specs
 from .stale_reports import ReportAges, avoid_stale_hosts
 from .volume_store import (
@@ -231,9 +231,11 @@ class PrimaryLoop:
         specs, held, release_step, deferred = self._order_versions(specs, counts | stopped, releases, observed)
         observed = replace(observed, claims={**observed.claims, **release_claims(release_step.started)})
         ready = {name: spec for name, spec in specs.items() if name not in held and name not in stopped}
-        if self._track_rollouts(published.services, ready, observed, reports):
+        instances = assigned_instances(self._service_assignments(), reports, observed, self._stale_reports)
+        if self._track_rollouts(published.services, ready, observed, instances):
             inputs = replace(inputs, published=network_specs(published, self._rollouts.records, self._assignments, reports))
-        adjusted = reverted_specs(published.services, records := self._rollouts.records) | route_check_specs(ready, records)
+        records = self._rollouts.records
+        adjusted = reverted_specs(published.services, records) | route_check_specs(ready, records, instances)
         specs, held = specs | adjusted, held - adjusted.keys()
         counts = {name: count for name, count in counts.items() if name not in adjusted or adjusted[name].replicas.cpu}
         with_jobs = {name: replace(s, held=name in held) for name, s in desired_services(specs, counts | stopped).items()}
@@ -333,9 +335,10 @@ class PrimaryLoop:
         )
         return specs, held, replace(step, waiting={**holds.blocked, **step.waiting}), holds.deferred
 
-    def _track_rollouts(self, published: Specs, ready: Specs, observed: ObservedState, reports: InstanceReports) -> bool:
+    def _track_rollouts(
+        self, published: Specs, ready: Specs, observed: ObservedState, instances: Mapping[str, Instances]
+    ) -> bool:
         """Store the next state of all rollouts, before the assignments that follow from it. Return whether any changed."""
-        instances = assigned_instances(self._service_assignments(), reports, observed, self._stale_reports)
         observed = replace(observed, backoffs=self._backoffs.reasons({name: spec.revision for name, spec in ready.items()}))
         before = self._rollouts.records
         inputs = RolloutInputs(published, ready, instances, observed, lambda: self._rollouts.saved_versions(published))

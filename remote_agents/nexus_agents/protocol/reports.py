@@ -113,6 +113,8 @@ class InstanceReport:
     remark: Remark | None = field(default=None, metadata=wire(omit=True, lenient=True))
     # `route_check_for` -> the HTTP status with which this previous version has answered, or 0 if it has not.
     route_statuses: Mapping[str, int] = field(default_factory=dict, metadata=wire(omit=True, lenient=True))
+    # Its check passes, but the route check has yet to. It is not `passing`, and the fields of the check describe the route.
+    awaits_route: bool = field(default=False, metadata=wire(omit=True, lenient=True))
     drilled: bool = field(default=False, metadata=wire(omit=True, lenient=True))  # a drill's fault affects its process
     # The progress of an image pull, in the state PULLING. Both are 0 until Docker has listed the layers.
     pulled_layers: int = field(default=0, metadata=wire(omit=True, lenient=True))

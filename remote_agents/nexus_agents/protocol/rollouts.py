@@ -7,10 +7,10 @@ from dataclasses import dataclass, field, replace
 from .codec import LENIENT, LENIENT_TIMESTAMP, OPTIONAL, StrEnum, short_text, wire
 from .images import LOCAL_IMAGE_REGISTRY
 from .keys import service_of
-from .spec import ServiceSpec
+from .spec import HealthCheck, ServiceSpec
 
 HEALTHY_DEADLINE = 60.0  # seconds for a started instance to pass its check, unless its start_period is longer
-ROUTE_CHECK_TIMEOUT = 10.0  # seconds for a response; many applications load their code on the first request
+ROUTE_CHECK_TIMEOUT = 30.0  # seconds for the previous version's response; if that one hangs, its fix waits as long
 SERVER_ERRORS = (500, 502)  # the statuses that show a broken version; 503 and 504 are often temporary or intended
 MONITOR_PERIOD = 60.0  # seconds after the last instance was replaced in which a failure still reverts the version
 
@@ -51,6 +51,7 @@ class RolloutFailure:
     instance: str
     detail: str = field(default="", metadata=wire(lenient=True, clean=short_text))  # for display only
     status: int = field(default=0, metadata=wire(omit=True, lenient=True))  # of the HTTP response that failed the check
+    is_route: bool = field(default=False, metadata=wire(omit=True, lenient=True))  # it was the route check that failed
 
     def describe(self) -> str:
         """Return a clause such as `web.2 on w1 crashed: exit code 1`."""
@@ -61,7 +62,8 @@ class RolloutFailure:
             FailureCause.CANNOT_START: "could not start",
         }.get(self.cause, "failed")
         text = self.detail if self.detail.startswith(verb) else f"{verb}: {self.detail}".removesuffix(": ")
-        return f"{self.instance} on {self.host} {text}"
+        settings = " (see check.route and check.start_period)" if self.is_route else ""
+        return f"{self.instance} on {self.host} {text}{settings}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,6 +81,7 @@ class Rollout:
     # Whether its revert extends to the services with the same code. Records of 0.3.0 lack it, so an upgrade reverts nothing.
     linked: bool = field(default=False, metadata=OPTIONAL)
     route_check: RouteCheckState = field(default=RouteCheckState.OFF, metadata=wire(omit=True, lenient=True))
+    allows_400: bool = field(default=False, metadata=OPTIONAL)  # see `RouteCheck`
 
     @property
     def reverted_with(self) -> str:
@@ -109,6 +112,11 @@ class Rollout:
         if self.previous.pinned_volumes and not new.is_zero and (old.all or new.all or new.max > 1):
             return self.previous
         return replace(self.previous, replicas=new)
+
+
+def start_period_of(check: HealthCheck) -> float:
+    """Return the seconds that a new instance has to pass its check and the route check."""
+    return max(HEALTHY_DEADLINE, check.start_period or 0.0)
 
 
 def running_spec(desired: ServiceSpec, record: Rollout | None) -> ServiceSpec:

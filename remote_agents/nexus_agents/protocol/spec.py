@@ -65,11 +65,14 @@ class HealthCheck(Extensible):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RouteCheck(Extensible):
-    """The request with which an update compares two versions of a service that has only the default check."""
+    """The request with which an update compares two versions of a service."""
 
     path: str
     port: int  # as clients specify it
     host: str = ""  # the Host header
+    # Only in the assignments of the new version.
+    allows_400: bool = field(default=False, metadata=OPTIONAL)  # the previous version has answered with that status
+    is_unprotected: bool = field(default=False, metadata=OPTIONAL)  # no other instance serves, so traffic does not wait
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -354,9 +354,11 @@ class WorkerAgent:
         """Add the check result, the job run, the anonymous volumes and the recent restarts to an instance's report."""
         is_running = report.state is InstanceState.RUNNING
         passing = _keeps_serving(evaluation) and self._checks.is_passing(name, report.revision)
+        awaits_route = self._checks.awaits_route(name)
         return replace(
             report,
-            passing=None if spec and spec.is_job_run else passing,
+            passing=None if spec and spec.is_job_run else passing and not awaits_route,
+            awaits_route=awaits_route,
             check_output=self._checks.output(name)[:MAX_REASON_LENGTH],
             check_timed_out=self._checks.has_timed_out(name),
             check_status=self._checks.failed_status(name),

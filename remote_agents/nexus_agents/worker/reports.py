@@ -61,7 +61,7 @@ class Reporter(Thread):
             name: (s.state, s.revision, s.address, s.passing, s.check_timed_out, s.drilled, s.failures, s.recent_restarts)
             for name, s in report.services.items()
         }
-        statuses = [(s.check_status, s.route_statuses, s.remark) for s in report.services.values()]
+        statuses = [(s.check_status, s.route_statuses, s.awaits_route, s.remark) for s in report.services.values()]
         states = (report.epoch, report.index, services, statuses, report.releases)
         if states != self._states:
             self._states = states

@@ -121,3 +121,10 @@ def test_one_slow_server_error_is_retried(target: UrlTarget, monkeypatch: pytest
     monkeypatch.setattr(url_checks, "_SETTLE_WAIT", 1)
     monkeypatch.setattr(Handler, "send_response", lambda self, _: self.send_response_only(statuses.pop(0)))
     assert not problems(replace(target, route=replace(target.route, path="/500/slow")))
+
+
+def test_checked_url_may_be_unavailable_for_its_start_period(target: UrlTarget, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert problems(replace(target, check_path="/503", start_period=1)) == [UrlProblem.UNAVAILABLE]
+    statuses = [503, 504, 503, 200]
+    monkeypatch.setattr(Handler, "send_response", lambda self, _: self.send_response_only(statuses.pop(0)))
+    assert not problems(replace(target, start_period=60))

@@ -9,6 +9,7 @@ program does not appear in a systemd unit, so the path can be absolute or relati
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
@@ -16,8 +17,9 @@ from voluptuous import Invalid, MultipleInvalid, Schema
 
 from nexus_agents.protocol.spec import CheckKind, HealthCheck
 
-from ....common.errors import KeyPath
+from ....common.errors import KeyPath, ValidationError
 from ...model.objective import Objective
+from ...model.service import Services
 from ...yaml import schema, validators
 from ...yaml.document import YamlDocument
 from ...yaml.schema import Key, restore_spelling, schema_for_keys, validator
@@ -65,6 +67,13 @@ def _validate_check_path(value: object) -> str:
     return text
 
 
+@validator({"anyOf": [{"enum": [False]}, {"type": "string", "pattern": "^/"}]}, "a path in one of its routes, or `false`")
+def _validate_route(value: object) -> str:
+    if value is not False and not (isinstance(value, str) and value.startswith("/")):
+        raise Invalid("is not false or a path such as /login")
+    return "" if value is False else _validate_check_path(value)
+
+
 def _validate_true(value: object) -> bool:
     if value is not True:
         raise Invalid("is not supported; use true, or remove the key")
@@ -85,6 +94,12 @@ CHECK_KEYS = (
         "how long a new instance has to pass its first check before it is considered hung",
         "1 min",
         range="up to 1 h; values below 1 min are treated as 1 min",
+    ),
+    Key(
+        "route",
+        _validate_route,
+        "the path that [an update](rollouts.md#route-check) and the end of a deploy request, as a visitor would",
+        "that of the first route; `false` with `tcp` or `ttl`",
     ),
     Key(
         "restart_after",
@@ -128,12 +143,20 @@ def names_kind(check: object) -> bool:
     return isinstance(check, str) or (isinstance(check, dict) and any(kind in check for kind in CheckKind))
 
 
-def declared_restart_after(check: object) -> float | None:
-    """Return the seconds in `restart_after` of a valid `check` as written, or None.
+def declared_setting(check: object, key: str) -> Any:
+    """Return the value of `restart_after` or `route` in a valid `check` as written, or None.
 
-    It is not a field of `HealthCheck`, because changing it must not replace instances.
+    They are not fields of `HealthCheck`, because changing them must not replace instances.
     """
-    return _CHECK_SCHEMA(check).get("restart_after") if isinstance(check, dict) else None
+    return _CHECK_SCHEMA(check).get(key) if isinstance(check, dict) else None
+
+
+def find_route_check_errors(services: Services) -> Iterator[ValidationError]:
+    """Yield an error for each `check.route` that no visitor could request."""
+    for service in (s for s in services if s.route_path and not s.checked_route):
+        paths = ", ".join(dict.fromkeys(route.path for route in service.all_routes))
+        problem = f"must be in one of the service's routes ({paths}), and not one with h2c" if paths else "requires domain"
+        yield service.error_at(("check", "route"), problem)
 
 
 @validator({"type": "string", "pattern": f"^{_PERCENT}$"}, "0% – 99%")
@@ -166,7 +189,7 @@ CHECK_KEY = Key(
     "check",
     validate_health_check,
     "the [health check](../guides/releases.md#add-a-health-check) of each instance",
-    "`tcp` with a port, otherwise `ttl`; an update also requests the route",
+    "`tcp` with a port, otherwise `ttl`",
     range="at most one of `http`, `tcp`, `exec`, `ttl`",
     keys=CHECK_KEYS,
 )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 
 from ...protocol.reports import InstanceReport, InstanceState, RecentRestarts, WaitReason
@@ -35,6 +35,11 @@ class AssignedInstance:
         report = self.own_report
         return report is not None and report.state is InstanceState.RUNNING and report.passing is not False
 
+    @property
+    def is_up_or_busy(self) -> bool:
+        """A load balancer keeps an instance whose check times out, unless another one passes."""
+        return self.is_up or bool(self.own_report and self.own_report.check_timed_out)
+
 
 class _Phase(Enum):
     UNTIMED = auto()  # healthy, or delayed by something other than its version
@@ -50,6 +55,7 @@ class _History:
     process: tuple[int, int] = (0, 0)  # changes with each restart
     has_passed: bool = False  # in the current process
     was_stuck: bool = False  # its check failed for long, and that process did not recover
+    route_report: InstanceReport | None = None  # the last that awaited the route; the worker's restart would hide it
     phase: _Phase = _Phase.UNTIMED
     since: float = 0.0
 
@@ -74,6 +80,11 @@ class FailureDetector:
         """Whether a started instance was not passing its check at the last update."""
         return any(history.phase not in (_Phase.UNTIMED, _Phase.BLOCKED) for history in self._histories.values())
 
+    @property
+    def awaits_route(self) -> bool:
+        """Whether an instance has passed its check, but not the route check."""
+        return any(history.route_report for history in self._histories.values())
+
     def update(self, instances: Iterable[AssignedInstance], now: float) -> list[InstanceFailure]:
         """Return the current failures of the revision's instances. `now` is monotonic, in seconds."""
         before, self._histories, failures = self._histories, {}, []
@@ -95,6 +106,7 @@ def _exit_counts(report: InstanceReport | None) -> tuple[int, int, int]:
 def _advance(history: _History, instance: AssignedInstance, now: float) -> None:
     report = instance.own_report
     if report:
+        history.route_report = report if report.awaits_route else None if instance.is_up else history.route_report
         history.ignored = tuple(map(min, history.ignored, _exit_counts(report)))
         process = report.restarts, (report.recent_restarts or RecentRestarts()).count
         is_same_process = process == history.process and report.state is not InstanceState.STOPPING
@@ -134,9 +146,10 @@ def _find_failure(history: _History, instance: AssignedInstance, now: float) -> 
 
     def failed(cause: FailureCause, detail: str, *, at_start: bool) -> InstanceFailure:
         status = report.check_status
-        return InstanceFailure(
-            RolloutFailure(cause=cause, host=instance.host, instance=spec.instance, detail=detail, status=status), at_start
-        )
+        failure = RolloutFailure(cause=cause, host=instance.host, instance=spec.instance, detail=detail, status=status)
+        if cause is FailureCause.NEVER_HEALTHY and (route := history.route_report):
+            failure = replace(failure, detail=route.check_output, status=route.check_status, is_route=True)
+        return InstanceFailure(failure, at_start)
 
     starts, crashes, unplanned = (n - old for n, old in zip(_exit_counts(instance.own_report), history.ignored, strict=True))
     causes = (report.recent_restarts or RecentRestarts()).causes

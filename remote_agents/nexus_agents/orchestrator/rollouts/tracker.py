@@ -79,7 +79,7 @@ class _Attempt:
     complete_since: float | None = None
     moving_since: float | None = None
     pending_since: float | None = None  # of the route check
-    has_server_errors: bool = False  # a new instance fails its check with 500 or 502
+    has_server_errors: bool = False  # a new instance fails its check with 500 or 502, or awaits the route check
     host_failure: RolloutFailure | None = None  # the last failure that was attributed to its host
 
 
@@ -175,6 +175,7 @@ class RolloutTracker:
         record = Rollout(
             revision=spec.revision, state=RolloutState.UPDATING, previous=previous, linked=changes_code(previous, spec)
         )
+        record = replace(record, allows_400=superseded.allows_400) if superseded else record
         has_answered = superseded and superseded.route_check is RouteCheckState.REQUIRED
         is_checked = spec.route_check and (has_answered or _can_compare(previous, instances))
         return _with_route_check(record, spec, instances, 0.0) if is_checked else record
@@ -212,6 +213,7 @@ class RolloutTracker:
             attempt.detector = FailureDetector(new)  # the previous version would fail too
         failures, is_complete = attempt.detector.update(new, now), _is_complete(spec.revision, instances)
         attempt.has_server_errors = any(i.own_report and i.own_report.check_status in SERVER_ERRORS for i in new)
+        attempt.has_server_errors |= attempt.detector.awaits_route
         if record.has_failed:
             if failures or not is_complete:
                 del self._attempts[key]  # it has recovered only after a whole period without a failure
@@ -237,12 +239,12 @@ class RolloutTracker:
 
 def _can_compare(previous: ServiceSpec, instances: Instances) -> bool:
     """Return whether the previous version can stay the one to run while it is queried."""
-    return any(i.is_up for i in instances) and all(i.spec.revision == previous.revision for i in instances)
+    return any(i.is_up_or_busy for i in instances) and all(i.spec.revision == previous.revision for i in instances)
 
 
 def _with_route_check(record: Rollout, spec: ServiceSpec, instances: Instances, waited: float) -> Rollout:
     """Evaluate the answers of the previous version, which was queried `waited` seconds ago."""
-    statuses = [i.own_report.route_statuses.get(spec.revision) for i in instances if i.own_report and i.is_up]
+    statuses = [i.own_report.route_statuses.get(spec.revision) for i in instances if i.own_report and i.is_up_or_busy]
     # Another version runs only after an earlier attempt, which the previous one has answered.
     if any(i.spec.revision != record.previous.revision for i in instances) or any(0 < (s or 0) < 500 for s in statuses):
         state = RouteCheckState.REQUIRED
@@ -250,7 +252,8 @@ def _with_route_check(record: Rollout, spec: ServiceSpec, instances: Instances, 
         state = RouteCheckState.PENDING
     else:
         state = RouteCheckState.OFF
-    return record if state is record.route_check else replace(record, route_check=state)
+    allows_400 = 400 in statuses if any(statuses) else record.allows_400
+    return record if state is record.route_check else replace(record, route_check=state, allows_400=allows_400)
 
 
 def _is_complete(revision: str, instances: Instances) -> bool:

@@ -23,16 +23,24 @@ def reverted_specs(published: Specs, records: Mapping[str, Rollout]) -> dict[str
     }
 
 
-def route_check_specs(ready: Specs, records: Mapping[str, Rollout]) -> dict[str, ServiceSpec]:
+def route_check_specs(
+    ready: Specs, records: Mapping[str, Rollout], instances: Mapping[str, Sequence[AssignedInstance]]
+) -> dict[str, ServiceSpec]:
     """Return the specs that request a route check: first of the previous version, and then of the new one."""
     specs = {}
     for name, record in records.items():
         spec, is_active = ready.get(name), record.state in (RolloutState.UPDATING, RolloutState.FAILED)
         if spec and spec.revision == record.revision and is_active and record.route_check is not RouteCheckState.OFF:
-            version = record.previous if record.route_check is RouteCheckState.PENDING else spec
-            check = spec.route_check
-            if check and version.port and check.port == spec.port:  # the update may change the port
-                check = replace(check, port=version.port)
+            check, assigned = spec.route_check, instances.get(name, ())
+            old = [i for i in assigned if i.spec.revision != spec.revision]
+            if record.route_check is RouteCheckState.PENDING:
+                # It may have been scaled since an earlier attempt.
+                version = replace(record.previous, replicas=old[0].spec.replicas) if old else record.previous
+                if check and version.port and check.port == spec.port:  # the update may change the port
+                    check = replace(check, port=version.port)
+            else:
+                is_served = any(i.is_up_or_busy or not i.report for i in old) or any(i.is_up for i in assigned)
+                version, check = spec, check and replace(check, allows_400=record.allows_400, is_unprotected=not is_served)
             specs[name] = replace(version, route_check=check, route_check_for=spec.revision)
     return specs
 

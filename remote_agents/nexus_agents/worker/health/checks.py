@@ -16,7 +16,7 @@ from ...common.probes import CheckResult, Reach, Target
 from ...common.runtime import Event, Thread, now
 from ...protocol.codec import try_decode
 from ...protocol.reports import Remark
-from ...protocol.rollouts import HEALTHY_DEADLINE, ROUTE_CHECK_TIMEOUT, SERVER_ERRORS
+from ...protocol.rollouts import ROUTE_CHECK_TIMEOUT, start_period_of
 from ...protocol.spec import CheckKind, HealthCheck, NetworkMode, ServiceSpec
 from ..instance_records import InstanceRecords
 from ..lifecycle import Unit
@@ -25,6 +25,7 @@ from .process_check import RETRY_INTERVAL
 
 FIRST_RETRY_DELAY = 0.05  # seconds between the first probes of a new process; it grows with the process's age
 RESULT_FILE_INTERVAL = 0.5  # seconds between reads of the result of a command's `exec` check
+MAX_ROUTE_RETRY_DELAY = 2.0  # seconds; each error may send an e-mail
 NETWORK_FAULT_GRACE = 60.0  # seconds without a reply from any instance, after which one of them may be restarted
 
 
@@ -38,6 +39,7 @@ class Check:
     in_container: bool = False
     route: Target | None = None  # see `ServiceSpec.route_check_for`
     route_for: str = ""
+    allows_400: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,6 +47,7 @@ class _SavedCheck:
     check: Check
     pid: int
     passed: bool
+    is_proven: bool = False  # it needs no route check anymore
 
 
 def read_passing(file: Path) -> set[str]:
@@ -62,12 +65,13 @@ def build_check(spec: ServiceSpec, host_address: str) -> Check:
         request = Target(
             address=spec.address or host_address,
             port=(ports.get(route.port) if spec.address else None) or route.port,
-            timeout=ROUTE_CHECK_TIMEOUT,
+            timeout=start_period_of(settings) if spec.route_check_for == spec.revision else ROUTE_CHECK_TIMEOUT,
             path=route.path,
             https=route.port in spec.https_ports,
             host=route.host or None,
+            as_visitor=True,
         )
-        check = replace(check, route=request, route_for=spec.route_check_for)
+        check = replace(check, route=request, route_for=spec.route_check_for, allows_400=route.allows_400)
     if settings.kind not in (CheckKind.HTTP, CheckKind.TCP) or port is None or spec.network is NetworkMode.NONE:
         return check
     target = Target(
@@ -92,26 +96,31 @@ def next_delay(check: Check, passed: bool, starting_for: float | None) -> float:
     return interval if passed else RETRY_INTERVAL
 
 
-def check_route(route: Target, settings: HealthCheck, age: float, last_status: int) -> CheckResult:
-    """Request the route of a new instance whose port is open. `age` is the seconds since it started.
-
-    Only a server error may outlast the start period. Anything else that is not a pass, such as a timeout, keeps the
-    instance waiting for a while, because many servers open their port before they have loaded the application.
-    """
-    is_late = age >= max(HEALTHY_DEADLINE, settings.start_period or 0.0) - 2 * route.timeout
-    result = probes.probe(
-        replace(route, timeout=settings.timeout) if is_late and last_status not in SERVER_ERRORS else route
-    )
-    return CheckResult(True) if 0 < result.status < 500 or (is_late and result.status not in SERVER_ERRORS) else result
+def passes_route(status: int, *, allows_400: bool) -> bool:
+    """Evaluate a new version's status, which is 0 without a response. A page may move or gain a login."""
+    return 0 < status < 500 and (status != 400 or allows_400)
 
 
 class _Runner:
-    """The check of one process, whose `pid` is 0 if the instance is not running. `result` is None until it is known."""
+    """The check of one process, whose `pid` is 0 if the instance is not running. `last` is an earlier check of it.
 
-    def __init__(self, name: str, check: Check, pid: int, result: CheckResult | None, on_change: Callable[[], None]) -> None:
-        self.check, self.pid, self.result = check, pid, result
+    Attributes:
+        result: None until it is known.
+        route_failure: Why the route check has not passed yet. None if it has, or is not required.
+        is_unprotected: See `RouteCheck`.
+    """
+
+    def __init__(
+        self, name: str, check: Check, pid: int, last: _Runner | _SavedCheck | None, on_change: Callable[[], None]
+    ) -> None:
+        self.check, self.pid = check, pid
+        self.result: CheckResult | None = CheckResult(last.passed) if last else None
         self.seconds: float | None = None  # the duration of the last probe, if it passed
         self.route_statuses: Mapping[str, int] = {}
+        self.route_failure: CheckResult | None = None
+        self.is_unprotected = False
+        if check.route and check.route_for == check.revision and not (last and last.is_proven):
+            self.route_failure = CheckResult(False, f"HTTP GET {check.route.url}: no response")
         self._name, self._on_change, self._stopped = name, on_change, Event()
         self._result_file = ProcessCheck(name, check.revision, check.settings)
         self._is_periodic = bool(pid and (check.target or check.settings.kind is CheckKind.EXEC))
@@ -122,11 +131,24 @@ class _Runner:
     def passed(self) -> bool:
         return self.result is not None and self.result.passed
 
+    @property
+    def is_proven(self) -> bool:
+        return self.passed and self.route_failure is None
+
+    @property
+    def may_serve(self) -> bool:
+        return self.is_proven or (self.passed and self.is_unprotected)
+
+    @property
+    def failure(self) -> CheckResult | None:
+        return self.route_failure if self.passed else self.result
+
     def start(self) -> None:
         if self._is_periodic:
             Thread(target=self._run, name=f"check {self._name}", daemon=True).start()
-        if self.pid and self.check.route and self.check.route_for != self.check.revision:
-            Thread(target=self._report_route, args=(self.check.route,), name=f"route {self._name}", daemon=True).start()
+        if self.pid and self.check.route:  # in its own thread, because a response may take the whole start period
+            request = self._await_route if self.check.route_for == self.check.revision else self._report_route
+            Thread(target=request, args=(self.check.route,), name=f"route {self._name}", daemon=True).start()
 
     def stop(self) -> None:
         self._stopped.set()
@@ -135,21 +157,25 @@ class _Runner:
         self.route_statuses = {self.check.route_for: probes.probe(route).status}
         self._on_change()
 
+    def _await_route(self, route: Target) -> None:
+        delay = FIRST_RETRY_DELAY
+        while self.route_failure and not self._stopped.wait(delay):
+            if self.passed:
+                result = probes.probe(route)
+                self.route_failure = None if passes_route(result.status, allows_400=self.check.allows_400) else result
+                delay = min(4 * delay, MAX_ROUTE_RETRY_DELAY)
+                self._on_change()
+
     def _run(self) -> None:
         started, has_passed = now(), self.passed
         while not self._stopped.is_set():
             passed_before, began = self.passed, now()
-            result = self._check_once()
-            route = self.check.route if self.check.route_for == self.check.revision and not has_passed else None
-            if route and result and result.passed:
-                result = check_route(route, self.check.settings, began - started, self.result.status if self.result else 0)
-            self.result = result or self.result
+            self.result = self._check_once() or self.result
             self.seconds = now() - began if self.passed and self.check.target else None
             has_passed |= self.passed
             if self.passed != passed_before:
                 self._on_change()
-            has_started = has_passed or (route and result and result.status)  # each error may send an e-mail
-            self._stopped.wait(next_delay(self.check, self.passed, None if has_started else now() - started))
+            self._stopped.wait(next_delay(self.check, self.passed, None if has_passed else now() - started))
 
     def _check_once(self) -> CheckResult | None:
         if self.check.target:
@@ -184,8 +210,9 @@ class HealthChecks:
                 runners[name] = last
             else:
                 is_same_process = last is not None and (last.check.revision, last.pid) == (check.revision, pid)
-                result = CheckResult(last.passed) if last and is_same_process else None
-                runners[name] = _Runner(name, check, pid, result, self._on_change)
+                runners[name] = _Runner(name, check, pid, last if is_same_process else None, self._on_change)
+            if (spec := specs.get(name)) and unit.matches(spec):
+                runners[name].is_unprotected = bool(spec.route_check and spec.route_check.is_unprotected)
         self._runners = runners
         for name, runner in before.items():
             if runners.get(name) is not runner:
@@ -204,14 +231,19 @@ class HealthChecks:
         return Check(revision=unit.revision or "", settings=HealthCheck(kind=CheckKind.TTL))
 
     def is_passing(self, name: str, revision: str | None) -> bool:
-        """Return whether the instance runs this revision and passes its check."""
+        """Return whether the instance runs this revision and may get traffic."""
         runner = self._runners.get(name)
-        return runner is not None and runner.check.revision == revision and runner.passed
+        return runner is not None and runner.check.revision == revision and runner.may_serve
+
+    def awaits_route(self, name: str) -> bool:
+        """Return `InstanceReport.awaits_route`."""
+        runner = self._runners.get(name)
+        return runner is not None and runner.passed and runner.route_failure is not None
 
     def output(self, name: str) -> str:
         """Return why the instance's check fails, or an empty string."""
         runner = self._runners.get(name)
-        return runner.result.output if runner and runner.result else ""
+        return failure.output if runner and (failure := runner.failure) else ""
 
     def remark(self, name: str) -> Remark | None:
         """Return what the passing check of a database reports."""
@@ -221,7 +253,7 @@ class HealthChecks:
     def failed_status(self, name: str) -> int:
         """Return the HTTP status with which the instance's check fails, or 0."""
         runner = self._runners.get(name)
-        return runner.result.status if runner and runner.result and not runner.passed else 0
+        return failure.status if runner and (failure := runner.failure) else 0
 
     def route_statuses(self, name: str) -> Mapping[str, int]:
         """Return `InstanceReport.route_statuses`."""
@@ -263,5 +295,8 @@ class HealthChecks:
         return not_sent | (bridged.keys() - ({min(bridged)} if at - self._no_reply_since >= NETWORK_FAULT_GRACE else set()))
 
     def _save(self) -> None:
-        saved = {name: _SavedCheck(check=r.check, pid=r.pid, passed=r.passed) for name, r in self._runners.items()}
+        saved = {
+            name: _SavedCheck(check=r.check, pid=r.pid, passed=r.passed, is_proven=r.is_proven)
+            for name, r in self._runners.items()
+        }
         self._saved.save(saved)

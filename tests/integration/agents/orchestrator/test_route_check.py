@@ -2,21 +2,28 @@
 
 from __future__ import annotations
 
+import threading
+from collections.abc import Iterator
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from nexus_agents.orchestrator.placement import backoff
+from nexus_agents.orchestrator.rollouts.failures import AssignedInstance, FailureDetector
+from nexus_agents.orchestrator.rollouts.versions import route_check_specs
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, WorkerReport
+from nexus_agents.protocol.rollouts import Rollout, RolloutState, RouteCheckState
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, RouteCheck
-from nexus_agents.worker.health.checks import check_route
+from nexus_agents.worker.health.checks import HealthChecks
+from nexus_agents.worker.lifecycle import Unit
 from tests.integration.agents.common.test_probes import serving
 from tests.integration.agents.orchestrator import test_network
 from tests.integration.agents.orchestrator.test_dependencies import report, start
 from tests.integration.agents.orchestrator.test_network import Primary, service
-from tests.support.samples.plans import parse_application
+from tests.support.polling import wait_for
 
 server, primary = test_network.server, test_network.primary
 OLD = service("web", revision="r1")
@@ -73,29 +80,58 @@ def test_first_deploy_does_not_wait(primary: Primary) -> None:
     assert requests(primary) == {"r2": ""}
 
 
-@pytest.mark.parametrize(
-    ("status", "at_first", "in_the_end"),
-    [(200, True, True), (401, True, True), (500, False, False), (502, False, False), (503, False, True), (0, False, True)],
-)
-def test_only_server_errors_outlast_the_start_period(status: int, at_first: bool, in_the_end: bool) -> None:
-    response = [f"HTTP/1.1 {status} X\r\n\r\n".encode()] if status else []
-    settings = HealthCheck(kind=CheckKind.TCP, start_period=300, timeout=60)
-    with serving(response, response) as (target, _):
-        assert [check_route(target, settings, age, status).passed for age in (100, 290)] == [at_first, in_the_end]
+def answer(primary: Primary, **by_revision: dict[str, Any]) -> None:
+    """Report each instance as running, with the fields for its revision."""
+    reports = {
+        name: InstanceReport(revision=s.revision, address=s.address, state=InstanceState.RUNNING, **by_revision[s.revision])
+        for name, s in primary.assigned().items()
+    }
+    primary.put(keys.report_key("m1"), WorkerReport(services=reports))
+    primary.run()
+    primary.run()
 
 
-@pytest.mark.parametrize(
-    ("settings", "path"),
-    [
-        ({}, "/"),
-        ({"path": "/a"}, "/a"),
-        ({"check": {"start_period": "5m"}}, "/"),
-        ({"check": "tcp"}, None),
-        ({"scheme": "h2c"}, None),
-    ],
-)
-def test_only_the_default_check_requests_the_route(settings: dict[str, Any], path: str | None) -> None:
-    [web] = parse_application("", web={"command": "run", "port": 8000, "domain": "a.test", **settings})
-    assert web.check.kind is CheckKind.TCP
-    assert web.route_check == (path and RouteCheck(path=path, port=8000, host="a.test"))
-    assert replace(web.spec(), route_check=None).with_computed_revision().revision == web.revision
+@pytest.mark.parametrize(("in_place", "status"), [(False, 400), (True, 200)])
+def test_traffic_waits_only_while_an_old_instance_serves(primary: Primary, in_place: bool, status: int) -> None:
+    start(primary, OLD)
+    primary.deploy(replace(NEW, in_place=in_place))
+    busy = {"passing": False, "check_timed_out": True}  # a slow page can block a server's own check
+    answer(primary, r1=busy)
+    answer(primary, r1={**busy, "route_statuses": {"r2": status}})
+    (check,) = (spec.route_check for spec in primary.assigned().values() if spec.revision == "r2")
+    assert check == RouteCheck(path="/", port=80, allows_400=status == 400, is_unprotected=in_place)
+
+
+def test_failure_names_the_route_although_the_worker_has_restarted_the_instance() -> None:
+    detector, restarted = FailureDetector(), InstanceReport(revision="r2", state=InstanceState.STARTING, passing=False)
+    assert not detector.update([AssignedInstance("w1", NEW, replace(restarted, awaits_route=True, check_status=503))], 0)
+    (found,) = detector.update([AssignedInstance("w1", NEW, restarted)], 60)
+    assert (found.failure.is_route, found.failure.status) == (True, 503)
+
+
+def test_retry_keeps_the_current_number_of_replicas() -> None:
+    record = Rollout(revision="r2", state=RolloutState.UPDATING, previous=OLD, route_check=RouteCheckState.PENDING)
+    scaled = AssignedInstance("w1", service("web", 4, revision="r1"), None)
+    assert route_check_specs({"web": NEW}, {"web": record}, {"web": [scaled]})["web"].replicas.min == 4
+
+
+@pytest.mark.parametrize("is_unprotected", [False, True])
+@pytest.mark.parametrize("status", [0, 400, 503])
+def test_worker_requests_the_route_until_it_passes(tmp_path: Path, status: int, is_unprotected: bool) -> None:
+    may_answer = threading.Event()
+
+    def login() -> Iterator[bytes]:
+        may_answer.wait(60)
+        yield b"HTTP/1.1 302 Found\r\nSet-Cookie: a=b\r\nLocation: /login\r\n\r\n"
+
+    with serving([f"HTTP/1.1 {status} X\r\n\r\n".encode()] if status else [], login()) as (target, received):
+        route = RouteCheck(path="/", port=target.port, host="a.test", is_unprotected=is_unprotected)
+        spec = replace(NEW, check=HealthCheck(kind=CheckKind.TTL), route_check=route, route_check_for="r2")
+        checks = HealthChecks(tmp_path / "checks.json", target.address, lambda: None)
+        checks.sync({"web": spec}, {"web": Unit("r2", "active", pid=7)})
+        wait_for(lambda: len(received) == 2)
+        assert (checks.awaits_route("web"), checks.failed_status("web")) == (True, status)
+        assert checks.is_passing("web", "r2") is is_unprotected
+        may_answer.set()
+        wait_for(lambda: checks.is_passing("web", "r2") and not checks.awaits_route("web"))
+    assert all(f"X-Forwarded-{header}" in received[0] for header in ("For: 127.", "Host: a.test", "Proto: https"))
