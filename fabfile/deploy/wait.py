@@ -221,7 +221,7 @@ def _outcome_lines(service: ServiceHealth, record: Rollout, configured: Service 
     if not service.is_reverted:
         reason = "Its named volumes have changed" if configured and configured.auto_revert else "auto_revert is off"
         old = sum(i.passing and not i.current for i in service.instances)
-        yield f"{reason}. Instances serving: {old} of the previous version, {service.passing - old} of this one."
+        yield f"{reason}. Ready instances: {old} of the previous version, {service.passing - old} of this one."
         return
     # A program that crashes after it has opened its port passes for a moment.
     if service.is_converged and any(i.passing and not (i.restarts and i.restarts.crash_loop) for i in service.instances):
