@@ -72,6 +72,8 @@ def diff_services(published: Published, services: Services) -> tuple[str, ...]:
             old = before[name]
             details = _describe_exposure(old, spec) + _describe_waits(spec, changed) + _describe_changed_keys(old, spec)
             change = _REVERT_ENDS if name in restored else _describe_change(old, spec, services.service(name))
+            if name in changed:
+                details += _describe_alternative(spec, services.service(name))
             lines.append(f"~ {name} ({change}){details}")
     for service in (s for s in services if s.name in before or any(r.owner or r.share for r in s.all_routes)):
         old_routes = (route.with_window(None) for route in published.routes if route.service == service.name)
@@ -102,6 +104,13 @@ def _describe_order(spec: ServiceSpec, service: Service) -> str:
     if spec.network == NetworkMode.HOST:
         return "stop-first because of network: host, unless another worker is free"
     return "start-first"
+
+
+def _describe_alternative(spec: ServiceSpec, service: Service) -> str:
+    """Name start-first for a web service that stops first only because of its volumes."""
+    if not (spec.in_place and service.all_routes) or service.update or replace(service, volumes=()).stop_first_reason:
+        return ""
+    return "; requests wait while it restarts (`update: start-first` avoids that, but is unsafe for a database's files)"
 
 
 def _describe_change(before: ServiceSpec, after: ServiceSpec, service: Service) -> str:

@@ -137,3 +137,9 @@ def test_merged_release_command_keeps_the_dependencies_of_both() -> None:
 
 def test_tenants_do_not_merge_into_one_that_uses_the_default() -> None:
     assert all(s.release for s in parse(a=MIGRATES, b=MIGRATES + ", env: {SHOP: b}", c=MIGRATES + ", env: {SHOP: c}"))
+
+
+@pytest.mark.parametrize("other", ["", "update: stop-first", "update: start-first", "devices: [/dev/ttyUSB0]"])
+def test_plan_names_start_first_if_only_a_volume_stops_a_web_service(other: str) -> None:
+    before, after = (parse(web=f"{ROUTED}, env: {{A: {value}}}, volumes: ['a:/a'], {other}") for value in "ab")
+    assert ("`update: start-first`" in plan(before, after)[0]) == (not other)
