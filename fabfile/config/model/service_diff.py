@@ -36,6 +36,7 @@ _INTERNAL_FIELDS = (
     *VARIANT_KEYS,
 )
 _REVERT_ENDS = "the revert ends: services.yml describes the running version"
+_ROLLBACK_ENDS = "; the rollback ends: this version may still contain the change that was rolled back"
 _ROLLOUT_FIELDS = ("exclusive", "auto_revert", "drain_timeout", "restart_after", "depends_on", "awaited_releases")
 # A field of a spec, or of a route -> its key in services.yml
 _SPEC_KEYS = YAML_KEYS | {"secrets_digest": "secrets", "secret_files": "secrets", "secret_paths": "secrets"}
@@ -73,6 +74,8 @@ def diff_services(published: Published, services: Services) -> tuple[str, ...]:
             details = _describe_exposure(old, spec) + _describe_waits(spec, changed) + _describe_changed_keys(old, spec)
             change = _REVERT_ENDS if name in restored else _describe_change(old, spec, services.service(name))
             if name in changed:
+                if old.rolled_back_from and not spec.rolled_back_from:
+                    details += _ROLLBACK_ENDS
                 details += _describe_alternative(spec, services.service(name))
             lines.append(f"~ {name} ({change}){details}")
     for service in (s for s in services if s.name in before or any(r.owner or r.share for r in s.all_routes)):

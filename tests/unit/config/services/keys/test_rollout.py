@@ -9,6 +9,7 @@ import pytest
 from fabfile.common.errors import InvalidFile
 from fabfile.config.model.service import Published, Services, desired_services
 from fabfile.config.model.service_diff import diff_services
+from fabfile.config.model.versions import build_rollback_spec
 from fabfile.config.services.parser import parse_services
 
 ROUTED = "image: app, port: 80, domain: example.org"
@@ -143,3 +144,10 @@ def test_tenants_do_not_merge_into_one_that_uses_the_default() -> None:
 def test_plan_names_start_first_if_only_a_volume_stops_a_web_service(other: str) -> None:
     before, after = (parse(web=f"{ROUTED}, env: {{A: {value}}}, volumes: ['a:/a'], {other}") for value in "ab")
     assert ("`update: start-first`" in plan(before, after)[0]) == (not other)
+
+
+def test_plan_announces_that_a_new_version_ends_a_rollback() -> None:
+    good, bad = (parse(web=f"image: {image}").service("web").spec() for image in ("good", "bad"))
+    published = Published(services={"web": build_rollback_spec(bad, good)})
+    [line] = diff_services(published, parse(web="image: bad, env: {RELEASE: b}"))
+    assert "the rollback ends" in line
