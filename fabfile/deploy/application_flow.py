@@ -48,6 +48,7 @@ from ..workspace.state import StateDirectory
 from ..workspace.vault.store import Vault
 from .checkouts import describe_checkout, record_without_changes
 from .data_risks import refuse_unplanned_risks
+from .forced_stops import forced_stop_warnings
 from .handover import finish_handover
 from .host_paths import check_host_paths
 from .plan.application import application_warnings, check_application, plan_application, with_completed_release
@@ -128,6 +129,7 @@ def apply_application(
         with progress.running():
             delivered = _deliver(fleet, servers, deploy, plan, progress)
             _publish(fleet, deploy, delivered, hosts, lock, progress)
+        published_at = time.monotonic()
         _retry_failures(servers, delivered, lock)
         try:
             finish_handover(fleet, servers, delivered, lock)
@@ -135,6 +137,7 @@ def apply_application(
         except Exit:  # a failed version leaves files behind too
             _prune(fleet, deploy, delivered, lock, progress)
             raise
+        _report_forced_stops(fleet, delivered, time.monotonic() - published_at)
         retire_former_members(fleet, plan.databases.plans, print_message)
         _prune(fleet, deploy, delivered, lock, progress)
         verify_extensions(fleet, plan.databases.setups)
@@ -238,6 +241,11 @@ def _wait(fleet: Fleet, plan: ApplicationPlan, awaited: Collection[str]) -> None
         names = {*(plan.with_members(awaited) or plan.after.specs), *removed}
         wait_for_services(fleet, plan.services, names, plan.new_services, plan.updated_services, allow_postponed=not awaited)
         StateDirectory(fleet.cluster.state).save_verified_at(time.time())  # log lines until now belong to the deploy
+
+
+def _report_forced_stops(fleet: Fleet, plan: ApplicationPlan, seconds: float) -> None:
+    workers = (fleet[host.name] for host in fleet.cluster.hosts_with_role("worker") if host.name in plan.facts)
+    print_warnings(forced_stop_warnings(workers, plan.before.specs, plan.after.specs, seconds))
 
 
 def _prune(
