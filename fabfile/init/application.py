@@ -42,6 +42,7 @@ from .repository import Repository
 from .secrets import collect_secrets
 from .sources import KAMAL_FILE, Source, SourceKind, list_sources, parse_source
 from .stacks import loaded_files
+from .updates import choose_update_order
 
 _HELLO_PORT = 8080
 _UNREAD_FILES = ("fly.toml", "render.yaml", "heroku.yml", "railway.json", "railway.toml", "app.yaml", "netlify.toml")
@@ -137,6 +138,7 @@ class _Detector:
         app.single_points += service_points(repository.parse(project), app.single_reasons)
         app.steps += list_service_steps(project)
         schedule_backups(repository, project, app, can_back_up=can_back_up, is_local=is_backup_local)
+        choose_update_order(repository, project, app)
         collect_secrets(repository, project, app)
         self._summarize(project)
         if others := list_sources(repository, (app.found, *app.used_sources)):

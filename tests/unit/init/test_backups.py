@@ -131,3 +131,22 @@ def test_existing_file_gets_a_repository_only_if_it_would_use_one(tmp_path: Path
 def test_limit_of_a_dump_command_is_stated(tmp_path: Path, driver: str, has_limit: bool) -> None:
     files = {"requirements.txt": f"flask\n{driver}", "app.py": f"{FLASK}os.getenv('DATABASE_URL'), os.getenv('MONGO_URL')"}
     assert ("# backup: this command" in schedule(tmp_path, files)[0].files["services.yml"]) == has_limit
+
+
+@pytest.mark.parametrize(
+    ("files", "writers"),
+    [
+        (compose(PICS, DB), ["web"]),
+        (compose(PICS, f"{DB}, job: {{image: a, {PICS}}}"), ["web", "job"]),
+        (CASES["Django and MySQL"][0], ["web"]),
+        (CASES["SQLite in the code"][0], []),
+        (compose(PICS, "cache: {image: redis}"), []),
+        (compose("volumes: ['pics:/app/uploads', 'a:/data']", DB), []),
+    ],
+)
+def test_uploads_beside_a_database_are_updated_start_first(
+    tmp_path: Path, files: dict[str, str], writers: list[str]
+) -> None:
+    _, services = describe(tmp_path, files, can_back_up=True)
+    assert services["web"].get("update") == ("start-first" if writers else None)
+    assert services["web"]["volumes"][0].get("writers", []) == writers
