@@ -126,6 +126,13 @@ def copied_paths(text: str) -> list[str]:
     return [word.rstrip("*") for line in copies for word in re.findall(r'[^\s",\[\]]+', line)[1:-1] if word[:2] != "--"]
 
 
+def arguments_without_default(text: str) -> set[str]:
+    """Return the build arguments to which no ARG instruction gives a value."""
+    lines = (line for line in instructions(text) if re.match(r"(?i)ARG\s", line))
+    pairs = [pair for line in lines for pair in re.findall(r"""\s(\w+)(=(?:"[^"]*"|'[^']*'|\S*))?""", line)]
+    return {name for name, _ in pairs} - {name for name, default in pairs if default}
+
+
 def _substitute(line: str, variables: Mapping[str, str]) -> str:
     return re.sub(r"\$\{?(\w+)(?::-([^}]*))?\}?", lambda match: variables.get(match[1], match[2] or match[0]), line)
 

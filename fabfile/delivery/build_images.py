@@ -26,7 +26,7 @@ from ..artifacts.build_context import BuildContext, check_context, check_isolati
 from ..artifacts.image_files import locate_files
 from ..artifacts.project_paths import ProjectPaths
 from ..common.concurrency import run_concurrently
-from ..common.dockerfile import base_images
+from ..common.dockerfile import arguments_without_default, base_images
 from ..common.errors import NexusError
 from ..common.formatting import Reporter, join_truncated, sanitize_line
 from ..common.resources import REMOTE_DIR
@@ -295,6 +295,23 @@ def hidden_file_warnings(services: Services) -> Iterator[str]:
                     f"{service.name}: the volume at {target} hides {sanitize_line(join_truncated(hidden, 2))} in the "
                     "image, so deploys do not update those files; mount only data, or add them to .dockerignore"
                 )
+
+
+def unset_argument_warnings(services: Services) -> Iterator[str]:
+    """Yield a warning for build arguments that only `env` sets. They are not passed, because an image exposes them."""
+    for service in services:
+        if not ((build := service.image_build) and services.source) or build.recipe:
+            continue
+        try:
+            dockerfile = ProjectPaths(services.source.parent).read(posixpath.join(build.context, build.dockerfile))
+        except OSError:  # the build reports it
+            continue
+        unset = arguments_without_default(dockerfile.decode(errors="replace")).difference(build.args)
+        if names := ", ".join(sorted(unset.intersection(service.env))):
+            yield (
+                f"{service.name}: the build gets no value for ARG {names}, because env applies only at run time; "
+                "set public values in build.args, or add a default in the Dockerfile"
+            )
 
 
 def _reference(service: Service) -> str:

@@ -24,7 +24,7 @@ from ..config.services.conflicts import with_domain_owners
 from ..console.output import print_message, print_warnings
 from ..consul_client.application_lock import ApplicationLock, application_lock
 from ..consul_client.kv import KvStore
-from ..delivery.build_images import hidden_file_warnings
+from ..delivery.build_images import hidden_file_warnings, unset_argument_warnings
 from ..delivery.file_contents import with_secret_digests
 from ..delivery.file_plan import list_needed_files, plan_service_files
 from ..delivery.images import extract_assets
@@ -81,6 +81,7 @@ def prepare_application(
     check_application(cluster, expanded.services, facts, expanded.published)
     absent_paths = check_host_paths(fleet, services, facts, published)
     docker_installs = plan_docker_installs(fleet, expanded.services, hosts, facts)
+    print_warnings(unset_argument_warnings(services))  # before the build, which may fail because of them
     release = build_release(fleet, expanded.services, facts, expanded.published, expanded.secrets, print_message)
     supply = Supply(
         docker_installs=docker_installs,

@@ -1,4 +1,4 @@
-"""The plan's warning about volumes that hide files of a built image."""
+"""The plan's warnings about a built image: volumes that hide its files, and unset build arguments."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from fabfile.config.services.parser import parse_services
-from fabfile.delivery.build_images import hidden_file_warnings
+from fabfile.delivery.build_images import hidden_file_warnings, unset_argument_warnings
 
 COPIES = [
     "WORKDIR /app\nCOPY . .",
@@ -49,3 +49,13 @@ def test_ignored_files_and_placeholders_may_be_hidden(tmp_path: Path, file: str)
 @pytest.mark.parametrize("dockerfile", ["COPY . /src", "COPY . /app\nFROM b", "COPY --from=other . /app"])
 def test_files_elsewhere_are_not_hidden(tmp_path: Path, dockerfile: str) -> None:
     assert not warnings(tmp_path, dockerfile, {})
+
+
+@pytest.mark.parametrize(
+    ("lines", "count"),
+    [("ARG API", 1), ("arg A=1 API", 1), ("ARG API=a\nFROM b\nARG API", 0), ('ARG A="b API"', 0), ("ARG SET OTHER", 0)],
+)
+def test_build_argument_that_only_env_sets(tmp_path: Path, lines: str, count: int) -> None:
+    (tmp_path / "Dockerfile").write_text(f"FROM a\n{lines}")
+    text = "services: {web: {build: {context: ., args: {SET: a}}, env: {API: a, SET: a}}}"
+    assert len(list(unset_argument_warnings(parse_services(text, tmp_path / "services.yml")))) == count
