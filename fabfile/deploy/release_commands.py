@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.assignments import ReleaseRecord, ReleaseState
+from nexus_agents.protocol.assignments import RELEASE_TIMEOUT_REASON, ReleaseRecord, ReleaseState
 
 from ..common.errors import HostError
 from ..config.model.service import Published, Service
@@ -64,6 +64,11 @@ def show_failed_release_commands(fleet: Fleet, services: Sequence[Service]) -> N
         )
         print_failure_log(fleet, failure.host, f"{failure.service}.release", failure.revision)
         print_message(f"hint: full log: inv service.logs {failure.service}")
+        if failure.reason == RELEASE_TIMEOUT_REASON and any(s.image for s in services if s.name == failure.service):
+            print_message(
+                "hint: if the log shows a server, the image's ENTRYPOINT ignores the release command in its arguments; "
+                'end its script with exec "$@", or set entrypoint'
+            )
         if len(services) > 1 and not any(s.depends_on for s in services if s.name == failure.service):
             print_message(f"hint: if the command needs another service, list that under depends_on of {failure.service}")
 

@@ -35,6 +35,9 @@ class AssignmentVersion:
     index: int
 
 
+RELEASE_TIMEOUT_REASON = "exceeded its release_timeout"  # stored and compared, so do not reword it
+
+
 class ReleaseState(StrEnum):
     """The state of a release command. Only workers report PULLING, PULL_FAILED and WAITING."""
 

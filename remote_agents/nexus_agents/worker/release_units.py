@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ..common.atomic_files import write_atomically
-from ..protocol.assignments import ReleaseState
+from ..protocol.assignments import RELEASE_TIMEOUT_REASON, ReleaseState
 from ..protocol.spec import ServiceSpec
 from .health.failure_reason import explain, read_log
 from .systemd import allow_new_volumes, systemctl
@@ -72,7 +72,7 @@ def parse_run(run_id: str, properties: Mapping[str, str]) -> ReleaseRun:
     return ReleaseRun(
         run_id,
         ReleaseState.FAILED,
-        "exceeded its release_timeout" if result == "timeout" else f"terminated ({result})",
+        RELEASE_TIMEOUT_REASON if result == "timeout" else f"terminated ({result})",
     )
 
 

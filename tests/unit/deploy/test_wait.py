@@ -258,3 +258,15 @@ def test_suggested_check_is_valid_and_keeps_its_kind(check: str) -> None:
     (after,) = parse_services(template + hint.partition("set ")[2], Path("services.yml"))
     assert (after.check, after.route_check) == (replace(before.check, start_period=300), before.route_check)
     assert not list(deploy_wait.start_hints(before, 500))
+
+
+@pytest.mark.parametrize("kind", ["image", "command"])
+@pytest.mark.parametrize("reason", ["exceeded its release_timeout", "exited with code 1"])
+def test_release_timeout_of_a_container_names_the_entrypoint(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], kind: str, reason: str
+) -> None:
+    services = parse_services(f"services: {{web: {{{kind}: a, release: migrate}}}}", Path("services.yml"))
+    failure = release_commands.FailedReleaseCommand("web", "w1", reason, "r1", 1)
+    monkeypatch.setattr(release_commands, "fetch_failed_release_commands", lambda _: (failure,))
+    release_commands.show_failed_release_commands(Mock(remotes={}), list(services))
+    assert ("ENTRYPOINT" in capsys.readouterr().err) == (kind == "image" and "timeout" in reason)
