@@ -46,8 +46,12 @@ def substitute_program_name(text: str, name: str = "") -> str:
     """Replace `inv` and `./inv` in suggested commands with `name`, by default the running program's name.
 
     An installed program runs outside the checkout, so the path of a documentation page also becomes a command. The
-    commands that change an application also get the running command's `--env`.
+    commands that change an application also get the running command's `--env`. Quoted log lines stay unchanged.
     """
+    return "\n".join(line if line.startswith("  | ") else _substitute_in_line(line, name) for line in text.split("\n"))
+
+
+def _substitute_in_line(text: str, name: str) -> str:
     if environment:
         text = _APPLICATION_COMMAND.sub(lambda command: f"{command[0]} --env {environment}", text)
     name = name or program_name

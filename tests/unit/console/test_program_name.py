@@ -47,3 +47,9 @@ def test_hint_never_leads_from_an_environment_to_the_original(
         fail(Context(), env="pr-1")
     assert capsys.readouterr().err.endswith(f"hint: {expected}\n")
     assert substitute_program_name(hint) == hint
+
+
+def test_quoted_log_lines_are_unchanged(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("fabfile.console.output.environment", "staging")
+    log = "  | Running: inv deploy failed; see docs/guides/domains.md\n"
+    assert substitute_program_name(f"{log}hint: inv deploy", "x") == f"{log}hint: x deploy --env staging"
