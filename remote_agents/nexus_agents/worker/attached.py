@@ -16,6 +16,7 @@ import subprocess
 import sys
 import termios
 from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
 
 from ..common.runtime import Lock, Thread, now, sleep
 from ..protocol.frames import END, HEADER, RESIZE, STDERR, STDIN, STDOUT, TERMINAL_SIZE, encode_frame
@@ -38,6 +39,7 @@ class AttachedProcess:
         self._reading: dict[int, float] = {}  # output descriptor -> when the current read began
         self._child: subprocess.Popen[bytes]
         self._finished = False
+        self.is_disconnected = False  # whether the operator left while the program ran
         self._hangup_read, self._hangup_write = os.pipe()  # becomes readable when the operator disconnects
 
     def run(
@@ -136,8 +138,20 @@ class AttachedProcess:
         """Send SIGHUP to the program's process group, as a terminal does. Does nothing after the program has finished."""
         with contextlib.suppress(OSError):
             if not self._finished:
+                self.is_disconnected = True
                 os.killpg(self._child.pid, _SIGHUP)
                 os.write(self._hangup_write, b"x")
+
+
+def hang_up_in_container(variable: str) -> None:
+    """Send SIGHUP to the process group that `docker exec` started with `NAME=value`. Docker forwards no signal to it."""
+    for process in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):  # it has exited
+            if variable.encode() in (process / "environ").read_bytes().split(b"\0"):
+                parent = int((process / "stat").read_bytes().rpartition(b")")[2].split()[1])
+                # Only the command itself has a parent outside the container. Daemons that it has started continue.
+                if Path(f"/proc/{parent}/ns/mnt").readlink() != (process / "ns/mnt").readlink():
+                    os.killpg(int(process.name), _SIGHUP)
 
 
 def read_frame() -> bytes:

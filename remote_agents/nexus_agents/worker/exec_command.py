@@ -22,7 +22,7 @@ from ..protocol.codec import decode
 from ..protocol.keys import SERVICES_SLICE, instance_id, unit_name
 from ..protocol.spec import ServiceSpec
 from . import network
-from .attached import EXIT_CANNOT_RUN, AttachedProcess, read_frame
+from .attached import EXIT_CANNOT_RUN, AttachedProcess, hang_up_in_container, read_frame
 from .images import pulls
 from .namespaces import instance_environment, make_enter_hook
 from .systemd import systemctl
@@ -72,7 +72,12 @@ class CommandRunner:
         """Run `command` in the running instance and return its exit code."""
         name = self._spec.instance
         if self._spec.image is not None:
-            return self._attached.run(["/usr/bin/docker", "exec", *self._docker_flags, instance_id(name), *command])
+            marker = f"NEXUS_EXEC={name}.{os.getpid()}"
+            flags = [*self._docker_flags, "--env", marker]
+            code = self._attached.run(["/usr/bin/docker", "exec", *flags, instance_id(name), *command])
+            if self._attached.is_disconnected:
+                hang_up_in_container(marker)
+            return code
         return self._enter(unit_name(name), name, command)
 
     def run(self, command: Sequence[str]) -> int:
