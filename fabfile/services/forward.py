@@ -22,14 +22,13 @@ from ..ssh.fleet import Fleet
 from ..ssh.forwarding import find_free_port, forward_local_port
 
 _MAX_CONNECTIONS = 200
-_FIRST_UNPRIVILEGED_PORT = 1024
 
 
 @command(
     positional=["name"],
     help={
         "name": "service name",
-        "port": "local port (default: the service's, or the next free one; 8080 for 80)",
+        "port": "local port (default: a free one from 61000)",
         "remote_port": "port on which the program listens (default: that of `port` in services.yml)",
         "password": "include the owner's password in a database's URL",
     },
@@ -53,7 +52,7 @@ def forward(
         health = fetch_services_health(manager_remotes(fleet))
         require_not_stopped(find_service(health, name))
         target = select_port(name, health.workload.specs.get(name), remote_port)
-        local = find_free_port(port, target if target >= _FIRST_UNPRIVILEGED_PORT else 8000 + target)
+        local = find_free_port(port, default_local_port(target))
         address = f"127.0.0.1:{local}"
         if database := find_databases(health.workload.specs.values()).get(name):
             secret = run_in_server(fleet, health, database, ["printenv", PASSWORD_VARIABLE])[:-1] if password else ""
@@ -80,6 +79,11 @@ def select_port(name: str, spec: ServiceSpec | None, requested: int) -> int:
     if port := requested or spec.target_port or spec.port or next(mapped, 0):
         return port
     raise InputError([f"{name} has no port in services.yml"], f"inv service.forward {name} --remote-port PORT")
+
+
+def default_local_port(target: int) -> int:
+    """Return a stable port in the unassigned range. On the usual one, a local test suite could reach production."""
+    return 61000 + target % 1000
 
 
 def database_url(server: ServiceSpec, address: str, password: str) -> str:
