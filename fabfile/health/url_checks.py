@@ -58,7 +58,7 @@ class UrlProblem(StrEnum):
     REDIRECT_LOOP = "redirects in a loop; make the application trust the X-Forwarded-Proto header"
     REJECTED = "status {detail}; if the application has a list of allowed hosts, add {domain}, or see {logs}"
     NOT_FOUND = "status {detail}; unless the service has no page at this path, see {logs}"
-    UNAVAILABLE = "status {detail}; see inv status"
+    UNAVAILABLE = "status {detail}; see inv status and {logs}"
     PROXY_ERROR = "status {detail}, which a CDN sends if it cannot use the server; check its DNS record and TLS mode"
     SERVER_ERROR = "status {detail}; see {logs}"
 
@@ -252,8 +252,9 @@ def _check(target: UrlTarget, lookup: Callable[[str], list[str]]) -> list[UrlFin
 
 
 def _request(target: UrlTarget, address: str, context: ssl.SSLContext) -> UrlFinding | None:
-    """Send a GET and follow its redirects within the same origin. No body is read."""
+    """Send a GET and follow its redirects within the same origin, with their cookies. No body is read."""
     origin, path = f"{'https' if target.uses_tls else 'http'}://{target.host}", target.path
+    sent, cookies = {"Host": target.host, "User-Agent": "nexus-ops", "Accept": "*/*"}, dict[str, str]()
     for _ in range(_MAX_REDIRECTS):
         with closing(http.client.HTTPConnection(target.host, 80)) as connection:
             problem = UrlProblem.CLOSED_PORT
@@ -264,7 +265,7 @@ def _request(target: UrlTarget, address: str, context: ssl.SSLContext) -> UrlFin
                     connection.sock = context.wrap_socket(connection.sock, server_hostname=target.host)
                 problem = UrlProblem.NO_RESPONSE
                 connection.sock.settimeout(target.start_period or _RESPONSE_TIMEOUT)
-                connection.request("GET", path, headers={"Host": target.host, "User-Agent": "nexus-ops", "Accept": "*/*"})
+                connection.request("GET", path, headers=sent)
                 with connection.getresponse() as response:
                     status, headers = response.status, response.headers
                 location = urlsplit(urljoin(origin + path, headers.get("Location", "")))
@@ -274,10 +275,13 @@ def _request(target: UrlTarget, address: str, context: ssl.SSLContext) -> UrlFin
                 reason = getattr(error, "verify_message", "") or getattr(error, "reason", "") or error
                 return UrlFinding(target, problem, str(reason)[:80])
         is_redirect = status // 100 == 3 and "Location" in headers and f"{location.scheme}://{location.netloc}" == origin
-        if not is_redirect or "Set-Cookie" in headers:  # without the cookie, the next response would be misleading
+        if not is_redirect:
             found = _status_problem(target.route, status)
             return UrlFinding(target, found, str(status)) if found else None
         path = (location.path or "/") + (f"?{location.query}" if location.query else "")
+        cookies.update(value.partition(";")[0].partition("=")[::2] for value in headers.get_all("Set-Cookie", ()))
+        if cookies:
+            sent["Cookie"] = "; ".join(map("=".join, cookies.items()))
     return UrlFinding(target, UrlProblem.REDIRECT_LOOP)
 
 

@@ -84,14 +84,14 @@ def probe(target: Target) -> CheckResult:
     """
     deadline = now() + target.timeout
     label = f"TCP connect {target.address}:{target.port}" if target.path is None else f"HTTP GET {target.url}"
-    connected = False
+    connected, cookies = False, dict[str, str]()
     try:
         for _ in range(MAX_REQUESTS):
             with _connect(target, deadline) as sock:
                 connected = True
                 if target.path is None:
                     return CheckResult(True)
-                status, reason, location = _get(sock, target, deadline)
+                status, reason, location = _get(sock, target, deadline, cookies)
             if 200 <= status < 300 or (target.h2c and status in _REDIRECTS):
                 return CheckResult(True, status=status, remark=reason)
             if status not in _REDIRECTS or not location:
@@ -106,6 +106,7 @@ def probe(target: Target) -> CheckResult:
         return CheckResult(False, f"{label}: {text.lower()}", Reach.INSTANCE if connected else _reach(error), timed_out)
     except ValueError:  # its message may quote the response, which may contain a secret
         return CheckResult(False, f"{label}: invalid HTTP response")
+    status = 0 if target.as_visitor else status  # a browser shows no page
     return CheckResult(False, f"{label}: stopped after {MAX_REQUESTS} redirects", status=status)
 
 
@@ -142,23 +143,29 @@ def _redirect_target(target: Target, location: str) -> Target | None:
     return replace(target, path=path) if target.host and url.hostname == target.host.lower() else None
 
 
-def _get(sock: socket.socket, target: Target, deadline: float) -> tuple[int, str, str]:
-    """Send a request, and return the status code, its reason and the Location header. Raises OSError or ValueError."""
+def _get(sock: socket.socket, target: Target, deadline: float, cookies: dict[str, str]) -> tuple[int, str, str]:
+    """Send a request, and return the status code, its reason and the Location header. Raises OSError or ValueError.
+
+    A visitor sends and updates `cookies`, by name, because a login's redirects fail or loop without them.
+    """
     path = quote((target.path or "/").partition("#")[0], safe="/%?&=:;@+,$!*'()[]")
     if target.h2c:
         return _get_h2c(sock, target, path, deadline), "", ""
     if target.https:
         sock = _tls_context().wrap_socket(_until(sock, deadline), server_hostname=target.host)
     with sock:
-        _until(sock, deadline).sendall(
-            f"GET {path} HTTP/1.1\r\n{_request_headers(target, sock.getsockname()[0])}\r\n".encode()
-        )
-        status, reason, headers, body = _read_header(sock, deadline)
+        request = f"GET {path} HTTP/1.1\r\n{_request_headers(target, sock.getsockname()[0])}"
+        if cookies:
+            request += f"Cookie: {'; '.join(map('='.join, cookies.items()))}\r\n"
+        _until(sock, deadline).sendall(f"{request}\r\n".encode())
+        status, reason, fields, body = _read_header(sock, deadline)
+        headers = dict(fields)
         deadline = min(deadline, now() + _BODY_TIMEOUT)
         with contextlib.suppress(OSError, ValueError):  # only the status decides
             _discard_body(sock, body, 0 if status == 204 else int(headers.get("content-length", MAX_BODY_SIZE)), deadline)
-    needs_cookie = target.as_visitor and "set-cookie" in headers  # without it, the next response would be misleading
-    return status, reason, "" if needs_cookie else headers.get("location", "")
+    if target.as_visitor:
+        cookies.update(value.partition(";")[0].partition("=")[::2] for name, value in fields if name == "set-cookie")
+    return status, reason, headers.get("location", "")
 
 
 def _request_headers(target: Target, own_address: str) -> str:
@@ -182,8 +189,8 @@ def _get_h2c(sock: socket.socket, target: Target, path: str, deadline: float) ->
     )
 
 
-def _read_header(sock: socket.socket, deadline: float) -> tuple[int, str, dict[str, str], bytes]:
-    """Return the final status code, its reason, the headers by lower-case name, and the start of the body."""
+def _read_header(sock: socket.socket, deadline: float) -> tuple[int, str, list[tuple[str, str]], bytes]:
+    """Return the final status code, its reason, the headers with lower-case names, and the start of the body."""
     data, start = b"", 0
     while True:
         while not (end := _END_OF_HEADER.search(data, start)):
@@ -197,7 +204,7 @@ def _read_header(sock: socket.socket, deadline: float) -> tuple[int, str, dict[s
             raise ValueError("no status line")
         start = end.end()
         if int(status[1]) >= 200:
-            headers = {name.lower(): value.strip() for name, _, value in (line.partition(":") for line in lines)}
+            headers = [(name.lower(), value.strip()) for name, _, value in (line.partition(":") for line in lines)]
             return int(status[1]), status[2], headers, data[start:]
 
 

@@ -23,7 +23,10 @@ class C(h.BaseHTTPRequestHandler):
         elif fault == "close": return
         else: time.sleep(999 if fault == "hang" else max(ready - time.time(), 8 * (fault == "slow")))
         if fault in ("loading", "slow") and s.headers["X-Forwarded-For"]: fault = ""
+        if fault == "loop" or (fault == "login" and not s.headers["Cookie"]): fault = "302"
         s.send_response(int(fault) if fault.isdigit() else 500 if fault else 200)
+        s.send_header("Location", "/")
+        s.send_header("Set-Cookie", "a=b")
         s.end_headers()
     def log_message(s, *a): pass
 h.ThreadingHTTPServer(("", int(os.environ["PORT"])), C).serve_forever()
@@ -69,7 +72,7 @@ def test_version_with_server_errors_does_not_replace_a_working_one(cluster: Lab)
 
 def test_every_kind_of_fault_is_reverted_and_a_slow_version_is_not(cluster: Lab) -> None:
     """All update at once, because each failure takes a minute."""
-    broken, working = ("hang", "close", "400", "503"), ("loading", "slow", "401")
+    broken, working = ("hang", "close", "400", "503", "loop", "login"), ("loading", "slow", "401")
     settings = {"hang": {"check": "/up"}, "400": {"check": {"exec": ["true"]}}}
 
     def sites(*faults: str) -> dict[str, Any]:

@@ -28,7 +28,9 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         time.sleep(1.5 if self.path.endswith("/slow") else 0)
-        self.send_response(int(self.path[1:4]))
+        is_rejected = self.path == "/200/session" and self.headers["Cookie"] != "a=b"
+        self.send_response(400 if is_rejected else int(self.path[1:4]))
+        self.send_header("Set-Cookie", "a=b; HttpOnly")
         self.send_header("Location", self.path[4:] or self.path)
         self.end_headers()
 
@@ -64,6 +66,7 @@ def problems(target: UrlTarget, *records: str) -> list[UrlProblem]:
         ({"path": "/404"}, [UrlProblem.NOT_FOUND]),
         ({"path": "/503"}, [UrlProblem.UNAVAILABLE]),
         ({"path": "/302/500"}, [UrlProblem.SERVER_ERROR]),
+        ({"path": "/302/200/session"}, []),
         ({"path": "/301"}, [UrlProblem.REDIRECT_LOOP]),
     ],
 )

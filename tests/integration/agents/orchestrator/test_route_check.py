@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from nexus_agents.common import probes
 from nexus_agents.orchestrator.placement import backoff
 from nexus_agents.orchestrator.rollouts.failures import AssignedInstance, FailureDetector
 from nexus_agents.orchestrator.rollouts.versions import route_check_specs
@@ -17,7 +18,7 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, WorkerReport
 from nexus_agents.protocol.rollouts import Rollout, RolloutState, RouteCheckState
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, RouteCheck
-from nexus_agents.worker.health.checks import HealthChecks
+from nexus_agents.worker.health.checks import HealthChecks, passes_route
 from nexus_agents.worker.lifecycle import Unit
 from tests.integration.agents.common.test_probes import serving
 from tests.integration.agents.orchestrator import test_network
@@ -122,7 +123,7 @@ def test_worker_requests_the_route_until_it_passes(tmp_path: Path, status: int, 
 
     def login() -> Iterator[bytes]:
         may_answer.wait(60)
-        yield b"HTTP/1.1 302 Found\r\nSet-Cookie: a=b\r\nLocation: /login\r\n\r\n"
+        yield b"HTTP/1.1 401 Unauthorized\r\n\r\n"
 
     with serving([f"HTTP/1.1 {status} X\r\n\r\n".encode()] if status else [], login()) as (target, received):
         route = RouteCheck(path="/", port=target.port, host="a.test", is_unprotected=is_unprotected)
@@ -135,3 +136,17 @@ def test_worker_requests_the_route_until_it_passes(tmp_path: Path, status: int, 
         may_answer.set()
         wait_for(lambda: checks.is_passing("web", "r2") and not checks.awaits_route("web"))
     assert all(f"X-Forwarded-{header}" in received[0] for header in ("For: 127.", "Host: a.test", "Proto: https"))
+
+
+def test_redirect_is_followed_with_its_cookies() -> None:
+    redirect = b"HTTP/1.1 302 Found\r\nSet-Cookie: a=b=; Secure\r\nSet-Cookie: c=d\r\nLocation: /login\r\n\r\n"
+    with serving([redirect], [b"HTTP/1.1 500 X\r\n\r\n"]) as (target, received):
+        assert probes.probe(replace(target, path="/", as_visitor=True)).status == 500
+    assert "Cookie: a=b=; c=d\r\n" in received[1]
+
+
+def test_redirect_loop_does_not_pass() -> None:
+    with serving(*[[b"HTTP/1.1 301 X\r\nLocation: https://a.test/\r\n\r\n"]] * probes.MAX_REQUESTS) as (target, _):
+        result = probes.probe(replace(target, path="/", host="a.test", as_visitor=True))
+    assert "redirects" in result.output
+    assert not passes_route(result.status, allows_400=False)
