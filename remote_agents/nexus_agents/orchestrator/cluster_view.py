@@ -351,5 +351,6 @@ def observed_instances(reports: InstanceReports, workers: Mapping[str, Worker]) 
                 report.note,
                 busy=report.check_timed_out,
                 lacks_version=report.wait_reason is WaitReason.MISSING_VERSION,
+                awaits_route=report.awaits_route,
             )
     return instances

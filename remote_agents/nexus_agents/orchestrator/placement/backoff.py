@@ -110,6 +110,8 @@ class BackoffTracker:
                     state = instance.state if instance else None
                     if state is InstanceState.STOPPING:  # the previous process; the worker limits that time
                         continue
+                    if instance and instance.awaits_route:  # the version is the cause, and a move would interrupt it
+                        continue
                     key = (name, host, service.revision, state in (PULLING, PULL_FAILED))
                     if state != PULLING:
                         down_since[key] = self._down_since.get(key, now)

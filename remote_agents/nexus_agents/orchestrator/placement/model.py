@@ -89,6 +89,7 @@ class Instance:
         note: The worker's explanation, for display only.
         busy: Its check has timed out, so it may still be working on requests.
         lacks_version: Its source, its local image, a secret or a file is not on the host.
+        awaits_route: Only the route check fails, so it may be serving other pages.
     """
 
     revision: str
@@ -98,6 +99,7 @@ class Instance:
     note: str = ""
     busy: bool = False
     lacks_version: bool = False
+    awaits_route: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -69,6 +69,11 @@ def test_instance_soon_leaves_every_worker_that_lacks_its_version() -> None:
     assert [plan_actions(tracker, cluster, now=now) for now in (50.0, 60.0, 70.0)] == [[]] * 3  # no worker has it
 
 
+def test_instance_that_fails_only_its_route_stays() -> None:
+    tracker, cluster = BackoffTracker(), make_state("w1 w2", "web@w1?", w1=Instance("r1", False, awaits_route=True))
+    assert [plan_actions(tracker, cluster, now=now) for now in (0.0, 10 * START_TIMEOUT)] == [[], []]
+
+
 def test_fewer_failures_do_not_move_the_instance() -> None:
     assert (
         plan_actions(BackoffTracker(), make_state("w1 w2", "web@w1", w1=replace(LOOPING, failures=MAX_FAILURES - 1))) == []
