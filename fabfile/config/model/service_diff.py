@@ -113,7 +113,7 @@ def _describe_alternative(spec: ServiceSpec, service: Service) -> str:
     """Name start-first for a web service that stops first only because of its volumes."""
     if not (spec.in_place and service.all_routes) or service.update or replace(service, volumes=()).stop_first_reason:
         return ""
-    return "; requests wait while it restarts (`update: start-first` avoids that, but is unsafe for a database's files)"
+    return "; requests wait meanwhile (`update: start-first` and `writers` avoid that; unsafe for a database's files)"
 
 
 def _describe_change(before: ServiceSpec, after: ServiceSpec, service: Service) -> str:

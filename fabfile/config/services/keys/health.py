@@ -70,7 +70,7 @@ def _validate_check_path(value: object) -> str:
 @validator({"anyOf": [{"enum": [False]}, {"type": "string", "pattern": "^/"}]}, "a path in one of its routes, or `false`")
 def _validate_route(value: object) -> str:
     if value is not False and not (isinstance(value, str) and value.startswith("/")):
-        raise Invalid("is not false or a path such as /login")
+        raise Invalid("is not a path such as /login; to turn the route check off, use false")
     return "" if value is False else _validate_check_path(value)
 
 
