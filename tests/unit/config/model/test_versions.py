@@ -179,7 +179,7 @@ def test_different_named_volumes_block_rollback() -> None:
 def test_diff_after_rollback_omits_the_marker() -> None:
     current = rolled_back(NEW, PREVIOUS)
     (fixed,) = diff_services(current, services(replace(NEW, env=OLD.env, source_sha256="c" * 64)))
-    assert fixed.endswith("; changed: source")
+    assert "; changed: source; the rollback ends" in fixed
     reverted = services(replace(NEW, env=OLD.env, source_sha256=OLD.source_sha256))
     assert diff_services(current, reverted) == ("~ web (the rollback ends: services.yml describes the running version)",)
 
