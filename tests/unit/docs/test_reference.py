@@ -98,7 +98,8 @@ def test_every_environment_variable_is_listed() -> None:
     own = find(r"\bNEXUS_[A-Z_]+") | find(r"\bNEXUS_[A-Z_]+", "inv") | find(r'"(NEXUS_\w+)"', "remote_agents/**/*.py")
     read = find(r'\b(?:(?:env|environ)\.get\(|environ\[|getenv\()"([A-Z_]+)"')
     listed = set(code_spans(REFERENCE / "environment.md"))
-    assert own == {name for name in listed if name.startswith("NEXUS_")}
+    journal_fields = {"NEXUS_REVISION"}
+    assert own - journal_fields == {name for name in listed if name.startswith("NEXUS_")}
     assert read - listed == set()
 
 
