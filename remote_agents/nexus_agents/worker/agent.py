@@ -105,7 +105,7 @@ class WorkerAgent:
         self._cpu_usage = CpuUsage()
         self._cpu_meter = CpuMeter()
         self._anonymous_volumes = AnonymousVolumeCache(RUNTIME_DIR)
-        self._reporter = Reporter(consul, self._host)
+        self._reporter = Reporter(consul, self._host, self._publisher)
         self._volumes = VolumeHistory(consul, self._host, self._changed)
         self._handover = VolumeHandover()
         self._backup_stops = BackupStops(self._runtime_dir)

@@ -10,6 +10,7 @@ from ..common.runtime import Event, Thread, sleep, wall_time
 from ..protocol import keys
 from ..protocol.codec import to_data
 from ..protocol.reports import InstanceReport, InstanceState, WorkerReport
+from .health.publisher import HealthPublisher
 from .lifecycle import Evaluation, Unit
 
 REPORT_INTERVAL = 10.0  # seconds between reports while no state changes
@@ -43,9 +44,9 @@ def service_reports(
 class Reporter(Thread):
     """The thread that writes the report to Consul after each state change, and at least every REPORT_INTERVAL seconds."""
 
-    def __init__(self, consul: Consul, host: str) -> None:
+    def __init__(self, consul: Consul, host: str, health: HealthPublisher) -> None:
         super().__init__(name="reporter", daemon=True)
-        self._consul, self._host = consul.clone(), host
+        self._consul, self._host, self._health = consul.clone(), host, health
         self._due = Event()
         self._report: WorkerReport | None = None
         self._states: object = None
@@ -72,10 +73,17 @@ class Reporter(Thread):
             self._due.wait(REPORT_INTERVAL)
             self._due.clear()
             try:
-                at = round(wall_time(), 1)
-                # Only the time is known before the first report. An empty `services` would claim that nothing runs.
-                value = to_data(replace(self._report, at=at)) if self._report else {"at": at}
-                self._consul.put(f"/v1/kv/{keys.report_key(self._host)}", value, timeout=8.0)
+                self.write()
             except ConsulError:
                 sleep(RETRY_DELAY)
                 self._due.set()
+
+    def write(self) -> None:
+        """Write the latest report. Raises ConsulError."""
+        if report := self._report:
+            # The primary withdraws an instance once its successor is reported, so traffic must already reach that one.
+            self._health.flush(report)
+        at = round(wall_time(), 1)
+        # Only the time is known before the first report. An empty `services` would claim that nothing runs.
+        value = to_data(replace(report, at=at)) if report else {"at": at}
+        self._consul.put(f"/v1/kv/{keys.report_key(self._host)}", value, timeout=8.0)

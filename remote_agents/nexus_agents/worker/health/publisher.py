@@ -6,10 +6,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 
 from ...common.consul import Consul, ConsulError
-from ...common.runtime import Event, Thread, now, sleep
+from ...common.runtime import Event, Lock, Thread, now, sleep
 from ...protocol import keys
 from ...protocol.codec import to_data
 from ...protocol.network import HostHealth, InstanceHealth
+from ...protocol.reports import WorkerReport
 
 VERIFY_INTERVAL = 3.0  # seconds between reads of the key, which a snapshot restore or a delayed write can change
 MIN_WRITE_INTERVAL = 0.2  # seconds; every write wakes all routers and balancers
@@ -32,6 +33,8 @@ class HealthPublisher(Thread):
         self._stored: HostHealth | None = None  # None while the key's value is unknown
         self._withdrawn_at: Mapping[str, float] = {}
         self._withdrawing: frozenset[str] = frozenset()
+        self._passing: set[tuple[str, str]] = set()  # the instances and revisions, as last written
+        self._lock = Lock()
 
     def update(self, listed: Mapping[str, InstanceHealth], withdrawing: frozenset[str]) -> None:
         """Set the instances to list, and those whose withdrawal the worker waits for. Does not block."""
@@ -67,8 +70,17 @@ class HealthPublisher(Thread):
                 sleep(RETRY_DELAY)
                 self._due.set()
 
+    def flush(self, report: WorkerReport) -> None:
+        """Write the health now if it lacks an instance that passes in the report. Raises ConsulError."""
+        if any(r.passing and (name, r.revision) not in self._passing for name, r in report.services.items()):
+            self.sync()
+
     def sync(self) -> None:
-        """Write the health if Consul has another value. Raises ConsulError."""
+        """Write the health if Consul has another value. Thread-safe. Raises ConsulError."""
+        with self._lock:
+            self._sync()
+
+    def _sync(self) -> None:
         listed, withdrawing, is_shutting_down = self._listed, self._withdrawing, self._is_shutting_down
         if listed is None:
             return
@@ -85,6 +97,7 @@ class HealthPublisher(Thread):
         if stored not in (None, health) or self._consul.read(self._key)[1] != data:
             self._consul.put(f"/v1/kv/{self._key}", data)
         self._stored = health
+        self._passing = {(name, entry.revision) for name, entry in health.instances.items() if entry.passing}
         self._withdrawn_at = {name: withdrawn.get(name, now()) for name in withdrawing if name not in listed}
         if is_shutting_down:
             self._shutdown_written.set()

@@ -179,3 +179,14 @@ def test_instances_stay_listed_at_shutdown(host: Host, agent: WorkerAgent) -> No
     agent._publisher.announce_shutdown(0)
     agent._publisher.sync()
     assert host.listed() == {"web": FAILING, "web.2": FAILING}
+
+
+def test_instance_is_published_before_it_is_reported(host: Host, agent: WorkerAgent) -> None:
+    host.results["web.3"] = CheckResult(True)
+    assign(agent, FIRST, SECOND, at_address(4, slot=3))
+    for _ in range(3):
+        agent._reconcile()
+    published = []
+    host.consul.put.side_effect = lambda *_, **__: published.append(host.listed().get("web.3"))
+    agent._reporter.write()
+    assert published == [PASSING]
