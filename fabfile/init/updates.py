@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from ..config.model.service import writes_data
 from ..importers.model import ProjectDraft
 from ..importers.mounts import set_mount_keys
@@ -20,7 +18,7 @@ def choose_update_order(repository: Repository, project: ProjectDraft, app: Appl
     if not any(s.postgres or database_of_image(s.image or "") not in (None, REDIS) for s in enabled):
         return
     for service in (s for s in enabled if s.in_place and (s.all_routes or (s.port and s.image_build))):
-        if service.update or replace(service, volumes=()).stop_first_reason:
+        if not service.has_only_volume_constraints:
             continue
         mounts = {n: mount for n, mount in enumerate(service.volumes) if writes_data(mount)}
         if not (mounts and all(is_upload_volume(mount.source, services, repository, app) for mount in mounts.values())):

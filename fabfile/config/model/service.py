@@ -134,6 +134,11 @@ class Service(ServiceSpec):
         object.__setattr__(self, "revision", _as_message(ServiceSpec, self).with_computed_revision().revision)
 
     @property
+    def has_only_volume_constraints(self) -> bool:
+        """Whether nothing but its volumes can make it stop first, and `update` does not decide."""
+        return not (self.update or replace(self, volumes=()).stop_first_reason)
+
+    @property
     def checked_route(self) -> ServiceRoute | None:
         """The route that has `route_path`, or else the first one that a request without a login can test. Never gRPC."""
         routes = [route for route in self.all_routes if (port := route.port or self.port) and port not in self.h2c_ports]

@@ -111,7 +111,7 @@ def _describe_order(spec: ServiceSpec, service: Service) -> str:
 
 def _describe_alternative(spec: ServiceSpec, service: Service) -> str:
     """Name start-first for a web service that stops first only because of its volumes."""
-    if not (spec.in_place and service.all_routes) or service.update or replace(service, volumes=()).stop_first_reason:
+    if not (spec.in_place and service.all_routes and service.has_only_volume_constraints):
         return ""
     return "; requests wait meanwhile (`update: start-first` and `writers` avoid that; unsafe for a database's files)"
 
