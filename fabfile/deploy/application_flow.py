@@ -37,6 +37,7 @@ from ..delivery.transfer import wait_for_second_copies
 from ..facts.managers import reachable_managers, running_managers
 from ..facts.model import Facts
 from ..facts.service_files import app_of_path
+from ..postgres.logins import apply_password_changes, with_password_changes
 from ..postgres.operations import plan_databases, prepare_volumes, retire_former_members
 from ..postgres.passwords import store_passwords
 from ..postgres.setup import apply_setups, verify_extensions
@@ -83,6 +84,7 @@ def prepare_application(
     docker_installs = plan_docker_installs(fleet, expanded.services, hosts, facts)
     print_warnings(unset_argument_warnings(services))  # before the build, which may fail because of them
     release = build_release(fleet, expanded.services, facts, expanded.published, expanded.secrets, print_message)
+    expanded = with_password_changes(fleet, expanded, release.services)
     supply = Supply(
         docker_installs=docker_installs,
         files=plan_service_files(cluster, facts, expanded.published, expanded.secrets, release.services),
@@ -137,6 +139,7 @@ def apply_application(
             _wait(fleet, delivered, awaited)
         except Exit:  # a failed version leaves files behind too
             _prune(fleet, deploy, delivered, lock, progress)
+            print_warnings(change.failure_warning for change in plan.databases.password_changes)
             raise
         _report_forced_stops(fleet, delivered, time.monotonic() - published_at)
         retire_former_members(fleet, plan.databases.plans, print_message)
@@ -213,6 +216,7 @@ def _publish(
         writes = prepare_volumes(
             fleet, servers, plan.databases.plans, plan.after.specs, state.published, partial(progress.notice, "databases")
         )
+        apply_password_changes(fleet, plan.databases.password_changes)  # last, because it locks out the running clients
     change = ApplicationChange(before=plan.before, after=first, services=plan.services, hosts=hosts, writes=writes)
     publish_application(fleet, servers, change, lock, state.entries)
 

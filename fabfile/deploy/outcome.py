@@ -17,6 +17,7 @@ from ..health.services import ServicesHealth
 from ..health.url_checks import STARTING_PROBLEMS, UrlFinding, UrlProblem, UrlTarget, check_urls, served_routes, url_targets
 from ..health.wait import poll_services
 from ..placement.dependencies import find_dependencies
+from ..postgres.logins import check_owner_logins
 from ..ssh.fleet import Fleet
 from .failure_log import print_longest_log
 from .plan.dns import route_domains
@@ -35,11 +36,13 @@ def check_application_works(
 
     Raises:
         Exit: A service is down, and does not recover.
+        NexusError: A database rejects its owner's secret.
     """
     if not plan.after.specs:
         return []
     cluster, health = fleet.cluster, next(poll_services(fleet))
     names = {*(named or plan.after.specs), *plan.updated_services}
+    check_owner_logins(fleet, health, plan.services, plan.secrets)
     if down := down_services(health) & names:  # it may only be restarting, and the wait explains a failure
         wait_for_services(fleet, plan.services, down)
     if has_changes and cluster.dns and (domains := route_domains(plan.after.routes, cluster.dns.zones)):

@@ -154,6 +154,29 @@ class DatabasePlan:
             yield f"> {self.name} resumes automatic failover"
 
 
+@dataclass(frozen=True, slots=True)
+class PasswordChange:
+    """The new `password` of the owner `role` of a running database, from the secret named `secret`."""
+
+    database: Database
+    role: str
+    secret: str
+    password: str = field(repr=False)
+    admin_password: str = field(repr=False)
+
+    @property
+    def line(self) -> str:
+        return f"~ {self.database.name} (change the password of {self.role}; clients need the new one to reconnect)"
+
+    @property
+    def failure_warning(self) -> str:
+        """For a deploy that fails afterwards."""
+        return (
+            f"{self.database.name} has its new password, which a reverted service lacks. "
+            f"Deploy a working version, or run inv secrets.set {self.secret} --previous and deploy"
+        )
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatabaseChanges:
     """The result for all databases of an application, and the inputs of the deploy's later steps.
@@ -171,6 +194,7 @@ class DatabaseChanges:
     passwords: Mapping[str, str] = field(default_factory=dict, repr=False)
     plans: tuple[DatabasePlan, ...] = ()
     setups: tuple[Setup, ...] = ()
+    password_changes: tuple[PasswordChange, ...] = ()
 
     @property
     def risks(self) -> tuple[DataRisk, ...]:
@@ -183,6 +207,7 @@ class DatabaseChanges:
             yield from plan.lines()
         for setup in self.setups:
             yield from setup.lines()
+        yield from (change.line for change in self.password_changes)
 
 
 def plan_database(spec: ServiceSpec, members: int, state: DatabaseState, workers: Workers, now: float) -> DatabasePlan:

@@ -26,10 +26,11 @@ def find_server(health: ServicesHealth, database: Database) -> tuple[str, str]:
     return instance.host, keys.instance_name(server, instance.slot)
 
 
-def run_in_server(fleet: Fleet, health: ServicesHealth, database: Database, argv: Sequence[str]) -> str:
+def run_in_server(fleet: Fleet, health: ServicesHealth, database: Database, argv: Sequence[str], stdin: str = "") -> str:
     """Return the stdout of a command. Raises NexusError if it fails."""
     host, instance = find_server(health, database)
-    result = fleet[host].run(["docker", "exec", keys.instance_id(instance), *argv], timeout=_TIMEOUT)
+    command = ["docker", "exec", "--interactive", keys.instance_id(instance), *argv]
+    result = fleet[host].run(command, [stdin.encode()], timeout=_TIMEOUT)
     return checked(fleet[host].host, result).stdout.decode(errors="replace")
 
 
@@ -37,4 +38,5 @@ def run_sql(fleet: Fleet, health: ServicesHealth, database: Database, sql: str) 
     """Run one transaction as the superuser, in the application's database, and return its rows. Raises NexusError."""
     # The owner can set its database's search path, which must not choose the functions that the superuser calls.
     options = ["-XqAt", "--set=VERBOSITY=terse", "--command", f"SET search_path = pg_catalog; {sql}"]
+    options.append(f"--dbname={database.specs[-1].env['POSTGRES_DB']}")  # if it is missing, `admin` would use another one
     return run_in_server(fleet, health, database, (*SERVER, "admin", *options)).splitlines()

@@ -17,6 +17,7 @@ from nexus_agents.protocol.spec import Replicas, ServiceSpec
 
 ENGINE = "postgres"
 MEMBERS = 3  # of a replicated database
+ADMIN = "nexus_admin"  # the superuser
 PORT = 5432
 STATUS_PORT = 8009  # of members and proxies
 READY_PATH = "/ready"

@@ -67,6 +67,10 @@ def test_new_database_and_its_password(database: Postgres, name: str, tmp_path: 
     lab.inv_ok("service.deploy", "--yes", timeout=SECONDS)
     assert query(lab, "TABLE t") == "[1,2]"
 
+    enter(lab, token_hex(8), "secrets.set", secret, "--yes")
+    lab.inv_ok("service.deploy", "--yes", timeout=SECONDS)
+    assert query(lab, "TABLE t") == "[1,2]"
+
 
 def test_adopting_what_init_wrote(database: Postgres, name: str) -> None:
     lab, secret = database.lab, f"{name.upper()}_PASSWORD"
@@ -114,3 +118,27 @@ def test_members_replicate_with_a_changed_superuser_password(database: Postgres)
         writer.wait_for_rows()
     print(f"longest pause: {writer.longest_pause():.1f} s")
     assert not writer.missing()
+
+
+def test_deploy_gives_three_members_the_owners_new_password(database: Postgres) -> None:
+    lab, password = database.lab, f"it's/@ \\ü {token_hex(8)}"
+    with Writer(database) as writer:
+        enter(lab, password, "secrets.set", "DB_PASSWORD", "--yes")
+        assert "change the password of app" in database.deploy()
+        writer.wait_for_rows()
+    assert not writer.missing()
+    assert password not in lab.inv_ok("logs", "db")
+
+    database.admin_sql("ALTER ROLE app PASSWORD 'other'")
+    rejected = lab.inv("service.deploy", "--yes")
+    enter(lab, f"{password}\n" * 2, "postgres.psql", "--admin", "--", "-c", r"\password app")
+    assert (rejected.returncode, "DB_PASSWORD" in rejected.stderr) == (1, True), rejected
+    database.deploy()
+
+
+def test_deploy_refuses_a_superuser_password_that_the_members_reject(database: Postgres) -> None:
+    enter(database.lab, token_hex(8), "secrets.set", "DB_ADMIN_PASSWORD", "--yes")
+    refused = database.lab.inv("service.deploy", "--yes")
+    database.lab.inv_ok("secrets.set", "DB_ADMIN_PASSWORD", "--previous", "--yes")
+    assert r"\password nexus_admin" in refused.stderr, refused
+    assert "nothing changed" in database.deploy()
