@@ -25,7 +25,7 @@ from typing import Any, cast
 
 import member_etcd as etcd
 from member_handover import START_FREE, Defect, free_bytes
-from member_monitor import Monitor, has_other_leader, stopped_status
+from member_monitor import Monitor, has_been_replaced, has_other_leader, stopped_status
 from member_settings import DATA, GENERATION, INITIAL_SHARED_CONFIG, SHARED_PARAMETERS, STATUS_PORT, VOLUME, patroni_config
 
 # Seconds for which a member stays ready. A handover interrupts all members, and an unready one may be restarted.
@@ -77,6 +77,13 @@ class Server(ThreadingTCPServer):
 
     allow_reuse_address = daemon_threads = True
     request_queue_size = 64
+
+    def process_request(self, request: Any, client_address: Any) -> None:
+        """Answer also if the container has reached its limit of processes."""
+        try:
+            super().process_request(request, client_address)
+        except RuntimeError:
+            self.process_request_thread(request, client_address)
 
 
 def _start_thread(target: Callable[[], None]) -> threading.Thread:
@@ -154,7 +161,7 @@ def _hand_over(patroni: subprocess.Popen[bytes], defect: Defect) -> None:
     patroni.kill()
     _kill_postgres()  # Patroni may have started it again
     deadline = time.monotonic() + 3 * HANDOVER_STEP_TIMEOUT
-    while time.monotonic() < deadline and not has_other_leader():
+    while time.monotonic() < deadline and not has_been_replaced():
         _pause([])
     sys.exit(f"error: this member has stopped, because {defect.value}")
 

@@ -49,9 +49,13 @@ class Symptoms:
         is_hung = not has_connected and query_seconds < PROMPT
         return Symptoms(self.hung + seconds if is_hung else 0.0, self.full + seconds if free < MIN_FREE else 0.0)
 
-    def justify_handover(self, standby_free: int) -> bool:
-        """Return whether a ready synchronous standby with these free bytes would serve better."""
-        return self.hung >= HUNG_AFTER or (self.defect is Defect.DISK_FULL and standby_free >= SUCCESSOR_FREE)
+    def justify_handover(self, standby_free: int, *, is_third_ready: bool) -> bool:
+        """Return whether a ready synchronous standby with these free bytes would serve better.
+
+        A hung member rejoins after its restart. A full one cannot, so its successor needs the third member to commit.
+        """
+        can_replace_full = standby_free >= SUCCESSOR_FREE and is_third_ready
+        return self.hung >= HUNG_AFTER or (self.defect is Defect.DISK_FULL and can_replace_full)
 
 
 def free_bytes(path: Path) -> int:

@@ -22,6 +22,7 @@ from member_settings import (
     PASSWORD,
     PATRONI_PORT,
     PEERS,
+    SCOPE,
     SHARED_NAMES,
     SHARED_PARAMETERS,
     SOCKETS,
@@ -81,7 +82,13 @@ def _patroni(path: str, body: dict[str, Any] | None = None, timeout: float = 2) 
 
 
 def _members_by_role() -> dict[str, str]:
-    return {member["role"]: member["name"] for member in _patroni("/cluster")["members"]}
+    """Any member's Patroni can answer. The local one needs a new thread for that, which the container may not get."""
+    for host in ("127.0.0.1", *PEERS):
+        with suppress(OSError):
+            cluster = request(host, PATRONI_PORT, "/cluster")
+            if cluster.get("scope", SCOPE) == SCOPE:
+                return {member["role"]: member["name"] for member in cluster["members"]}
+    raise OSError("no member's Patroni responds")
 
 
 def _peer_status(name: str) -> Status:
@@ -89,13 +96,23 @@ def _peer_status(name: str) -> Status:
     return Status(**{key: value for key, value in request(name, STATUS_PORT, "/status").items() if key in known})
 
 
-def has_other_leader() -> bool:
-    """Return whether another member takes writes."""
+def _responding_peers() -> dict[str, Status]:
+    statuses = {}
     for name in PEERS:
         with suppress(OSError):
-            if _peer_status(name).is_writable:
-                return True
-    return False
+            statuses[name] = _peer_status(name)
+    return statuses
+
+
+def has_other_leader() -> bool:
+    """Return whether another member takes writes."""
+    return any(status.is_writable for status in _responding_peers().values())
+
+
+def has_been_replaced() -> bool:
+    """Return whether another member takes writes, or leads and can commit only once this one is its standby."""
+    peers = _responding_peers().values()
+    return any(peer.is_writable or (peer.role == "leader" and len(peers) < len(PEERS)) for peer in peers)
 
 
 def _answers_new_connection() -> bool:
@@ -224,8 +241,9 @@ class Monitor:
         roles = _members_by_role()
         if roles.get("leader") != NAME or "sync_standby" not in roles or read_config().get("pause"):
             return False
-        standby = _peer_status(roles["sync_standby"])
-        return standby.is_ready and self._symptoms.justify_handover(standby.free)
+        ready = {name: status for name, status in _responding_peers().items() if status.is_ready}
+        standby = ready.get(roles["sync_standby"])
+        return standby is not None and self._symptoms.justify_handover(standby.free, is_third_ready=len(ready) == len(PEERS))
 
     def inspect_forever(self) -> None:
         """Look for the problems that are only reported. No client connects to a standby."""
@@ -256,7 +274,7 @@ class Monitor:
         try:
             own = _patroni("/patroni")
         except OSError:
-            return stopped_status("Patroni does not respond")
+            return self._observe_without_patroni()
         if own["state"] != "running" or "xlog" not in own:
             return replace(self._observe_stopped(own["state"]), is_paused=own.get("pause", False))
         status = Status(
@@ -283,6 +301,15 @@ class Monitor:
             return self._observe_standby(status, _peer_status(roles["leader"]), can_fail_over=can_fail_over)
         except (OSError, psycopg2.Error):
             return replace(status, note="the leader does not respond")
+
+    def _observe_without_patroni(self) -> Status:
+        """A leader that cannot start a thread still streams. Its standbys must stay ready, so that one can take over."""
+        note = "Patroni does not respond"
+        with suppress(OSError, psycopg2.Error):
+            if self._status.role == "leader" and _members_by_role().get("leader") == NAME:
+                leader = self._observe_leader(self._status)
+                return replace(leader, is_ready=False, is_writable=False, note=leader.note or note)
+        return stopped_status(note)
 
     def _observe_stopped(self, state: str) -> Status:
         if state == "creating replica":

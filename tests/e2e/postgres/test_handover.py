@@ -10,7 +10,7 @@ import pytest
 
 from tests.e2e.support.lab import eventually
 from tests.e2e.support.postgres import SECONDS, Postgres, Writer
-from tests.e2e.support.postgres_faults import allow_handover, full_disk, hung, small_disks
+from tests.e2e.support.postgres_faults import allow_handover, at_process_limit, frozen, full_disk, hung, small_disks
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -60,6 +60,26 @@ def test_full_leader_hands_over_only_to_a_standby_with_space(database: Postgres)
         faults.close()
         database.wait_ready()
         writer.wait_for_rows()
+    assert not writer.missing()
+
+
+def test_full_leader_that_commits_stays_while_the_third_member_is_absent(database: Postgres) -> None:
+    leader, standby, third = database.nodes_by_role()
+    allow_handover(database)
+    with Writer(database, [leader, standby]) as writer, frozen(database, third), full_disk(database, leader, spare=12 << 20):
+        time.sleep(35)  # as above
+        assert database.leader() == leader
+        writer.wait_for_rows()
+    assert not writer.missing()
+
+
+def test_leader_at_its_limit_of_processes_hands_over(database: Postgres) -> None:
+    leader, standby, _ = database.nodes_by_role()
+    allow_handover(database)
+    with Writer(database) as writer:  # it ends first, because its sessions would free processes when they close
+        writer.wait_for_rows()
+    with at_process_limit(database, leader):
+        wait_for_leader(database, standby, time.monotonic())
     assert not writer.missing()
 
 

@@ -73,6 +73,18 @@ def hung(database: Postgres, node: str) -> Iterator[None]:
 
 
 @contextmanager
+def at_process_limit(database: Postgres, node: str) -> Iterator[None]:
+    """Let the node's member start no further process or thread."""
+    member = database.lab.run(node, "docker ps --quiet --filter 'name=^nexus-svc-db-[123]$'").strip()
+    tasks = f"$(docker top {member} -L -o pid,lwp | tail -n +2 | wc -l)"
+    database.lab.run(node, f"docker update --pids-limit {tasks} {member}")
+    try:
+        yield
+    finally:
+        database.lab.run(node, f"docker update --pids-limit -1 {member}", check=False)  # a handover has removed it
+
+
+@contextmanager
 def small_disks(database: Postgres) -> Iterator[None]:
     """Keep each member's volume on a tmpfs, which `full_disk` can fill. It does not survive a power-off."""
 

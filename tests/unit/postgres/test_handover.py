@@ -26,4 +26,9 @@ def test_handover_needs_evidence(observations: list[tuple[bool, float, int]], st
     symptoms = Symptoms()
     for has_connected, query_seconds, free in observations:
         symptoms = symptoms.after(5, has_connected=has_connected, query_seconds=query_seconds, free=free)
-    assert symptoms.justify_handover(standby_free) == expected
+    assert symptoms.justify_handover(standby_free, is_third_ready=True) == expected
+
+
+def test_only_a_leader_that_can_rejoin_hands_over_without_the_third_member() -> None:
+    assert Symptoms(hung=60).justify_handover(GB, is_third_ready=False)
+    assert not Symptoms(full=60).justify_handover(GB, is_third_ready=False)
