@@ -142,10 +142,16 @@ create_extensions() {
 }
 
 prepare_data() {
+  local role
+  role="FROM pg_roles WHERE rolname = $(literal "$owner")"
   has_data || create_database
-  offline_is_true "EXISTS (SELECT FROM pg_roles, pg_database WHERE rolname = $(literal "$owner") AND datname = $(literal "$database"))" ||
-    fail "the data has no role $owner or no database $database; set POSTGRES_USER and POSTGRES_DB to those that it has"
+  # A server that has run on this data starts even if SQL has renamed or dropped either, because only SQL can repair that.
+  if [[ ! -e $PGDATA/nexus-libc || -n ${NEXUS_ISOLATED:-} ]]; then
+    offline_is_true "EXISTS (SELECT $role AND EXISTS (SELECT FROM pg_database WHERE datname = $(literal "$database")))" ||
+      fail "the data has no role $owner or no database $database; set POSTGRES_USER and POSTGRES_DB to those that it has"
+  fi
   [ -e "$PGDATA/nexus-libc" ] || adopt_data
+  [ -z "$password" ] || offline_is_true "EXISTS (SELECT $role)" || password=
   # Restored files have the passwords of the database that they came from.
   {
     echo "ALTER ROLE $ADMIN SUPERUSER REPLICATION LOGIN PASSWORD $(literal "$NEXUS_PG_ADMIN_PASSWORD")"
@@ -274,6 +280,24 @@ query() { PGOPTIONS="-c search_path=pg_catalog" psql --no-psqlrc --quiet --no-al
 # Only the local server counts. Debian's wrapper of psql would start Perl for each check.
 local_query() { PATH=/usr/lib/postgresql/$NEXUS_PG_VERSION/bin:$PATH PGHOST=/run/postgresql PGTARGETSESSIONATTRS=any query "$@"; }
 
+# Print the first of these databases that accepts connections, or else template1. A limit of -2 marks an interrupted DROP.
+first_database() {
+  local name
+  for name; do
+    [ -z "$(query -d template1 -c "SELECT 1 FROM pg_database
+      WHERE datname = $(literal "$name") AND datallowconn AND datconnlimit <> -2" 2>/dev/null || echo unknown)" ] || break
+    name=template1
+  done
+  echo "$name"
+}
+
+# The superuser must be able to repair a database that was renamed or dropped.
+admin() {
+  PGDATABASE=$(first_database "$database" postgres)
+  [ "$PGDATABASE" = "$database" ] || echo "warning: the database $database is missing, so the default is $PGDATABASE" >&2
+  exec psql "$@"
+}
+
 # Print the first stored setting with which a commit can be lost. The arguments are further options of psql.
 unsafe_setting() {
   local safe=on,true,yes,1,remote_apply names=synchronous_commit,fsync,full_page_writes
@@ -303,12 +327,12 @@ report_problem() {
   fi
 }
 
-# A server without a free connection still serves its clients.
+# A server without a free connection still serves its clients, and a restart would bring no database back.
 check() {
   local output
   if output=$(unsafe_setting -c "SELECT pg_logical_emit_message(true, 'nexus', '')" 2>&1); then
     report_problem "$(grep ^ALTER <<<"$output")"
-  elif [[ $output == *'too many clients'* ]]; then
+  elif [[ $output == *'too many clients'* || $output == *'database "postgres"'* ]]; then
     report_problem ""
   else
     fail "${output%%$'\n'*}"
@@ -318,11 +342,10 @@ check() {
 main() {
   case $1 in serve | member) open_volume "$1" ;; preflight) ;; *) connect_to_leader ;; esac
   case $1 in
-    serve | member | check | preflight) "$@" ;;
+    serve | member | check | preflight | admin) "$@" ;;
     inspect) report_problem "$(unsafe_setting 2>/dev/null)" ;;
     dump | load) exec bash "${0%/*}/backup.sh" "$@" ;;
     psql) PGUSER=$owner PGPASSWORD=$password exec psql "${@:2}" ;;
-    admin) exec psql "${@:2}" ;;
     *) exit 64 ;;
   esac
 }

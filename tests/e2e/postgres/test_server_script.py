@@ -92,7 +92,7 @@ def test_unsafe_starts_are_refused(shell: Shell) -> None:
         NEXUS_PG_VERSION=18 refused serve
         NEXUS_PG_SET_no_such_parameter=1 refused serve
         NEXUS_PG_SET_shared_preload_libraries=missing refused member
-        POSTGRES_USER=other refused serve
+        NEXUS_ISOLATED=1 POSTGRES_USER=other refused serve
         echo 6 >.nexus-seed && refused member
         echo 6 db-1 >member && refused member && refused serve
         echo glibc 2.36 >pgdata/nexus-libc && refused serve
@@ -106,6 +106,28 @@ def test_unsafe_starts_are_refused(shell: Shell) -> None:
 
 def test_start_applies_the_owners_secret(shell: Shell) -> None:
     assert shell("serve; stop; POSTGRES_PASSWORD=staging; serve; server psql -h 127.0.0.1 -Atc 'SELECT 7'") == "7\n"
+
+
+@pytest.mark.parametrize(
+    ("database", "mistake", "repair"),
+    [
+        ("app", "ALTER DATABASE app RENAME TO old", "ALTER DATABASE old RENAME TO app"),
+        ("app", "DROP DATABASE app", "CREATE DATABASE app OWNER app"),
+        ("app", "ALTER ROLE app RENAME TO old", "ALTER ROLE old RENAME TO app"),
+        ("postgres", "ALTER DATABASE postgres RENAME TO old", "ALTER DATABASE old RENAME TO postgres"),
+    ],
+)
+def test_server_starts_without_its_database_and_reports_it(shell: Shell, database: str, mistake: str, repair: str) -> None:
+    lines = shell(f"""
+        export POSTGRES_DB={database} NEXUS_PG_EXTENSIONS=citext
+        serve; sql -d template1 -c '{mistake}'; stop
+        NEXUS_PG_EXTENSIONS=vector serve
+        server check
+        sql -c '{repair}'
+        server check
+        server psql -h 127.0.0.1 -Atc 'SELECT 7'
+    """).splitlines()
+    assert [line.split(": ")[0] for line in lines] == ["unusable", "7"]
 
 
 def test_check_passes_and_reports_what_no_restart_would_fix(shell: Shell) -> None:
