@@ -42,6 +42,7 @@ class Refusal(Enum):
     NO_CAPACITY = auto()  # no worker has the memory or the architecture for an instance
 
     # Identity
+    AGENTS_TOO_NEW = auto()
     AGENTS_TOO_OLD = auto()
     CLUSTER_FORMAT = auto()
     OTHER_CLUSTER = auto()

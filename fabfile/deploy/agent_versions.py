@@ -1,4 +1,4 @@
-"""Enforce the compatibility rule: a release works with the agents of the previous minor release, and no older ones."""
+"""Enforce the compatibility rule: a release changes only clusters of its own and the previous minor release."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ from ..artifacts.binaries import cache_dir
 from ..common.errors import RefusedError
 from ..common.refusals import Refusal
 from ..common.version import PREVIOUS_RELEASE, VERSION
+from ..console.output import print_warnings
 from ..facts.model import Facts
 from ..facts.paths import AGENT_ZIPAPP
-from ..health.agent_releases import fetch_releases
+from ..health.agent_releases import CURRENT_RELEASE, fetch_releases
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 
@@ -22,11 +23,26 @@ def find_outdated(remotes: Iterable[Remote], path: str = AGENT_ZIPAPP) -> dict[s
     return {host: version for host, version in fetch_releases(remotes, path).items() if version < PREVIOUS_RELEASE}
 
 
-def require_supported_cluster(fleet: Fleet, facts: Mapping[str, Facts]) -> frozenset[str]:
-    """Raise RefusedError if every reachable manager is too old. Otherwise return the hosts that have missed an upgrade."""
+def require_supported_cluster(
+    fleet: Fleet, facts: Mapping[str, Facts], *, leaving: str = "", read_only: bool = False
+) -> frozenset[str]:
+    """Check the agents of the reachable hosts, and return the hosts that have missed an upgrade.
+
+    Args:
+        leaving: A host that is being removed. It may be newer, so that it cannot prevent its removal by claiming to be.
+        read_only: Only warn about newer hosts.
+
+    Raises:
+        RefusedError: Any host is newer than this toolkit, or every manager is too old.
+    """
     installed = {name: file.sha256 for name, fact in facts.items() if (file := fact.files.get(AGENT_ZIPAPP))}
     current = build_agents(cache_dir(os.environ)).sha256  # usually all hosts have these, which saves a round trip
-    outdated = find_outdated([fleet[name] for name, checksum in installed.items() if checksum != current])
+    releases = fetch_releases([fleet[name] for name, checksum in installed.items() if checksum != current])
+    if refusal := _newer_refusal({name: release for name, release in releases.items() if name != leaving}):
+        if not read_only:
+            raise refusal
+        print_warnings([f"{refusal.message}; {refusal.hint}"])
+    outdated = {name: release for name, release in releases.items() if release < PREVIOUS_RELEASE}
     managers = [host.name for host in fleet.cluster.hosts_with_role("manager") if host.name in installed]
     if managers and all(name in outdated for name in managers):
         major, minor = max(outdated[name] for name in managers)
@@ -43,3 +59,22 @@ def refuse_outdated(hosts: Collection[str]) -> None:
     if hosts:
         message = f"the agents on {', '.join(sorted(hosts))} are too old for Nexus Ops {VERSION}; nothing was changed"
         raise RefusedError(Refusal.AGENTS_TOO_OLD, message, "upgrade them: inv deploy --hosts all")
+
+
+def refuse_newer(remotes: Iterable[Remote]) -> None:
+    """Raise RefusedError if a host's agents are from a newer minor release. Unreachable hosts are ignored."""
+    if refusal := _newer_refusal(fetch_releases(remotes)):
+        raise refusal
+
+
+def _newer_refusal(releases: Mapping[str, tuple[int, int]]) -> RefusedError | None:
+    """One newer host is enough: it may be the first of an upgrade, which a deploy would undo."""
+    newer = {name: release for name, release in releases.items() if release > CURRENT_RELEASE}
+    if not newer:
+        return None
+    release = "{}.{}".format(*max(newer.values()))
+    return RefusedError(
+        Refusal.AGENTS_TOO_NEW,
+        f"{', '.join(sorted(newer))}: the agents are from Nexus Ops {release}, so {VERSION} cannot deploy to this cluster",
+        f"upgrade this machine or CI job: run pipx install --force . in a checkout of {release} (docs/guides/upgrade.md)",
+    )

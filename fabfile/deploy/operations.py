@@ -112,7 +112,7 @@ def prepare_deploy(fleet: Fleet, request: DeployRequest, *, read_only: bool = Fa
     required = (request.hosts or ()) if request.required_hosts is None else request.required_hosts
     observed = observe_cluster(fleet, required, print_message, app=app, read_only=read_only)
     print_warnings(f"{error.message} (skipped)" for error in observed.unreachable)
-    outdated = require_supported_cluster(fleet, observed.facts)
+    outdated = require_supported_cluster(fleet, observed.facts, read_only=read_only)
     hosts = application = None
     if request.hosts is not None:
         hosts = prepare_cluster(fleet, observed, request.hosts, removed_host=request.removed_host, except_app=app)

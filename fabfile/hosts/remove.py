@@ -73,7 +73,7 @@ def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, comm
         HostError: No manager is reachable.
     """
     facts, errors = fleet.probe()
-    require_supported_cluster(fleet, facts)
+    require_supported_cluster(fleet, facts, leaving=host.name)
     ssh_error = next((error.short_reason for error in errors if error.host == host.name), "")
     servers = fleet.select(running_managers(fleet.cluster, facts))
     specs = (read_published_services(servers) or Published()).services.values()

@@ -23,6 +23,7 @@ from ..console.output import print_message
 from ..consul_client.application_lock import application_lock
 from ..consul_client.kv import Put
 from ..consul_client.published_services import fetch_published_services
+from ..deploy.agent_versions import refuse_newer
 from ..deploy.publish import ApplicationChange, fetch_application, publish_application
 from ..health.queries import manager_remotes
 from ..ssh.fleet import Fleet
@@ -107,9 +108,11 @@ def publish_service(
 
     Raises:
         OutdatedPlanError: The service is no longer as in `before`. Its application's other services may have changed.
+        RefusedError: The cluster is newer than this toolkit, which could drop the settings that it does not know.
     """
     servers = manager_remotes(fleet)
     with application_lock(servers, before.name, command, print_message) as lock:
+        refuse_newer([server for server in servers if not server.is_disconnected])  # never wait for a dead manager
         current = fetch_application(servers, before.name)
         if (current.specs.get(name), _routes_of(current, name)) != (before.specs[name], _routes_of(before, name)):
             raise OutdatedPlanError(f"the service {name}")

@@ -29,6 +29,7 @@ from ..console.output import confirm, print_json, print_message
 from ..consul_client.api import query_first_server
 from ..consul_client.application_lock import application_lock
 from ..consul_client.published_services import read_deployed_services
+from ..deploy.agent_versions import refuse_newer
 from ..deploy.container_data import fetch_container_risks, fetch_instance_risks, scales_down
 from ..deploy.data_risks import accept_risks, fetch_spec_risks, review_risks
 from ..deploy.file_edits import revert_on_failure
@@ -327,6 +328,7 @@ def rollback(
     name = resolve_service(cluster, name, env)
     with Fleet(cluster) as fleet:
         facts, _ = probe_when_unlocked(fleet, (), print_message)
+        refuse_newer([fleet[host] for host in facts])
         servers = fleet.select(reachable_managers(cluster, facts)) or manager_remotes(fleet)
         planned = query_first_server(servers, lambda consul: plan_service_rollback(consul, name))
         services = read_deployed_services(servers)

@@ -34,6 +34,7 @@ from ...console.audit_hooks import record_change_start
 from ...console.command import command
 from ...console.inputs import load_inventory, require_hosts_file
 from ...console.output import confirm, print_json, print_message, print_table, print_warnings
+from ...deploy.agent_versions import refuse_newer
 from ...deploy.data_risks import refuse_pending_risks
 from ...deploy.operations import DeployRequest, run_deploy
 from ...ssh.fleet import Fleet
@@ -77,6 +78,7 @@ def rotate(
     require_secrets(cluster, Services())
     with Fleet(cluster) as fleet:
         require_current_state(cluster)
+        refuse_newer(fleet)
         refuse_pending_risks(fleet)
     if kind == "tokens":
         print_message(

@@ -32,6 +32,7 @@ from ...consul_client.published_services import read_published_services
 from ...consul_client.snapshot_format import Snapshot, parse_snapshot
 from ...consul_client.snapshots import SavedSnapshot
 from ...delivery.plan import unavailable_warnings
+from ...deploy.agent_versions import refuse_newer
 from ...deploy.data_risks import accept_risks, describe_accepted, fetch_restore_risks, refuse_undeployed_edits
 from ...deploy.plan.observe import fetch_published
 from ...deploy.progress_views import create_progress
@@ -198,6 +199,7 @@ def restore(
     require_current_state(cluster)  # with outdated secrets, the ACL sync would delete newer hosts' tokens
     refuse_undeployed_edits(cluster)
     with _connect_managers(cluster) as (fleet, managers, secrets):
+        refuse_newer(managers)  # a restore also writes this release's ACL policies
         old = None
         if snapshot != NO_SNAPSHOT:
             path = Path(snapshot).expanduser()

@@ -19,9 +19,11 @@ from fabfile.facts.paths import AGENT_ZIPAPP
 from tests.support.refusals import refused
 
 PREVIOUS = "{}.{}.0".format(*PREVIOUS_RELEASE)
+MAJOR, MINOR = map(int, VERSION.split(".")[:2])
+NEXT = f"{MAJOR}.{MINOR + 1}.0"
 
 
-def check(directory: Path, **versions: str) -> frozenset[str]:
+def check(directory: Path, leaving: str = "", **versions: str) -> frozenset[str]:
     """Check a cluster whose hosts have agents of these versions. An empty version is a corrupt file."""
     remotes, facts = {}, {}
     for name, version in versions.items():
@@ -35,12 +37,11 @@ def check(directory: Path, **versions: str) -> frozenset[str]:
     fleet = MagicMock()
     fleet.__getitem__.side_effect = remotes.get
     fleet.cluster.hosts_with_role.return_value = [remote.host for name, remote in remotes.items() if name[0] == "m"]
-    return require_supported_cluster(fleet, facts)
+    return require_supported_cluster(fleet, facts, leaving=leaving)
 
 
 def test_previous_release_is_one_minor_version_behind() -> None:
-    major, minor = map(int, VERSION.split(".")[:2])
-    assert minor == 0 or (major, minor - 1) == PREVIOUS_RELEASE
+    assert MINOR == 0 or (MAJOR, MINOR - 1) == PREVIOUS_RELEASE
 
 
 def test_older_cluster_is_refused(tmp_path: Path) -> None:
@@ -56,3 +57,19 @@ def test_hosts_that_missed_an_upgrade_block_only_applications(tmp_path: Path) ->
 
 def test_corrupt_agents_do_not_block_their_repair(tmp_path: Path) -> None:
     assert not check(tmp_path, m1="")
+
+
+@pytest.mark.parametrize("newer", [NEXT, f"{NEXT}.dev0", f"{MAJOR}.{MINOR + 10}.0", f"{MAJOR + 1}.0.0"])
+def test_one_newer_host_is_refused(tmp_path: Path, newer: str) -> None:
+    with refused(Refusal.AGENTS_TOO_NEW, naming="w1"):
+        check(tmp_path, m1=VERSION, w1=newer)
+
+
+def test_newer_patch_release_is_accepted(tmp_path: Path) -> None:
+    assert not check(tmp_path, m1=f"{MAJOR}.{MINOR}.99")
+
+
+def test_newer_host_cannot_prevent_its_own_removal(tmp_path: Path) -> None:
+    assert not check(tmp_path, leaving="w1", m1=VERSION, w1=NEXT)
+    with refused(Refusal.AGENTS_TOO_NEW, naming="m1"):
+        check(tmp_path, leaving="w1", m1=NEXT, w1=NEXT)

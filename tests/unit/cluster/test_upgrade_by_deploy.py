@@ -48,7 +48,7 @@ def fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
         "push_inventory": lambda *_, **__: (),
         "has_leader": lambda *_, **__: False,
         "find_deploy_risks": lambda *_: (),
-        "require_supported_cluster": lambda *_: frozenset(),
+        "require_supported_cluster": lambda *_, **_options: frozenset(),
         "fetch_workload": lambda *_: None,
         **dict.fromkeys(("cluster_lock", "application_lock", "hosts_to_lock", "resolve_cluster", "push_state"), MagicMock()),
         **dict.fromkeys(("fetch_acl_drift", "refuse_orphans_and_duplicates", "refuse_unlisted_members"), Mock()),

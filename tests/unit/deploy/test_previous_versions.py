@@ -120,6 +120,7 @@ def store(monkeypatch: pytest.MonkeyPatch) -> Any:
     store.host = type("Host", (), {"name": "m1"})()  # a Remote has a Host here, not a name
     monkeypatch.setattr(changes, "manager_remotes", lambda fleet: [fleet])
     monkeypatch.setattr(changes, "application_lock", lambda *_: nullcontext(Mock(fence=CheckSession("lock", "session"))))
+    monkeypatch.setattr(changes, "refuse_newer", lambda _: None)
     return store
 
 
