@@ -97,17 +97,27 @@ def test_major_upgrade_by_dump_and_restore(database: Postgres, name: str, tmp_pa
     image = ensure_database_image(print, ["w1"])  # with the PostgreSQL of this machine's Debian release
     version = int(lab.run("w1", f"docker run --rm --network none {image} ls /usr/lib/postgresql"))
     env = {"PATH": f"/usr/lib/postgresql/{version}/bin:/usr/bin:/bin", "LANG": "C.UTF-8"}
-    both = {name: {"postgres": version, "image": image, "env": env, **ON_W1}, new: {"postgres": 17, **ON_W1}}
-    database.deploy(**both, web=client_of(name))
-    assert query(lab, "CREATE TABLE t (n serial); INSERT INTO t DEFAULT VALUES; SHOW server_version")[:2] == str(version)
+    if version == 17:
+        pytest.skip("this machine's Debian release has no older PostgreSQL")
+    old = {name: {"postgres": version, "image": image, "env": env, **ON_W1}}
+    database.deploy(**old, web=client_of(name))
+    schema = "CREATE EXTENSION pg_trgm; CREATE TABLE t (n serial, s text); CREATE INDEX ON t USING gin (s gin_trgm_ops)"
+    assert query(lab, f"{schema}; INSERT INTO t DEFAULT VALUES; SHOW server_version").startswith(f"{version}.")
 
+    both = {**old, new: {"postgres": 17, **ON_W1}}
+    database.deploy(**both, web=client_of(name))
     lab.inv_ok("service.stop", "web", "--yes")
     lab.inv_ok("volume.backup", f"{name}-data", dump, "--yes")
-    lab.inv_ok("volume.restore", f"{new}-data", dump, "--yes", timeout=SECONDS)
-    database.deploy(**both, web=client_of(new))
+    print(lab.inv_ok("volume.restore", f"{new}-data", dump, "--yes", timeout=SECONDS))
+    database.configure(**both, web=client_of(new))
+    lab.inv_ok("deploy", "--yes", timeout=SECONDS)
     lab.inv_ok("service.start", "web")
-    assert query(lab, "INSERT INTO t DEFAULT VALUES; TABLE t; SHOW is_superuser").split() == ["1", "2", "off"]
-    assert query(lab, "SHOW server_version").startswith("17.")
+    assert query(lab, "INSERT INTO t DEFAULT VALUES; SELECT n FROM t; SHOW is_superuser").split() == ["1", "2", "off"]
+    assert query(lab, "ALTER TABLE t ADD x int; SHOW server_version").startswith("17.")
+
+    database.configure(**both, web=client_of(name))
+    lab.inv_ok("deploy", "--yes", timeout=SECONDS)
+    assert query(lab, "SELECT n FROM t") == "1"
 
 
 def test_members_replicate_with_a_changed_superuser_password(database: Postgres) -> None:
