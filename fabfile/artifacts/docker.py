@@ -171,6 +171,11 @@ def temporary_tag(image: str, name: str) -> Iterator[str]:
         _run_docker("image", "rm", "--no-prune", "--", name)
 
 
+def pull_image(name: str, arch: str) -> None:
+    """Update an image from its registry. Raises NexusError."""
+    _run_docker("pull", "--quiet", "--platform", f"linux/{docker_arch(arch)}", "--", name)
+
+
 def push_image(name: str) -> str:
     """Return the output of `docker push`. Raises NexusError."""
     return _run_docker("push", "--", name).decode("utf-8", "replace")

@@ -33,6 +33,7 @@ SHARED_OPTION_HELP: Mapping[str, str] = {
     "hosts": "hosts to target, comma-separated: all, roles, names, globs, or !name to exclude (default: all)",
     "inventory_": "inventory file (default: $NEXUS_HOSTS, or hosts.yml in this or a parent directory)",
     "env": "environment of the application, such as staging (default: the application itself)",
+    "pull": "install patches: follow moved tags, rebuild on current base images, and update databases",
     "json": "print the result as JSON",
     "yes": "do not prompt for confirmation",
     "accept_risk": "IDs of the data risks to accept, comma-separated; --yes accepts none",

@@ -5,6 +5,8 @@ ID is therefore a digest of its inputs, whereas the ID of an image in the operat
 
 Layers contain timestamps, so a build without Docker's cache has new content. The application's record therefore has the
 inputs of each build, and a published build with the same inputs takes the place of a new one.
+
+`--pull` adds the digests of the base images to the ID of a build on a worker. Later deploys of the same files keep that ID.
 """
 
 from __future__ import annotations
@@ -35,6 +37,7 @@ from ..config.model.service import Service, Services
 from ..console.activity import Activity, collapsed_output
 from ..workspace.git import list_tracked_files
 from . import model
+from .base_images import PULL_SUFFIX, BasePuller
 from .variants import Builds, name_version
 
 _MAX_PARALLEL_BUILDS = 3
@@ -58,6 +61,7 @@ class ImageBuilder:
         variants: The builds of each image name. It starts with the published ones.
         inputs: Those of each build, by its ID. It starts with the recorded ones.
         is_lost: Whether a service's workers can no longer get the image with this name and architecture.
+        puller: None without `--pull`.
         local: The images in the operator's Docker, by the ID of the build.
         deferred: The builds that are left to workers, likewise.
     """
@@ -70,6 +74,7 @@ class ImageBuilder:
     variants: dict[str, Builds]
     inputs: dict[str, BuildInputs]
     is_lost: Callable[[Service, str, str], bool]
+    puller: BasePuller | None = None
     local: dict[str, LocalImage] = field(default_factory=dict)
     deferred: dict[str, WorkerBuild] = field(default_factory=dict)
     _contexts: dict[tuple[str, str], Path] = field(default_factory=dict)  # those that are checked, with their Dockerfiles
@@ -150,19 +155,23 @@ class ImageBuilder:
         builds = self._run_builds(service, build, directory, architectures, context)
         is_unedited = cache(lambda: read_context(build, directory) == context)  # during the build
         for arch, built in builds.items():
-            if not (context and (inputs := self._read_inputs(reference, build, context, arch))):
+            is_pulled = built in self.deferred and PULL_SUFFIX in built  # this machine's base images are irrelevant
+            if is_pulled or not (context and (inputs := self._read_inputs(reference, build, context, arch))):
                 continue
             if known := self._find_equivalent(service, inputs, arch, built):
                 builds[arch] = known
+                self.inputs[known] = replace(self.inputs[known], pulled=inputs.pulled)
             elif is_unedited():
                 self.inputs[built] = inputs
         return builds
 
     def _read_inputs(self, reference: str, build: ImageBuild, context: BuildContext, arch: str) -> BuildInputs | None:
         """Return None if the build may have other inputs, so that only its result shows whether it has changed."""
-        names = base_images(context.dockerfile.decode(errors="replace"), {"TARGETARCH": docker_arch(arch), **build.args})
-        bases = []
-        for name in sorted(names):
+        names, bases = _base_names(build, context, arch), []
+        digest = content_hash([model.worker_repository(reference, self.app), arch, context.digest])[:32]
+        fresh = {name for name in names if self.puller and self.puller.pulled.get(name)}
+        pulled = {name for known in self.inputs.copy().values() if known.digest == digest for name in known.pulled}
+        for name in sorted(names - (pulled - fresh)):  # an older copy on this machine must not undo a `--pull`
             with suppress(NexusError):  # BuildKit does not store the images that it pulls
                 bases.append(docker.inspect_image(name))
         try:
@@ -172,7 +181,7 @@ class ImageBuilder:
             return None
         if has_triggers or context.adds_urls or any("$" in name for name in names):
             return None
-        return BuildInputs(content_hash([model.worker_repository(reference, self.app), arch, context.digest])[:32], digests)
+        return BuildInputs(digest, digests, tuple(sorted(pulled | fresh)))
 
     def _find_equivalent(self, service: Service, inputs: BuildInputs, arch: str, built: str) -> str | None:
         """Return the ID of a known build with these inputs that workers can get. Desired versions come first."""
@@ -198,10 +207,21 @@ class ImageBuilder:
         context = cache(lambda: known or read_context(build, directory))
         buildkit, secrets = needs_buildkit(build, directory), self._secrets_of(build)
         prefix = model.worker_repository(reference, self.app) + WORKER_BUILD_TAG
-        on_workers = {name for builds in self.variants.values() for name in builds.values() if name.startswith(prefix)}
+        on_workers = [name for key, own in self.variants.items() for name in (*own.values(), key) if name.startswith(prefix)]
+
+        def plain_id(arch: str) -> str:
+            return prefix + (build.recipe_digest(arch) if build.recipe else content_hash([arch, context().digest])[:32])
+
+        def published_id(arch: str) -> str | None:
+            return next((name for name in on_workers if name.startswith(plain_id(arch))), None)
 
         def defer(arch: str) -> str:
-            name = prefix + (build.recipe_digest(arch) if build.recipe else content_hash([arch, context().digest])[:32])
+            name, bases = published_id(arch) or plain_id(arch), tuple[str, ...]()
+            if self.puller:
+                names = _base_names(build, context(), arch)
+                bases = self.puller.pin(names)
+                if bases or (build.recipe and all("@" in base for base in names)):
+                    name = plain_id(arch) + self.puller.suffix(bases, installs_packages=bool(build.recipe))
             self.deferred[name] = WorkerBuild(
                 settings=build,
                 directory=directory,
@@ -209,6 +229,7 @@ class ImageBuilder:
                 arch=arch,
                 needs_buildkit=buildkit,
                 secrets=secrets,
+                bases=bases,
             )
             return name
 
@@ -218,7 +239,7 @@ class ImageBuilder:
 
         if build.recipe:
             return {arch: defer(arch) for arch in architectures}
-        builds = {arch: name for arch in architectures if on_workers and (name := defer(arch)) in on_workers}
+        builds = {arch: defer(arch) for arch in architectures if published_id(arch)}
         pending = set(architectures) - builds.keys()
         if builds and not pending:
             return builds
@@ -231,6 +252,9 @@ class ImageBuilder:
                 raise
             self.report(f"{service.name}: a worker builds {reference} ({error.message})")
             return builds | {arch: leave_to_worker(arch) for arch in pending}
+        if self.puller:
+            for arch in sorted(pending or {native}, key=lambda arch: (arch != native, arch)):
+                self.puller.pull(_base_names(build, context(), arch), arch)
         # The classic builder moves the tags of base images to the platform of a build. The native build moves them back.
         for arch in sorted(pending - {native}):
             tag = reference if len(architectures) == 1 else f"{model.image_repository(reference)}:nexus-{arch}"
@@ -312,6 +336,10 @@ def unset_argument_warnings(services: Services) -> Iterator[str]:
                 f"{service.name}: the build gets no value for ARG {names}, because env applies only at run time; "
                 "set public values in build.args, or add a default in the Dockerfile"
             )
+
+
+def _base_names(build: ImageBuild, context: BuildContext, arch: str) -> set[str]:
+    return base_images(context.dockerfile.decode(errors="replace"), {"TARGETARCH": docker_arch(arch), **build.args})
 
 
 def _reference(service: Service) -> str:

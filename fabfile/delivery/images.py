@@ -37,6 +37,7 @@ from ..ssh.errors import checked, command_error
 from ..ssh.execute import CommandLimits, CommandResult
 from ..ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
 from ..ssh.remote import Remote
+from .base_images import PULL_SUFFIX
 from .model import ImageAssets, assets_to_extract, image_repository
 from .progress import ProgressListener, run_with_progress, with_upload_progress
 
@@ -86,12 +87,15 @@ def build_on_worker(remote: Remote, name: str, build: WorkerBuild, progress: Pro
             progress.step(host, shorten(tail[-1], _MAX_STEP_LENGTH))
 
     script = ["sh", "-c", load_shell_script("build-image"), "build-image", ""]
-    arguments = [name, docker_arch(build.arch), str(int(build.needs_buildkit))]
+    arguments = [name, docker_arch(build.arch), str(int(build.needs_buildkit)), " ".join(build.bases)]
+    options = docker.build_options(build.settings, build.arch)
+    if build.settings.recipe and PULL_SUFFIX in name:
+        options.append("--no-cache")  # the cache has the earlier packages
     secrets = [b64encode(build.secrets[secret_id].encode()) + b"\n" for secret_id in build.settings.secrets]
     with tempfile.NamedTemporaryFile(prefix="nexus-context-") as reader:
         context.pack(Path(reader.name))
         result = remote.run(
-            [*script, *arguments, *docker.build_options(build.settings, build.arch)],
+            [*script, *arguments, *options],
             chain(secrets, [b"\n"], iter(lambda: reader.read(1 << 17), b"")),
             on_line=on_line,
             limit=_BUILD_LIMIT,
@@ -270,14 +274,19 @@ def _extract_on_host(remote: Remote, pending: Collection[ImageAssets]) -> list[s
     """Pull the images and extract their assets. Returns a message for each failure."""
     errors = []
     for assets in pending:
-        pull = ["sh", "-s", "--", "", "pull", assets.image, docker_auth_key(image_registry(assets.image))]
-        result = remote.run(pull, [load_shell_script("images").encode()], limit=_EXTRACT_LIMIT, repeat=True)
+        result = pull_missing_image(remote, assets.image)
         if not result.code:
             argv = ["python3", "-I", AGENT_ZIPAPP, "assets", assets.service, assets.image, assets.directory]
             result = remote.run(argv, limit=_EXTRACT_LIMIT, repeat=True)
         if result.code:
             errors.append(f"{assets.service}: {assets.image}: {_last_error_line(result)}")
     return errors
+
+
+def pull_missing_image(remote: Remote, image: str) -> CommandResult:
+    """Pull an image that the host lacks, with the login that a deploy has installed. The caller checks the exit code."""
+    argv = ["sh", "-s", "--", "", "pull", image, docker_auth_key(image_registry(image))]
+    return remote.run(argv, [load_shell_script("images").encode()], limit=_EXTRACT_LIMIT, repeat=True)
 
 
 def _last_error_line(result: CommandResult) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 from collections.abc import Collection, Mapping
 from typing import NamedTuple, get_args
 
@@ -22,6 +23,7 @@ from . import model
 from .model import is_eligible_host
 from .variants import host_architectures, images_of, with_variants
 
+DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 _TAG_LOOKUP_TIMEOUT = 40.0  # seconds per tag
 
 

@@ -13,11 +13,12 @@ from ..facts.model import Facts
 from ..ssh.fleet import Fleet
 from ..workspace.vault.store import Vault
 from . import model
+from .base_images import BasePuller
 from .build_images import ImageBuilder
 from .images import find_missing_images
-from .registry_images import with_registry_architectures
+from .registry_images import Lookup, query_registry, with_registry_architectures
 from .tags import pin_tags
-from .variants import published_variants, with_variants
+from .variants import preferred_variants, with_variants
 
 
 def resolve_service_images(
@@ -58,6 +59,13 @@ def _resolve_local_images(
             return False
         return all(find_missing_images(fleet, dict.fromkeys(hosts, (image,)), facts).values())
 
+    def query(tag: str) -> Lookup:
+        workers = [host.name for host in cluster.hosts_with_role("worker") if host.name in facts]
+        ready = next((name for name in workers if facts[name].docker == "ready"), None)
+        return query_registry(fleet, ready, tag) if ready else Lookup(error="no reachable worker has Docker")
+
+    own = {model.image_repository(service.image or "") for service in local}
+    puller = BasePuller(at=services.pulled_at, own=own, query=query, report=report) if services.pulled_at else None
     record = published.records.get(services.app)
     directory = (services.source or cluster.source).parent
     stored = Vault(cluster.state).load() if any(map(build_secret_names, local)) else None
@@ -67,9 +75,10 @@ def _resolve_local_images(
         state=cluster.state,
         secrets=stored.app_values(services.app) if stored else {},
         report=report,
-        variants=published_variants(published),
+        variants=preferred_variants(published),
         inputs=dict(record.builds) if record else {},
         is_lost=is_lost,
+        puller=puller,
     )
     names = builder.resolve(local, {service.name: architectures(service) for service in local})
     variants = {name: builder.variants[name] for name in names.values()}
@@ -77,6 +86,8 @@ def _resolve_local_images(
         s: builder.local[b].volumes for s, name in names.items() for b in variants[name].values() if b in builder.local
     }
     summary = tuple(_summarize(s, names[s.name], variants[names[s.name]]) for s in local if not s.is_member)
+    if puller:
+        summary += tuple(f"the base image {tag} is {digest}" for tag, digest in sorted(puller.digests.items()) if digest)
     in_use = {build for builds in builder.variants.values() for build in builds.values()}
     inputs = {build: own for build, own in builder.inputs.items() if build in in_use}
     images = ResolvedImages(summary, {**builder.deferred, **builder.local}, volumes, inputs)

@@ -1,13 +1,12 @@
 """Pin the tags of the images that workers pull, so that all instances of a version run the same image.
 
-A tag is resolved when a service first uses it, or on every deploy with `pull: always`. It is pinned to the registry's
-digest. Without a registry, each worker is pinned to the image that it has under that tag.
+A tag is resolved when a service first uses it, and again with `pull: always` or `--pull`. It is pinned to the
+registry's digest. Without a registry, each worker is pinned to the image that it has under that tag.
 """
 
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
@@ -17,15 +16,15 @@ from nexus_agents.protocol.spec import RolledBackVersion, ServiceSpec
 from ..common.errors import NexusError, parsing_host_data
 from ..common.formatting import Reporter, join_truncated
 from ..config.inventory.registries import has_local_image
-from ..config.model.service import Published, Service, Services
+from ..config.model.service import Published, Service, Services, is_skipped_by_pull
 from ..console.verbosity import is_verbose
 from ..facts.model import Facts
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
 from . import model, registry_images
+from .registry_images import DIGEST
 
-_DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
-_PIN_HINT = "hint: a deploy does not follow a tag that has moved: change the tag, or set pull: always"
+_PIN_HINT = "hint: a deploy does not follow a tag that has moved: change the tag, pass --pull, or set pull: always"
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,20 +52,21 @@ def pin_tags(
     report: Reporter,
     docker_installs: Collection[str] = (),
 ) -> tuple[Services, tuple[str, ...]]:
-    """Pin each tag, and report new digests. A tag that is already deployed causes no query, unless `pull` is `always`.
+    """Pin each tag, and report new digests. A tag that is already deployed causes no query, unless it is pulled.
 
     Args:
         docker_installs: The hosts that have received Docker since the probe. If there are any, only the services that
             had no worker to query before are pinned.
 
     Returns:
-        The services, and a line for the plan for each new digest of a service with `pull: always`.
+        The services, and a line for the plan for each new digest of a service that is pulled.
 
     Raises:
         NexusError: Neither the registry nor a worker has an image with `pull: always`.
     """
     resolver, entries, summary = _Resolver(fleet, report), [], []
     notes: dict[tuple[str, bool], list[str]] = {}  # (text, whether it needs the hint) -> services
+    skipped = []
     for service in services:
         hosts = model.eligible_hosts(service, fleet.cluster.hosts, facts, published)
         workers = [name for name in hosts if facts[name].docker == "ready"]
@@ -75,19 +75,26 @@ def pin_tags(
             continue
         workers += [name for name in hosts if name in docker_installs]
         deployed = _deployed_pin(service, published.services)
-        pin = resolver.resolve(service, deployed, workers)
+        is_pulled = service.pull == "always"
+        if services.pulled_at and deployed and not is_pulled:
+            is_pulled = not is_skipped_by_pull(service)
+            skipped += [] if is_pulled else [f"{service.name} ({service.image})"]
+        pin = resolver.resolve(service, deployed, workers, is_pulled)
         entries.append(replace(service, image=pin.image, image_ids=pin.ids))
         if not (workers or deployed):
             continue
-        if service.pull == "always" and pin != deployed and not docker_installs:
+        if is_pulled and pin != deployed and not docker_installs:
             summary.append(f"{service.name}: {resolver.describe(pin, workers)}")
         elif pin != deployed or is_verbose():
-            stays_pinned = service.pull != "always" and bool(deployed or pin.digest)
+            stays_pinned = not (is_pulled or services.pulled_at) and bool(deployed or pin.digest)
             notes.setdefault((resolver.describe(pin, workers), stays_pinned), []).append(service.name)
     for (text, _), names in notes.items():
         report(f"{join_truncated(names, 3)}: {text}")
     if any(needs_hint for _, needs_hint in notes):
         report(_PIN_HINT)
+    if skipped:
+        report(f"--pull skips services with a writable volume: {', '.join(skipped)}")
+        report("hint: a tag can move to a new major version; to update them, change the tag or set pull: always")
     return replace(services, entries=tuple(entries)), tuple(summary)
 
 
@@ -116,27 +123,27 @@ class _Resolver:
         self._lookups: dict[str, registry_images.Lookup] = {}
         self._stored: dict[tuple[str, str], _StoredImage | None] = {}
 
-    def resolve(self, service: Service, deployed: _Pin | None, workers: list[str]) -> _Pin:
-        tag, always = service.image or "", service.pull == "always"
-        if not workers or (not always and deployed and (deployed.digest or deployed.ids)):
+    def resolve(self, service: Service, deployed: _Pin | None, workers: list[str], is_pulled: bool) -> _Pin:
+        tag = service.image or ""
+        if not workers or (not is_pulled and deployed and (deployed.digest or deployed.ids)):
             return deployed or _Pin(tag)
-        if not always:
+        if service.pull != "always" and not (deployed and deployed.digest):
             stored = self._find_stored(tag, workers)
-            if deployed and stored:  # it may be running, and a pin would restart it
+            if deployed and stored and not is_pulled:  # it may be running, and a pin would restart it
                 return deployed
             if len(stored) == len(workers) and not any(image.is_pulled for image in stored.values()):
                 return _Pin(tag, self._stored_ids(tag, workers))  # a registry's image of that name would be another one
         if tag not in self._lookups:
             self._lookups[tag] = registry_images.query_registry(self._fleet, workers[0], tag)
         digest, reason, _ = self._lookups[tag]
-        if _DIGEST.fullmatch(digest):
+        if DIGEST.fullmatch(digest):
             return _Pin(f"{tag}@{digest}")
-        if always:
+        if is_pulled:
             return self._fall_back(service, deployed, workers, reason or "the digest is invalid")
         return _Pin(tag, self._stored_ids(tag, workers))  # if no worker has it, their pulls report the cause
 
     def _fall_back(self, service: Service, deployed: _Pin | None, workers: list[str], reason: str) -> _Pin:
-        """Choose the image of a service with `pull: always` while its registry does not respond."""
+        """Choose the image of a service that is pulled while its registry does not respond."""
         tag = service.image or ""
         ids = {} if deployed and deployed.digest else self._stored_ids(tag, workers)
         if deployed and set(ids.values()) <= set(deployed.ids.values()):
@@ -179,4 +186,4 @@ def _inspect(remote: Remote, tag: str) -> _StoredImage | None:
     result = remote.run(["docker", "image", "inspect", tag], repeat=True)
     with parsing_host_data(remote.host.name, f"the image {tag}"):
         [image] = json.loads(result.stdout)
-        return _StoredImage(image["Id"], bool(image.get("RepoDigests"))) if _DIGEST.fullmatch(image["Id"]) else None
+        return _StoredImage(image["Id"], bool(image.get("RepoDigests"))) if DIGEST.fullmatch(image["Id"]) else None

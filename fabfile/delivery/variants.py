@@ -29,6 +29,21 @@ def published_variants(published: Published) -> dict[str, Builds]:
     return known
 
 
+def preferred_variants(published: Published) -> dict[str, Builds]:
+    """Return `published_variants` in the order in which a deploy chooses among builds of the same files.
+
+    A version that was rolled back comes first, because the rollback lasts only while a deploy arrives at that version.
+    A database cannot be rolled back, so it returns to its previous image if a new one has failed.
+    """
+    specs, rollouts = published.services.values(), published.versions.rollouts if published.versions else {}
+    failed = (rollouts.get(spec.name) for spec in specs if spec.group)
+    first = (
+        *(spec.rolled_back_from.image for spec in specs if spec.rolled_back_from),
+        *(rollout.previous.image for rollout in failed if rollout and rollout.has_failed and rollout.previous),
+    )
+    return {name: {} for name in first if name} | published_variants(published)
+
+
 def host_architectures(facts: Mapping[str, Facts], published: Published) -> dict[str, str]:
     """Return the known architectures by host, including those of unreachable hosts."""
     hosts = published.hosts.hosts if published.hosts else {}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import replace
 
 from invoke.context import Context
@@ -108,6 +109,7 @@ def plan(
     c: Context,
     hosts: str = "",
     env: str = "",
+    pull: bool = False,
     inventory_: str = "",
     json: bool = False,
     brief: bool = False,
@@ -117,7 +119,7 @@ def plan(
 ) -> None:
     """Show what deploy would change, as diffs."""
     file = plan_file.plan_output_path(out) if out else None
-    cluster, request = _load_request(inventory_, hosts, env)
+    cluster, request = _load_request(inventory_, hosts, env, time.time() if pull else 0)
     with Fleet(cluster) as fleet:
         deploy_plan = prepare_deploy(fleet, request, read_only=True)
     if json:
@@ -132,20 +134,28 @@ def plan(
         raise Exit(code=2)
 
 
-def _load_request(inventory: str, selector: str, environment: str) -> tuple[Cluster, DeployRequest]:
+def _load_request(inventory: str, selector: str, environment: str, pulled_at: float) -> tuple[Cluster, DeployRequest]:
     """Request the cluster flow if the project has a hosts.yml, and the application flow if it has a services.yml.
 
     An environment, which may be a pull request's preview, never changes hosts unless `--hosts` selects them.
     Without `--hosts` or a change to hosts.yml, a host that is down does not block the application.
+
+    Args:
+        pulled_at: The time of `--pull` in Unix seconds, or 0.
     """
     if selector:
         require_hosts_file(inventory)
     cluster, services = load_with_services(inventory, environment)
+    if pulled_at:
+        if not services.source:
+            raise InputError(["--pull: this project has no services.yml"], "run it in the project of each application")
+        services = services.with_pull(pulled_at)
     state = read_cached_state(cluster.state)
     skips_unreachable = not selector and state and state.inventory and not find_undeployed_edits(cluster, state.inventory)
     selector = selector or ("all" if cluster.has_hosts_file and not environment else "")
+    options = f"{f' --hosts {selector}' if selector else ''}{f' --env {environment}' if environment else ''}"
     return cluster, DeployRequest(
-        command=f"deploy{f' --hosts {selector}' if selector else ''}{f' --env {environment}' if environment else ''}",
+        command=f"deploy{options}{' --pull' if pulled_at else ''}",
         hosts=select_hosts(cluster, selector) if selector else None,
         services=services if services.source else None,
         required_hosts=() if skips_unreachable else None,
@@ -165,6 +175,7 @@ def deploy(
     hosts: str = "",
     plan_: str = "",
     env: str = "",
+    pull: bool = False,
     inventory_: str = "",
     yes: bool = False,
     accept_risk: str = "",
@@ -176,7 +187,10 @@ def deploy(
     saved_plan = plan_file.read_plan(plan_) if plan_ else None
     if saved_plan and hosts:
         raise InputError([f"--hosts {hosts}: the saved plan already selects the hosts"], f"inv deploy {plan_}")
-    cluster, request = _load_request(inventory_, saved_plan.hosts if saved_plan else hosts, env)
+    if saved_plan and pull and not saved_plan.pulled_at:
+        raise InputError(["--pull: the plan was saved without it"], f"inv plan --pull --out {plan_}")
+    pulled_at = saved_plan.pulled_at if saved_plan else time.time() if pull else 0
+    cluster, request = _load_request(inventory_, saved_plan.hosts if saved_plan else hosts, env, pulled_at)
     progress = JsonProgress() if json else None
     risks = parse_comma_list("--accept-risk", accept_risk)
     request = replace(request, yes=yes, accepted_risks=risks, progress=progress or request.progress)

@@ -48,7 +48,8 @@ def plan_output_path(file: str) -> Path:
 def write_plan(path: Path, plan: DeployPlan, hosts: str) -> None:
     """Save the plan to a file. `hosts` is the value of `--hosts`."""
     author = operator_name()
-    header = saved.SavedPlan(VERSION, plan.cluster.name, hosts, author, int(time.time()), {}, ())
+    pulled_at = plan.application.services.pulled_at if plan.application else 0
+    header = saved.SavedPlan(VERSION, plan.cluster.name, hosts, author, int(time.time()), {}, (), pulled_at)
     write_atomically(path, saved.serialize_plan(saved.with_digests(header, outline_plan(plan), plan.flows[0].secrets)))
     if names := _locally_built_services(plan):
         print_message(
@@ -98,7 +99,7 @@ def check_plan_current(file: str, saved_plan: saved.SavedPlan, current_plan: Dep
         raise RefusedError(
             Refusal.PLAN_OUTDATED,
             "\n".join((headline, *(f"  {line}" for line in lines))),
-            _REPLAN_HINT.format(file) + push_hint * bool(built),
+            _REPLAN_HINT.format(file + " --pull" * bool(saved_plan.pulled_at)) + push_hint * bool(built),
         )
 
 

@@ -45,7 +45,7 @@ def is_replaced(server: Service, deployed: Database) -> bool:
     spec, recipe = deployed.service, postgres.recipe_of(deployed.service)
     if deployed.members:
         build, built = _member_build(server, recipe), spec.variants.get(str(spec.image), {})
-        has_same_image = all(name.endswith(build.recipe_digest(arch)) for arch, name in built.items())
+        has_same_image = all(build.recipe_digest(arch) in name for arch, name in built.items())
     else:
         has_same_image = server.local or server.image in (spec.image, str(spec.image).partition("@")[0])
     return not has_same_image or server.postgres.members != (len(deployed.members) or 1)

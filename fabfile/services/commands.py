@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, replace
@@ -112,6 +113,7 @@ def list_(c: Context, name: str = "", env: str = "", inventory_: str = "", json:
 def deploy(
     c: Context,
     name: str = "",
+    pull: bool = False,
     update_databases: bool = False,
     env: str = "",
     inventory_: str = "",
@@ -129,8 +131,8 @@ def deploy(
         message = with_suggestion(f"{name} is not in {SERVICES_FILE}", name, [service.short_name for service in services])
         raise InputError([message], "inv service.list")
     request = DeployRequest(
-        command=f"service.deploy{f' --name {name}' if name else ''}",
-        services=replace(services, updates_databases=update_databases),
+        command=f"service.deploy{f' --name {name}' if name else ''}{' --pull' * pull}",
+        services=services.with_pull(time.time()) if pull else replace(services, updates_databases=update_databases),
         awaited=awaited,
         yes=yes,
         accepted_risks=parse_comma_list("--accept-risk", accept_risk),

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from nexus_agents.protocol.codec import OPTIONAL
 from nexus_agents.protocol.spec import content_hash
 
 
@@ -40,7 +41,7 @@ class ImageBuild:
     recipe: int = 0
 
     def recipe_digest(self, arch: str) -> str:
-        """Return the end of the name of the image that a worker builds from a `recipe`."""
+        """Return the digest in the name of the image that a worker builds from a `recipe`."""
         return content_hash([arch, [self.recipe, self.args]])[:32]
 
 
@@ -77,6 +78,7 @@ class WorkerBuild:
     arch: str
     needs_buildkit: bool
     secrets: Mapping[str, str] = field(repr=False)  # the values, by ID
+    bases: tuple[str, ...] = ()  # `TAG@DIGEST` of each base image that the worker pulls first
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,10 +88,12 @@ class BuildInputs:
     Attributes:
         digest: Of its repository, its architecture and its build context.
         bases: The content digests of those of its base images that were in the operator's Docker.
+        pulled: The names of the base images that `--pull` has updated. Other machines may have older ones.
     """
 
     digest: str
     bases: tuple[str, ...] = ()
+    pulled: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
 
     def covers(self, other: BuildInputs) -> bool:
         """Return whether `other` has nothing new. A base image that a machine lacks counts as unchanged."""

@@ -281,6 +281,7 @@ class Services:
         contents: The content of the local files that services refer to, by SHA-256.
         app: The application. An environment is an application of its own, such as `shop-staging`.
         environment: The name that was passed to `--env`, or "".
+        pulled_at: When the operator passed `--pull`, in Unix seconds, or else 0. A saved plan keeps its own time.
     """
 
     entries: tuple[Service, ...] = ()
@@ -289,6 +290,7 @@ class Services:
     app: str = DEFAULT_APP
     environment: str = ""
     updates_databases: bool = False  # the operator has asked for `postgres.RECIPE`
+    pulled_at: int = 0
 
     def __iter__(self) -> Iterator[Service]:
         return iter(self.entries)
@@ -300,6 +302,10 @@ class Services:
     def file_name(self) -> str:
         """The name of the file, for messages."""
         return self.source.name if self.source else "services.yml"
+
+    def with_pull(self, at: float) -> Services:
+        """Return the services for a deploy with `--pull`. `at` is in Unix seconds."""
+        return replace(self, pulled_at=int(at), updates_databases=True)
 
     def service(self, name: str) -> Service:
         """Return the service with this name. Raises KeyError if it does not exist."""
@@ -350,6 +356,11 @@ def host_path(mount: VolumeMount) -> str:
 def writes_data(mount: VolumeMount) -> bool:
     """Return whether a mount is writable, and is not a socket, a device or a similar system path."""
     return not (mount.read_only or _NON_DATA_PATH.fullmatch(mount.source))
+
+
+def is_skipped_by_pull(spec: ServiceSpec) -> bool:
+    """Return whether `--pull` keeps its registry image: a tag can move to a version that converts the data for good."""
+    return not spec.engine and any(map(writes_data, spec.volumes))
 
 
 def desired_services(services: Services) -> DesiredServices:

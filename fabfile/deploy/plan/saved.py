@@ -52,6 +52,7 @@ class SavedPlan:
         at: The creation time, in Unix seconds.
         inputs: The digest of each input, by name.
         steps: The digests of the steps and goals.
+        pulled_at: The time of `--pull` in Unix seconds, or 0.
     """
 
     product: str
@@ -61,6 +62,7 @@ class SavedPlan:
     at: int
     inputs: Mapping[str, str]
     steps: tuple[str, ...]
+    pulled_at: int = 0
 
 
 def with_digests(header: SavedPlan, outline: PlanOutline, secrets: Secrets) -> SavedPlan:
@@ -154,7 +156,8 @@ def parse_plan(content: bytes) -> SavedPlan:
     try:
         texts = {name: _require_str(data[name]) for name in ("product", "cluster", "hosts", "operator")}
         inputs = {name: _require_str(value) for name, value in dict(data["inputs"]).items()}
-        return SavedPlan(**texts, at=int(data["at"]), inputs=inputs, steps=tuple(map(_require_str, data["steps"])))
+        steps, pulled_at = tuple(map(_require_str, data["steps"])), int(data.get("pulled_at", 0))
+        return SavedPlan(**texts, at=int(data["at"]), inputs=inputs, steps=steps, pulled_at=pulled_at)
     except (KeyError, TypeError, ValueError):
         raise JsonError("is a corrupt plan file") from None
 

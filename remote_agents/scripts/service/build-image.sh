@@ -1,14 +1,16 @@
 #!/bin/sh
 # Build an image on a worker, within the CPU and memory that its services leave.
 #
-# usage: build-image.sh ROOT IMAGE ARCH BUILDKIT OPTION…
+# usage: build-image.sh ROOT IMAGE ARCH BUILDKIT BASES OPTION…
 #
 # stdin has one line of base64 per secret, an empty line, and a tar.gz with `Dockerfile` and the directory `context`.
 # ARCH is the expected architecture, as Docker names it.
 # BUILDKIT is 1 or 0; only the classic builder applies a memory limit. The options are passed to `docker build`.
+# BASES has TAG@DIGEST for each base image to update first, separated by spaces.
 set -eu
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export PATH
+MAX_BUILDKIT_CACHE=2GB
 
 # Print the options that confine the build. Without its own limit, it would cause services to be killed first.
 limits() {
@@ -53,6 +55,20 @@ read_secrets() {
   done
 }
 
+# Move the tags, so that later builds use the new images too. images.sh removes the old ones once nothing uses them.
+update_bases() {
+  for base in $bases; do
+    if old=$(docker image inspect --format '{{if .RepoDigests}}{{.Id}}{{end}}' "${base%@*}" 2>/dev/null) && [ -z "$old" ]; then
+      continue   # it was built or loaded here, so a registry's image of that name would be another one
+    fi
+    docker pull --quiet "$base" 2>&1
+    docker tag "$base" "${base%@*}"
+    if [ -n "$old" ] && [ "$(docker image inspect --format '{{len .RepoTags}}' "$old" 2>/dev/null)" = 0 ]; then
+      touch "$records_dir/$old"
+    fi
+  done
+}
+
 # Earlier stages and failed builds leave untagged images. Mark them as managed, so that images.sh removes them later.
 finish() {
   for id in $(docker image ls --quiet --no-trunc --filter dangling=true); do
@@ -62,15 +78,19 @@ finish() {
   for record in "$work"/buildx/refs/*/*/*; do
     if [ -n "${BUILD_SECRET_0+set}" ]; then docker buildx history rm "${record##*/}" >/dev/null 2>&1 || :; fi
   done
+  if [ "$DOCKER_BUILDKIT" = 1 ]; then   # newer versions of buildx have renamed the option
+    docker builder prune --all --force --keep-storage $MAX_BUILDKIT_CACHE >/dev/null 2>&1 ||
+      docker builder prune --all --force --reserved-space $MAX_BUILDKIT_CACHE >/dev/null 2>&1 || :
+  fi
   docker image rm "$image.new" >/dev/null 2>&1 || :
   rm -rf "$work"
 }
 
 main() {
-  root=$1 image=$2 arch=$3 DOCKER_BUILDKIT=$4
+  root=$1 image=$2 arch=$3 DOCKER_BUILDKIT=$4 bases=$5
   export DOCKER_BUILDKIT BUILDX_BUILDER=default   # another builder could have another network
   export BUILDX_NO_DEFAULT_ATTESTATIONS=1
-  shift 4
+  shift 5
   records_dir=$root/var/lib/nexus-worker/images
   mkdir -p "$records_dir"
   exec 9>"$root/var/lib/nexus-worker/build-lock"
@@ -84,6 +104,7 @@ main() {
   (umask 022 && tar -xzp --no-same-owner --warning=no-timestamp -C "$work")
   systemctl start docker.service
   require_isolation
+  update_bases
   options=$(limits)
   # Only the classic builder's output is needed later. BuildKit's may contain secrets.
   if [ "$DOCKER_BUILDKIT" = 1 ]; then log=/dev/null; else log=$work/log; fi

@@ -18,11 +18,11 @@ import pytest
 
 from fabfile.common.errors import InputError, NexusError
 from fabfile.config.model.cluster import Cluster, Host
-from fabfile.config.model.image import ResolvedImages
+from fabfile.config.model.image import ResolvedImages, WorkerBuild
 from fabfile.config.model.service import Published, Services
 from fabfile.config.model.versions import build_rollback_spec
 from fabfile.config.services import parser
-from fabfile.delivery import images, registry_images
+from fabfile.delivery import images, registry_images, resolve_images
 from fabfile.delivery.plan import DeliveryPlan
 from fabfile.delivery.planner import plan_delivery
 from fabfile.delivery.release import Release, build_release, resolve_remaining_tags
@@ -70,8 +70,11 @@ class DockerPair:
     remote: Path
     messages: list[str]
 
-    def resolve(self, fields: str, published: Any = None, **facts: Any) -> tuple[Services, ResolvedImages]:
+    def resolve(
+        self, fields: str, published: Any = None, pulled_at: int = 0, **facts: Any
+    ) -> tuple[Services, ResolvedImages]:
         services = parser.parse_services(f"services: {{web: {{{fields}}}}}", self.local / "services.yml")
+        services = replace(services, pulled_at=pulled_at)
         host_facts = {"m1": bare_facts(**{"docker": "ready", **facts})}
         return resolve_service_images(self.fleet, services, host_facts, published or Published(), self.messages.append)
 
@@ -269,6 +272,48 @@ def test_tag_is_resolved_and_reported_once(dockers: DockerPair, monkeypatch: pyt
     assert not dockers.messages
     assert deploy(dockers, "image: app", replace(first, name="worker")).image == f"app@{OLD}"
     assert deploy(dockers, "image: app", replace(first, name="blog_web", app="blog")).image == f"app@{NEW}"
+
+
+@pytest.mark.parametrize(
+    ("fields", "digest"),
+    [
+        ("port: 80", NEW),
+        ("volumes: ['data:/data:ro', '/run/docker.sock:/run/docker.sock']", NEW),
+        ("volumes: ['data:/data']", OLD),
+        ("volumes: ['/srv/data:/data']", OLD),
+        ("volumes: ['data:/data'], pull: always", NEW),
+        ("postgres: 17", NEW),
+    ],
+)
+def test_pull_follows_tags_unless_the_service_has_data(
+    dockers: DockerPair, monkeypatch: pytest.MonkeyPatch, fields: str, digest: str
+) -> None:
+    answer_lookups(monkeypatch, NEW)
+    published = Published(services={"web": make_spec(name="web", image=f"postgres:17@{OLD}")})
+    services, _ = dockers.resolve(f"image: 'postgres:17', {fields}", published, pulled_at=1)
+    assert services.service("web").image == f"postgres:17@{digest}"
+    assert any("web (postgres:17)" in message for message in dockers.messages) == (digest == OLD)
+
+
+def test_pull_keeps_an_image_that_only_the_workers_have(dockers: DockerPair, monkeypatch: pytest.MonkeyPatch) -> None:
+    answer_lookups(monkeypatch)
+    store_on_worker(dockers, OLD)
+    first = deploy(dockers, "image: app")
+    assert dockers.resolve("image: app", Published(services={"web": first}), pulled_at=1)[0].service("web").spec() == first
+
+
+def test_worker_pulls_the_planned_base_image_and_limits_its_cache(
+    dockers: DockerPair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(resolve_images, "query_registry", lambda *_: registry_images.Lookup(NEW))
+    (dockers.local / "no-buildx").touch()
+    (dockers.local / "Dockerfile").write_text("FROM base:1\nRUN --mount=type=cache,target=/c make\n")
+    [(name, build)] = dockers.resolve("build: .", pulled_at=1)[1].origins.items()
+    assert isinstance(build, WorkerBuild)
+    with pytest.raises(NexusError):  # the fake builds nothing
+        images.build_on_worker(dockers.fleet["m1"], name, build, ConsoleProgress())
+    calls = [line.partition(" --force")[0] for line in log(dockers.remote) if line.startswith(("pull", "tag", "build"))]
+    assert calls == [f"pull --quiet base:1@{NEW}", f"tag base:1@{NEW} base:1", "build", "builder prune --all"]
 
 
 def test_rolled_back_tag_keeps_its_digest(dockers: DockerPair, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -45,6 +45,7 @@ cd "${0%/*}"
 case "$1 $2" in
   "version --format") echo amd64 ;;
   "build --tag") echo "${7#*/}" >>builds; [ "$7" = linux/amd64 ] || [ -e emulation ] ;;
+  "pull --quiet") cp registry base ;;
   "image inspect")
     [ "$4" != base:1 ] || exec cat base
     layer=$(cat code cache)
@@ -61,13 +62,15 @@ class Project:
         self.stored: set[tuple[str, str]] = set()
 
     def deploy(
-        self, *hosts: str, services: str = "web: {build: .}", app: str = "default"
+        self, *hosts: str, services: str = "web: {build: .}", app: str = "default", pull: bool = False
     ) -> tuple[ServiceSpec, DeliveryPlan]:
         """Deploy with these hosts reachable. Returns the spec of web and the plan."""
         cluster = replace(CLUSTER, hosts=tuple(Host(name, name, ("worker",)) for name in FACTS))
         parsed = parse_services(f"services: {{{services}}}", self.directory / "services.yml")
         facts = {name: FACTS[name] for name in hosts}
-        release = build_release(Fleet(cluster), replace(parsed, app=app), facts, self.published, SECRETS, print)
+        release = build_release(
+            Fleet(cluster), replace(parsed, app=app, pulled_at=int(pull)), facts, self.published, SECRETS, print
+        )
         plan = plan_delivery(Fleet(cluster), hosts, facts, self.published, release)
         self.stored |= {(host, item.artifact.name) for item in plan.transfers for host in item.targets}
         digests = {
@@ -256,7 +259,7 @@ def test_targets_of_one_build_are_linked_without_a_restart(project: Project) -> 
 
 
 def base_image(layer: str, **config: Any) -> str:
-    return json.dumps([{"Architecture": "amd64", "RootFS": {"Layers": [layer]}, "Config": config}])
+    return json.dumps([{"Architecture": "amd64", "RootFS": {"Layers": [layer]}, "Config": config, "RepoDigests": [layer]}])
 
 
 @pytest.mark.parametrize("reachable", [("x1", "a2"), ("a2",), ()])
@@ -287,6 +290,48 @@ def test_changed_or_unknown_inputs_are_a_new_version(project: Project, dockerfil
     first, _ = project.deploy("x1")
     project.write(cache="missed", **change)
     assert project.deploy("x1")[0].revision != first.revision
+
+
+@pytest.mark.parametrize("first_base", ["1", "2"])
+def test_older_base_image_of_another_machine_does_not_undo_a_pull(project: Project, first_base: str) -> None:
+    project.write(Dockerfile="FROM base:1\nCOPY code /", base=base_image(first_base), registry=base_image("2"))
+    first, _ = project.deploy("x1")
+    project.write(cache="missed")
+    pulled, _ = project.deploy("x1", pull=True)
+    assert (pulled != first) == (first_base == "1")
+    project.write(cache="colleague", base=base_image("1"))
+    assert project.deploy("x1")[0] == pulled
+    assert project.deploy("x1", pull=True)[0] == pulled
+    project.write(registry=base_image("3"))
+    assert project.deploy("x1", pull=True)[0] != pulled
+
+
+@pytest.mark.parametrize("services", ["web: {build: .}", "web: {build: .}, base: {build: ., image: 'base:1'}"])
+def test_pull_never_replaces_a_base_image_that_was_built_here(project: Project, services: str) -> None:
+    own = base_image("1") if "base" in services else base_image("1").replace("RepoDigests", "Other")
+    project.write(Dockerfile="FROM base:1\nCOPY code /", base=own.replace("{", '{"Id": "1", ', 1), registry=base_image("2"))
+    project.deploy("x1", services=services, pull=True)
+    assert '"2"' not in (project.directory / "base").read_text()
+
+
+def test_pull_rebuilds_on_a_worker_only_if_the_base_image_has_moved(
+    project: Project, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    old, new = (f"sha256:{digit * 64}" for digit in "12")
+    answers = [Lookup(old), Lookup(old), Lookup(error="timed out"), Lookup(new)]
+    monkeypatch.setattr("fabfile.delivery.resolve_images.query_registry", lambda *_: answers.pop(0))
+    project.write(Dockerfile="FROM base:1\nCOPY code /", base=base_image("1"), registry=base_image("1"))
+    first, _ = project.deploy("a2")
+    pulled, plan = project.deploy("a2", pull=True)
+    assert (pulled.image != first.image, [t.build.bases for t in plan.transfers if t.build]) == (True, [(f"base:1@{old}",)])
+    for pull in (False, True, True):
+        again, plan = project.deploy("a2", pull=pull)
+        assert (again, plan.has_work) == (pulled, False)
+    moved, _ = project.deploy("a2", pull=True)
+    assert moved.image != pulled.image
+    rolled_back = build_rollback_spec(moved, pulled)
+    project.published = replace(project.published, services={"web": rolled_back})
+    assert project.deploy("a2")[0] == rolled_back
 
 
 def test_triggers_of_a_base_image_may_copy_any_file(project: Project) -> None:

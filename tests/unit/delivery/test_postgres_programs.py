@@ -1,8 +1,9 @@
-"""Tests that only an edit of `image` gives a deployed database other programs."""
+"""Tests that only an edit of `image` or `--pull` gives a deployed database other programs."""
 
 from __future__ import annotations
 
 import shutil
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -12,13 +13,16 @@ from fabfile.common.resources import REMOTE_DIR
 from fabfile.config.model.image import WorkerBuild
 from fabfile.config.model.postgres import RECIPE, Layout, find_databases
 from fabfile.config.model.service import Published
-from fabfile.delivery import build_images, release
+from fabfile.delivery import build_images, release, resolve_images
 from fabfile.delivery.file_contents import service_files_of
 from fabfile.delivery.planner import plan_delivery
-from fabfile.postgres.expand import choose_recipe, with_layouts, with_recipes
+from fabfile.delivery.registry_images import Lookup
+from fabfile.postgres.expand import choose_recipe, is_replaced, with_layouts, with_recipes
 from fabfile.postgres.passwords import with_passwords
 from fabfile.ssh.fleet import Fleet
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
+from nexus_agents.protocol.rollouts import Rollout, RolloutState
+from nexus_agents.protocol.versions import ServiceVersions
 from tests.support.samples.cluster import SECRETS, as_published, bare_facts, make_cluster
 from tests.support.samples.plans import parse_application
 
@@ -26,11 +30,12 @@ HOSTS = ("w1", "w2", "w3")
 STORED = with_passwords(SECRETS, {"DB_PASSWORD": "a", "DB_ADMIN_PASSWORD": "b"})
 
 
-def build(image: str, members: int, published: Published) -> release.Release:
+def build(image: str, members: int, published: Published, pulled_at: int = 0) -> release.Release:
     parsed = parse_application("", db={"postgres": 17, "image": image, "replicas": members})
-    services = with_layouts(parsed, {"db": Layout(1, HOSTS)} if members > 1 else {})
+    facts = dict.fromkeys(HOSTS, bare_facts(docker="ready") if pulled_at else bare_facts())
+    services = with_layouts(replace(parsed, pulled_at=pulled_at), {"db": Layout(1, HOSTS)} if members > 1 else {})
     with Fleet(make_cluster(**dict.fromkeys(HOSTS, "worker"))) as fleet:
-        return release.build_release(fleet, services, dict.fromkeys(HOSTS, bare_facts()), published, STORED, print)
+        return release.build_release(fleet, services, facts, published, STORED, print)
 
 
 def test_proxy_and_members_share_one_build_on_a_worker() -> None:
@@ -68,6 +73,23 @@ def test_database_keeps_its_recipe_until_its_image_or_members_change(members: in
         return choose_recipe(parse_application("", db=entry).service("db"), deployed)
 
     assert (recipe(memory="1G"), recipe(image="postgres:17.6"), recipe(replicas=4 - members)) == (1, RECIPE, RECIPE)
+
+
+def test_pull_rebuilds_the_members_once_a_day_and_later_deploys_keep_the_result(monkeypatch: pytest.MonkeyPatch) -> None:
+    def deploy(published: Published, pulled_at: int = 0, digit: str = "1") -> Published:
+        monkeypatch.setattr(resolve_images, "query_registry", lambda *_: Lookup(f"sha256:{digit * 64}"))
+        return as_published(build("postgres:17", 3, published, pulled_at).services)
+
+    first = deploy(Published())
+    pulled = deploy(first, 1)
+    assert first != pulled == deploy(pulled) == deploy(pulled, 86_399)
+    assert deploy(pulled, 86_400) != pulled != deploy(pulled, 1, digit="2")
+    entry = parse_application("", db={"postgres": 17, "image": "postgres:17", "replicas": 3}).service("db")
+    assert not is_replaced(entry, find_databases(pulled.services.values())["db"])
+
+    old, new = first.services["db-1"], pulled.services["db-1"]
+    failed = Rollout(revision=new.revision, state=RolloutState.REVERTED, previous=old)
+    assert deploy(replace(pulled, versions=ServiceVersions(active=(old,), rollouts={"db-1": failed}))) == first
 
 
 def test_server_has_safe_defaults() -> None:
