@@ -45,6 +45,7 @@ from ..volumes.model import AWAITING_RESTORE, Placement
 from ..volumes.postgres import Disk, read_copies, read_disk, retire_copies, write_seed
 from ..volumes.store import PlacementStore
 from .expand import choose_recipe, with_default_backups, with_layouts, with_recipes
+from .images import check_new_image
 from .passwords import plan_passwords, with_passwords
 from .plan import DatabaseChanges, DatabasePlan, DatabaseState, Transition, Workers, check_version, plan_database
 from .setup import plan_setup, with_extensions
@@ -150,12 +151,14 @@ def prepare_volumes(
 
     Raises:
         OutdatedPlanError: The data or the leader has moved since the plan.
-        RefusedError: A volume command is unfinished.
+        RefusedError: A volume command is unfinished, or a new image does not suit the data.
         HostError: The members of a new or growing database would not start.
     """
     for plan in plans:
         if plan.transition in (Transition.CREATE, Transition.GROW):
             _check_member_starts(fleet[plan.source], plan, find_databases(specs.values())[plan.name].members[0])
+        elif plan.transition is Transition.KEEP and plan.state.deployed:
+            check_new_image(fleet, plan.state, find_databases(specs.values())[plan.name])
     placements = [_new_placement(servers, plan, published, report) for plan in plans if plan.source]
     for plan in plans:
         if plan.paused:
