@@ -32,7 +32,7 @@ from .collect import OperatorFiles, collect_diagnostics
 from .diagnose import diagnose
 from .fixes import hold_cluster_lock, start_units
 from .model import Diagnosis, Diagnostics, Finding
-from .outdated import find_outdated
+from .outdated import fetch_image_times, find_outdated
 from .views import show_diagnosis
 
 _SETTLE_TIMEOUT = 30.0  # seconds for a started unit to become visible to Consul and the other hosts
@@ -40,12 +40,14 @@ _SETTLE_TIMEOUT = 30.0  # seconds for a started unit to become visible to Consul
 
 @command(help={"refresh": "update the hosts' package lists first, instead of using the cached lists"})
 def outdated(c: Context, refresh: bool = False, json: bool = False, inventory_: str = "", debug: bool = False) -> None:
-    """List available updates for Consul, Caddy, agents and OS packages, and pending restarts and reboots."""
+    """List available updates for Consul, Caddy, agents and OS packages, the age of images, and pending reboots."""
     with Fleet(load_inventory(inventory_)) as fleet:
         diagnostics = collect_diagnostics(fleet, OperatorFiles())
         packages, errors = for_each_host(fleet, lambda remote: fetch_package_status(remote, refresh))
+        workers = [fleet[name] for name, fact in diagnostics.facts.items() if fact.docker == "ready"]
+        image_times, _ = for_each_host(workers, lambda remote: fetch_image_times(remote, diagnostics.specs.values()))
     reasons = {error.host: error.short_reason for error in errors}
-    items = find_outdated(diagnostics, packages, reasons, load_pins("consul").all_versions)
+    items = find_outdated(diagnostics, packages, reasons, load_pins("consul").all_versions, image_times)
     if json:
         print_json([item.json() for item in items])
     elif items:

@@ -1,19 +1,30 @@
-"""Find outdated programs, agents and packages, and pending restarts and reboots."""
+"""Find outdated programs, agents, packages and images, and pending restarts and reboots."""
 
 from __future__ import annotations
 
+import calendar
+import time
 from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import Any
 
+from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY
+from nexus_agents.protocol.spec import ServiceSpec
+
 from ..artifacts.model import parse_version
 from ..common.errors import RefusedError
+from ..common.formatting import pluralize
+from ..config.model.service import is_skipped_by_pull
 from ..deploy.plan.compatibility import check_upgrade_path, upgrade_steps
 from ..facts.paths import AGENT_ZIPAPP
 from ..hosts.maintenance.model import PackageStatus, deferred_units, describe_deferred
+from ..ssh.remote import Remote
 from .model import Diagnostics
 
 _MAX_PACKAGE_LIST_AGE = 2 * 86_400.0  # seconds after which a host's package lists are stale
+_PLACEHOLDER_TIME = 1e9  # Unix seconds; reproducible builds are dated 1970 or 1980
+_DOCKER_TIMEOUT = 120.0  # seconds
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,7 +32,7 @@ class OutdatedItem:
     """One row of `inv outdated`.
 
     Attributes:
-        kind: `consul`, `caddy`, `agents`, `packages`, `restart`, `reboot` or `unknown`.
+        kind: `consul`, `caddy`, `agents`, `packages`, `image`, `restart`, `reboot` or `unknown`.
         hosts: The affected hosts, or empty for all.
         text: What is outdated.
         hint: The command or documentation section for updating it. May be empty.
@@ -46,6 +57,7 @@ def find_outdated(
     packages: Mapping[str, PackageStatus],
     errors: Mapping[str, str],
     consul_versions: Collection[str],
+    image_times: Mapping[str, Mapping[str, float]] | None = None,
 ) -> tuple[OutdatedItem, ...]:
     """List what is outdated, followed by what could not be checked.
 
@@ -54,11 +66,13 @@ def find_outdated(
         packages: The package status by host name.
         errors: Why a host returned no package status, by host name.
         consul_versions: The Consul versions that the toolkit can install.
+        image_times: The results of `fetch_image_times` by host name.
     """
     return (
         *_outdated_programs(diagnostics, consul_versions),
         *_outdated_agents(diagnostics),
         *(item for name, status in packages.items() for item in _outdated_packages(name, status)),
+        *_image_ages(diagnostics, image_times or {}),
         *(
             OutdatedItem("reboot", (name,), reason, f"inv host.reboot {name}")
             for name, vitals in diagnostics.vitals.items()
@@ -101,6 +115,32 @@ def _outdated_packages(name: str, status: PackageStatus) -> Iterator[OutdatedIte
         yield OutdatedItem("packages", (name,), status.text, f"inv host.update {name}", bool(status.security))
     if units := tuple(deferred_units(status.stale_units)):
         yield OutdatedItem("restart", (name,), describe_deferred(units), f"inv host.update {name}", units=units)
+
+
+def fetch_image_times(remote: Remote, specs: Collection[ServiceSpec]) -> dict[str, float]:
+    """Return when each service's image was built, in Unix seconds. Omits those that the host lacks. Raises HostError."""
+    images = {spec.name: spec.image_ids.get(remote.host.name, spec.image) for spec in specs if spec.image}
+    script = 'for image; do echo "$image" $(docker image inspect --format "{{.Created}}" -- "$image" 2>/dev/null); done'
+    output = remote.run_script(script, *set(images.values()), timeout=_DOCKER_TIMEOUT, repeat=True).stdout
+    times = {}
+    for image, _, created in (line.partition(" ") for line in output.decode(errors="replace").splitlines()):
+        with suppress(ValueError):
+            times[image] = float(calendar.timegm(time.strptime(created[:19], "%Y-%m-%dT%H:%M:%S")))
+    return {name: times[image] for name, image in images.items() if image in times}
+
+
+def _image_ages(diagnostics: Diagnostics, image_times: Mapping[str, Mapping[str, float]]) -> Iterator[OutdatedItem]:
+    """Yield the age of the oldest copy of each service's image. Only a pull shows whether there is a newer one."""
+    for name, spec in sorted(diagnostics.specs.items()):
+        if not spec.image or spec.is_member:
+            continue
+        built = min((times[name] for times in image_times.values() if name in times), default=0.0)
+        days = max(int((diagnostics.now - built) // 86_400), 0)
+        age = f"is {pluralize(days, 'day')} old" if built > _PLACEHOLDER_TIME else "has an unknown age"
+        is_built = spec.image.startswith(f"{LOCAL_IMAGE_REGISTRY}/")
+        is_skipped = not is_built and is_skipped_by_pull(spec)
+        hint = "change its tag; inv deploy --pull skips it" if is_skipped else "inv deploy --pull"
+        yield OutdatedItem("image", (), f"{name}: {'its build' if is_built else spec.image.partition('@')[0]} {age}", hint)
 
 
 def _unknown_package_state(name: str, status: PackageStatus, now: float) -> Iterator[OutdatedItem]:

@@ -9,6 +9,8 @@ from fabfile.doctor.outdated import OutdatedItem, find_outdated
 from fabfile.facts.model import FileFact
 from fabfile.facts.paths import AGENT_ZIPAPP
 from fabfile.hosts.maintenance.model import PackageStatus, PackageUpdate
+from nexus_agents.protocol.spec import VolumeMount
+from tests.support.messages import make_spec
 from tests.support.samples.diagnostics import FACTS, HOST_DIAGNOSTICS, NOW, make_diagnostics
 
 RELEASED = load_pins("consul").all_versions
@@ -71,3 +73,18 @@ def test_unknown_package_status_is_reported_with_reason() -> None:
         "m2": "timed out",
         "m3": "packages: some package lists could not be fetched: no route",
     }
+
+
+def test_image_has_the_age_of_its_oldest_copy() -> None:
+    data = (VolumeMount(source="data", target="/data"),)
+    specs = {
+        "app": make_spec(image="nexus.invalid/app:1", volumes=data),
+        "cache": make_spec(image="redis:8@sha256:1", volumes=data),
+        "web": make_spec(image="nginx"),
+    }
+    times = {"w1": {"app": NOW, "cache": NOW - 86_400, "web": 0.0}, "w2": {"app": NOW - 40 * 86_400}}
+    assert [(item.text, item.hint) for item in find_outdated(make_diagnostics(specs=specs), {}, {}, RELEASED, times)] == [
+        ("app: its build is 40 days old", "inv deploy --pull"),
+        ("cache: redis:8 is 1 day old", "change its tag; inv deploy --pull skips it"),
+        ("web: nginx has an unknown age", "inv deploy --pull"),
+    ]
