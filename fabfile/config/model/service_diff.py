@@ -159,7 +159,8 @@ def _flatten_spec(spec: ServiceSpec) -> Json:
     """Return the spec as JSON, with each environment variable and container option as a top-level field."""
     data = flatten_options(spec)
     for key in ("env", "secret_env"):
-        data |= {_variable_key(name): value for name, value in data.pop(key, {}).items()}
+        for name, value in data.pop(key, {}).items():
+            data.setdefault(_variable_key(name), {})[name] = value  # several variables share the key `postgres`
     return data
 
 

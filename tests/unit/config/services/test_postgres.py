@@ -60,6 +60,14 @@ def test_plan_names_a_changed_parameter_as_it_is_written() -> None:
     assert line.endswith("changed: postgres.parameters.hnsw.ef_search")
 
 
+def test_plan_ignores_the_order_of_internal_variables() -> None:
+    services = parse("db: {postgres: 17}")
+    (db,) = services
+    changed = replace(db, image="postgres:17.7-trixie", env=dict(reversed(list(db.env.items()))))
+    (line,) = diff_services(as_published(services), replace(services, entries=(changed,)))
+    assert line.endswith("changed: image")
+
+
 def test_plan_says_that_members_restart_in_turn() -> None:
     old, new = (with_layouts(parse(f"db: {{postgres: 17, replicas: 3, memory: {n}G}}"), {"db": LAYOUT}) for n in (1, 2))
     assert ["one member at a time" in line for line in diff_services(as_published(old), new)] == [True] * 3
