@@ -25,7 +25,7 @@ def registry(postgres_cluster: Postgres) -> Iterator[MovingRegistry]:
     with moving_registry(postgres_cluster.lab, postgres_cluster.workers, TAGS[0]) as running:
         yield running
         postgres_cluster.configure()
-        postgres_cluster.lab.deploy_accepting_risks()
+        postgres_cluster.deploy("--accept-risk", ",".join(postgres_cluster.lab.data_risks()))  # it builds an image again
 
 
 def patch_levels(lab: Lab, *services: str) -> list[str]:
