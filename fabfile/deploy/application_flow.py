@@ -55,6 +55,7 @@ from .host_paths import check_host_paths
 from .plan.application import application_warnings, check_application, plan_application, with_completed_release
 from .plan.model import ApplicationPlan, DeployPlan, Supply
 from .plan.observe import read_under_lock
+from .postgres import reconnect_previous_versions
 from .previous_versions import HISTORY_PREFIXES, retry_rollouts, save_previous_versions
 from .progress_views import ConsoleProgress
 from .publish import ApplicationChange, is_same_deploy, publish_application
@@ -138,8 +139,8 @@ def apply_application(
             finish_handover(fleet, servers, delivered, lock)
             _wait(fleet, delivered, awaited)
         except Exit:  # a failed version leaves files behind too
+            reconnect_previous_versions(fleet, servers, delivered, lock)
             _prune(fleet, deploy, delivered, lock, progress)
-            print_warnings(change.failure_warning for change in plan.databases.password_changes)
             raise
         _report_forced_stops(fleet, delivered, time.monotonic() - published_at)
         retire_former_members(fleet, plan.databases.plans, print_message)

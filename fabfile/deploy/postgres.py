@@ -1,11 +1,15 @@
-"""Move the members of databases when workers join or leave the cluster. This needs no application's checkout."""
+"""The steps of a deploy that concern databases: move members between workers, and keep clients connected."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
+from invoke.exceptions import Exit
+
 from nexus_agents.protocol.capacity import can_run_on, request_mb
+from nexus_agents.protocol.versions import with_current_settings
 
 from ..common.errors import OutdatedPlanError
 from ..common.polling import Attempts
@@ -13,20 +17,24 @@ from ..config.model.application import application_in, with_application
 from ..config.model.postgres import MEMBERS, Database, find_databases
 from ..config.model.record import ServiceSettings
 from ..config.model.service import Published
+from ..config.model.versions import find_rollback_blocker
 from ..console.activity import Activity
 from ..console.output import print_message
-from ..consul_client.application_lock import application_lock
+from ..consul_client.application_lock import ApplicationLock, application_lock
 from ..facts.managers import running_managers
 from ..health.postgres.members import query_members
+from ..health.queries import fetch_services_health
 from ..postgres.operations import fetch_workers, with_disks
 from ..postgres.plan import DatabasePlan, DatabaseState, check_members_can_leave, fill_vacancies
 from ..ssh.fleet import Fleet
+from ..ssh.remote import Remote
 from ..volumes.postgres import retire_copies
-from .plan.model import ClusterPlan
+from .plan.model import ApplicationPlan, ClusterPlan
 from .plan.observe import probe_hosts, read_under_lock
 from .progress_views import ConsoleProgress
-from .publish import ApplicationChange, publish_application
+from .publish import ApplicationChange, fetch_application, publish_application
 from .supply import plan_published_supply, supply_hosts
+from .wait import wait_for_services
 
 _JOIN_TIMEOUT = 120.0  # seconds; the copy of a large database continues after the command
 
@@ -94,3 +102,28 @@ def _wait_until_joined(fleet: Fleet, database: Database) -> None:
             if (ready := sum(member.is_ready for member in members)) == MEMBERS or not ready:
                 break
     print_message(f"{database.name}: {ready} of {MEMBERS} members are ready{'' if ready == MEMBERS else '; see inv status'}")
+
+
+def reconnect_previous_versions(
+    fleet: Fleet, servers: Sequence[Remote], plan: ApplicationPlan, lock: ApplicationLock
+) -> None:
+    """After a failed deploy that has changed a password, give the new secrets to the versions that stay.
+
+    A reverted version keeps its own secrets, which the database now rejects. The next deploy tries the new version again.
+    """
+    if not plan.databases.password_changes:
+        return
+    specs, states = {}, fetch_services_health(servers).services
+    for name in (s.name for s in states if s.is_reverted or s.postponed_reason or not s.is_converged):
+        old, new = plan.before.specs.get(name), plan.after.specs.get(name)
+        if old and new and not (new.engine or find_rollback_blocker(new, old)):
+            spec = with_current_settings(old, new)
+            if spec.revision not in (old.revision, new.revision):
+                specs[name] = spec
+    if specs:
+        print_message(f"{', '.join(specs)}: restarting the previous version with the database's new password")
+        current = fetch_application(servers, plan.after.name)
+        change = ApplicationChange(before=current, after=replace(current, specs={**current.specs, **specs}))
+        publish_application(fleet, servers, change, lock)
+        with suppress(Exit):  # the deploy has already failed
+            wait_for_services(fleet, plan.services, set(specs), updated=specs)

@@ -62,7 +62,7 @@ def with_password_changes(fleet: Fleet, changes: DatabaseChanges, services: Serv
     """Add the owners whose secret has changed. `services` must have their digests.
 
     Raises:
-        RefusedError: Three members are stopped, or reject the superuser's secret.
+        RefusedError: Three members are stopped, cannot be checked, or reject the superuser's secret.
     """
     desired, found = find_databases(services), []
     for plan in changes.plans:
@@ -77,9 +77,13 @@ def with_password_changes(fleet: Fleet, changes: DatabaseChanges, services: Serv
             health = fetch_services_health(manager_remotes(fleet))
             is_admin_rejected = stays_replicated and _is_rejected(fleet, health, old, admin)
             if not is_admin_rejected and _is_rejected(fleet, health, old, owner):
-                found.append(PasswordChange(old, owner.role, owner.secret, owner.password, admin.password))
-        except NexusError as error:  # this deploy may be the repair, and any other server applies both when it starts
-            print_warnings([f"cannot check the passwords of {plan.name}: {error.first_line}"] * stays_replicated)
+                found.append(PasswordChange(old, owner.role, owner.password, admin.password))
+        except NexusError as error:
+            # Any other server applies both when it starts. Members that do not run may need this deploy to recover.
+            message = f"cannot check the changed secrets of {plan.name}: {error.first_line}"
+            if stays_replicated and any(member.status for member in plan.state.members):
+                raise RefusedError(Refusal.CLUSTER_UNHEALTHY, message, "deploy once inv status is healthy") from error
+            print_warnings([message] * stays_replicated)
             continue
         if is_admin_rejected:
             raise RefusedError(
@@ -102,12 +106,14 @@ def apply_password_changes(fleet: Fleet, changes: Sequence[PasswordChange]) -> N
 
 
 def check_owner_logins(fleet: Fleet, health: ServicesHealth, services: Services, secrets: Secrets) -> None:
-    """Raise NexusError if one of the databases rejects its owner's secret."""
-    for name, database in find_databases(services).items():
+    """Raise NexusError if one of the databases rejects its owner's secret. Other failed logins cause a warning."""
+    stopped = {service.name for service in health.services if service.is_stopped}
+    for name, database in find_databases(s for s in services if s.entry_name not in stopped).items():
         owner, _ = _logins(database, secrets)
         try:
             is_rejected = _is_rejected(fleet, health, database, owner)
-        except NexusError:  # it is stopped, or `status` reports the cause
+        except NexusError as error:
+            print_warnings([f"{owner.role} cannot log in to {name}: {error.first_line}"])
             continue
         if is_rejected:
             raise NexusError(

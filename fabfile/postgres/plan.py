@@ -156,25 +156,16 @@ class DatabasePlan:
 
 @dataclass(frozen=True, slots=True)
 class PasswordChange:
-    """The new `password` of the owner `role` of a running database, from the secret named `secret`."""
+    """The new `password` of the owner `role` of a running database."""
 
     database: Database
     role: str
-    secret: str
     password: str = field(repr=False)
     admin_password: str = field(repr=False)
 
     @property
     def line(self) -> str:
         return f"~ {self.database.name} (change the password of {self.role}; clients need the new one to reconnect)"
-
-    @property
-    def failure_warning(self) -> str:
-        """For a deploy that fails afterwards."""
-        return (
-            f"{self.database.name} has its new password, which a reverted service lacks. "
-            f"Deploy a working version, or run inv secrets.set {self.secret} --previous and deploy"
-        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -67,9 +67,11 @@ def test_new_database_and_its_password(database: Postgres, name: str, tmp_path: 
     lab.inv_ok("service.deploy", "--yes", timeout=SECONDS)
     assert query(lab, "TABLE t") == "[1,2]"
 
-    enter(lab, token_hex(8), "secrets.set", secret, "--yes")
-    lab.inv_ok("service.deploy", "--yes", timeout=SECONDS)
-    assert query(lab, "TABLE t") == "[1,2]"
+    for broken in ({}, {"release": ["false"]}, {"command": ["false"]}):
+        enter(lab, token_hex(8), "secrets.set", secret, "--yes")
+        database.configure(**{name: entry}, web=client_of(name) | broken)
+        print(result := lab.inv("service.deploy", "--yes", timeout=SECONDS))
+        assert (result.returncode, query(lab, "TABLE t")) == (bool(broken), "[1,2]")
 
 
 def test_adopting_what_init_wrote(database: Postgres, name: str) -> None:
