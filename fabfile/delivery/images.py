@@ -18,7 +18,6 @@ from threading import Event, Lock, Thread
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.image_archive import ImageArchive, Layer, parse_layer_lists, shared_layers
 from nexus_agents.protocol.image_content import content_digest
-from nexus_agents.protocol.images import docker_auth_key, image_registry
 from nexus_agents.protocol.peers import GRANT_SECONDS, Share
 
 from ..artifacts import docker
@@ -37,6 +36,7 @@ from ..ssh.errors import checked, command_error
 from ..ssh.execute import CommandLimits, CommandResult
 from ..ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
 from ..ssh.remote import Remote
+from ..volumes.transfer import pull_missing_image
 from .base_images import PULL_SUFFIX
 from .model import ImageAssets, assets_to_extract, image_repository
 from .progress import ProgressListener, run_with_progress, with_upload_progress
@@ -281,12 +281,6 @@ def _extract_on_host(remote: Remote, pending: Collection[ImageAssets]) -> list[s
         if result.code:
             errors.append(f"{assets.service}: {assets.image}: {_last_error_line(result)}")
     return errors
-
-
-def pull_missing_image(remote: Remote, image: str) -> CommandResult:
-    """Pull an image that the host lacks, with the login that a deploy has installed. The caller checks the exit code."""
-    argv = ["sh", "-s", "--", "", "pull", image, docker_auth_key(image_registry(image))]
-    return remote.run(argv, [load_shell_script("images").encode()], limit=_EXTRACT_LIMIT, repeat=True)
 
 
 def _last_error_line(result: CommandResult) -> str:

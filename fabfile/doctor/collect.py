@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import calendar
 import os
 import re
 import time
@@ -276,3 +277,15 @@ def _program_versions(
     running = [m.version for m in members or () if re.match(r"\d+\.\d+\.\d+", m.version)]
     installed = {**recorded, **({"consul": min(running, key=parse_version)} if running else {})}
     yield from ((program, (installed[program], load_pins(program).default)) for program in programs if program in installed)
+
+
+def fetch_image_times(remote: Remote, specs: Collection[ServiceSpec]) -> dict[str, float]:
+    """Return when each service's image was built, in Unix seconds. Omits those that the host lacks. Raises HostError."""
+    images = {spec.name: spec.image_ids.get(remote.host.name, spec.image) for spec in specs if spec.image}
+    script = 'for image; do echo "$image" $(docker image inspect --format "{{.Created}}" -- "$image" 2>/dev/null); done'
+    output = remote.run_script(script, *set(images.values()), timeout=120, repeat=True).stdout
+    times = {}
+    for image, _, created in (line.partition(" ") for line in output.decode(errors="replace").splitlines()):
+        with suppress(ValueError):
+            times[image] = float(calendar.timegm(time.strptime(created[:19], "%Y-%m-%dT%H:%M:%S")))
+    return {name: times[image] for name, image in images.items() if image in times}

@@ -28,11 +28,11 @@ from ..workspace import hosts_file
 from ..workspace.services_file import load_services_file
 from ..workspace.state import restrict_permissions
 from .bundle import write_bundle
-from .collect import OperatorFiles, collect_diagnostics
+from .collect import OperatorFiles, collect_diagnostics, fetch_image_times
 from .diagnose import diagnose
 from .fixes import hold_cluster_lock, start_units
 from .model import Diagnosis, Diagnostics, Finding
-from .outdated import fetch_image_times, find_outdated
+from .outdated import find_outdated
 from .views import show_diagnosis
 
 _SETTLE_TIMEOUT = 30.0  # seconds for a started unit to become visible to Consul and the other hosts

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import calendar
-import time
 from collections.abc import Collection, Iterator, Mapping
-from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import Any
 
 from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY
-from nexus_agents.protocol.spec import ServiceSpec
 
 from ..artifacts.model import parse_version
 from ..common.errors import RefusedError
@@ -19,12 +15,10 @@ from ..config.model.service import is_skipped_by_pull
 from ..deploy.plan.compatibility import check_upgrade_path, upgrade_steps
 from ..facts.paths import AGENT_ZIPAPP
 from ..hosts.maintenance.model import PackageStatus, deferred_units, describe_deferred
-from ..ssh.remote import Remote
 from .model import Diagnostics
 
 _MAX_PACKAGE_LIST_AGE = 2 * 86_400.0  # seconds after which a host's package lists are stale
 _PLACEHOLDER_TIME = 1e9  # Unix seconds; reproducible builds are dated 1970 or 1980
-_DOCKER_TIMEOUT = 120.0  # seconds
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,18 +109,6 @@ def _outdated_packages(name: str, status: PackageStatus) -> Iterator[OutdatedIte
         yield OutdatedItem("packages", (name,), status.text, f"inv host.update {name}", bool(status.security))
     if units := tuple(deferred_units(status.stale_units)):
         yield OutdatedItem("restart", (name,), describe_deferred(units), f"inv host.update {name}", units=units)
-
-
-def fetch_image_times(remote: Remote, specs: Collection[ServiceSpec]) -> dict[str, float]:
-    """Return when each service's image was built, in Unix seconds. Omits those that the host lacks. Raises HostError."""
-    images = {spec.name: spec.image_ids.get(remote.host.name, spec.image) for spec in specs if spec.image}
-    script = 'for image; do echo "$image" $(docker image inspect --format "{{.Created}}" -- "$image" 2>/dev/null); done'
-    output = remote.run_script(script, *set(images.values()), timeout=_DOCKER_TIMEOUT, repeat=True).stdout
-    times = {}
-    for image, _, created in (line.partition(" ") for line in output.decode(errors="replace").splitlines()):
-        with suppress(ValueError):
-            times[image] = float(calendar.timegm(time.strptime(created[:19], "%Y-%m-%dT%H:%M:%S")))
-    return {name: times[image] for name, image in images.items() if image in times}
 
 
 def _image_ages(diagnostics: Diagnostics, image_times: Mapping[str, Mapping[str, float]]) -> Iterator[OutdatedItem]:

@@ -21,7 +21,7 @@ from ..common.formatting import format_bytes, format_seconds
 from ..common.refusals import Refusal
 from ..common.scripts import load_shell_script
 from ..ssh.errors import command_error
-from ..ssh.execute import CommandLimits
+from ..ssh.execute import CommandLimits, CommandResult
 from ..ssh.remote import Remote
 from .model import VolumeSurvey
 
@@ -183,16 +183,19 @@ def _lookup_uid(remote: Remote, account: str) -> str:
     return remote.run(["id", "-u", "--", account], repeat=True).stdout.decode("utf-8", "replace").strip()
 
 
+def pull_missing_image(remote: Remote, image: str) -> CommandResult:
+    """Pull an image that the host lacks, with the login that a deploy has installed. The caller checks the exit code."""
+    argv = ["sh", "-s", "--", "", "pull", image, docker_auth_key(image_registry(image))]
+    return remote.run(argv, [load_shell_script("images").encode()], timeout=_PULL_TIMEOUT, repeat=True)
+
+
 def pull_missing_images(survey: VolumeSurvey, name: str, target: Remote, report: Callable[[str], None]) -> None:
     """Pull the images of the volume's services in advance, to shorten the downtime. Raises HostError if a pull fails."""
     for image in survey.images(name):
         if target.run(["docker", "image", "inspect", "--format", "{{.Id}}", image], repeat=True).code == 0:
             continue
         report(f"{target.host.name}: pulling {image}")
-        # images.sh uses the registry credentials that a deploy installed.
-        pull = ["sh", "-s", "--", "", "pull", image, docker_auth_key(image_registry(image))]
-        result = target.run(pull, [load_shell_script("images").encode()], timeout=_PULL_TIMEOUT)
-        if result.code:
+        if (result := pull_missing_image(target, image)).code:
             reason = (result.stderr.strip().splitlines() or [f"exit code {result.code}"])[-1]
             hint = "inv deploy uploads it" if image.startswith(LOCAL_IMAGE_REGISTRY) else f"on the host: docker pull {image}"
             raise HostError(target.host.name, f"pulling {image} failed ({reason}); nothing was moved", hint)
