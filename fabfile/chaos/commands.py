@@ -228,26 +228,29 @@ def restore_volume(
     """Restore a volume's newest backup into an isolated copy of its service, and run the service's check.
 
     The copy has no network, and is deleted afterwards. The running service and its data are not touched.
+    A database with continuous backups is restored twice: to its newest recovery point, and from its newest dump.
     """
     views.check_junit_path(junit)
     cluster, name = load_volume(inventory_, name, env)
     with open_context(cluster, f"chaos.restore-volume {name}", name) as context:
-        plan = restore_drill.prepare(context, name, host=host, destination=from_)
+        plans = restore_drill.prepare(context, name, host=host, destination=from_)
         if dry_run and json:
-            print_json(plan.json())
+            print_json(restore_drill.combined_json([plan.json() for plan in plans]))
         else:
-            views.show_rows(plan.rows(), stderr=not dry_run)
+            views.show_rows([row for plan in plans for row in plan.rows()], stderr=not dry_run)
         if dry_run:
             return
         confirm(f"Run this drill on {cluster.name}?", yes)
-        result = restore_drill.run(context, plan)
-    record = restore_drill.to_record(plan, result, cluster.name)
+        results = [restore_drill.run(context, plan) for plan in plans]
+    records = [restore_drill.to_record(plan, result, cluster.name) for plan, result in zip(plans, results, strict=True)]
     if json:
-        print_json(restore_drill.result_json(plan, result, record))
-    else:
+        print_json(restore_drill.combined_json(list(map(restore_drill.result_json, plans, results, records))))
+    if restore_drill.is_only_a_risk(results):
+        print_message(f"warning: only the continuous backup restores {records.pop().message}")
+    for record in () if json else records:
         print(f"{record.verdict}  {record.message}")
-    views.write_junit(junit, [record])
-    if code := views.drill_exit_code([record]):
+    views.write_junit(junit, records)
+    if code := views.drill_exit_code(records):
         print_message("hint: see docs/guides/test-restores.md")
         raise Exit(code=code)
 

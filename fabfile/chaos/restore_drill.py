@@ -8,15 +8,14 @@ from __future__ import annotations
 
 import shlex
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
 from nexus_agents.protocol import backups, keys
 from nexus_agents.protocol.backups import DrillResult, FailureReason
-from nexus_agents.protocol.capacity import drill_request_mb
 from nexus_agents.protocol.codec import to_data
-from nexus_agents.protocol.restores import DrillRequest, StoredBackup
+from nexus_agents.protocol.restores import DrillRequest
 from nexus_agents.protocol.spec import CheckKind, ServiceSpec
 from nexus_agents.protocol.timing import format_duration
 
@@ -24,13 +23,12 @@ from ..common.errors import HostError, RefusedError
 from ..common.formatting import format_seconds, sanitize_line
 from ..common.refusals import Refusal
 from ..health.queries import fetch_services_health
-from ..placement.capacity import Workload
-from ..placement.workers import Mismatch, find_mismatch
 from ..volumes.checks import require_host, require_placement
 from ..volumes.host_runs import describe_failure, run_on_host
-from ..volumes.model import VolumeSurvey
+from ..volumes.isolated_copy import plan_copy, require_scheduled
 from ..volumes.operations import VolumeContext
-from ..volumes.repositories import fetch_policy, list_backups, load_keyring
+from ..volumes.recovery_points import newest_points
+from ..volumes.repositories import fetch_policy, list_backups, load_keyring, stored_backup, with_archives
 from ..volumes.restore_plan import Backup, select_backup
 from .limits import Verdict
 from .verdict.record import DrillRecord, TimelineEvent
@@ -98,52 +96,29 @@ def _describe_check(spec: ServiceSpec) -> str:
     }[spec.check.kind]
 
 
-def choose_worker(workload: Workload, survey: VolumeSurvey, spec: ServiceSpec, holder: str, requested: str = "") -> str:
-    """Prefer a worker other than the volume's `holder`, then its architecture. Raises RefusedError if none is suitable."""
-    members = survey.members(spec.pinned_volumes[0]) if spec.is_member else {}
-    spec = replace(spec, memory_mb=drill_request_mb(spec))
+def prepare(context: VolumeContext, volume: str, *, host: str = "", destination: str = "") -> list[RestoreDrill]:
+    """Plan the drill of the newest backup, after that of the newest recovery point if there is one.
 
-    def obstacle(name: str) -> str:
-        host, free = workload.hosts.get(name), workload.free_mb(name)
-        mismatch = find_mismatch(replace(spec, labels={}) if name in (holder, *members) else spec, name, host, free)
-        if mismatch is Mismatch.ROLE:
-            return mismatch.describe(spec, host, free)
-        if name in survey.unavailable or name not in survey.free:
-            return survey.unavailable.get(name, "is not in the inventory")
-        if name in workload.drained:
-            return "is drained"
-        if members and name not in members:
-            return "has no member of the database"
-        return mismatch.describe(spec, host, free) if mismatch else ""
-
-    names = [requested] if requested else sorted(workload.workers_for())
-    if not (suitable := [name for name in names if not obstacle(name)]):
-        lines = [f"cannot run a copy of {spec.name}", *(sanitize_line(f"{name} {obstacle(name)}") for name in names)]
-        raise RefusedError(Refusal.NO_CAPACITY, "\n".join(lines), "omit --host" if requested else "inv add-worker ADDRESS")
-    architecture = workload.hosts[holder].architecture if holder in workload.hosts else None
-    return min(suitable, key=lambda name: (name == holder, workload.hosts[name].architecture != architecture))
-
-
-def prepare(context: VolumeContext, volume: str, *, host: str = "", destination: str = "") -> RestoreDrill:
-    """Select the backup and the worker. Changes nothing. Raises RefusedError or InputError."""
+    Changes no volume. Raises RefusedError or InputError.
+    """
     if host:
         require_host(context.fleet.cluster, host)
-    keyring, holder = load_keyring(context.fleet.cluster), require_placement(context.survey, volume).host
-    health, policy = fetch_services_health(context.servers), fetch_policy(context.servers, volume)
+    keyring, now = load_keyring(context.fleet.cluster), time.time()
+    require_placement(context.survey, volume)
+    health = fetch_services_health(context.servers)
     if health.drill_hold:
         raise RefusedError(Refusal.DRILLS_ON_HOLD, health.drill_hold, "inv chaos.unhold")
-    if policy is None or (spec := health.workload.specs.get(policy.service)) is None:
-        hint = "add `backup: {every: 10m, keep: 30d}` to the volume in services.yml, and deploy"
-        raise RefusedError(Refusal.NOT_CONFIGURED, f"{volume} has no scheduled backups", hint)
-    members = context.survey.members(volume)  # they differ only in their names and hosts
-    host = choose_worker(health.workload, context.survey, next(iter(members.values()), spec), holder, host)
-    spec = members.get(host, spec)
+    policy, _ = require_scheduled(volume, fetch_policy(context.servers, volume), health.workload)
     listing = list_backups(context, keyring, volume, destination)
-    backup = select_backup(volume, listing, "", time.time())
+    selected = [select_backup(volume, listing, "", now)]
+    if policy.continuous:
+        listing = with_archives(context, keyring, volume, listing, destination, ship=True)
+        points = sorted(newest_points(listing.archives, now), key=lambda point: point[1].at)
+        selected[:0] = [Backup(*point) for point in points[-1:]]
     for other, error in listing.errors.items():
         context.report(f"warning: cannot read {other}, which may have a newer backup: {error}")
-    source = StoredBackup(credentials=keyring.credentials(backup.destination, volume), snapshot=backup.snapshot)
-    return RestoreDrill(volume, host, DrillRequest(source=source, spec=spec, load=policy.load, own_host=host == holder))
+    sources = (stored_backup(keyring, volume, backup) for backup in selected)
+    return [RestoreDrill(volume, *plan_copy(context, health.workload, volume, source, host)) for source in sources]
 
 
 def run(context: VolumeContext, plan: RestoreDrill) -> DrillResult:
@@ -162,7 +137,7 @@ def run(context: VolumeContext, plan: RestoreDrill) -> DrillResult:
     # The worker decides nothing else.
     result = replace(result, duration=reported.duration, failure=reported.failure, contents=reported.contents)
     if verdict_of(result) != "UNKNOWN":
-        key = keys.drill_record_key(plan.volume)
+        key = keys.drill_record_key(backups.repository_of(plan.volume, plan.backup.snapshot))
         stored = context.kv_store.read(key, backups.DrillRecord) or backups.DrillRecord()
         context.kv_store.put(key, stored.with_result(result))
     return result
@@ -175,13 +150,20 @@ def verdict_of(result: DrillResult) -> Verdict:
     return "UNKNOWN" if result.failure.reason in _INCONCLUSIVE else "FAIL"
 
 
+def is_only_a_risk(results: Sequence[DrillResult]) -> bool:
+    """Return whether the recovery point has passed, and the dump does not load, as with some valid schemas."""
+    reasons = [result.failure.reason if result.failure else None for result in results]
+    return reasons == [None, FailureReason.LOAD_FAILED]
+
+
 def to_record(plan: RestoreDrill, result: DrillResult, cluster: str) -> DrillRecord:
     """Return the result in the form of the other drills, for the exit code and JUnit."""
     if result.failure:
         message = f"{plan.volume} on {plan.host}: {describe_failure(result.failure)}"
     else:
         age = format_duration(_data_age(plan, result))
-        message = f"{plan.volume} was restored on {plan.host} in {format_seconds(result.duration)}; the data was {age} old"
+        how = "restored from its continuous backup" if plan.backup.is_point else "restored"
+        message = f"{plan.volume} was {how} on {plan.host} in {format_seconds(result.duration)}; the data was {age} old"
         message += f" ({result.contents.describe()})" if result.contents else ""
     return DrillRecord(
         drill=NAME,
@@ -208,6 +190,11 @@ def result_json(plan: RestoreDrill, result: DrillResult, record: DrillRecord) ->
         "restored": to_data(result.contents),
         "data_age_s": _data_age(plan, result),
     }
+
+
+def combined_json(records: Sequence[dict[str, Any]]) -> dict[str, Any]:
+    """Return one record for the drills of `prepare`. After that of a recovery point, the other one is under `dump`."""
+    return records[0] | ({"dump": records[1]} if records[1:] else {})
 
 
 def _data_age(plan: RestoreDrill, result: DrillResult) -> float:

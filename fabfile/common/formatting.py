@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from datetime import datetime, timezone
 
 Reporter = Callable[[str], None]  # receives one line of progress for the operator
@@ -113,6 +114,13 @@ def format_file_timestamp(timestamp: float) -> str:
 def format_local_time(timestamp: float, pattern: str = "%Y-%m-%d %H:%M:%S") -> str:
     """Format a Unix time in the operator's time zone: `2026-11-23 21:15:04`."""
     return _format_timestamp(timestamp, pattern, None)
+
+
+def format_exact_time(timestamp: float) -> str:
+    """Format a Unix time as `--at` accepts it, with the zone and any milliseconds: `2026-11-23 21:15:04+01:00`."""
+    with suppress(OverflowError, OSError, ValueError):
+        return datetime.fromtimestamp(timestamp).astimezone().isoformat(" ", "milliseconds" if timestamp % 1 else "seconds")
+    return format_local_time(timestamp)
 
 
 def _format_timestamp(timestamp: float, pattern: str, zone: timezone | None = timezone.utc) -> str:

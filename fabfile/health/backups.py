@@ -77,7 +77,7 @@ def backup_rows(health: BackupHealth, volumes: Iterable[str] = ()) -> list[list[
     """Return a row of BACKUP_COLUMNS for each repository, and for each of `volumes` that has no schedule."""
 
     def cells(r: RepositoryHealth) -> list[str]:
-        return [r.destination, ", ".join(f.kind for f in r.findings) or r.state.value, r.describe_last_good(health.at)]
+        return [r.label, ", ".join(f.kind for f in r.findings) or r.state.value, r.describe_last_good(health.at)]
 
     rows = [
         [name, *cells(repository), "" if n else _describe_drill(volume.drill, health.at)]
@@ -105,7 +105,7 @@ def backups_json(health: BackupHealth) -> dict[str, Any]:
 
 def volume_backups_json(volume: VolumeBackups) -> dict[str, Any]:
     """Return the stable `--json` representation of one volume's backups. Times are Unix seconds, or None for never."""
-    drill = volume.drill
+    drill, archives = volume.drill, [r for r in volume.repositories if r.is_archive]
     failure = drill.failure or (drill.skipped.failure if drill.skipped else None)
     return {
         "state": volume.state.value,
@@ -114,7 +114,8 @@ def volume_backups_json(volume: VolumeBackups) -> dict[str, Any]:
         "last_proven_restore": drill.passed.at if drill.passed else None,
         "restore_seconds": drill.passed.duration if drill.passed else None,
         "restored": to_data(drill.passed.contents) if drill.passed else None,
-        "destinations": _destinations_json(volume.repositories),
+        "destinations": _destinations_json(r for r in volume.repositories if not r.is_archive),
+        **({"continuous": _destinations_json(archives)} if archives else {}),
         "drill": {"state": drill.state.value, "scheduled": drill.is_scheduled, **_failure_json(failure)},
     }
 

@@ -44,9 +44,10 @@ from .download import download_backup, restic_environment
 from .host_runs import HostRunError
 from .model import Placement, VolumeSurvey, list_volume_states
 from .operations import VolumeContext
+from .recovery_points import describe_gaps, list_periods
 from .rename import prepare_rename, renaming
 from .rename_plan import check_names
-from .repositories import list_backups, load_keyring
+from .repositories import list_backups, load_keyring, with_archives
 from .restore import Restore, finish_restore, prepare_from_repository, prepare_restore, restore_volume
 from .restore_plan import Backup, describe_loss, has_current_data, lacks_quorum, missing_companions
 from .store import survey_volumes
@@ -54,7 +55,10 @@ from .transfer import check_matching_uids, pull_missing_images
 
 _NAME_HELP = "the volume's name in services.yml"
 _LISTED_BACKUPS = 20
-_AT_HELP = "the last backup up to this local time ('2026-01-31 09:30') or age (2h), or a backup's ID (default: latest)"
+_AT_HELP = (
+    "a local time ('2026-01-31 09:30:15'), an age (2h), latest, or a backup's ID. A database returns to that second, "
+    "and other volumes to their last backup before it (default: the newest backup)"
+)
 _FROM_HELP = "use only this entry of `backups` in hosts.yml (default: all)"
 
 
@@ -348,19 +352,26 @@ def backups(
     json: bool = False,
     debug: bool = False,
 ) -> None:
-    """List a volume's backups in the repositories, newest last. Also works for a volume that has been removed."""
+    """List a volume's backups, newest last, and the times that a database can return to. Also for a removed volume."""
     cluster, name = load_volume(inventory_, name, env)
     with open_context(cluster, f"volume.backups {name}", name, read_only=True) as context:
-        listing = list_backups(context, load_keyring(context.fleet.cluster), name, from_)
-    shown = listing.backups if all_ else listing.backups[-_LISTED_BACKUPS:]
+        keyring = load_keyring(context.fleet.cluster)
+        listing = with_archives(context, keyring, name, list_backups(context, keyring, name, from_), from_)
+    shown, periods = listing.backups if all_ else listing.backups[-_LISTED_BACKUPS:], list_periods(listing.archives)
     if json:
-        print_json({"name": name, "backups": [entry.json() for entry in listing.backups], "errors": listing.errors})
+        records = {"backups": [entry.json() for entry in listing.backups], "ranges": [period.json() for period in periods]}
+        print_json({"name": name, **records, "errors": listing.errors})
     elif shown:
         print_table(["id", "time", "destination", "kind", "size", "host"], [entry.row() for entry in shown])
         if hidden := len(listing.backups) - len(shown):
             print_message(f"{hidden} more, back to {format_local_time(listing.backups[0].snapshot.at)}: add --all")
-    elif not listing.errors:
+    elif not (listing.errors or periods):
         print_message(f"found no backup of {name}")
+    if periods and not json:
+        print()
+        print_table(["destination", "any second from", "to"], [period.row(is_live=listing.is_live) for period in periods])
+        for gap in describe_gaps(listing.archives):
+            print_message(f"note: {gap}")
     for destination, error in listing.errors.items():
         print_message(f"error: cannot read {destination}: {error}")
     if listing.errors:
@@ -467,23 +478,26 @@ def check(
         raise InputError(["--repair cannot be combined with --accept"], "repair first, then accept what remains")
     cluster, name = (load_inventory(inventory_), name) if name == CONSUL else load_volume(inventory_, name, env)
     with open_context(cluster, f"volume.check {name}", "" if name == CONSUL else name) as context:
-        destinations, errors = integrity.maintained_destinations(context, name, from_), {}
-        if accept:
-            integrity.accept(context, integrity.fetch_review(context, name, destinations), yes=yes)
-        for destination in () if accept else destinations:
-            try:
-                integrity.check(context, name, destination, repair=repair, yes=yes)
-            except integrity.RequestError as error:
-                print_errors(error)
-                errors[destination] = error.message
-        review = integrity.fetch_review(context, name, destinations)
+        repositories, destinations = integrity.maintained_repositories(context, name, from_)
+        reviews, errors = [], {}
+        for repository in repositories:
+            if accept:
+                integrity.accept(context, integrity.fetch_review(context, repository, destinations), yes=yes)
+            for destination in () if accept else destinations:
+                try:
+                    integrity.check(context, repository, destination, repair=repair, yes=yes)
+                except integrity.RequestError as error:
+                    print_errors(error)
+                    errors[destination] = error.message
+            reviews.append(integrity.fetch_review(context, repository, destinations))
+    lines = [line for review in reviews for line in review.lines]
     if json:
-        print_json({**review.json(), "errors": errors})
-    elif review.lines or not errors:
-        print("\n".join(review.lines) or f"{name}: no findings in {', '.join(destinations)}")
-    if review.lines:
+        print_json({**reviews[0].json(), **({"continuous": reviews[1].json()} if reviews[1:] else {}), "errors": errors})
+    elif lines or not errors:
+        print("\n".join(lines) or f"{name}: no findings in {', '.join(destinations)}")
+    if lines:
         print_message("hint: see docs/runbook/backup-findings.md for --repair and --accept")
-    if review.lines or errors:
+    if lines or errors:
         raise Exit(code=1)
 
 
@@ -524,7 +538,7 @@ def download(
     json: bool = False,
     debug: bool = False,
 ) -> None:
-    """Download a backup as a gzipped tar archive or dump. Needs neither the volume's service nor its host."""
+    """Download a backup as a gzipped tar archive or dump. Only a database's state at a given time needs a worker."""
     if json and file == STDIO:
         raise InputError(["--json cannot be combined with FILE (-)"], "specify a file")
     check_backup_target(file)
@@ -532,7 +546,7 @@ def download(
     with open_context(cluster, f"volume.download {name}", name, read_only=True) as context:
         saved = download_backup(context, name, file, at=at, destination=from_)
     if file != STDIO:
-        reader = "gzip -dc" if saved.snapshot.kind is SnapshotKind.DUMP else "tar -tzf"
+        reader = "tar -tzf" if saved.snapshot.kind is SnapshotKind.FILES else "gzip -dc"
         print_message(f"{name}: downloaded; to read it: {reader} {shlex.quote(file)}")
     if json:
         print_json({"name": name, "file": file, "backup": saved.json()})

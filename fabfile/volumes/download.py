@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from contextlib import suppress
 
 from nexus_agents.protocol.backups import (
@@ -15,15 +16,25 @@ from nexus_agents.protocol.backups import (
 )
 from nexus_agents.protocol.restores import StoredBackup
 
-from ..common.errors import HostError
+from ..common.errors import HostError, RefusedError
 from ..config.model.cluster import Cluster
+from ..health.queries import fetch_services_health
 from ..workspace.vault.backups import backup_master_key
 from .backup_file import BackupWriter, open_backup_for_writing
 from .host_runs import HostRunError, export_volume
 from .integrity import fetch_drills, fetch_status
+from .isolated_copy import plan_copy
 from .operations import VolumeContext
-from .repositories import choose_reader, list_backups, load_keyring, load_secrets, select_destinations
-from .restore_plan import NEWEST, Backup, BackupListing, describe_doubts, select_backup
+from .repositories import (
+    choose_reader,
+    list_backups,
+    load_keyring,
+    load_secrets,
+    select_destinations,
+    stored_backup,
+    with_archives,
+)
+from .restore_plan import NEWEST, Backup, BackupListing, describe_doubts, is_backup_id, select_backup, selection_warnings
 from .transfer import TransferProgress
 
 
@@ -36,26 +47,44 @@ def download_backup(context: VolumeContext, name: str, file: str, *, at: str, de
     """
     keyring, now = load_keyring(context.fleet.cluster), time.time()
     listing = list_backups(context, keyring, name, destination)
+    if at and not is_backup_id(at):
+        listing = with_archives(context, keyring, name, listing, destination, ship=True)
     backup = select_backup(name, listing, at, now)
-    for other, error in listing.errors.items():
-        context.report(f"warning: cannot read {other}, which may have a newer backup: {error}")
-    if at in NEWEST:
+    for warning in selection_warnings(listing, backup, at, now):
+        context.report(f"warning: {warning}")
+    if at in NEWEST and not backup.is_point:
         _warn_about_newest(context, name, listing, now)
     context.report(f"{name}: {backup.describe(now)}")
     if backup.snapshot.is_incomplete:
         context.report("warning: this backup is incomplete: since a repair, some files are missing or lack parts")
-    source = StoredBackup(credentials=keyring.credentials(backup.destination, name, admin=True), snapshot=backup.snapshot)
     try:
         with open_backup_for_writing(file) as write:
-            BackupWriter(write, TransferProgress(backup.snapshot.size, context.report)).write(
-                backup.snapshot.kind or SnapshotKind.FILES,
-                lambda on_chunk: export_volume(choose_reader(context), name, source, on_chunk, verb="download"),
-            )
+            if backup.is_point:
+                _write_point(context, name, stored_backup(keyring, name, backup), write)
+            else:
+                source = stored_backup(keyring, name, backup, admin=True)
+                BackupWriter(write, TransferProgress(backup.snapshot.size, context.report)).write(
+                    backup.snapshot.kind or SnapshotKind.FILES,
+                    lambda on_chunk: export_volume(choose_reader(context), name, source, on_chunk, verb="download"),
+                )
     except HostRunError as error:
         if error.failure.reason is FailureReason.DAMAGED:
             error.hint = "try another with --at or --from, or see docs/runbook/backup-findings.md"
         raise
     return backup
+
+
+def _write_point(context: VolumeContext, name: str, source: StoredBackup, write: Callable[[bytes], object]) -> None:
+    """Only PostgreSQL can turn a recovery point into a dump, so this needs a worker."""
+    try:
+        host, request = plan_copy(context, fetch_services_health(context.servers).workload, name, source)
+    except RefusedError as error:
+        error.hint = f"a time needs a worker that can run the database; a dump's ID does not: inv volume.backups {name}"
+        raise
+    context.report(f"{host}: recovering an isolated copy, and dumping it")
+    BackupWriter(write, TransferProgress(0, context.report)).write(
+        SnapshotKind.DUMP, lambda on_chunk: export_volume(context.fleet[host], name, request, on_chunk, verb="replay")
+    )
 
 
 def _warn_about_newest(context: VolumeContext, name: str, listing: BackupListing, now: float) -> None:

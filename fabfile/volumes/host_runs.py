@@ -5,13 +5,14 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from itertools import chain
 from typing import TypeVar
 
 from nexus_agents.protocol.backup_runs import ConsulSnapshotRequest, ExportRequest, ExportResult, RunEvent
 from nexus_agents.protocol.backups import Failure, FailureReason
 from nexus_agents.protocol.codec import encode, from_data, try_decode
-from nexus_agents.protocol.restores import StoredBackup
+from nexus_agents.protocol.restores import DrillRequest, StoredBackup
 
 from ..common.errors import HostError, parsing_host_data
 from ..common.formatting import format_bytes, sanitize_line
@@ -29,6 +30,7 @@ _EVENTS_TO_STDOUT = ("sh", "-c", 'exec "$@" 2>&1', "nexus")  # only stdout is re
 _RUN_LIMITS = CommandLimits(idle_timeout=300, total_timeout=math.inf, max_output_bytes=0)
 # Only data counts as output here, and reading a sparse file of a terabyte produces none for a long time.
 _EXPORT_LIMITS = CommandLimits(idle_timeout=900, total_timeout=math.inf, max_output_bytes=0)
+_REPLAY_TIMEOUT = 86400.0  # seconds for a database's recovery, before its dump begins
 _EXIT_NO_PROGRAM = 2  # of Python, if the zipapp is missing
 _PROGRESS_INTERVAL = 5.0  # initial seconds between progress lines; grows to a minute during a long run
 
@@ -78,12 +80,13 @@ def run_on_host(
 def export_volume(
     remote: Remote,
     volume: str,
-    request: ExportRequest | ConsulSnapshotRequest | StoredBackup,
+    request: ExportRequest | ConsulSnapshotRequest | StoredBackup | DrillRequest,
     on_chunk: Callable[[bytes], None],
     verb: str = "export",
 ) -> ExportResult:
     """Stream a gzipped archive or dump to `on_chunk`, with backpressure. Raises the same errors as `run_on_host`."""
-    ended = remote.run([*_COMMAND, verb, volume], [encode(request) + b"\n"], on_chunk=on_chunk, limit=_EXPORT_LIMITS)
+    limits = replace(_EXPORT_LIMITS, idle_timeout=_REPLAY_TIMEOUT) if isinstance(request, DrillRequest) else _EXPORT_LIMITS
+    ended = remote.run([*_COMMAND, verb, volume], [encode(request) + b"\n"], on_chunk=on_chunk, limit=limits)
     events = _EventReader(remote, lambda _: None)
     for line in ended.stderr.splitlines():
         events.read(line)

@@ -16,12 +16,14 @@ from nexus_agents.protocol.backup_health import RepositoryHealth
 from nexus_agents.protocol.backups import (
     CONSUL,
     BackupPolicies,
+    BackupPolicy,
     DrillRecord,
     Finding,
     FindingKind,
     RepositoryAction,
     RepositoryRequest,
     RepositoryStatus,
+    volume_of,
 )
 
 from ..common.errors import NexusError, RefusedError
@@ -72,26 +74,37 @@ class Review:
     def json(self) -> dict[str, Any]:
         """Return the record for `--json`. Scripts rely on these keys."""
         findings = {r.destination: findings_json(r) for r in self.repositories}
-        return {"name": self.name, "findings": findings, "failed_drills": self.failed_drills}
+        return {"name": volume_of(self.name), "findings": findings, "failed_drills": self.failed_drills}
 
 
 def fetch_review(context: VolumeContext, name: str, destinations: Sequence[str]) -> Review:
     """Return what is open in these destinations."""
+    volume = volume_of(name)
     repositories = tuple(
-        RepositoryHealth(volume=name, destination=to, findings=fetch_status(context, name, to).findings)
+        RepositoryHealth(
+            volume=volume, destination=to, findings=fetch_status(context, name, to).findings, is_archive=name != volume
+        )
         for to in destinations
     )
     return Review(name, repositories, fetch_drills(context, name))
 
 
-def maintained_destinations(context: VolumeContext, name: str, only: str) -> tuple[str, ...]:
-    """Return the destinations of a volume or of CONSUL, or `only` that one. Raises RefusedError or InputError."""
+def maintained_repositories(context: VolumeContext, name: str, only: str) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Return the `repository_names` of a volume or of CONSUL, and its destinations or `only` that one.
+
+    Raises RefusedError or InputError.
+    """
     require_owner(context.servers)  # otherwise the primary ignores requests
     policies = context.kv_store.read(keys.BACKUP_POLICIES, BackupPolicies)
     policy = policies.volumes.get(name) if policies and name != CONSUL else policies
     if policy is None:
         raise RefusedError(Refusal.NOT_CONFIGURED, f"{name} has no scheduled backups", "inv volume.list")
-    return select_destinations(policy.destinations, only, "--from")
+    names = policy.repository_names(name) if isinstance(policy, BackupPolicy) else (name,)
+    return names, select_destinations(policy.destinations, only, "--from")
+
+
+def _label(name: str) -> str:
+    return name if name == volume_of(name) else f"the continuous backup of {volume_of(name)}"
 
 
 def fetch_status(context: VolumeContext, name: str, destination: str) -> RepositoryStatus:
@@ -111,7 +124,7 @@ def request(
     """Send a request to the primary, and return the status after it. Raises NexusError if it fails or gets no response."""
     key, step = keys.repository_request_key(name, destination), _STEPS[action]
     sent = RepositoryRequest(id=secrets.token_hex(8), action=action, findings=tuple(findings))
-    context.report(f"{name} in {destination}: {step}")
+    context.report(f"{_label(name)} in {destination}: {step}")
     context.kv_store.put(key, sent)
     checked_at, deadline = None, 0.0
     try:
@@ -131,7 +144,7 @@ def request(
             context.kv_store.delete(key)
     if status.request_failure:
         raise RequestError(
-            f"{name} in {destination}: {step} failed: {describe_failure(status.request_failure)}", BACKUP_RUNBOOK
+            f"{_label(name)} in {destination}: {step} failed: {describe_failure(status.request_failure)}", BACKUP_RUNBOOK
         )
     return status
 
@@ -148,14 +161,14 @@ def check(context: VolumeContext, name: str, destination: str, *, repair: bool, 
 def _repair(context: VolumeContext, name: str, destination: str, *, yes: bool) -> None:
     placement = plan_backup(context.survey, name) if has_current_data(context.survey, name) else None
     then = f", and {name} is backed up again, which can stop its services briefly" if placement else ""
-    confirm(f"Repair {name} in {destination}? The damaged data is permanently removed{then}.", yes)
+    confirm(f"Repair {_label(name)} in {destination}? The damaged data is permanently removed{then}.", yes)
     request(context, name, destination, RepositoryAction.REPAIR_DATA)
     if placement:  # data that is uploaded again also completes the older backups that refer to it
         backup = prepare_backup(context, name, destination=destination, live=False, files=False)
         if failure := back_up_to_repositories(context, placement, backup)[destination].failure:
             raise HostRunError(placement.host, failure)
     if lost := request(context, name, destination, RepositoryAction.REPAIR_SNAPSHOTS).incomplete:
-        context.report(f"warning: {name} in {destination}: backups that remain incomplete: {lost}")
+        context.report(f"warning: {_label(name)} in {destination}: backups that remain incomplete: {lost}")
     request(context, name, destination, RepositoryAction.CHECK)
 
 
@@ -174,7 +187,7 @@ def accept(context: VolumeContext, review: Review, *, yes: bool) -> None:
         return
     for line in lines:
         context.report(line)
-    confirm(f"Accept this for {name}? Expired backups from before will be permanently deleted.", yes)
+    confirm(f"Accept this for {_label(name)}? Expired backups from before will be permanently deleted.", yes)
     for repository in repositories:
         if repository.findings:
             request(context, name, repository.destination, RepositoryAction.ACCEPT, repository.findings)

@@ -13,6 +13,7 @@ from dataclasses import replace
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backup_runs import CopyRequest, SnapshotList
+from nexus_agents.protocol.backups import archive_name
 from nexus_agents.protocol.volumes import RENAMING
 
 from ..common.errors import HostError, NexusError, RefusedError
@@ -23,7 +24,7 @@ from .checks import VolumeChange
 from .host_runs import run_on_host
 from .operations import VolumeContext, VolumeUsers, require_safe_layout, wait_until_unused
 from .rename_plan import Rename, RenameStage, Values, plan_backup_copies, plan_rename, record_prefixes, renamed_records
-from .repositories import choose_reader, list_backups, load_keyring
+from .repositories import choose_reader, list_backups, load_keyring, with_archives
 from .transfer import run_volume_script
 
 _MAX_ATTEMPTS = 10  # to write the records
@@ -43,7 +44,8 @@ def prepare_rename(context: VolumeContext, old: str, new: str) -> Rename | None:
     if own.backups and not (ownership := read_ownership(context.servers)).is_owner:
         problem = f"cannot copy the backups of {old}, because the repositories are read-only: {ownership.describe()}"
         raise RefusedError(Refusal.NOT_OWNER, problem, "if these hosts are to replace production: inv takeover")
-    return replace(plan, destinations=plan_backup_copies(new, own, existing))
+    own = with_archives(context, keyring, old, own)
+    return replace(plan, destinations=plan_backup_copies(new, own, existing), archives=tuple(own.archives))
 
 
 @contextmanager
@@ -62,7 +64,7 @@ def renaming(context: VolumeContext, plan: Rename) -> Iterator[float | None]:
         # The operator confirmed without the lock.
         survey = replace(context.survey, placements=context.placements.all())
         current = plan_rename(survey, _read_records(context, old, plan.new), old=old, new=plan.new, command=context.command)
-        if current != replace(plan, destinations=()):
+        if current != replace(plan, destinations=(), archives=()):
             problem = f"{old}: another process has changed its placement or its services"
             raise RefusedError(Refusal.CONCURRENT_CHANGE, problem, "run the same command again")
         if plan.stage is RenameStage.NOT_STARTED:
@@ -78,9 +80,11 @@ def renaming(context: VolumeContext, plan: Rename) -> Iterator[float | None]:
 
 
 def _copy_backups(context: VolumeContext, plan: Rename) -> None:
-    for destination in plan.destinations:
+    names: tuple[str, ...] = plan.source.name, plan.new
+    copies = [(to, names) for to in plan.destinations] + [(to, tuple(map(archive_name, names))) for to in plan.archives]
+    for destination, pair in copies:
         keyring = load_keyring(context.fleet.cluster)
-        source, target = (keyring.credentials(destination, name, admin=True) for name in (plan.source.name, plan.new))
+        source, target = (keyring.credentials(destination, name, admin=True) for name in pair)
         request = CopyRequest(source=source, target=target)
         try:
             run_on_host(choose_reader(context), "copy", plan.new, request, SnapshotList, context.report)

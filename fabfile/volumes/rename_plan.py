@@ -11,7 +11,14 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.applications import qualified_name
 from nexus_agents.protocol.assignments import ReleaseRecord, ReleaseState
 from nexus_agents.protocol.backup_runs import backup_identity
-from nexus_agents.protocol.backups import BackupPolicies, DrillRecord, FindingKind, RepositoryStatus, repository_name
+from nexus_agents.protocol.backups import (
+    BackupPolicies,
+    DrillRecord,
+    FindingKind,
+    RepositoryStatus,
+    archive_name,
+    repository_name,
+)
 from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.rollouts import Rollout
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
@@ -48,6 +55,7 @@ class Rename:
         source: The placement of the old name.
         specs: The published services that use the volume, with its new name.
         destinations: Those with backups to copy.
+        archives: Those with a database's archive to copy.
     """
 
     source: Placement
@@ -55,6 +63,7 @@ class Rename:
     stage: RenameStage
     specs: tuple[ServiceSpec, ...]
     destinations: tuple[str, ...] = ()
+    archives: tuple[str, ...] = ()
 
     @property
     def services(self) -> list[str]:
@@ -74,7 +83,8 @@ def check_names(old: str, new: str) -> None:
 def record_prefixes(old: str, new: str) -> tuple[str, ...]:
     """Return the KV prefixes of all records that `plan_rename` and `renamed_records` read or replace."""
     services = (keys.DESIRED_SERVICES, keys.PREVIOUS_VERSIONS, keys.APPROVED_VERSIONS, keys.ROLLOUTS, keys.RELEASES)
-    backups = (key for name in (old, new) for key in (keys.repository_status_key(name, ""), keys.drill_record_key(name)))
+    names = old, new, archive_name(old), archive_name(new)
+    backups = (key for name in names for key in (keys.repository_status_key(name, ""), keys.drill_record_key(name)))
     return (*services, keys.BACKUP_POLICIES, *backups)
 
 
@@ -128,7 +138,8 @@ def _check_start(survey: VolumeSurvey, values: Values, old: str, new: str) -> Pl
     if stale := [d.host for d in survey.directories if d.name == old and d.host != source.host]:
         problem = f"{stale[0]} has an outdated copy of {old}, which a new volume of that name would use"
         raise RefusedError(Refusal.VOLUME_AMBIGUOUS, problem, f"set it aside: inv volume.move {old} {source.host}")
-    if any(status.findings for status in _below(values, keys.repository_status_key(old, ""), RepositoryStatus).values()):
+    statuses = (_below(values, keys.repository_status_key(name, ""), RepositoryStatus) for name in (old, archive_name(old)))
+    if any(status.findings for by_destination in statuses for status in by_destination.values()):
         problem = f"the backups of {old} have an open finding, which a rename would hide"
         raise RefusedError(Refusal.VOLUME_BACKUP_SUSPECT, problem, f"repair or accept it first: inv volume.check {old}")
     return source
@@ -178,8 +189,9 @@ def renamed_records(values: Values, old: str, new: str) -> dict[str, object]:
         records[keys.BACKUP_POLICIES] = replace(policies, volumes=volumes)
         for destination, status in _below(values, keys.repository_status_key(old, ""), RepositoryStatus).items():
             records[keys.repository_status_key(new, destination)] = _inherited_status(status)
-    if drills := try_decode(DrillRecord, values.get(keys.drill_record_key(old))):
-        records[keys.drill_record_key(new)] = drills
+    for source, target in ((old, new), (archive_name(old), archive_name(new))):
+        if drills := try_decode(DrillRecord, values.get(keys.drill_record_key(source))):
+            records[keys.drill_record_key(target)] = drills
     if len(records) > _MAX_RECORDS:
         raise RefusedError(Refusal.VOLUME_IN_USE, f"too many services use {old} to update them in one transaction")
     return records

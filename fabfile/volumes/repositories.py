@@ -4,19 +4,25 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.archive import ArchiveContents, ArchiveReport, ArchiveRequest
 from nexus_agents.protocol.backup_runs import SnapshotList
 from nexus_agents.protocol.backups import (
     CONSUL,
     BackupPolicies,
     BackupPolicy,
+    Failure,
     FailureReason,
     Keyring,
     SnapshotKind,
+    archive_name,
     repository_name,
+    repository_of,
 )
+from nexus_agents.protocol.restores import StoredBackup
 
 from ..common.errors import HostError, InputError, RefusedError
 from ..common.formatting import quote_value
@@ -24,6 +30,8 @@ from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
 from ..config.model.secrets import Secrets
 from ..consul_client.kv import KvStore
+from ..consul_client.ownership import read_ownership
+from ..health.queries import fetch_services_health
 from ..ssh.remote import Remote
 from ..workspace.vault import backups as vault_backups
 from ..workspace.vault.store import Vault
@@ -97,6 +105,63 @@ def list_backups(context: VolumeContext, keyring: Keyring, name: str, only: str 
     contents = read_repositories(manager, reachable, [name])[name]
     errors |= {to: error.first_line for to, error in contents.errors.items()}
     return BackupListing(tuple(contents.backups), dict(sorted(errors.items())))
+
+
+def with_archives(
+    context: VolumeContext, keyring: Keyring, name: str, listing: BackupListing, only: str = "", *, ship: bool = False
+) -> BackupListing:
+    """Add a database's archives to the result of `list_backups`. With `ship`, first bring them up to date."""
+    users = [spec for spec in context.survey.specs if name in spec.pinned_volumes]
+    if users and not any(spec.engine for spec in users):
+        return listing
+    manager, errors, live = choose_reader(context), dict(listing.errors), live_destinations(context, name)
+
+    def read(destination: str) -> ArchiveContents | None:
+        if ship and destination in live:
+            ship_wal(context, name, destination)
+        credentials = keyring.credentials(destination, archive_name(name), admin=True)
+        try:
+            return run_on_host(manager, "ranges", name, credentials, ArchiveContents)
+        except HostError as error:
+            failure = error.failure if isinstance(error, HostRunError) else Failure()
+            # The agents of 0.5 print their usage, and have no archives.
+            if failure.reason is not FailureReason.MISSING and not failure.detail.startswith("usage: "):
+                errors[f"the continuous backup in {destination}"] = error.first_line
+            return None
+
+    names = [to for to in keyring.destinations if only in ("", to) and to not in errors]
+    names.sort(key=lambda to: not keyring.destinations[to].s3)  # one in the cluster costs no egress
+    with ThreadPoolExecutor(_MAX_PARALLEL_READS) as pool:
+        archives = {to: found for to, found in zip(names, pool.map(read, names), strict=True) if found is not None}
+    return replace(listing, errors=errors, archives=archives, is_live=bool(live))
+
+
+def live_destinations(context: VolumeContext, name: str) -> tuple[str, ...]:
+    """Return the destinations of the volume's archives if its database runs, and this cluster writes to them."""
+    with suppress(HostError):  # the repositories can be read without a quorum
+        policy = fetch_policy(context.servers, name) if context.servers else None
+        if policy and policy.continuous and read_ownership(context.servers).is_owner:
+            users = {spec.name for spec in context.survey.specs if name in spec.pinned_volumes}
+            if any(service.passing for service in fetch_services_health(context.servers).services if service.name in users):
+                return policy.destinations
+    return ()
+
+
+def ship_wal(context: VolumeContext, name: str, destination: str) -> None:
+    """Extend a database's archive to the present. A failure is only reported."""
+    host = context.survey.placements[name].host
+    try:
+        report = run_on_host(context.fleet[host], "wal", name, ArchiveRequest(destination=destination), ArchiveReport)
+        if report.failure:
+            raise HostRunError(host, report.failure)
+    except HostError as error:
+        context.report(f"warning: cannot upload the newest write-ahead log to {destination}: {error.first_line}")
+
+
+def stored_backup(keyring: Keyring, name: str, backup: Backup, *, admin: bool = False) -> StoredBackup:
+    """Return a backup with the credentials of its repository. Only a manager may get those of an `admin`."""
+    credentials = keyring.credentials(backup.destination, repository_of(name, backup.snapshot), admin=admin)
+    return StoredBackup(credentials=credentials, snapshot=backup.snapshot)
 
 
 def read_repositories(manager: Remote, keyring: Keyring, names: Sequence[str]) -> dict[str, RepositoryContents]:

@@ -10,11 +10,11 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.backups import FailureReason, SnapshotKind, tag_value
-from nexus_agents.protocol.restores import PendingRestore, StageRequest, StageResult, StoredBackup
+from nexus_agents.protocol.backups import FailureReason, FindingKind, SnapshotKind, repository_of, tag_value
+from nexus_agents.protocol.restores import PendingRestore, StageRequest, StageResult
 
 from ..common.errors import InputError, RefusedError
-from ..common.formatting import sanitize_line
+from ..common.formatting import format_local_time, sanitize_line
 from ..common.refusals import Refusal
 from ..config.model.postgres import UPDATE_COMMAND, recipe_of
 from ..consul_client.lock_holders import LockHolder
@@ -28,18 +28,21 @@ from .integrity import fetch_drills, fetch_status, report_restore
 from .model import COMMITTING_RESTORE, PERSISTENT_HOLDS, Placement
 from .operations import VolumeContext
 from .postgres import fetch_unchanged_database, load_command, start_generation
-from .repositories import fetch_policy, list_backups, load_keyring
+from .repositories import fetch_policy, list_backups, live_destinations, load_keyring, ship_wal, stored_backup, with_archives
 from .restore_plan import (
     NEWEST,
     Backup,
+    BackupListing,
     absent_member_warnings,
     can_resume,
     check_partial,
     has_current_data,
+    is_backup_id,
     is_in_place,
     plan_restore,
     require_good_default,
     select_backup,
+    selection_warnings,
 )
 from .transfer import check_matching_uids, pull_missing_images, run_volume_script
 
@@ -75,7 +78,7 @@ def prepare_restore(context: VolumeContext, name: str, kind: SnapshotKind, *, ho
     placement, host = plan_restore(survey, context.fleet.cluster, workload, name, host=host, size=size)
     request, warnings = StageRequest(copy_id="", kind=kind), [fence_warning(survey, placement)]
     warnings += absent_member_warnings(survey, name)
-    if kind is SnapshotKind.DUMP:
+    if kind is not SnapshotKind.FILES:
         spec, load = select_dump_loader(name, context.services, workload.specs, fetch_policy(context.servers, name))
         load = load_command(context.services, spec.entry_name) if spec.engine else load
         request = replace(request, spec=survey.members(name).get(host, spec), load=load)
@@ -101,9 +104,7 @@ def prepare_from_repository(
     """
     require_single_host(context.survey, name)
     keyring, options, now = load_keyring(context.fleet.cluster), (at, host, destination), time.time()
-    listing = list_backups(context, keyring, name, destination)
-    warnings = [f"cannot read {other}, which may have a newer backup: {error}" for other, error in listing.errors.items()]
-    pending = context.kv_store.read(keys.pending_restore_key(name), PendingRestore)
+    pending, resumed = context.kv_store.read(keys.pending_restore_key(name), PendingRestore), None
     if pending and can_resume(pending, options, context.survey, name, now):
         other = "now" if at == "latest" else "latest"
         context.report(f"{name}: resuming an interrupted restore; to select a backup again, use --at {other} or --at ID")
@@ -112,19 +113,28 @@ def prepare_from_repository(
             return Restore(placement=placement, host=pending.host, request=request, pending=pending, is_in_place=True)
         # Without data to replace, a newer backup is better: its host or its repository has been back in the meantime.
         if pending.had_data or at not in NEWEST:
-            at = pending.snapshot.id
+            at, resumed = pending.snapshot.id, Backup(pending.destination, pending.snapshot)
+    if not at and live_destinations(context, name):
+        problem = f"the database of {name} is running, so its newest backup would include any mistake"
+        hint = f"name the last good moment, as in --at '{format_local_time(now - 600)}'; see docs/guides/point-in-time.md"
+        raise RefusedError(Refusal.OPTION_REQUIRED, problem, hint)
+    listing = list_backups(context, keyring, name, destination)
+    if not is_backup_id(at):
+        listing = with_archives(context, keyring, name, listing, destination, ship=True)
+    backup = resumed if resumed and resumed.is_point else select_backup(name, listing, at, now)
     if not at:
-        statuses = {other: fetch_status(context, name, other) for other in keyring.destinations}
-        require_good_default(name, listing, statuses, fetch_drills(context, name), now)
-    backup = select_backup(name, listing, at, now)
-    warnings += check_partial(backup, partial=partial)
+        _require_good_default(context, name, listing, backup, keyring.destinations)
+    warnings = [*selection_warnings(listing, backup, at, now), *check_partial(backup, partial=partial)]
+    restore = _prepare_backup(context, name, backup, host)
+    if backup.is_point and (mismatch := _architecture_warnings(context, backup, restore.host)):
+        if at not in NEWEST:
+            raise RefusedError(Refusal.ARCHITECTURE_MISMATCH, mismatch[0], f"choose a dump: inv volume.backups {name}")
+        backup = select_backup(name, replace(listing, archives={}), at, now)
+        restore, warnings = _prepare_backup(context, name, backup, host), [*warnings, f"{mismatch[0]}, so this uses a dump"]
     snapshot = backup.snapshot
-    # The size of files includes their holes, so it must not prevent a restore. The host aborts before its disk is full.
-    kind, size = (SnapshotKind.DUMP, snapshot.size) if snapshot.kind is SnapshotKind.DUMP else (SnapshotKind.FILES, 0)
-    restore = prepare_restore(context, name, kind, host=host, size=size)
     shortages = free_space_errors(context.survey.free_space(name, restore.host), restore.host, snapshot.size)
     warnings += [f"{shortage}; the restore will fail unless the files are sparse" for shortage in shortages]
-    source = StoredBackup(credentials=keyring.credentials(backup.destination, name), snapshot=snapshot, partial=partial)
+    source = replace(stored_backup(keyring, name, backup), partial=partial)
     return replace(
         restore,
         request=replace(restore.request, source=source),
@@ -141,9 +151,28 @@ def prepare_from_repository(
     )
 
 
+def _prepare_backup(context: VolumeContext, name: str, backup: Backup, host: str) -> Restore:
+    # The size of files includes their holes, so it must not prevent a restore. The host aborts before its disk is full.
+    kind = backup.snapshot.kind or SnapshotKind.FILES
+    return prepare_restore(context, name, kind, host=host, size=0 if kind is SnapshotKind.FILES else backup.snapshot.size)
+
+
+def _require_good_default(
+    context: VolumeContext, name: str, listing: BackupListing, backup: Backup, destinations: Iterable[str]
+) -> None:
+    """A recovery point has its own damage and drills, but also contains whatever has made the dumps shrink."""
+    statuses = {to: fetch_status(context, name, to) for to in destinations}
+    repository = repository_of(name, backup.snapshot)
+    if backup.is_point:
+        listing, own = replace(listing, backups=(*listing.backups, backup)), statuses[backup.destination]
+        findings = (own.finding(FindingKind.SHRUNK), *fetch_status(context, repository, backup.destination).findings)
+        statuses[backup.destination] = replace(own, findings=tuple(filter(None, findings)))
+    require_good_default(name, listing, statuses, fetch_drills(context, repository), time.time())
+
+
 def _architecture_warnings(context: VolumeContext, backup: Backup, host: str) -> list[str]:
     written_on = tag_value(backup.snapshot.tags, "arch")
-    if backup.snapshot.kind is not SnapshotKind.FILES or not written_on:
+    if backup.snapshot.kind is SnapshotKind.DUMP or not written_on:
         return []
     machine = context.fleet[host].run(["uname", "-m"], repeat=True).stdout.decode("utf-8", "replace").strip()
     warning = f"the files were written on {written_on}, but {host} is {machine}; a database's files may not be portable"
@@ -176,6 +205,8 @@ def restore_volume(context: VolumeContext, restore: Restore, content: Iterable[b
             pull_missing_images(context.survey, name, target, context.report)
         with operations.staging_area(target, name):
             _stage(context, restore, holder.id, content)
+            for destination in live_destinations(context, name):  # so that another restore can undo this one
+                ship_wal(context, name, destination)
             stopped_at = time.monotonic()
             _commit(context, restore, holder)
         _retire_old_copy(context, restore)
@@ -195,6 +226,9 @@ def _stage(context: VolumeContext, restore: Restore, copy_id: str, content: Iter
             finish_restore(context, name)
             can_omit = request.kind is SnapshotKind.FILES and request.source and not request.source.partial
             error.hint = "--partial restores the intact files" if can_omit else f"inv volume.check {name} --repair"
+        if error.failure.reason is FailureReason.UNSUITABLE:
+            finish_restore(context, name)
+            error.hint = "restore a dump, or deploy the earlier image"
         others = f"; inv volume.backups {name} lists other backups for --at" if request.source else ""
         error.hint = f"{name} is unchanged; {error.hint}{others}"
         raise

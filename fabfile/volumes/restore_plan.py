@@ -23,13 +23,14 @@ from nexus_agents.protocol.restores import PendingRestore
 from nexus_agents.protocol.timing import format_duration
 
 from ..common.errors import InputError, RefusedError
-from ..common.formatting import format_bytes, format_local_time, quote_value, sanitize_line
+from ..common.formatting import format_bytes, format_exact_time, format_local_time, quote_value, sanitize_line
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, majority
 from ..config.model.postgres import MEMBER_OVERHEAD, MEMBERS
 from ..placement.capacity import Workload, check_change_fits
 from .checks import free_space_errors, require_host, require_single_host, target_host_errors
 from .model import Placement, VolumeSurvey, colocated_volumes
+from .recovery_points import Archives, find_point, newest_points, outside_warnings, require_current_history
 
 NEWEST = ("", "now", "latest")  # values of --at
 _SNAPSHOT_ID = re.compile(r"[0-9a-f]{8,64}")
@@ -42,10 +43,14 @@ _RESUME_WINDOW_COMMITTED = 3600.0
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """A snapshot of a volume in one destination."""
+    """A snapshot or a recovery point of a volume in one destination."""
 
     destination: str
     snapshot: SnapshotInfo
+
+    @property
+    def is_point(self) -> bool:
+        return self.snapshot.kind is SnapshotKind.BASE
 
     @property
     def short_id(self) -> str:
@@ -54,6 +59,9 @@ class Backup:
     def describe(self, now: float) -> str:
         """Return a text such as `backup 1a2b3c4d in offsite, from 2026-01-31 09:30:00 (4 min ago, 1.2 GB)`."""
         age, size = format_duration(max(0.0, now - self.snapshot.at)), format_bytes(self.snapshot.size)
+        if self.is_point:
+            source = f"the continuous backup in {self.destination}"
+            return f"the state of {format_exact_time(self.snapshot.at)} ({age} ago), from {source}"
         taken = format_local_time(self.snapshot.at)
         return f"backup {self.short_id} in {self.destination}, from {taken} ({age} ago, {size})"
 
@@ -78,14 +86,28 @@ class Backup:
 
 @dataclass(frozen=True, slots=True)
 class BackupListing:
-    """A volume's backups, oldest first, and the error of each destination that could not be read."""
+    """A volume's backups, oldest first, and the error of each destination that could not be read.
+
+    Attributes:
+        archives: Those of a database, if they were requested.
+        is_live: The database runs, and its archives follow it.
+    """
 
     backups: tuple[Backup, ...] = ()
     errors: Mapping[str, str] = field(default_factory=dict)
+    archives: Archives = field(default_factory=dict)
+    is_live: bool = False
+
+
+def is_backup_id(at: str) -> bool:
+    """Return whether a value of `--at` is an ID."""
+    return bool(_SNAPSHOT_ID.fullmatch(at))
 
 
 def select_backup(name: str, listing: BackupListing, at: str, now: float) -> Backup:
     """Return the backup with the ID `at`, or the newest one at or before the time `at`. Empty means now.
+
+    A time in an archive's range gives exactly that recovery point.
 
     A backup that is dated in the future must be requested explicitly, or a wrong clock would hide all later ones. So
     must an incomplete one.
@@ -94,13 +116,20 @@ def select_backup(name: str, listing: BackupListing, at: str, now: float) -> Bac
         InputError: `at` is invalid.
         RefusedError: There is no such backup.
     """
-    if _SNAPSHOT_ID.fullmatch(at):
+    if is_backup_id(at):
         matches, which = [backup for backup in listing.backups if backup.snapshot.id.startswith(at)], f"with the ID {at}"
     else:
         limit = _parse_time(at, now)
+        if at not in NEWEST and (point := find_point(name, listing.archives, limit, now, is_live=listing.is_live)):
+            return Backup(*point)
         # Whole seconds, so that a time that is copied from the list selects that backup.
         matches = [b for b in listing.backups if int(b.snapshot.at) <= limit and not b.snapshot.is_incomplete]
         which = f"at or before {format_local_time(min(limit, now))}"
+        if at in NEWEST and listing.archives:
+            matches += [Backup(*point) for point in newest_points(listing.archives, now)]
+            matches.sort(key=lambda backup: backup.snapshot.at)
+            for newest in matches[-1:]:
+                require_current_history(name, listing.archives, newest.snapshot)
     if matches:
         return matches[-1]
     problem = f"found no backup of {name}"
@@ -113,6 +142,18 @@ def select_backup(name: str, listing: BackupListing, at: str, now: float) -> Bac
         "\n".join([problem, *unreadable]),
         "see docs/runbook/backup-errors.md" if unreadable else hint,
     )
+
+
+def selection_warnings(listing: BackupListing, backup: Backup, at: str, now: float) -> list[str]:
+    """Return the reasons for which the result of `select_backup` may be older than expected."""
+    warnings = [f"cannot read {other}, which may have a newer backup: {error}" for other, error in listing.errors.items()]
+    if at in NEWEST:
+        ranges = ((to, each) for to, contents in listing.archives.items() for each in contents.ranges)
+        damaged = {to for to, each in ranges if each.damaged_until > backup.snapshot.at}
+        warnings += [f"{to} has lost a part of the write-ahead log, so nothing later can be restored" for to in damaged]
+    elif not (backup.is_point or is_backup_id(at)):
+        warnings += outside_warnings(listing.archives, _parse_time(at, now), backup.snapshot)
+    return warnings
 
 
 def require_good_default(
@@ -153,8 +194,10 @@ def describe_doubts(
 
 def check_partial(backup: Backup, *, partial: bool) -> list[str]:
     """Return the warnings about --partial. Raises RefusedError if the backup requires it, or does not allow it."""
-    if backup.snapshot.kind is SnapshotKind.DUMP and (partial or backup.snapshot.is_incomplete):
-        problem = f"backup {backup.short_id} is a dump, which cannot be restored in part"
+    if backup.snapshot.kind in (SnapshotKind.DUMP, SnapshotKind.BASE) and (partial or backup.snapshot.is_incomplete):
+        problem = (
+            f"backup {backup.short_id} is a {'database' if backup.is_point else 'dump'}, which cannot be restored in part"
+        )
         raise RefusedError(Refusal.OPTION_UNSUPPORTED, problem, "choose a complete backup with --at, and omit --partial")
     if not backup.snapshot.is_incomplete:
         return ["damaged files will be missing"] if partial else []
@@ -168,7 +211,7 @@ def _parse_time(text: str, now: float) -> float:
     if text in NEWEST:
         return now + CLOCK_TOLERANCE
     if re.fullmatch(r"([0-9]{1,6}[smhd])+", text):
-        return now - sum(int(count) * _SECONDS_PER_UNIT[unit] for count, unit in re.findall(r"([0-9]+)(.)", text))
+        return int(now) - sum(int(count) * _SECONDS_PER_UNIT[unit] for count, unit in re.findall(r"([0-9]+)(.)", text))
     try:
         return datetime.fromisoformat(re.sub(r"(Z| UTC)$", "+00:00", text)).timestamp()
     except (ValueError, OverflowError, OSError):

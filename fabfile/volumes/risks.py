@@ -317,6 +317,9 @@ def _reduced_backups(before: BackupPolicies, after: BackupPolicies) -> Iterator[
         if new.keep < old.keep:
             message = f"backups of {volume} are deleted after {_instead_of(new.keep, old.keep)}, including existing ones"
             yield DataRisk(RiskKind.BACKUP_KEEP, (volume,), message)
+        elif new.continuous < old.continuous:
+            period = f"the last {_instead_of(new.continuous, old.continuous)}" if new.continuous else "its dumps"
+            yield DataRisk(RiskKind.BACKUP_KEEP, (volume,), f"{volume} can be restored only to {period}")
         if new.every > old.every:
             message = f"{volume} is backed up every {_instead_of(new.every, old.every)}"
             yield DataRisk(RiskKind.BACKUP_EVERY, (volume,), message)

@@ -1,17 +1,22 @@
 #!/bin/bash
-# Dump a PostgreSQL server, load a dump, and verify the result. It runs in the database's container.
+# Back up a PostgreSQL server, restore a backup, and verify the result. It runs in the database's container.
 #
 # A deployed database keeps its own programs, so the agents and the operator send this script. It must suit every recipe.
 #
 # usage: backup.sh dump                 print all roles and databases as input for psql
 #        backup.sh load [EXTENSION...]  read a dump into a new server, with the extensions that an older dump may lack
 #        backup.sh verify               log in as the owner, and print the numbers of tables and rows in all databases
+#        backup.sh position TAIL        print the state of the write-ahead log (WAL); see nexus_agents/backups/wal.py
+#        backup.sh wal TAIL SEGMENT...  print a tar archive of these segments, of which the last is TAIL
+#        backup.sh base                 print a base backup as a tar archive
+#        backup.sh extract FILE         read base.tar or wal.tar into a volume that no server is using
+#        backup.sh recover TIME TIMELINE  replay the extracted WAL up to a Unix time, and leave a stopped, plain database
 #
 # A drill limits `load` with NEXUS_PG_SPACE (bytes) and NEXUS_PG_WORK_MEMORY (KiB).
 set -euo pipefail
 shopt -s inherit_errexit
 
-EXIT_NO_MEMORY=71 EXIT_NO_SPACE=73 # as in nexus_agents/backups/postgres.py
+EXIT_DAMAGED=65 EXIT_NO_MEMORY=71 EXIT_NO_SPACE=73 EXIT_UNSUITABLE=78 # as in nexus_agents/backups/postgres.py
 HEADER='-- Nexus Ops dump. Size of the databases in bytes: '
 ENTRY='^-- (Data for )?Name: .*; Type: ' # pg_dump's comment before each object
 FOOTER='^-- PostgreSQL database dump complete'
@@ -279,9 +284,115 @@ verify() {
   echo "$tables $rows"
 }
 
+# A recovery needs a commit after its target, so a leader makes one. It waits for no standby.
+# On a standby, only IDENTIFY_SYSTEM knows the current timeline. It streams nothing, so it can acknowledge nothing.
+position() {
+  local segment length until system timeline end
+  IFS=: read -r segment length _ <<<"$1"
+  until=$(query -c 'SET synchronous_commit = local' -c "SELECT trunc(extract(epoch FROM CASE
+    WHEN pg_is_in_recovery() THEN pg_last_xact_replay_timestamp()
+    WHEN pg_logical_emit_message(true, 'nexus', '') IS NOT NULL THEN clock_timestamp() END), 3)")
+  [ -n "$until" ] || fail "this standby has yet to replay a commit"
+  end=$(PGOPTIONS='' query -d replication=true -c IDENTIFY_SYSTEM)
+  IFS='|' read -r system timeline end _ <<<"$end"
+  query --set "system=$system" --set "timeline=$timeline" --set "end=$end" --set "until=$until" \
+    --set "segment=$segment" --set "length=${length:-0}" <<'SQL'
+WITH log AS (
+  SELECT (:'end'::pg_lsn - '0/0')::bigint AS last, pg_size_bytes(current_setting('wal_segment_size')) AS size,
+    upper(lpad(to_hex(:timeline), 8, '0')) AS prefix
+), tails(is_new, name, length) AS (
+  SELECT false, :'segment', :'length'::bigint UNION ALL
+  SELECT true, prefix || upper(lpad(to_hex((last - 1) >> 32), 8, '0') || lpad(to_hex((last - 1) % (1::bigint << 32) / size), 8, '0')),
+    (last - 1) % size + 1 FROM log
+), checked AS (
+  SELECT is_new, name || ':' || length || ':' ||
+    left(encode(sha256(pg_read_binary_file('pg_wal/' || name, 0, length, true)), 'hex'), 16) AS tail
+  FROM tails WHERE name ~ '^[0-9A-F]{24}$'
+)
+SELECT json_build_object(
+  'history', concat_ws('-', :'system', pg_read_file('nexus-history', 0, 20, true)),
+  'timeline', :timeline, 'end', last, 'until', :until, 'is_standby', pg_is_in_recovery(), 'segment_size', size,
+  'tail', (SELECT tail FROM checked WHERE is_new),
+  'previous_tail', coalesce((SELECT tail FROM checked WHERE NOT is_new), ''),
+  'retention', pg_size_bytes(current_setting('wal_keep_size')),
+  'segments', ARRAY(SELECT name FROM pg_ls_waldir()),
+  'forks', ARRAY(SELECT json_build_object('timeline', line[1]::int, 'end', line[2]::pg_lsn - '0/0')
+    FROM regexp_matches(pg_read_file('pg_wal/' || prefix || '.history', 0, 1 << 24, true), '^(\d+)\t(\S+)', 'gn') AS line))
+FROM log
+SQL
+}
+
+# The last segment is padded with zeros, instead of whatever its file held before it was recycled.
+wal() {
+  local segment length directory name
+  IFS=: read -r segment length _ <<<"$1"
+  shift
+  directory=$(query -c 'SHOW data_directory')/pg_wal scratch=$(mktemp -d)
+  trap 'rm -r "$scratch"' EXIT
+  cd "$scratch"
+  find "$directory/" -maxdepth 1 -name '*.history' -exec ln -st . {} +
+  for name; do [ "$name" = "$segment" ] || ln -s "$directory/$name" .; done
+  head --bytes="$length" "$directory/$segment" >"$segment"
+  truncate --reference="$directory/$segment" "$segment"
+  tar --create --dereference --mtime=@0 --mode=600 -- *
+  # The server renames a segment before it reuses the file.
+  for name; do [ -e "$directory/$name" ] || fail "the segment $name was recycled during the upload"; done
+}
+
+# With the default of streaming its WAL, pg_basebackup could acknowledge commits as if it were a standby.
+base() { PGOPTIONS='' pg_basebackup --format=tar --pgdata=- --wal-method=fetch --checkpoint=fast; }
+
+as_postgres() {
+  if [ "$(id -u)" = 0 ]; then setpriv --reuid=postgres --regid=postgres --init-groups "$@"; else "$@"; fi
+}
+
+extract() {
+  local directory=$NEXUS_PG_VOLUME/pgdata
+  [ "$1" = base.tar ] || directory=$NEXUS_PG_VOLUME/wal
+  [ "$(id -u)" != 0 ] || install -d -o postgres -g postgres "$NEXUS_PG_VOLUME" /run/postgresql
+  as_postgres install -d -m 0700 "$directory"
+  as_postgres tar --extract --touch --directory="$directory" || fail "cannot extract $1" $EXIT_DAMAGED
+  cat >/dev/null
+}
+
+# Without a target, PostgreSQL would accept WAL that ends early. The settings on the command line are not stored.
+recover() {
+  local found output variable name settings=() log=/tmp/recovery.log
+  cd "$NEXUS_PG_VOLUME/pgdata"
+  found="PostgreSQL $(cat PG_VERSION) with $(cat nexus-libc)"
+  [ "$found" = "PostgreSQL $NEXUS_PG_VERSION with $(getconf GNU_LIBC_VERSION)" ] ||
+    fail "the base backup needs $found" $EXIT_UNSUITABLE
+  output=$(pg_verifybackup --quiet --no-parse-wal . 2>&1) || fail "${output%%$'\n'*}" $EXIT_DAMAGED
+  [ ! -e postgresql.base.conf ] || mv postgresql.base.conf postgresql.conf # Patroni's would wait for a standby
+  rm -f backup_manifest standby.signal patroni.dynamic.json ./*.conf.backup nexus-history
+  as_postgres touch recovery.signal
+  for variable in "${!NEXUS_PG_SET_@}"; do
+    name=${variable#NEXUS_PG_SET_}
+    settings+=("${name//__/.}=${!variable}")
+  done
+  settings+=(listen_addresses= port=5433 ssl=off hot_standby=off archive_mode=off autovacuum=off max_worker_processes=0)
+  settings+=(logging_collector=off log_destination=stderr lc_messages=C fsync=off 'restore_command=cp ../wal/%f %p')
+  settings+=("recovery_target_time=$(date --utc --date="@$1" '+%F %T.%3N+00')" recovery_target_inclusive=off)
+  settings+=("recovery_target_timeline=$2" recovery_target_action=promote)
+  as_postgres postgres -D . "${settings[@]/#/--}" >$log 2>&1 &
+  until pg_isready --quiet --port=5433; do
+    if ! kill -0 $! 2>/dev/null; then
+      output=$(grep -E 'FATAL|PANIC|signal' $log | grep -v 'database system is' | head -n 1) || output=$(tail -n 1 $log)
+      fail "the recovery has failed: ${output#*FATAL:  }" $EXIT_DAMAGED
+    fi
+    sleep 0.2
+  done
+  as_postgres pg_ctl stop --silent --pgdata=. --mode=fast --timeout=86400
+  rm -r ../wal backup_label.old
+  # A restored database keeps its system ID, and can reuse the number of a timeline.
+  date +%s%N | head -c 19 | as_postgres tee nexus-history >/dev/null
+}
+
 main() {
   export PGHOST=/run/postgresql PGUSER=nexus_admin PGPASSWORD=$NEXUS_PG_ADMIN_PASSWORD PGDATABASE=$database
-  if [[ -n ${NEXUS_PG_GENERATION:-} && -z ${NEXUS_ISOLATED:-} ]]; then
+  if [[ $1 =~ ^(position|wal|base)$ ]]; then
+    PGDATABASE=template1 # any member has the WAL, and it must be stored even if a database was dropped
+  elif [[ -n ${NEXUS_PG_GENERATION:-} && -z ${NEXUS_ISOLATED:-} ]]; then
     export PGHOST=$PGHOST,$NEXUS_PG_NAME-1,$NEXUS_PG_NAME-2,$NEXUS_PG_NAME-3 PGTARGETSESSIONATTRS=primary PGCONNECT_TIMEOUT=3
   fi
   # These override stored settings.
@@ -291,7 +402,7 @@ main() {
   # PostGIS's extensions need the default as the session's initial one.
   [ "$1" = load ] || PGOPTIONS+=' -c search_path=pg_catalog'
   PATH=/usr/lib/postgresql/$NEXUS_PG_VERSION/bin:$PATH # Debian's wrappers would start Perl for each query
-  case $1 in dump | load | verify) "$@" ;; *) exit 64 ;; esac
+  case $1 in dump | load | verify | position | wal | base | extract | recover) "$@" ;; *) exit 64 ;; esac
 }
 
 main "$@"

@@ -26,7 +26,16 @@ from typing import Any, cast
 import member_etcd as etcd
 from member_handover import START_FREE, Defect, free_bytes
 from member_monitor import Monitor, has_been_replaced, has_other_leader, stopped_status
-from member_settings import DATA, GENERATION, INITIAL_SHARED_CONFIG, SHARED_PARAMETERS, STATUS_PORT, VOLUME, patroni_config
+from member_settings import (
+    DATA,
+    GENERATION,
+    INITIAL_SHARED_CONFIG,
+    SHARED_PARAMETERS,
+    STATUS_PORT,
+    VOLUME,
+    WAL_KEEP_MB,
+    patroni_config,
+)
 
 # Seconds for which a member stays ready. A handover interrupts all members, and an unready one may be restarted.
 READY_GRACE = 12.0
@@ -120,12 +129,15 @@ def _share_parameters() -> None:
 
     def change(config: dict[str, Any]) -> dict[str, Any]:
         config = config or INITIAL_SHARED_CONFIG
-        return {**config, "postgresql": {**config["postgresql"], "parameters": SHARED_PARAMETERS}}
+        stored = config["postgresql"].get("parameters", {}).get("wal_keep_size")  # the operator's would be a string
+        smallest = min(WAL_KEEP_MB, stored) if isinstance(stored, int) else WAL_KEEP_MB
+        parameters = {"wal_keep_size": smallest, **SHARED_PARAMETERS}
+        return {**config, "postgresql": {**config["postgresql"], "parameters": parameters}}
 
-    record = etcd.DIRECTORY / "parameters.json"
-    if not (etcd.read_config() and record.exists() and json.loads(record.read_text()) == SHARED_PARAMETERS):
+    record, own = etcd.DIRECTORY / "parameters.json", {"wal_keep_size": WAL_KEEP_MB, **SHARED_PARAMETERS}
+    if not (etcd.read_config() and record.exists() and json.loads(record.read_text()) == own):
         etcd.update_config(change)
-        etcd.write_file(record, json.dumps(SHARED_PARAMETERS))
+        etcd.write_file(record, json.dumps(own))
 
 
 def _set_aside_partial_copy() -> None:

@@ -33,6 +33,8 @@ SHARED_NAMES = {
     "wal_level",
 }
 SHARED_PARAMETERS = {name: value for name, value in PARAMETERS.items() if name in SHARED_NAMES}
+# The default of wal_keep_size. Continuous backups read the log from any member's disk.
+WAL_KEEP_MB = max(128, min(1024, (shutil.disk_usage(VOLUME).total >> 20) // 20))
 
 # Strict mode is enabled after the first copy. Until then, the founder takes writes alone, and no other member can lead.
 INITIAL_SHARED_CONFIG: dict[str, Any] = {

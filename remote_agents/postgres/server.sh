@@ -223,11 +223,15 @@ open_volume() {
 }
 
 serve() {
+  local retained
   [[ ! -e member || $seed == single ]] || fail "the volume has a member's copy, which may be stale; deploy with replicas: 3"
   [ "$seed" != single ] || has_data || fail "the volume has no data to continue from"
   leave_generation
   [ "$seed" != single ] || rm .nexus-seed
   prepare_data
+  # Continuous backups read the log from the server's disk: 5 % of it, as in member_settings.py.
+  retained=$(($(stat --file-system --format='%b * %S' "$volume") / 20 >> 20))
+  options=(-c "wal_keep_size=$((retained < 128 ? 128 : retained > 1024 ? 1024 : retained))MB" "${options[@]}")
   # The sessions of a client that has gone, or whose host is lost, would otherwise keep their locks.
   exec postgres -c 'listen_addresses=*' -c client_connection_check_interval=5s \
     -c tcp_keepalives_idle=10 -c tcp_keepalives_interval=3 -c tcp_keepalives_count=3 "${options[@]}"

@@ -185,6 +185,7 @@ def backup(
         **_HELP,
         "runs": "number of runs per event and workload (default: 3)",
         "seconds": "duration of each run of pgbench (default: 10)",
+        "size": "gigabytes in the database that is restored (default: 5)",
         "clouds": "use the lab with three clouds, and its goals",
         "inventory_": "reuse the cluster that a run with NEXUS_LAB_KEEP=1 left behind; overwrites its services.yml",
     }
@@ -193,25 +194,30 @@ def postgres(
     c: Context,
     runs: int = 3,
     seconds: int = 10,
+    size: int = 5,
     clouds: bool = False,
     inventory_: str = "",
     report: str = "",
     yes: bool = False,
     debug: bool = False,
 ) -> None:
-    """Time the failovers and updates of three PostgreSQL members, and run pgbench. Replaces the lab, then removes it."""
+    """Time PostgreSQL's failovers, updates and restores, and run pgbench. Replaces the lab, then removes it."""
     from tests.bench import postgres as bench_postgres
     from tests.bench.harness import document
 
     require_linux(_ALTERNATIVE)
     if seconds < 1:
         raise InputError([f"--seconds: must be at least 1, not {seconds}"], "--seconds 10")
+    if size < 1:
+        raise InputError([f"--size: must be at least 1, not {size}"], "--size 5")
     count = _validate_runs(runs)
     reuse = _load_lab(inventory_, runs)[0].source.resolve() if inventory_ else None
     confirm(f"Overwrite {reuse.with_name('services.yml')}, and power off hosts?" if reuse else "Replace the lab?", yes)
     section = f"bench.postgres, {'clouds' if clouds else 'flat'} lab"
     save = partial(document.write_section, section, path=Path(report) if report else document.BENCHMARKS)
-    parts, goals_met = bench_postgres.measure(count, seconds, print_message, clouds=clouds, reuse=reuse, save=save)
+    parts, goals_met = bench_postgres.measure(
+        count, seconds, print_message, gigabytes=size, clouds=clouds, reuse=reuse, save=save
+    )
     _publish({section: parts}, report)
     if not goals_met:
         raise Exit(code=1)

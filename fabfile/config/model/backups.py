@@ -9,9 +9,11 @@ from nexus_agents.protocol.backups import BackupPolicies, BackupPolicy
 
 from ...common.formatting import format_bytes, format_interval
 from .cluster import Cluster
+from .postgres import ARCHIVE_RECIPE, recipe_of
 from .service import Services
 
 _DATABASE_DRILL_INTERVAL = 86400.0  # seconds
+_CONTINUOUS_PERIOD = 7 * 86400.0  # seconds
 
 
 def backup_policies(cluster: Cluster, services: Services) -> dict[str, BackupPolicy]:
@@ -23,6 +25,7 @@ def backup_policies(cluster: Cluster, services: Services) -> dict[str, BackupPol
                 continue
             owner = services.dump_service(volume)
             is_default_drill = settings.drill is None and bool(service.engine)
+            period = min(_CONTINUOUS_PERIOD, settings.keep) if settings.continuous is None else settings.continuous
             policies[volume] = BackupPolicy(
                 service=service.group.name if service.group else (owner or service).name,
                 every=settings.every,
@@ -36,6 +39,7 @@ def backup_policies(cluster: Cluster, services: Services) -> dict[str, BackupPol
                 live=settings.live,
                 drill_every=_DATABASE_DRILL_INTERVAL if is_default_drill else settings.drill or None,
                 is_default_drill=is_default_drill,
+                continuous=period if service.engine and recipe_of(service) >= ARCHIVE_RECIPE else 0,
                 limit_kib=settings.limit and settings.limit >> 10,
             )
     return policies
@@ -75,8 +79,9 @@ def with_volume_policies(
 
 
 def _start_time(old: BackupPolicy | None, new: BackupPolicy, now: float) -> float:
-    """Restart `since` for a new destination or drill, which would otherwise be overdue before its first run."""
-    return old.since if old and (old.destinations, old.drill_every) == (new.destinations, new.drill_every) else now
+    """Restart `since` for a new repository or drill, which would otherwise be overdue before its first run."""
+    is_same = old and (old.destinations, old.drill_every) == (new.destinations, new.drill_every)
+    return old.since if old and is_same and bool(old.continuous) == bool(new.continuous) else now
 
 
 def diff_policies(before: BackupPolicies | None, after: BackupPolicies | None) -> tuple[str, ...]:
@@ -107,6 +112,7 @@ def _describe(policy: BackupPolicy) -> str:
     parts = (
         f"{method} every {format_interval(policy.every)} to {' and '.join(policy.destinations)}",
         f"retained for {format_interval(policy.keep)}",
+        f"any second of the last {format_interval(policy.continuous)}" if policy.continuous else "",
         f"a drill every {format_interval(policy.drill_every)}" if policy.drill_every else "",
         f"at most {format_bytes(policy.limit_kib << 10)}/s" if policy.limit_kib else "",
     )

@@ -78,6 +78,7 @@ class VolumeBackup:
     to: tuple[str, ...] = ()  # names of `Cluster.backups`; empty means all
     live: bool = False
     drill: float | None = None  # None for the default, and 0 for `false`
+    continuous: float | None = None  # likewise
     limit: int | None = None  # bytes per second
 
 

@@ -106,6 +106,13 @@ def _check_proven_restores(diagnostics: Diagnostics) -> Iterator[Issue]:
     )
 
 
+def _check_dumps_load(diagnostics: Diagnostics) -> Iterator[Issue]:
+    backups = diagnostics.health.consul.backups
+    for name, volume in backups.volumes.items() if backups else ():
+        if failure := volume.drill.dump_failure:
+            yield Issue((), {"name": name, "what": failure.detail})
+
+
 def _check_secrets_export(diagnostics: Diagnostics) -> Iterator[Issue]:
     history = diagnostics.maintenance
     if diagnostics.health.cluster.has_bucket:
@@ -158,6 +165,14 @@ RISK_CHECKS: tuple[Check[Diagnostics], ...] = (
         "volumes without a proven restore in the last month: {names}",
         "inv chaos.restore-volume {name}\nor add drill: 1d to the volume's backup in services.yml",
         _check_proven_restores,
+    ),
+    Check(
+        "portable dump",
+        "the dumps of each database with continuous backups load",
+        Severity.RISK,
+        "only the continuous backup can restore {name}: {what}",
+        "docs/runbook/backup-errors.md",
+        _check_dumps_load,
     ),
     Check(
         "data in containers",

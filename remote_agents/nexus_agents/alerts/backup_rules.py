@@ -50,7 +50,7 @@ def backup_conditions(cluster: AlertInputs, rules: Rules, now: float) -> Iterato
         # A finding is its own incident: it can stay open for days, and must not hide the failures in that time.
         for finding in repository.findings:
             yield Condition(
-                id=f"backup:{repository.volume}:{repository.destination}:{finding.kind}",
+                id=f"backup:{repository.name}:{repository.destination}:{finding.kind}",
                 rule="backup",
                 app=cluster.app_of_volume(repository.volume),
                 text=single_line(repository.describe_finding(finding), _MAX_TEXT),
@@ -61,7 +61,7 @@ def backup_conditions(cluster: AlertInputs, rules: Rules, now: float) -> Iterato
             )
         if repository.is_failing:
             yield Condition(
-                id=f"backup:{repository.volume}:{repository.destination}",
+                id=f"backup:{repository.name}:{repository.destination}",
                 rule="backup",
                 app=cluster.app_of_volume(repository.volume),
                 text=single_line(repository.describe_problem(now), _MAX_TEXT),

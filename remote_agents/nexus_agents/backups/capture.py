@@ -179,12 +179,12 @@ def export(source: Source, request: ExportRequest, write: Callable[[bytes], obje
         if not (argv := source.dump_argv(request.service, request.dump)):
             raise BackupError(FailureReason.DUMP_FAILED, f"{request.service} is not running; start it, or use --files")
         progress.step("reading a dump")
-        _compress(argv, write, FailureReason.DUMP_FAILED)
+        compress_output(argv, write, FailureReason.DUMP_FAILED)
         return ExportResult()
     argv = [*_TAR, f"--directory={source.directory()}", "--anchored", f"--exclude=./{STORE}", "."]
     if request.live:
         progress.step("reading the files")
-        return ExportResult(changed=bool(_compress(argv, write, FailureReason.INCOMPLETE, allowed=_TAR_FILE_CHANGED)))
+        return ExportResult(changed=bool(compress_output(argv, write, FailureReason.INCOMPLETE, allowed=_TAR_FILE_CHANGED)))
     stop = ShortStop(source)
 
     def renew_and_write(chunk: bytes) -> None:
@@ -194,11 +194,11 @@ def export(source: Source, request: ExportRequest, write: Callable[[bytes], obje
     progress.step("stopping the services")
     with stop.hold():
         progress.step("reading the files")
-        _compress(argv, renew_and_write, FailureReason.INCOMPLETE)
+        compress_output(argv, renew_and_write, FailureReason.INCOMPLETE)
     return ExportResult(stopped_for=round(stop.duration, 2))
 
 
-def _compress(argv: Sequence[str], write: Callable[[bytes], object], reason: FailureReason, allowed: int = 0) -> int:
+def compress_output(argv: Sequence[str], write: Callable[[bytes], object], reason: FailureReason, allowed: int = 0) -> int:
     """Write a command's output with gzip, and return its exit code. Raises BackupError unless that is 0 or `allowed`."""
     compressor = zlib.compressobj(1, wbits=31)
     with (

@@ -3,25 +3,37 @@
 from __future__ import annotations
 
 import math
+import sys
 from dataclasses import replace
 
 from ..common.consul import Consul, ConsulError
 from ..common.manager_client import ManagerError
 from ..common.runtime import now, sleep, wall_time
 from ..protocol import keys
-from ..protocol.backups import BackupPolicies, DatabaseContents, DrillAssignment, DrillResult, FailureReason, SnapshotKind
+from ..protocol.backup_runs import ExportResult
+from ..protocol.backups import (
+    BackupPolicies,
+    DatabaseContents,
+    DrillAssignment,
+    DrillResult,
+    FailureReason,
+    SnapshotKind,
+    repository_of,
+)
 from ..protocol.codec import decode, to_data, try_from_data
+from ..protocol.postgres import SERVER
 from ..protocol.restores import DrillRequest, StoredBackup
 from ..worker.units.service import RUNTIME_DIR
 from . import postgres
+from .capture import compress_output
 from .errors import BackupError
 from .isolated import IsolatedCopy
 from .key_client import fetch_credentials
 from .memory import HostMemory
 from .progress import Progress
 from .settings import load_settings
-from .staging import failure_of, has_data, host_name, load_dump, restore_files
-from .workspace import Workspace, hold_lock, open_workspace
+from .staging import failure_of, has_data, host_name, load_dump, recover_database, restore_files
+from .workspace import DOCKER, Workspace, hold_lock, open_workspace
 
 MIN_HEALTHY_TIME = 3.0  # seconds; a database can open its port before it finds that its files are corrupt
 _RETRY_DELAY = 5.0  # seconds
@@ -34,8 +46,23 @@ def drill(volume: str, request: bytes, progress: Progress) -> DrillResult:
     return _run_assigned(volume, progress)
 
 
-def run_drill(volume: str, request: DrillRequest, progress: Progress, timeout: float = math.inf) -> DrillResult:
-    """Run a drill. Its duration ends when the restored service is first healthy, or at the failure."""
+def replay(volume: str, request: bytes, progress: Progress) -> ExportResult:
+    """Run the verb `replay`: write a dump of a database's recovery point to stdout. Raises BackupError."""
+    result = run_drill(volume, decode(DrillRequest, request), progress, export=True)
+    if result.failure:
+        raise BackupError(result.failure.reason, result.failure.detail)
+    sys.stdout.buffer.flush()
+    return ExportResult()
+
+
+def run_drill(
+    volume: str, request: DrillRequest, progress: Progress, timeout: float = math.inf, *, export: bool = False
+) -> DrillResult:
+    """Run a drill. Its duration ends when the restored service is first healthy, or at the failure.
+
+    Args:
+        export: Write a dump of the restored database to stdout, instead of counting its rows.
+    """
     source, spec = request.source, request.spec
     progress.step("preparing the drill")
     # The memory check counts only one copy.
@@ -53,7 +80,7 @@ def run_drill(volume: str, request: DrillRequest, progress: Progress, timeout: f
             free_mb = memory.require_copy(spec)
             with open_workspace(volume, spec.name, for_commit=False, timeout=timeout, check=memory.require_margin) as space:
                 if spec.engine:
-                    healthy_at, contents = _drill_database(space, request, free_mb, progress)
+                    healthy_at, contents = _drill_database(space, request, free_mb, progress, export=export)
                     result = replace(result, contents=contents)
                 else:
                     space.require_space(source.snapshot.size)
@@ -65,8 +92,8 @@ def run_drill(volume: str, request: DrillRequest, progress: Progress, timeout: f
 
 
 def _drill_database(
-    workspace: Workspace, request: DrillRequest, free_mb: int, progress: Progress
-) -> tuple[float, DatabaseContents]:
+    workspace: Workspace, request: DrillRequest, free_mb: int, progress: Progress, *, export: bool
+) -> tuple[float, DatabaseContents | None]:
     """Like `_restore_and_check`, in a server with little memory. Also log in as the owner, and count the rows."""
     snapshot = request.source.snapshot
     # A dump's size says little about the database's, which the loader finds in its first line.
@@ -75,6 +102,10 @@ def _drill_database(
     copy = IsolatedCopy(workspace, spec, host_name())
     try:
         healthy_at = _restore_and_check(workspace, copy, request, progress)
+        if export:
+            argv = [DOCKER, "exec", keys.instance_id(copy.name), *postgres.with_current_script((*SERVER, "dump"))]
+            compress_output(argv, sys.stdout.buffer.write, FailureReason.DUMP_FAILED)
+            return healthy_at, None
         progress.step("counting the rows")
         return healthy_at, postgres.parse_contents(copy.read_output(postgres.verify_command()))
     except BackupError as error:
@@ -89,6 +120,8 @@ def _restore_and_check(workspace: Workspace, copy: IsolatedCopy, request: DrillR
     copy.prepare()
     if request.source.snapshot.kind is SnapshotKind.DUMP:
         load_dump(workspace, copy, request.load, request.source, progress)
+    elif request.source.snapshot.kind is SnapshotKind.BASE:
+        recover_database(workspace, copy, request.source, progress)
     else:
         restore_files(workspace, request.source, progress)
         if not has_data(workspace.directory):  # most services would create new data, and pass
@@ -119,7 +152,8 @@ def _run_assigned(volume: str, progress: Progress) -> DrillResult:
     if assignment is None or volume not in policies.volumes:
         raise BackupError(FailureReason.INTERRUPTED, "the drill is no longer assigned to this host")
     try:
-        credentials = {entry.destination: entry for entry in fetch_credentials(settings, token, volume)}
+        granted = fetch_credentials(settings, token, repository_of(volume, assignment.snapshot))
+        credentials = {entry.destination: entry for entry in granted}
     except ManagerError as error:
         raise BackupError(FailureReason.NO_KEY, str(error)) from error
     if assignment.destination not in credentials:

@@ -11,7 +11,7 @@ import ctypes
 import os
 import re
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -215,13 +215,14 @@ class IsolatedCopy:
         argv = [DOCKER, "events", *period, "--filter=event=oom", f"--filter=container={instance_id(self.name)}"]
         return bool(subprocess.run(argv, capture_output=True, check=False).stdout)
 
-    def read_output(self, argv: Sequence[str]) -> str:
-        """Run a command that checks the copy, and return its stdout."""
+    def read_output(self, argv: Sequence[str], exit_reasons: Mapping[int, FailureReason] | None = None) -> str:
+        """Run a command in the copy, and return its stdout. An exit code without a reason is CHECK_FAILED."""
         process = self.execute(argv, stdout=subprocess.PIPE)
         output, errors = (data.decode(errors="replace") for data in process.communicate())
         if process.returncode:
             problem = make_masker(self.name)(errors).strip().removeprefix("error: ") or f"exit code {process.returncode}"
-            raise BackupError(FailureReason.CHECK_FAILED, f"in the restored copy, {problem}")
+            reason = (exit_reasons or {}).get(process.returncode, FailureReason.CHECK_FAILED)
+            raise BackupError(reason, f"in the restored copy, {problem}")
         return output
 
     def execute(self, argv: Sequence[str], stdout: int = subprocess.DEVNULL) -> subprocess.Popen[bytes]:

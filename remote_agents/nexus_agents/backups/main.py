@@ -9,10 +9,12 @@ import contextlib
 import os
 import sys
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 
 from ..common.consul import Consul, ConsulError
 from ..common.runtime import Thread, on_stop_signal, send_stop_signal, sleep
+from ..protocol.archive import ArchiveContents, ArchiveReport, ArchiveRequest, summarize
 from ..protocol.backup_runs import (
     HEARTBEAT_INTERVAL,
     BackupRequest,
@@ -22,12 +24,13 @@ from ..protocol.backup_runs import (
     SnapshotList,
 )
 from ..protocol.backups import CONSUL_FILE, BackupReport, Credentials, Failure, FailureReason
-from ..protocol.codec import ProtocolError, decode, short_text
+from ..protocol.codec import ProtocolError, decode, encode, short_text
 from ..protocol.volumes import VOLUME_NAME
 from . import capture, drill, staging, stored
+from .archiver import Archiver
 from .errors import BackupError
 from .progress import Progress
-from .restic import Restic
+from .restic import CACHE_DIR, Restic
 from .runs import BackupRun, run_lock
 from .settings import load_settings
 from .source import Source
@@ -39,6 +42,20 @@ def _run(volume: str, request: bytes, progress: Progress) -> BackupReport:
     with run_lock(source, progress):
         run = BackupRun(source, settings, consul=Consul(token), token=token)
         return run.run(decode(BackupRequest, request), progress) if request else run.scheduled(progress)
+
+
+def _archive(work: Callable[[Archiver], ArchiveReport], volume: str, request: bytes, progress: Progress) -> ArchiveReport:
+    (settings, token), destination = load_settings(), decode(ArchiveRequest, request).destination
+    _lower_priority()
+    return work(Archiver(Source(volume), settings, destination, consul=Consul(token), token=token, progress=progress))
+
+
+def _ranges(_volume: str, request: bytes, _progress: Progress) -> ArchiveContents:
+    """Summarize the archive with these `Credentials`. Without a cache, each batch would need a request."""
+    os.makedirs(CACHE_DIR, mode=0o700, exist_ok=True)
+    restic = Restic(decode(Credentials, request), cache_dir=CACHE_DIR)
+    restic.probe()
+    return summarize(restic.snapshots())
 
 
 def _export(volume: str, request: bytes, progress: Progress) -> ExportResult:
@@ -64,6 +81,10 @@ def _consul_snapshot(_volume: str, request: bytes, _progress: Progress) -> Expor
 # Each takes the volume, the request (empty for a scheduled run) and the progress, and returns its result message.
 _VERBS: dict[str, Callable[[str, bytes, Progress], object]] = {
     "run": _run,
+    "wal": partial(_archive, Archiver.ship_wal),
+    "base": partial(_archive, Archiver.take_base),
+    "ranges": _ranges,
+    "replay": drill.replay,
     "export": _export,
     "snapshots": _snapshots,
     "download": stored.download,
@@ -87,6 +108,8 @@ def main(argv: Sequence[str]) -> int:
     try:
         with open(0, "rb", buffering=0, closefd=False) as stdin:  # unbuffered, because data may follow the line
             request = stdin.readline().strip()
+        for flag in (flag for flag in flags if flag.startswith("--to=")):  # the scheduler's units have no input
+            request = encode(ArchiveRequest(destination=flag.removeprefix("--to=")))
         progress.finish(_VERBS[verb](volume, request, progress))
         return 0
     except BackupError as error:

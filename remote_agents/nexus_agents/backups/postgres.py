@@ -14,7 +14,12 @@ from ..protocol.postgres import BACKUP_SCRIPT, PARAMETER_PREFIX, SERVER
 from ..protocol.spec import ServiceSpec
 from .errors import BackupError
 
-LOAD_EXIT_REASONS = {71: FailureReason.NO_MEMORY, 73: FailureReason.NO_SPACE}
+LOAD_EXIT_REASONS = {
+    65: FailureReason.DAMAGED,
+    71: FailureReason.NO_MEMORY,
+    73: FailureReason.NO_SPACE,
+    78: FailureReason.UNSUITABLE,
+}
 COPY_OVERHEAD = 160 << 20  # bytes besides the data: the templates, and the write-ahead log of `_DRILL_PARAMETERS`
 _MAX_COPY_MB = 2048  # unless the service itself has more
 # With these, 500,000 rows loaded in 39 MiB.

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from ..protocol.archive import ArchiveReport
 from ..protocol.backups import CLOCK_TOLERANCE, BackupPolicy, BackupReport, BackupResult, Failure, FailureReason
 from ..protocol.volumes import VolumePlacement
 
 MIN_RETRY_DELAY, MAX_RETRY_DELAY = 60.0, 3600.0  # seconds
 MIN_STOP_RETRY_DELAY = 900.0  # after a failed attempt that stopped services
+WAL_INTERVAL, WAL_RETRY_DELAY = 300.0, 30.0
+BASE_INTERVAL, MAX_BASE_RETRY_DELAY = 86400.0, 6 * 3600.0
+_MIN_WAL_BATCH = 32 << 20  # bytes; the unfinished segment always counts in full
 
 
 def holds_volume(placement: VolumePlacement | None, host: str) -> bool:
@@ -35,6 +39,20 @@ def _is_due(policy: BackupPolicy, last: BackupResult | None, now: float) -> bool
     failing_for = last.at - (last.snapshot.at + policy.every if last.snapshot else policy.since)
     delay = max(failing_for, MIN_STOP_RETRY_DELAY if last.stopped_for else MIN_RETRY_DELAY)
     return now >= last.at + min(policy.every, last.duration + min(delay, MAX_RETRY_DELAY))
+
+
+def is_wal_due(report: ArchiveReport, written: int, now: float) -> bool:
+    """Return whether to ship WAL. `written` is the size in bytes of the segments that have changed since the report."""
+    is_recent = -CLOCK_TOLERANCE <= now - report.at < (WAL_RETRY_DELAY if report.failure else WAL_INTERVAL)
+    return not is_recent or (not report.failure and written > max(report.retention // 4, _MIN_WAL_BATCH))
+
+
+def is_base_due(report: ArchiveReport, now: float) -> bool:
+    """Return whether to take a base backup. One is useless unless WAL is being shipped."""
+    if report.failure or report.at <= report.stopped_at or 0 <= now - report.base_at + CLOCK_TOLERANCE < BASE_INTERVAL:
+        return False
+    delay = min(MIN_RETRY_DELAY * 2 ** min(report.base_attempts - 1, 10), MAX_BASE_RETRY_DELAY)
+    return not report.base_attempts or not 0 <= now - report.base_attempted_at < delay
 
 
 def with_result(report: BackupReport, destination: str, result: BackupResult) -> BackupReport:

@@ -1,4 +1,4 @@
-"""The main loop of nexus-backup-scheduler, which starts this worker's due backups and assigned drills.
+"""The main loop of nexus-backup-scheduler, which starts this worker's due backups, archive runs and assigned drills.
 
 Each run is a transient unit, which survives a restart of this agent. The schedule is derived from the reports in Consul, so
 it catches up after downtime and follows a volume to another host.
@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from typing import Any
 
 from ..common.consul import Consul, ConsulError, KvSnapshot
 from ..common.notify import log, notify, ping_watchdog
-from ..common.runtime import now, sleep, wall_time
+from ..common.runtime import Thread, now, sleep, wall_time
 from ..protocol import keys
+from ..protocol.archive import ArchiveReport
 from ..protocol.backups import (
     BackupPolicies,
     BackupPolicy,
@@ -27,7 +29,7 @@ from ..protocol.codec import ProtocolError
 from ..protocol.volumes import VolumePlacement
 from ..worker.health.checks import read_passing
 from ..worker.units.service import AGENTS_COMMAND
-from .schedule import due_destinations, holds_volume, with_result
+from .schedule import due_destinations, holds_volume, is_base_due, is_wal_due, with_result
 from .settings import RUN_LIMITS
 from .source import Source
 
@@ -37,12 +39,13 @@ START_INTERVAL = 20.0  # seconds between attempts to start the same run
 READY_TIMEOUT = 300.0  # seconds that a due backup waits for its services to become healthy
 
 
-def start_unit(verb: str, volume: str) -> None:
+def start_unit(verb: str, volume: str, destination: str = "") -> None:
     """Start a run without waiting. It does nothing while the previous one is active, whose unit has the same name."""
+    name = f"{volume}:{destination}".removesuffix(":")
     settings = [*RUN_LIMITS, "OOMPolicy=continue", "TimeoutStopSec=30", "SyslogIdentifier=nexus-backup"]
-    argv = ["systemd-run", "--quiet", "--collect", "--no-block", f"--unit=nexus-backup-{verb}-{volume}.service"]
+    argv = ["systemd-run", "--quiet", "--collect", "--no-block", f"--unit=nexus-backup-{verb}-{name}.service"]
     argv += [f"--description=Backup {verb} of volume {volume}", *(f"--property={setting}" for setting in settings)]
-    argv += [*AGENTS_COMMAND, "backups", verb, volume, "--scheduled"]
+    argv += [*AGENTS_COMMAND, "backups", verb, volume, "--scheduled", *([f"--to={destination}"] if destination else [])]
     result = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=20)
     if result.returncode and "already" not in result.stderr:
         log(f"cannot start the backup {verb} of {volume}: {result.stderr}")
@@ -104,18 +107,72 @@ class Scheduler:
                 yield volume
 
 
+class ArchiveScheduler:
+    """Decides which of the verbs `wal` and `base` to start on `host`. They do not wait for other backups."""
+
+    def __init__(self, host: str, source: Callable[[str], Source] = Source) -> None:
+        self._host, self._source = host, source
+        self._started_at: dict[tuple[str, str, str], float] = {}
+        self._seen: dict[tuple[str, str], object] = {}
+        self._readers: dict[str, Thread] = {}
+
+    def runs_to_start(self, values: KvSnapshot, now: float, unix_now: float) -> list[tuple[str, str, str]]:
+        """Return the verb, the volume and the destination of each run. `now` is monotonic."""
+        policies = (values.get(BackupPolicies, keys.BACKUP_POLICIES) or BackupPolicies()).volumes
+        self._started_at = {run: at for run, at in self._started_at.items() if now - at < START_INTERVAL}
+        runs = [
+            (verb, volume, destination)
+            for volume, policy in policies.items()
+            if policy.continuous and values.ownership().is_owner
+            if holds_volume(values.get(VolumePlacement, keys.volume_key(volume)), self._host)
+            for destination in policy.destinations
+            for verb in self._due_verbs(values, volume, destination, unix_now)
+        ]
+        runs = [run for run in runs if run not in self._started_at]
+        self._started_at |= dict.fromkeys(runs, now)
+        return runs
+
+    def _due_verbs(self, values: KvSnapshot, volume: str, destination: str, unix_now: float) -> Iterator[str]:
+        report = values.get(ArchiveReport, keys.archive_report_key(self._host, volume, destination)) or ArchiveReport()
+        # After a restore, a move or a start, the next batch shows whether a new base is needed.
+        passing = read_passing(self._source(volume).runtime_dir / "checks.json")
+        with suppress(ProtocolError):
+            if ready := {(s.instance, s.revision) for s in self._source(volume).instances() if s.instance in passing}:
+                state = ready, values.index(keys.volume_key(volume))
+                if self._seen.get((volume, destination)) != state:
+                    self._seen[volume, destination] = state
+                    self._started_at.pop(("wal", volume, destination), None)
+                    report = ArchiveReport()
+        if is_wal_due(report, self._wal_written(volume, report.at) if report.retention else 0, unix_now):
+            yield "wal"
+        if is_base_due(report, unix_now):
+            yield "base"
+
+    def _wal_written(self, volume: str, since: float) -> int:
+        """Measure in a thread, because a disk that hangs must not stop the other volumes' backups."""
+        if volume in self._readers and self._readers[volume].is_alive():
+            return 0
+        sizes = [0]
+        reader = Thread(target=lambda: sizes.append(self._source(volume).wal_written(since)), daemon=True)
+        self._readers[volume] = reader
+        reader.start()
+        reader.join(1)
+        return sizes[-1]
+
+
 def main(settings: Mapping[str, Any], token: str) -> int:
     """Run the agent until it is stopped."""
     host, consul, values = settings["host"], Consul(token), KvSnapshot()
-    scheduler = Scheduler(host)
+    schedulers = Scheduler(host), ArchiveScheduler(host)
     own = keys.backup_reports_prefix(host), keys.drill_assignments_prefix(host)
     prefixes = keys.OWNERSHIP, keys.BACKUP_POLICIES, keys.VOLUMES, keys.REPOSITORY_STATUS, *own
     notify("READY=1")
     while True:
         try:
             values = KvSnapshot([e for prefix in prefixes for e in consul.get(f"/v1/kv/{prefix}?recurse")[1] or ()], values)
-            for verb, volume in scheduler.runs_to_start(values, now(), wall_time()):
-                start_unit(verb, volume)
+            for scheduler in schedulers:
+                for run in scheduler.runs_to_start(values, now(), wall_time()):
+                    start_unit(*run)
         except ConsulError:
             pass  # the status below reports it
         except (OSError, subprocess.TimeoutExpired) as error:

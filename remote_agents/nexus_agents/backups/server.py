@@ -24,7 +24,7 @@ from ..common import runtime
 from ..common.notify import log, notify
 from ..common.tcp_server import LimitedServer
 from ..common.unix_http import REQUEST_ERRORS, UnixConnection
-from ..protocol.backups import ADMIN_USER, ServerSettings, login_password
+from ..protocol.backups import ADMIN_USER, ARCHIVE_PREFIX, ServerSettings, login_password
 from ..protocol.codec import from_data
 
 MAX_CONNECTIONS = 128  # per port and client address; each restic opens 5, and the unit's TasksMax is 512
@@ -42,13 +42,21 @@ _RESPONSE_HEADERS = ("Content-Type", "Content-Range")
 class Upload(Enum):
     """The kinds of upload, in the order in which a filling disk refuses them."""
 
+    ARCHIVE = auto()  # base backups and WAL, which must leave space for the dumps
     BACKUP = auto()
     WORKER_LOCK = auto()  # a restore must work when the destination is full
     MAINTENANCE = auto()  # a prune writes before it deletes
     MANAGER_LOCK = auto()
 
 
-_RESERVE_SHARES = {Upload.BACKUP: 1, Upload.WORKER_LOCK: 0.75, Upload.MAINTENANCE: 0.25, Upload.MANAGER_LOCK: 0}
+_RESERVE_SHARES = {
+    Upload.ARCHIVE: 1.5,
+    Upload.BACKUP: 1,
+    Upload.WORKER_LOCK: 0.75,
+    Upload.MAINTENANCE: 0.25,
+    Upload.MANAGER_LOCK: 0,
+}
+_MAX_SIZE_SHARES = {Upload.ARCHIVE: 0.75, Upload.BACKUP: 1}
 
 
 def worker_may(user: str, method: str, path: str) -> bool:
@@ -93,11 +101,12 @@ class Quota:
     def _fits(self, size: int, upload: Upload) -> bool:
         if not fits_on_disk(os.statvfs(self._path), size, upload):
             return False
-        if self._max_size is None or upload is not Upload.BACKUP:
+        if self._max_size is None or upload not in _MAX_SIZE_SHARES:
             return True
-        if self._stored + size > self._max_size:
+        limit = self._max_size * _MAX_SIZE_SHARES[upload]
+        if self._stored + size > limit:
             self._stored = sum(self._file_sizes())
-        return self._stored + size <= self._max_size
+        return self._stored + size <= limit
 
     def _file_sizes(self) -> Iterator[int]:
         for directory, _, names in os.walk(self._path):
@@ -181,7 +190,9 @@ class _Handler(BaseHTTPRequestHandler):
     def _upload_kind(self, size: int) -> Upload:
         if "/locks/" in self.path and size <= _BLOCK_SIZE:
             return Upload.MANAGER_LOCK if self.server.admin else Upload.WORKER_LOCK
-        return Upload.MAINTENANCE if self.server.admin else Upload.BACKUP
+        if self.server.admin:
+            return Upload.MAINTENANCE
+        return Upload.ARCHIVE if self.path.startswith(f"/{ARCHIVE_PREFIX}") else Upload.BACKUP
 
     def _read_body(self, size: int) -> Iterator[bytes]:
         while size:

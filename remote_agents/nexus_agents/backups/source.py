@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from ..worker.volumes.mounts import VOLUMES_DIR
 from .errors import BackupError
 
 STORE = ".nexus-ops"  # where volume.sh puts the copies of a volume that is a mount point
+_WAL_FILES = ("pg_wal/0*", "*/pg_wal/0*", "*/docker/pg_wal/0*")  # see find_data in server.sh
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +59,13 @@ class Source:
         if had_disk and not path.resolve().is_mount() and not set(os.listdir(path)) - {"lost+found"}:
             raise BackupError(FailureReason.OTHER, f"{path} is no longer mounted")
         return path.resolve()
+
+    def wal_written(self, since: float) -> int:
+        """Return the bytes in PostgreSQL's WAL segments that have changed after a Unix time. It blocks if a mount hangs."""
+        with suppress(OSError):  # the server renames segments at any time
+            files = (file for pattern in _WAL_FILES for file in (self.volumes_dir / self.volume).glob(pattern))
+            return sum(info.st_size for info in map(os.lstat, files) if info.st_mtime > since)
+        return 0
 
     def instances(self) -> list[ServiceSpec]:
         """Return the assigned instances that mount the volume. Raises ProtocolError if the worker's file is corrupt."""

@@ -17,13 +17,16 @@ import stat
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import IO, cast
 
 from ..common.runtime import Thread
+from ..protocol.archive import BASE_FILE, WAL_FILE, plan_recovery
 from ..protocol.backup_runs import RunEvent
-from ..protocol.backups import DUMP_FILE, Failure, FailureReason, SnapshotKind
+from ..protocol.backups import DUMP_FILE, Failure, FailureReason, SnapshotKind, tag_value
 from ..protocol.codec import decode, encode, from_data, try_decode
+from ..protocol.postgres import SERVER
 from ..protocol.restores import StageRequest, StageResult, StoredBackup
 from ..worker.exec_command import SETTINGS_FILE
 from ..worker.files.secret_masking import make_masker
@@ -34,7 +37,7 @@ from .file_owners import adopt_files
 from .isolated import IsolatedCopy
 from .postgres import LOAD_EXIT_REASONS, with_current_script
 from .progress import Progress
-from .restic import Restic
+from .restic import CACHE_DIR, Restic
 from .workspace import Workspace, open_workspace
 
 _CHUNK_SIZE = 1 << 20  # bytes
@@ -67,11 +70,20 @@ def stage(volume: str, request: bytes, progress: Progress) -> StageResult:
     staged, warnings = decode(StageRequest, request), []
     spec = staged.spec
     with open_workspace(volume, spec.name if spec else "none", for_commit=True) as workspace:
-        if staged.kind is not SnapshotKind.DUMP:
+        if staged.kind is SnapshotKind.FILES:
             warnings = restore_files(workspace, staged.source, progress)
             warnings += adopt_files(workspace.directory, Path(VOLUMES_DIR, volume), staged.writers)
         elif spec is None:
-            raise BackupError(FailureReason.LOAD_FAILED, f"the backup is a dump, but no service of {volume} can load it")
+            raise BackupError(FailureReason.LOAD_FAILED, f"no service of {volume} can load the backup")
+        elif staged.source and staged.kind is SnapshotKind.BASE:
+            copy = IsolatedCopy(workspace, spec, host_name())
+            copy.prepare()
+            recover_database(workspace, copy, staged.source, progress)
+            progress.step("checking the restored database")
+            copy.start()
+            if problem := copy.wait_until_healthy():
+                raise BackupError(FailureReason.CHECK_FAILED, f"the restored database {problem}")
+            copy.stop()
         else:
             copy = IsolatedCopy(workspace, spec, host_name())
             copy.prepare()
@@ -208,6 +220,41 @@ def load_dump(
     if not has_data(workspace.directory):
         raise BackupError(FailureReason.LOAD_FAILED, f"the restore command wrote nothing to {workspace.volume}")
     return warnings
+
+
+def recover_database(workspace: Workspace, copy: IsolatedCopy, source: StoredBackup, progress: Progress) -> None:
+    """Fill the empty volume with a database as it was at a recovery point. PostgreSQL's own programs do that in the copy.
+
+    Raises:
+        BackupError: The archive is incomplete or damaged, or does not suit the image.
+    """
+    point = source.snapshot
+    if (written_on := tag_value(point.tags, "arch")) != os.uname().machine:
+        raise BackupError(FailureReason.UNSUITABLE, f"the base backup was written on {written_on}")
+    os.makedirs(CACHE_DIR, mode=0o700, exist_ok=True)
+    restic = Restic(source.credentials, cache_dir=CACHE_DIR)
+    progress.step("listing the write-ahead log")
+    if (recovery := plan_recovery(restic.snapshots(), point)) is None:
+        raise BackupError(FailureReason.DAMAGED, "the base backup or a part of its write-ahead log is missing")
+    workspace.require_space(sum(snapshot.size for snapshot in (recovery.base, *recovery.batches)))
+    copy.start(idle=True)
+    steps = {"base backup": (BASE_FILE, [recovery.base]), "write-ahead log": (WAL_FILE, recovery.batches)}
+    for subject, (file, snapshots) in steps.items():
+        progress.step(f"downloading the {subject}")
+        done, total = 0, sum(snapshot.size for snapshot in snapshots)
+        for snapshot in snapshots:
+            pipe_dump(
+                partial(restic.dump, snapshot.id, f"/{file}"),
+                copy.execute(with_current_script((*SERVER, "extract", file))),
+                on_progress=partial(lambda before, count, total: progress.update(before + count, total), done, total=total),
+                mask=make_masker(copy.name),
+                exit_reasons=LOAD_EXIT_REASONS,
+            )
+            done += snapshot.size
+    progress.step("replaying the write-ahead log")
+    command = with_current_script((*SERVER, "recover", f"{point.at:.3f}", str(recovery.timeline)))
+    copy.read_output(command, LOAD_EXIT_REASONS)
+    copy.stop()
 
 
 def _write_dump(source: StoredBackup | None, output: int) -> None:

@@ -79,7 +79,7 @@ def copy(_volume: str, request: bytes, progress: Progress) -> SnapshotList:
         known = set(map(backup_identity, copies))
         missing = [s.id for s in source.snapshots() if s.kind and backup_identity(s) not in known]
         if not missing:
-            return SnapshotList(snapshots=copies)
+            return SnapshotList(snapshots=tuple(each for each in copies if each.kind is not SnapshotKind.WAL))
         if skipped := set(batch) & set(missing):  # restic only warns about a snapshot that it cannot load
             raise BackupError(FailureReason.DAMAGED, f"restic did not copy snapshot {min(skipped)[:8]}")
         progress.step(f"copying the backups in {source.destination} ({len(missing)} left)")

@@ -21,7 +21,7 @@ def read_backup_samples(consul: Consul) -> list[Sample]:
 
 def _samples(health: BackupHealth) -> Iterator[Sample]:
     for repository in health.repositories:
-        labels, newest = {"volume": repository.volume, "destination": repository.destination}, repository.newest
+        labels, newest = {"volume": repository.name, "destination": repository.destination}, repository.newest
         yield Sample("nexus_backup_healthy", not repository.state.is_problem, labels)
         yield Sample("nexus_backup_last_success_timestamp_seconds", newest.at if newest else 0, labels)
         if newest:

@@ -75,7 +75,9 @@ FAMILIES: Mapping[str, Family] = {
     "nexus_orchestrator_placements": Family("gauge", "Services that the primary has placed on the worker.", "", ("worker",)),
     "nexus_balancer_requests": Family("counter", "Requests by service and status class.", "", (*_SERVICE, "code")),
     "nexus_balancer_request_duration_seconds": Family("histogram", "Request duration by service.", "seconds", _SERVICE),
-    "nexus_backup_healthy": Family("gauge", "0 if the backup has failed or is overdue.", "", _REPOSITORY),
+    "nexus_backup_healthy": Family(
+        "gauge", "0 if the backup has failed or is overdue. A continuous backup has the volume `_wal-NAME`.", "", _REPOSITORY
+    ),
     "nexus_backup_last_success_timestamp_seconds": Family(
         "gauge", "Unix time of the last good backup, or 0.", "seconds", _REPOSITORY
     ),

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol, TypeVar
 
 from . import keys
+from .archive import ArchiveReport
 from .backups import (
     CONSUL,
     BackupPolicies,
@@ -25,6 +26,7 @@ from .backups import (
     FindingKind,
     RepositoryStatus,
     SnapshotInfo,
+    archive_name,
 )
 from .codec import StrEnum
 from .ownership import Ownership
@@ -35,6 +37,7 @@ T = TypeVar("T")
 
 _MIN_BACKUP_GRACE = 120.0  # seconds for a run and its confirmation, including a failover of the primary
 _MIN_DRILL_GRACE = 1800.0  # seconds; a drill may wait for other drills, and pull an image
+_MAX_WAL_WAIT = 900.0  # seconds
 _CONSUL_INTERVAL = 3600.0  # seconds; see `RepositoryStatus.checked_at`
 _REASONS = {
     FailureReason.UNREACHABLE: "the repository is unreachable",
@@ -81,6 +84,17 @@ class RepositoryHealth:
     is_overdue: bool = False  # also set after a failure, once the deadline has passed
     findings: tuple[Finding, ...] = ()
     downtime: float = 0  # seconds for which the last run stopped the services, as reported by their host
+    is_archive: bool = False  # `newest` is then its newest recovery point
+
+    @property
+    def label(self) -> str:
+        """Its destination, for a table."""
+        return self.destination + " (continuous)" * self.is_archive
+
+    @property
+    def name(self) -> str:
+        """The volume, its `archive_name` or CONSUL."""
+        return archive_name(self.volume) if self.is_archive else self.volume
 
     @property
     def state(self) -> BackupState:
@@ -96,13 +110,14 @@ class RepositoryHealth:
     @property
     def subject(self) -> str:
         source = "the cluster state" if self.volume == CONSUL else f"volume {self.volume}"
-        return f"the backup of {source} to {self.destination}"
+        return f"the {'continuous ' * self.is_archive}backup of {source} to {self.destination}"
 
     @property
     def remedy(self) -> str:
         """What to do about a full repository, in which nothing expires. Empty for other failures."""
         if self.failure and self.failure.reason is FailureReason.FULL:
-            return "free space, or raise the repository's max_size in hosts.yml and deploy with --hosts all"
+            remedy = "free space, or raise the repository's max_size in hosts.yml and deploy with --hosts all"
+            return remedy + "; or shorten backup.continuous" * self.is_archive
         return ""
 
     def describe_problem(self, now: float) -> str:
@@ -145,6 +160,7 @@ class DrillHealth:
     failure: Failure | None = None  # of a scheduled or manual drill
     is_overdue: bool = False
     skipped: DrillResult | None = None  # the last attempt, if its copy did not fit
+    dump_failure: Failure | None = None  # the archive restores, but the dumps do not load
 
     @property
     def state(self) -> BackupState:
@@ -171,13 +187,14 @@ class DrillHealth:
 class VolumeBackups:
     """The backups and drills of one volume."""
 
-    repositories: tuple[RepositoryHealth, ...]
+    repositories: tuple[RepositoryHealth, ...]  # including the archives
     drill: DrillHealth
 
     @property
     def state(self) -> BackupState:
         """The worst state among the destinations."""
-        return max((r.state for r in self.repositories), key=list(BackupState).index, default=BackupState.PENDING)
+        states = (r.state for r in self.repositories if r.state.is_problem or not r.is_archive)
+        return max(states, key=list(BackupState).index, default=BackupState.PENDING)
 
     @property
     def last_backup(self) -> float | None:
@@ -246,19 +263,48 @@ def _volume_backups(read: MessageReader, volume: str, policy: BackupPolicy, now:
                 is_overdue=has_data and age > _max_age(policy.every, _MIN_BACKUP_GRACE),
             )
         )
-    record = read(DrillRecord, keys.drill_record_key(volume)) or DrillRecord()
-    has_backup = any(repository.newest for repository in repositories)
-    skipped = record.skipped if policy.is_default_drill else None
-    age = now - max([policy.since, *(result.at for result in (record.passed, skipped) if result)])
-    drill = DrillHealth(
+    if policy.continuous:
+        repositories += [_archive_health(read, volume, policy, placement, to, now) for to in policy.destinations]
+    drill = _drill_health(read, volume, policy, now, has_backup=any(repository.newest for repository in repositories))
+    return VolumeBackups(repositories=tuple(repositories), drill=drill)
+
+
+def _archive_health(
+    read: MessageReader, volume: str, policy: BackupPolicy, placement: VolumePlacement | None, destination: str, now: float
+) -> RepositoryHealth:
+    """WAL is sent again after a failure, and a failover can interrupt one base, so only a lasting failure counts."""
+    status, host = _status(read, archive_name(volume), destination), placement.host if placement else ""
+    report = (read(ArchiveReport, keys.archive_report_key(host, volume, destination)) if host else None) or ArchiveReport()
+    is_overdue = placement is not None and now - max(status.shipped_at, report.stopped_at, policy.since) > _MAX_WAL_WAIT
+    failure = (report.failure if is_overdue else None) or (report.base_failure if report.base_attempts > 2 else None)
+    is_lasting = status.failure is not None and (is_overdue or now - (status.failing_since or 0) > _MAX_WAL_WAIT)
+    return RepositoryHealth(
+        volume=volume,
+        destination=destination,
+        newest=status.last_good,
+        failure=failure or (status.failure if is_lasting else None),
+        findings=status.findings,
+        is_overdue=is_overdue,
+        is_archive=True,
+    )
+
+
+def _drill_health(read: MessageReader, volume: str, policy: BackupPolicy, now: float, *, has_backup: bool) -> DrillHealth:
+    records = [read(DrillRecord, keys.drill_record_key(name)) or DrillRecord() for name in policy.repository_names(volume)]
+    dumps, archive = records[0], records[1] if policy.continuous else DrillRecord()
+    passed = max((r.passed for r in records if r.passed), key=lambda result: result.at, default=None)
+    skipped = (archive if archive.last or archive.skipped else dumps).skipped if policy.is_default_drill else None
+    age = now - max([policy.since, *(result.at for result in (passed, skipped) if result)])
+    dump_failure = dumps.load_failure if archive.passed and dumps.failure(policy.destinations) else None
+    return DrillHealth(
         volume=volume,
         is_scheduled=policy.drill_every is not None,
-        passed=record.passed,
+        passed=passed,
         skipped=skipped,
-        failure=record.failure(policy.destinations),
+        failure=archive.failure(policy.destinations) or (None if dump_failure else dumps.failure(policy.destinations)),
+        dump_failure=dump_failure,
         is_overdue=has_backup and policy.drill_every is not None and age > _max_age(policy.drill_every, _MIN_DRILL_GRACE),
     )
-    return VolumeBackups(repositories=tuple(repositories), drill=drill)
 
 
 def _without_policy(read: MessageReader, volume: str, policies: BackupPolicies) -> VolumeBackups:
@@ -289,7 +335,7 @@ def _status(read: MessageReader, volume: str, destination: str) -> RepositorySta
     status = read(RepositoryStatus, keys.repository_status_key(volume, destination)) or RepositoryStatus()
     if (ownership := read(Ownership, keys.OWNERSHIP)) and not ownership.is_owner:
         failure = Failure(reason=FailureReason.NOT_OWNER, detail=f"{ownership.describe()}; see nexus takeover")
-        return replace(status, failure=failure)
+        return replace(status, failure=failure, failing_since=None)
     return status
 
 

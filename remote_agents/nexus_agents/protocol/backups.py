@@ -1,7 +1,7 @@
 """Define backups: where they go, who may open a repository, and what workers and managers report about them.
 
-Each destination has one restic repository per volume, and one for Consul's snapshots. Times are Unix seconds, durations
-are seconds and sizes are bytes. Messages that contain secrets are never stored in Consul.
+Each destination has one restic repository per volume, one per database's `archive`, and one for Consul's snapshots. Times
+are Unix seconds, durations are seconds and sizes are bytes. Messages that contain secrets are never stored in Consul.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ ADMIN_PORT = 872  # rest-server for managers: the same directory, with deletion
 
 ADMIN_USER = "manager"
 CONSUL = "_consul"  # in place of a volume's name for Consul's snapshots; no volume can have this name
+ARCHIVE_PREFIX = "wal-"  # of the directory of an archive
 STATE_TAG = "cluster-state"  # the tag and file name of the cluster's encrypted state, in the repository of CONSUL
 CONSUL_FILE = "consul.snap"  # the only file in a snapshot of the kind CONSUL
 DUMP_FILE = "dump"  # the only file in a snapshot of the kind DUMP
@@ -66,10 +67,20 @@ class Credentials:
         return {**self.login, "RESTIC_REPOSITORY": self.url, "RESTIC_PASSWORD": self.password}
 
 
+def archive_name(volume: str) -> str:
+    """Return what takes the place of a volume's name for its continuous archive. Like CONSUL, it is no valid name."""
+    return f"_{ARCHIVE_PREFIX}{volume}"
+
+
+def volume_of(name: str) -> str:
+    """Return the volume of an `archive_name`. Any other name stays as it is."""
+    return name.removeprefix(archive_name(""))
+
+
 def repository_name(volume: str) -> str:
-    """Return the directory of a volume's repository, or of CONSUL's, in a destination. It is also its rest-server user."""
+    """Return the directory of a volume, an `archive_name` or CONSUL in a destination. It is also its rest-server user."""
     # The prefix is required: rest-server would take a volume named `data` or `keys` for a part of a repository.
-    return "consul" if volume == CONSUL else f"volume-{volume}"
+    return volume[1:] if volume.startswith("_") else f"volume-{volume}"
 
 
 def _derive(master_key: str, *purpose: str) -> str:
@@ -78,8 +89,8 @@ def _derive(master_key: str, *purpose: str) -> str:
 
 
 def repository_password(master_key: str, volume: str) -> str:
-    """Return the password of a volume's repositories. It does not depend on the destination, which can be renamed."""
-    return _derive(master_key, "repository", repository_name(volume))
+    """Return the password of a volume's repositories and archives. It does not depend on the destination."""
+    return _derive(master_key, "repository", repository_name(volume_of(volume)))
 
 
 def server_key(master_key: str, address: str) -> str:
@@ -199,7 +210,12 @@ class BackupPolicy:
     drill_every: float | None = field(default=None, metadata=OPTIONAL)
     is_default_drill: bool = field(default=False, metadata=OPTIONAL)  # it is skipped if the copy does not fit
     limit_kib: int | None = field(default=None, metadata=OPTIONAL)  # the upload rate per second
-    since: float = field(default=0, compare=False, metadata=OPTIONAL)  # when its destinations or drills last changed
+    continuous: float = field(default=0, metadata=OPTIONAL)  # the period that its `archive` covers; 0 if it has none
+    since: float = field(default=0, compare=False, metadata=OPTIONAL)  # when its repositories or drills last changed
+
+    def repository_names(self, volume: str) -> tuple[str, ...]:
+        """Return the volume's name, and its `archive_name` if it has an archive."""
+        return (volume, archive_name(volume)) if self.continuous else (volume,)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -218,6 +234,8 @@ class SnapshotKind(StrEnum):
     FILES = "files"
     DUMP = "dump"
     CONSUL = "consul"
+    BASE = "base"  # in an archive; with a later time, it stands for a recovery point
+    WAL = "wal"
 
     @property
     def tag(self) -> str:
@@ -246,6 +264,11 @@ class SnapshotInfo:
         return INCOMPLETE_TAG in self.tags
 
 
+def repository_of(volume: str, snapshot: SnapshotInfo) -> str:
+    """Return the volume's name, or its `archive_name` for a recovery point."""
+    return archive_name(volume) if snapshot.kind is SnapshotKind.BASE else volume
+
+
 class FailureReason(StrEnum):
     """Why a backup, a drill or the maintenance of a repository failed."""
 
@@ -265,6 +288,7 @@ class FailureReason(StrEnum):
     INTERRUPTED = "interrupted"
     LOAD_FAILED = "load-failed"
     CHECK_FAILED = "check-failed"
+    UNSUITABLE = "unsuitable"  # a base backup is from another architecture, major version or C library
     NO_SPACE = "no-space"  # on the host that restores
     NO_MEMORY = "no-memory"  # for the isolated copy of a drill
     CANCELLED = "cancelled"  # a drill gave way to a deploy or a restore
@@ -345,7 +369,7 @@ class DrillResult:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DrillRecord:
-    """A volume's drills, under `keys.drill_record_key`. The primary records scheduled ones, and the operator manual ones."""
+    """The drills of a volume or an archive, under `keys.drill_record_key`. The operator records the manual ones."""
 
     last: DrillResult | None = None
     passed: DrillResult | None = None  # the last proven restore
@@ -359,6 +383,12 @@ class DrillRecord:
         if result.failure:
             return DrillRecord(last=result, passed=self.passed, failed={result.destination: result, **self.failed})
         return DrillRecord(last=result, passed=result, failed=self.without_failures([result.destination]).failed)
+
+    @property
+    def load_failure(self) -> Failure | None:
+        """Why the dumps do not load, if that is the only failure. A recovery from the archive does not depend on it."""
+        failures = [result.failure for result in self.failed.values() if result.failure]
+        return failures[0] if failures and all(f.reason is FailureReason.LOAD_FAILED for f in failures) else None
 
     def without_failures(self, destinations: Collection[str]) -> DrillRecord:
         failed = {name: result for name, result in self.failed.items() if name not in destinations}
@@ -419,6 +449,7 @@ class RepositoryStatus:
     checked_at: float = field(default=0, metadata=TIMESTAMP)  # the last attempt; they are at most an hour apart
     newest: SnapshotInfo | None = None  # the last complete backup; a failure does not clear it
     count: int = 0  # of backups
+    shipped_at: float = field(default=0, metadata=OPTIONAL)  # as in `ArchiveContents`; `newest` is then a recovery point
     failure: Failure | None = field(default=None, metadata=OPTIONAL)
     failing_since: float | None = field(default=None, metadata=OPTIONAL)
     findings: tuple[Finding, ...] = field(default=(), metadata=OPTIONAL)  # at most one of each kind

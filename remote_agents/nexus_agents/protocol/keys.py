@@ -61,7 +61,7 @@ SILENCES = "nexus/alerts/silence/"  # alerts.Silence
 
 BACKUPS = "nexus/backups/"
 BACKUP_POLICIES = "nexus/backups/policies"  # backups.BackupPolicies
-BACKUP_REPORTS = "nexus/backups/reports/"  # backups.BackupReport and DrillResult
+BACKUP_REPORTS = "nexus/backups/reports/"  # backups.BackupReport and DrillResult, and archive.ArchiveReport
 REPOSITORY_STATUS = "nexus/backups/status/"  # backups.RepositoryStatus
 DRILL_ASSIGNMENTS = "nexus/backups/assigned/"  # backups.DrillAssignment
 DRILL_RECORDS = "nexus/backups/drills/"  # backups.DrillRecord
@@ -221,6 +221,11 @@ def backup_report_key(host: str, volume: str) -> str:
     return f"{BACKUP_REPORTS}{host}/{volume}/backup"
 
 
+def archive_report_key(host: str, volume: str, destination: str) -> str:
+    """Return the key of a worker's `ArchiveReport`."""
+    return f"{BACKUP_REPORTS}{host}/{volume}/archive/{destination}"
+
+
 def drill_report_key(host: str, volume: str) -> str:
     """Return the key of a worker's `DrillResult`."""
     return f"{BACKUP_REPORTS}{host}/{volume}/drill"
@@ -247,7 +252,7 @@ def pending_restore_key(volume: str) -> str:
 
 
 def repository_status_key(volume: str, destination: str) -> str:
-    """Return the key of a `RepositoryStatus`. The volume can be `backups.CONSUL`."""
+    """Return the key of a `RepositoryStatus`. The volume can be `backups.CONSUL` or an `archive_name`."""
     return f"{REPOSITORY_STATUS}{volume}/{destination}"
 
 

@@ -29,7 +29,7 @@ class StageRequest:
     kind: SnapshotKind
     source: StoredBackup | None = None  # None: a gzipped tar archive or dump follows the request
     writers: tuple[ServiceSpec, ...] = field(default=(), metadata=OPTIONAL)  # the services that must own restored files
-    # Only for a dump.
+    # Only for a dump or a recovery point.
     spec: ServiceSpec | None = None
     load: tuple[str, ...] = ()  # the service's `restore` command
 
@@ -43,7 +43,10 @@ class StageResult:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DrillRequest:
-    """Restore a backup into an isolated copy of a service, and check that. The response is a `DrillResult`."""
+    """Restore a backup into an isolated copy of a service, and check that.
+
+    The verb `drill` responds with a `DrillResult`. The verb `replay` writes a dump of the copy instead, like `export`.
+    """
 
     source: StoredBackup
     spec: ServiceSpec

@@ -7,6 +7,7 @@ from pathlib import Path
 from tests.e2e.support.lab import Lab
 from tests.e2e.support.new_user import BALANCER, BALANCER_ADDRESS, new_user
 from tests.e2e.support.postgres_image import provide_substitute
+from tests.e2e.support.recovery_points import as_option, next_second
 
 COMPOSE = "services: {db: {image: 'postgres:17', environment: {POSTGRES_PASSWORD: dev}}}"
 PSQL = "nexus postgres.psql db -- -Atc"
@@ -23,5 +24,6 @@ def test_full_repository_recovers_and_undoes_a_mistake(fresh_lab: Lab, tmp_path:
         assert "max_size" in user.run("nexus volume.backup db --yes || nexus status || true")
 
         user.run(f"{RESIZE.format('1G')} && nexus volume.backup db --yes")
-        user.run(f"{PSQL} 'DROP TABLE t' && nexus volume.restore db --yes")
+        moment = as_option(next_second())
+        user.run(f"{PSQL} 'DROP TABLE t' && nexus volume.restore db --at '{moment}' --yes")
         assert "200000" in user.run(f"{PSQL} 'SELECT count(*) FROM t'")  # noqa: S608

@@ -10,6 +10,7 @@ import pytest
 
 from tests.e2e.support.catalogs import CONTENTS, EXTENSIONS, SCHEMA, SETTINGS, describe, run_sql
 from tests.e2e.support.postgres import SECONDS, Postgres
+from tests.e2e.support.recovery_points import as_option, next_second, wait_for_open_range
 
 
 @pytest.fixture(scope="module", params=[1, 3])
@@ -36,12 +37,15 @@ def drill(cluster: Postgres, server: str) -> Any:
     return json.loads(result.stdout)
 
 
-def test_restore_has_the_catalogs_and_rows_of_the_source(postgres_cluster: Postgres, server: str) -> None:
-    lab = postgres_cluster.lab
-    source = describe(lab, server)
+@pytest.mark.parametrize("kind", ["point", "dump"])
+def test_restore_has_the_catalogs_and_rows_of_the_source(postgres_cluster: Postgres, server: str, kind: str) -> None:
+    lab, volume = postgres_cluster.lab, volume_of(server)
+    source, dumps = describe(lab, server), json.loads(lab.inv("volume.backups", volume, "--json").stdout)["backups"]
+    wait_for_open_range(postgres_cluster, volume)
+    at = as_option(next_second()) if kind == "point" else dumps[-1]["id"]
     run_sql(lab, server, "DELETE FROM shop.lines")
     assert describe(lab, server) != source
-    lab.inv_ok("volume.restore", volume_of(server), "--yes", timeout=SECONDS)
+    lab.inv_ok("volume.restore", volume, "--at", at, "--yes", timeout=SECONDS)
     assert describe(lab, server) == source
 
 
@@ -58,14 +62,16 @@ def test_drill_uses_only_the_memory_that_is_free(postgres_cluster: Postgres, ser
 
     before = lab.run("w2", "systemctl show -P MemoryMax nexus.slice").strip()
     try:
+        wait_for_open_range(postgres_cluster, volume_of(server))
         leave_free(170)
         passed = drill(postgres_cluster, server)
         assert (passed["verdict"], passed["restored"]) == ("PASS", CONTENTS), passed
+        assert (passed["dump"]["verdict"], passed["dump"]["restored"]) == ("PASS", CONTENTS), passed
         lab.run("w2", f"systemctl set-property --runtime nexus.slice MemoryMax={before}")
         run_sql(lab, server, "CREATE TABLE wide AS SELECT repeat('x', 80000000)")
         lab.inv_ok("volume.backup", volume_of(server))
         leave_free(170)
-        killed = drill(postgres_cluster, server)
+        killed = drill(postgres_cluster, server)["dump"]
         assert (killed["verdict"], killed["reason"]) == ("UNKNOWN", "no-memory"), killed
     finally:
         lab.run("w2", f"systemctl set-property --runtime nexus.slice MemoryMax={before}")

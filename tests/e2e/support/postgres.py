@@ -164,14 +164,14 @@ class Writer:
 
     def __init__(self, database: Postgres, hosts: Iterable[str] = ()) -> None:
         self.acknowledged: dict[str, float] = {}
-        self._database, self._table = database, f"rows_{uuid.uuid4().hex[:8]}"
+        self._database, self.table = database, f"rows_{uuid.uuid4().hex[:8]}"
         self._threads = [threading.Thread(target=self._write, args=[h], daemon=True) for h in hosts or database.workers]
         self._processes: list[subprocess.Popen[str]] = []
         self._stopped = threading.Event()
 
     def __enter__(self) -> Writer:
         # A sequence would issue the numbers of lost rows again.
-        self._database.sql(f"CREATE TABLE {self._table} (id uuid PRIMARY KEY DEFAULT gen_random_uuid())")
+        self._database.sql(f"CREATE TABLE {self.table} (id uuid PRIMARY KEY DEFAULT gen_random_uuid())")
         for thread in self._threads:
             thread.start()
         self.wait_for_rows()
@@ -186,7 +186,7 @@ class Writer:
             thread.join(5)
 
     def _write(self, node: str) -> None:
-        insert = f"INSERT INTO {self._table} DEFAULT VALUES RETURNING id \\watch 0.1"  # noqa: S608
+        insert = f"INSERT INTO {self.table} DEFAULT VALUES RETURNING id \\watch 0.1"  # noqa: S608
         argv = _node_argv(node, f"docker exec -i {_CLIENT} {shlex.join(['bash', '-c', _WRITE_LOOP, '-', insert])}")
         pipe, env = subprocess.PIPE, lab_docker().env
         while not self._stopped.is_set():
@@ -208,4 +208,4 @@ class Writer:
 
     def missing(self) -> set[str]:
         """Return the acknowledged rows that the database does not have."""
-        return set(self.acknowledged) - set(self._database.sql(f"TABLE {self._table}").split())
+        return set(self.acknowledged) - set(self._database.sql(f"TABLE {self.table}").split())

@@ -25,6 +25,7 @@ from nexus_agents.protocol.backups import (
     RepositoryStatus,
     SnapshotInfo,
     SnapshotKind,
+    archive_name,
 )
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.volumes import VolumePlacement
@@ -74,6 +75,16 @@ def damaged_values(now: float) -> dict[str, Any]:
     """Like `backup_values`, but a check has found damage in `nearby`."""
     status = replace(repository_status(now - 240), findings=(Finding(kind=FindingKind.DAMAGED, at=now),))
     return backup_values(now) | {keys.repository_status_key("data", "nearby"): status}
+
+
+def unloadable_dump_values(now: float) -> dict[str, Any]:
+    """Like `backup_values`, but only the continuous backup of `data` has passed its drill."""
+    before, result = policies(now), DrillResult(host="w2", at=now, destination="nearby")
+    return backup_values(now) | {
+        keys.BACKUP_POLICIES: replace(before, volumes={"data": replace(before.volumes["data"], continuous=DAY)}),
+        keys.drill_record_key("data"): DrillRecord().with_result(replace(result, failure=LOAD_FAILED)),
+        keys.drill_record_key(archive_name("data")): DrillRecord().with_result(result),
+    }
 
 
 def kv_entries(values: Mapping[str, Any]) -> list[dict[str, Any]]:

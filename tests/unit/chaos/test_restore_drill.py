@@ -9,10 +9,11 @@ from typing import Any
 import pytest
 
 from fabfile.chaos.report.junit import render_junit
-from fabfile.chaos.restore_drill import RestoreDrill, choose_worker, result_json, to_record
+from fabfile.chaos.restore_drill import RestoreDrill, result_json, to_record
 from fabfile.chaos.views import drill_exit_code
 from fabfile.common.errors import RefusedError
 from fabfile.placement.capacity import Workload
+from fabfile.volumes.isolated_copy import choose_worker
 from fabfile.volumes.model import VolumeSurvey
 from nexus_agents.protocol.backups import Credentials, DrillResult, Failure, FailureReason, SnapshotInfo
 from nexus_agents.protocol.network import ClusterHost

@@ -35,7 +35,14 @@ from nexus_agents.protocol.reports import InstanceState
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, VolumeMount
 from tests.support.messages import make_spec
-from tests.support.samples.backup_health import backup_health, backup_values, damaged_values, failing_values, policies
+from tests.support.samples.backup_health import (
+    backup_health,
+    backup_values,
+    damaged_values,
+    failing_values,
+    policies,
+    unloadable_dump_values,
+)
 from tests.support.samples.cluster import active, bare_facts, desired_manifest, facts_for
 from tests.support.samples.diagnostics import (
     CLUSTER,
@@ -453,6 +460,7 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "risk",
         "volumes without a proven restore in the last month: data",
     ),
+    (backups(unloadable_dump_values(NOW)), "portable dump", "risk", "only the continuous backup can restore data"),
     (
         services(replace(WEB, anonymous_volumes=("/data", "/logs"))),
         "data in containers",

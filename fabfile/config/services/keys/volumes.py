@@ -11,7 +11,7 @@ host path, or have a mount point created anywhere. A check on the host alone wou
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
@@ -54,12 +54,15 @@ def _validate_repository_names(value: object) -> tuple[str, ...]:
     raise schema.MessageOnlyError("must name repositories from `backups` in hosts.yml, such as [offsite]")
 
 
-_validate_drill_interval = validators.interval_validator(30, 365 * _DAY, "1d, or false")
+def _interval_or_false(minimum: int, maximum: int, example: str) -> Callable[[object], float]:
+    """Return a validator whose result is in seconds, or 0 for `false`."""
+    interval = validators.interval_validator(minimum, maximum, f"{example}, or false")
 
+    @validator({"anyOf": [{"enum": [False]}, interval.schema]}, f"`false`, or {interval.range}")
+    def validate(value: object) -> float:
+        return 0.0 if value is False else float(interval(value))
 
-@validator({"anyOf": [{"enum": [False]}, _validate_drill_interval.schema]}, f"`false`, or {_validate_drill_interval.range}")
-def _validate_drill(value: object) -> float:
-    return 0.0 if value is False else float(_validate_drill_interval(value))
+    return validate
 
 
 _REQUIRED_WITHOUT_POSTGRES = {
@@ -86,7 +89,18 @@ _POLICY_KEYS = (
         "copy the files while the service runs, which is unsafe for a database",
         "`false`: the service's `backup` command, or else a short stop",
     ),
-    Key("drill", _validate_drill, "the time between two restore drills", "`false`, or `1d` with `postgres`"),
+    Key(
+        "drill",
+        _interval_or_false(30, 365 * _DAY, "1d"),
+        "the time between two restore drills",
+        "`false`, or `1d` with `postgres`",
+    ),
+    Key(
+        "continuous",
+        _interval_or_false(_HOUR, 90 * _DAY, "7d"),
+        "with `postgres`, the period in which [any second can be restored](../guides/point-in-time.md); at most `keep`",
+        "`7d`, or `keep` if that is shorter",
+    ),
     Key("limit", validators.size_validator("1K", "10M"), "the maximum upload rate, in bytes per second", "none"),
 )
 _POLICY_SCHEMA = Schema(schema.schema_for_keys(_POLICY_KEYS))
@@ -103,6 +117,8 @@ def _validate_backup(value: object) -> VolumeBackup | None:
         raise Invalid("requires a `keep` that is at least as long", ["every"])
     if backup.keep < backup.every:
         raise Invalid("is shorter than `every`, so only one backup would exist", ["keep"])
+    if backup.continuous and backup.continuous > backup.keep:
+        raise Invalid("is longer than `keep`; shorten it, or raise `keep`", ["continuous"])
     return backup
 
 
@@ -270,6 +286,8 @@ def find_backup_errors(services: Services, tree: YamlDocument) -> Iterator[Valid
                     yield tree.error_at(path, f"is already set for {volume} in {first[1]}; set it once per volume")
                 elif backup and service.replicas.all:
                     yield tree.error_at(path, "cannot be used with `replicas: all`, which has separate data on every worker")
+                elif backup and backup.continuous is not None and not service.postgres:
+                    yield tree.error_at((*path, "continuous"), "requires a service with the key `postgres`; remove it")
                 elif backup and backup.live and (owner := services.dump_service(volume)):
                     yield tree.error_at((*path, "live"), f"cannot be used with the backup command of {owner.name}")
 

@@ -16,7 +16,7 @@ from ...common.notify import log, notify, ping_watchdog
 from ...common.runtime import Event, Thread, sleep, wall_time
 from ...common.watch import watch_ticks
 from ...protocol import keys
-from ...protocol.backups import CONSUL, DrillAssignment, Keyring, ManagerSecrets, ManagerSettings
+from ...protocol.backups import CONSUL, DrillAssignment, Keyring, ManagerSecrets, ManagerSettings, repository_of, volume_of
 from ...protocol.codec import decode, from_data
 from ..errors import BackupError
 from ..restic import Restic
@@ -24,7 +24,7 @@ from . import cluster_state, consul_snapshots
 from .drills import plan_drills
 from .integrity import Jobs
 from .key_service import KeyServer
-from .repository import COMMAND_TIMEOUT, STALE_LOCK_AGE, RepositoryCheck
+from .repository import COMMAND_TIMEOUT, STALE_LOCK_AGE, ArchiveCheck, RepositoryCheck
 from .store import WATCHED_PATHS, State, Store
 from .takeovers import TakeoverCheck
 
@@ -38,7 +38,12 @@ MAX_RETRY_INTERVAL = 120.0
 
 def repositories(state: State) -> list[tuple[str, str]]:
     """Return the volume and the destination of each repository. Volumes come first, because workers wait for them."""
-    volumes = [(name, target) for name, policy in state.policies.volumes.items() for target in policy.destinations]
+    volumes = [
+        (name, target)
+        for volume, policy in state.policies.volumes.items()
+        for name in policy.repository_names(volume)
+        for target in policy.destinations
+    ]
     return [*volumes, *((CONSUL, target) for target in state.policies.destinations)]
 
 
@@ -48,7 +53,8 @@ def obsolete_keys(state: State) -> list[str]:
         return []
     known = {name.partition("/")[::2] for name in state.values.names(keys.REPOSITORY_STATUS)}
     unused = sorted(known - set(repositories(state)))
-    drilled = [name for name in state.values.names(keys.DRILL_RECORDS) if name not in state.policies.volumes]
+    names = {name for volume, policy in state.policies.volumes.items() for name in policy.repository_names(volume)}
+    drilled = [name for name in state.values.names(keys.DRILL_RECORDS) if name not in names]
     stale = [key for pair in unused for key in (keys.repository_ledger_key(*pair), keys.repository_status_key(*pair))]
     return [*stale, *map(keys.drill_record_key, drilled)]
 
@@ -116,7 +122,7 @@ class DestinationLoop:
         if state is None or (volume := self.next_due(state)) is None:
             return False
         credentials = self._keyring.credentials(self._name, volume, admin=True)
-        check = RepositoryCheck(
+        check = (RepositoryCheck if volume == volume_of(volume) else ArchiveCheck)(
             self._store, state, volume, credentials=credentials, settings=self._settings, clock=self._clock, jobs=self.jobs
         )
         retry_after = min(2 * self._last(volume).retry_after or MIN_CHECK_INTERVAL, MAX_RETRY_INTERVAL)
@@ -143,6 +149,8 @@ class DestinationLoop:
         if volume == CONSUL:
             return common, consul_snapshots.fingerprint(state), cluster_state.current_label(self._settings)
         failed_drill = state.drill_record(volume).failed.get(self._name)
+        if (source := volume_of(volume)) != volume:
+            return common, state.archive_report(source, self._name), state.policies.volumes[source].continuous, failed_drill
         return common, state.report(volume).results.get(self._name), state.policies.volumes[volume].keep, failed_drill
 
 
@@ -152,7 +160,9 @@ def reconcile(store: Store, now: float) -> State | None:
         return None
     changes: dict[str, object] = dict.fromkeys(obsolete_keys(state)[:60])
     for key, message in plan_drills(state, store.alive_hosts(), now).items():
-        ledger = store.ledger(key.rpartition("/")[2], message.destination) if isinstance(message, DrillAssignment) else None
+        ledger = None
+        if isinstance(message, DrillAssignment):
+            ledger = store.ledger(repository_of(key.rpartition("/")[2], message.snapshot), message.destination)
         # A drill reads without a lock, so a prune in progress could make it fail.
         if not (ledger and ledger.locked_by and now - ledger.locked_at < STALE_LOCK_AGE):
             changes[key] = message

@@ -5,12 +5,22 @@ One drill runs at a time in the cluster, because its copy of the service uses me
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 
 from ...protocol import keys
 from ...protocol.assignments import Assignment
-from ...protocol.backups import CLOCK_TOLERANCE, BackupPolicy, DrillAssignment, DrillResult, Failure, FailureReason
+from ...protocol.backups import (
+    CLOCK_TOLERANCE,
+    BackupPolicy,
+    DrillAssignment,
+    DrillResult,
+    Failure,
+    FailureReason,
+    archive_name,
+    repository_of,
+    volume_of,
+)
 from ...protocol.capacity import can_run_on, drill_request_mb, missing_labels, request_mb
 from ...protocol.hosts import Pause, is_active
 from ...protocol.spec import ServiceSpec
@@ -21,6 +31,7 @@ RETRY_INTERVAL = 3600.0  # seconds after a failed drill, unless the schedule is 
 SLOW_RETRY_INTERVAL = 86400.0  # seconds after a database's drill that would only repeat its load and its outcome
 CANCEL_INTERVAL = 600.0  # seconds after a cancelled drill
 FIRST_DRILL_DELAY = 5400.0  # seconds for a default drill; a new database's first dump is empty, but its second is not
+DUMP_INTERVAL = 7 * 86400.0  # seconds between the drills of dumps, while the regular ones replay an archive
 _MAX_BRIEF_DURATION = 60.0  # seconds of a drill that costs little to repeat
 BASE_TIMEOUT = 3600.0  # seconds
 MIN_RATE = 1_000_000  # bytes per second; extends the timeout for a large backup
@@ -33,15 +44,27 @@ def plan_drills(state: State, alive: Collection[str], now: float) -> Mapping[str
         return _finish(state, host, volume, assignment, alive=host in alive, now=now)
     if keys.DRILL_HOLD in state.values:
         return {}
-    due = [(_due_at(state, name, p.drill_every, now), name) for name, p in state.policies.volumes.items() if p.drill_every]
-    for at, volume in sorted(due):
-        if at <= now and (changes := _assign(state, volume, alive, now)):
+    # An archive comes first, so its result is known when a dump fails to load.
+    due = [(_due_at(state, name, every, now), name == volume_of(name), name) for name, every in _intervals(state)]
+    for at, _, name in sorted(due):
+        if at <= now and (changes := _assign(state, name, alive, now)):
             return changes
     return {}
 
 
-def _due_at(state: State, volume: str, every: float, now: float) -> float:
-    record, policy = state.drill_record(volume), state.policies.volumes[volume]
+def _intervals(state: State) -> Iterator[tuple[str, float]]:
+    """Yield each volume and archive that has drills, with the seconds between them."""
+    for volume, policy in state.policies.volumes.items():
+        archive = archive_name(volume)
+        if policy.drill_every and policy.continuous and any(state.status(archive, to).newest for to in policy.destinations):
+            yield archive, policy.drill_every
+            yield volume, max(policy.drill_every, DUMP_INTERVAL)
+        elif policy.drill_every:
+            yield volume, policy.drill_every
+
+
+def _due_at(state: State, name: str, every: float, now: float) -> float:
+    record, policy = state.drill_record(name), state.policies.volumes[volume_of(name)]
     spec, waits = state.services.get(policy.service), [(record.cancelled_at, CANCEL_INTERVAL)]
     if last := record.skipped or record.last:
         waits.append((last.at, _interval_after(last, every, is_database=bool(spec and spec.engine))))
@@ -83,14 +106,15 @@ def _finish(
         snapshot=assignment.snapshot,
         own_host=assignment.own_host,
     )
-    record, reason = state.drill_record(volume), result.failure.reason if result.failure else None
+    name = repository_of(volume, assignment.snapshot)
+    record, reason = state.drill_record(name), result.failure.reason if result.failure else None
     if reason and (reason is FailureReason.CANCELLED or _was_disturbed(state, host, volume, assignment, now)):
         record = replace(record, cancelled_at=now)
     elif reason and reason.is_shortage and policy.is_default_drill:
         record = replace(record, skipped=result)
     else:
         record = record.with_result(result)
-    return {**ended, keys.drill_record_key(volume): record}
+    return {**ended, keys.drill_record_key(name): record}
 
 
 def _was_disturbed(state: State, host: str, volume: str, assignment: DrillAssignment, now: float) -> bool:
@@ -100,17 +124,18 @@ def _was_disturbed(state: State, host: str, volume: str, assignment: DrillAssign
     return bool(state.placement(volume).hold) or not (is_current and _is_available(state, host, now))
 
 
-def _assign(state: State, volume: str, alive: Collection[str], now: float) -> Mapping[str, object]:
+def _assign(state: State, repository: str, alive: Collection[str], now: float) -> Mapping[str, object]:
+    volume = volume_of(repository)
     policy, placement = state.policies.volumes[volume], state.placement(volume)
     spec = state.services.get(policy.service)
-    destination = _next_destination(state, volume, policy)
-    snapshot = state.status(volume, destination).newest
+    destination = _next_destination(state, repository, policy)
+    snapshot = state.status(repository, destination).newest
     if spec is None or snapshot is None or placement.hold:
         return {}
     # Only the hosts of a group's members have their secrets.
     copies = members_by_host(state.services.values(), volume) or dict.fromkeys(alive, spec)
     available = {name: copy for name, copy in copies.items() if name in alive and _is_available(state, name, now)}
-    host = _choose_host(state, volume, available)
+    host = _choose_host(state, repository, available)
     if host is None:
         return {}
     assignment = DrillAssignment(
@@ -146,12 +171,12 @@ def _is_available(state: State, name: str, now: float) -> bool:
     )
 
 
-def _choose_host(state: State, volume: str, available: Mapping[str, ServiceSpec]) -> str | None:
+def _choose_host(state: State, repository: str, available: Mapping[str, ServiceSpec]) -> str | None:
     """Prefer enough memory, then a host other than the volume's, then the same architecture.
 
     Among equals, stay with the host of the last drill if it passed, so that few hosts ever see the volume's key and data.
     """
-    holder, record = state.placement(volume).host, state.drill_record(volume)
+    holder, record = state.placement(volume_of(repository)).host, state.drill_record(repository)
     last = record.skipped or record.last
     architecture = state.hosts[holder].architecture if holder in state.hosts else None
 

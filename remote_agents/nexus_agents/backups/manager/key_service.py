@@ -13,7 +13,7 @@ from ...common.manager_client import ManagerError, RequestRefused
 from ...common.manager_server import ManagerServer
 from ...common.runtime import wall_time
 from ...protocol import keys
-from ...protocol.backups import ManagerSecrets
+from ...protocol.backups import ManagerSecrets, volume_of
 from ...protocol.codec import encode
 from ...protocol.volumes import VOLUME_NAME
 from .store import State
@@ -52,13 +52,13 @@ class KeyServer(ManagerServer):
         super().server_bind()
 
     def provide(self, host: str, name: str) -> bytes:
-        """Return the credentials of the volume `name` as JSON."""
-        if not VOLUME_NAME.fullmatch(name):
+        """Return the credentials of the volume or the archive `name` as JSON."""
+        if not VOLUME_NAME.fullmatch(volume := volume_of(name)):
             raise RequestRefused("invalid volume name")
         keyring = self._secrets.keyring
         self._takeovers.refresh(keyring.destinations)
-        inputs = (keys.BACKUP_POLICIES, keys.DESIRED_HOSTS, keys.volume_key(name), keys.drill_assignments_prefix(host))
-        granted = granted_destinations(State(self.read(keys.OWNERSHIP, *inputs)), host, name, wall_time())
+        inputs = (keys.BACKUP_POLICIES, keys.DESIRED_HOSTS, keys.volume_key(volume), keys.drill_assignments_prefix(host))
+        granted = granted_destinations(State(self.read(keys.OWNERSHIP, *inputs)), host, volume, wall_time())
         known = [destination for destination in granted if destination in keyring.destinations]
         if not known:
             raise ManagerError(f"unknown destination {', '.join(granted)}; run inv deploy --hosts all")

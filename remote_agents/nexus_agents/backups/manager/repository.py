@@ -13,6 +13,7 @@ from functools import partial
 from ...common.notify import log
 from ...common.runtime import format_utc
 from ...protocol import keys
+from ...protocol.archive import summarize
 from ...protocol.backups import (
     CONSUL,
     Credentials,
@@ -23,6 +24,7 @@ from ...protocol.backups import (
     ManagerSettings,
     RepositoryAction,
     SnapshotInfo,
+    volume_of,
 )
 from ..errors import BackupError
 from ..restic import PENDING_HOST, Restic
@@ -62,7 +64,7 @@ class RepositoryCheck:
         self._store, self._state, self._volume, self._settings, self._clock = store, state, volume, settings, clock
         self._restic = Restic(credentials, binary=settings.restic, cache_dir=settings.cache)
         self._url, self._destination = credentials.url, credentials.destination
-        self._keep = consul_snapshots.KEEP if volume == CONSUL else state.policies.volumes[volume].keep
+        self._keep = consul_snapshots.KEEP if volume == CONSUL else state.policies.volumes[volume_of(volume)].keep
         self._status = state.status(volume, self._destination)
         self._ledger_key = keys.repository_ledger_key(volume, self._destination)
         self._ledger = Ledger(url="", latest=0)
@@ -113,10 +115,7 @@ class RepositoryCheck:
 
     def _record(self, snapshots: list[SnapshotInfo]) -> None:
         self._snapshots, now = snapshots, self._clock()
-        ledger, backups = self._ledger, self._backups
-        if ledger.url != self._url:
-            ledger = retention.new_ledger(self._url, backups, now)
-            ledger = replace(ledger, findings=self._status.findings, size_baseline=self._status.size_baseline)
+        ledger, backups = self._current_ledger(now), self._backups
         if policy := self._state.policies.volumes.get(self._volume):
             ledger = replace(ledger, every=policy.every)
         ledger = findings.compare_sizes(retention.record(ledger, backups, self._keep, now), backups, now)
@@ -128,6 +127,12 @@ class RepositoryCheck:
         self._status = replace(
             self._status, newest=retention.newest(backups, now), count=len(backups), incomplete=incomplete
         )
+
+    def _current_ledger(self, now: float) -> Ledger:
+        if self._ledger.url == self._url:
+            return self._ledger
+        ledger = retention.new_ledger(self._url, self._backups, now)
+        return replace(ledger, findings=self._status.findings, size_baseline=self._status.size_baseline)
 
     def _close_findings(self) -> None:
         request = self._request
@@ -222,10 +227,13 @@ class RepositoryCheck:
 
     def _is_in_use(self) -> bool:
         """Return whether a prune would delay a backup, or repack data that a restore is reading without a lock."""
-        state = self._store.fetch()
-        if state is None or state.placement(self._volume).hold or any(name == self._volume for _, name in state.drills):
+        state, volume = self._store.fetch(), volume_of(self._volume)
+        if state is None or state.placement(volume).hold or any(name == volume for _, name in state.drills):
             return True
-        return state.report(self._volume).running_since is not None and not self._is_prune_overdue()
+        return self._is_backup_running(state) and not self._is_prune_overdue()
+
+    def _is_backup_running(self, state: State) -> bool:
+        return state.report(self._volume).running_since is not None
 
     def _is_prune_overdue(self) -> bool:
         policy = self._state.policies.volumes.get(self._volume)
@@ -282,6 +290,36 @@ class RepositoryCheck:
 
     def _log(self, text: str) -> None:
         log(f"{self._volume} in {self._destination}: {text}")
+
+
+class ArchiveCheck(RepositoryCheck):
+    """The same for an `archive_name`. Its backups are the bases that can be restored, and their sizes do not matter."""
+
+    _bases: Sequence[SnapshotInfo] = ()
+
+    @property
+    def _backups(self) -> list[SnapshotInfo]:
+        return list(self._bases)
+
+    def _record(self, snapshots: list[SnapshotInfo]) -> None:
+        contents, now = summarize(snapshots), self._clock()
+        self._snapshots, self._bases = snapshots, [each.base for each in contents.ranges]
+        self._keep = self._state.policies.volumes[volume_of(self._volume)].continuous
+        self._save(retention.record(self._current_ledger(now), self._bases, self._keep, now))
+        self._expired = retention.expired_in_archive(self._ledger, self._bases, snapshots, self._keep, now)
+        shipped_at = min(contents.shipped_at, now)
+        self._status = replace(self._status, newest=contents.newest(now), count=len(self._bases), shipped_at=shipped_at)
+
+    def _backup_failure(self) -> Failure | None:
+        report = self._state.archive_report(volume_of(self._volume), self._destination)
+        return report.failure or report.base_failure
+
+    def _is_backup_running(self, state: State) -> bool:
+        report = state.archive_report(volume_of(self._volume), self._destination)
+        return bool(report.base_attempts and not report.base_failure)
+
+    def _is_prune_overdue(self) -> bool:
+        return self._clock() - self._ledger.pruned_at > 2 * DAY  # one is due after each daily base
 
 
 def _lasting_failure(ledger: Ledger, backups: Sequence[SnapshotInfo], now: float) -> Failure | None:

@@ -153,6 +153,21 @@ def expired(ledger: Ledger, snapshots: Sequence[SnapshotInfo], keep: float, now:
     return [snapshot for snapshot in snapshots if _short_id(snapshot) in deletable and snapshot != last]
 
 
+def expired_in_archive(
+    ledger: Ledger, bases: Sequence[SnapshotInfo], snapshots: Sequence[SnapshotInfo], period: float, now: float
+) -> list[SnapshotInfo]:
+    """Return the snapshots from before the last base that precedes the period. `bases` are those that can be restored.
+
+    Nothing is thinned, because each base may begin a range. A snapshot's own date can only shorten its own retention.
+    """
+    limit, own = min(now, ledger.latest) - period, sorted(in_sequence(ledger, bases), key=lambda base: base.at)
+    needed = [base for base in own if base.at < limit][-1:] + [base for base in own if base.at >= limit]
+    needed += [base for base in bases if base not in own and ledger.found.get(_short_id(base), now) >= limit]
+    # The batch in which a base starts can be dated before it.
+    horizon = min(limit, min((base.at for base in needed), default=0) - HOUR)
+    return [snapshot for snapshot in snapshots if snapshot.at < horizon]
+
+
 def abandoned(pending: Iterable[SnapshotInfo], last: SnapshotInfo | None, now: float) -> list[SnapshotInfo]:
     """Return the unconfirmed snapshots that no run will use again. `last` is the newest backup."""
     return [snapshot for snapshot in pending if abs(now - snapshot.at) > DAY or (last and snapshot.at < last.at)]

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from ...common.consul import Consul, KvSnapshot, read_values, set_operation
 from ...protocol import keys
+from ...protocol.archive import ArchiveReport
 from ...protocol.backups import (
     BackupPolicies,
     BackupReport,
@@ -59,6 +60,11 @@ class State:
     def report(self, volume: str) -> BackupReport:
         """Return the report of the worker that holds the volume."""
         return self.values.get(BackupReport, keys.backup_report_key(self.placement(volume).host, volume)) or BackupReport()
+
+    def archive_report(self, volume: str, destination: str) -> ArchiveReport:
+        """Like `report`."""
+        key = keys.archive_report_key(self.placement(volume).host, volume, destination)
+        return self.values.get(ArchiveReport, key) or ArchiveReport()
 
     def status(self, volume: str, destination: str) -> RepositoryStatus:
         return self.values.get(RepositoryStatus, keys.repository_status_key(volume, destination)) or RepositoryStatus()

@@ -159,7 +159,15 @@ def test_uploads_in_progress_count_until_they_fail(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("total", "free", "free_inodes", "refused"),
-    [(20, 2.1, 500, 0), (20, 2, 500, 1), (20, 1, 500, 2), (20, 0.1, 500, 3), (1000, 6, 500, 0), (20, 10, 45, 1)],
+    [
+        (20, 3.1, 500, 0),
+        (20, 2.1, 500, 1),
+        (20, 2, 500, 2),
+        (20, 1, 500, 3),
+        (20, 0.1, 500, 4),
+        (1000, 8, 500, 0),
+        (20, 10, 45, 2),
+    ],
 )
 def test_filling_disk_refuses_backups_before_restores_and_prunes(
     total: int, free: float, free_inodes: int, refused: int

@@ -11,13 +11,13 @@ from fabfile.common.errors import InputError
 from fabfile.config.model.application import desired_application, diff_settings
 from fabfile.config.model.backups import backup_policies
 from fabfile.config.model.cluster import BackupDestination
-from fabfile.config.model.postgres import Layout, PostgresSettings, find_databases
+from fabfile.config.model.postgres import RECIPE, Layout, PostgresSettings, find_databases
 from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Services
 from fabfile.config.model.service_diff import diff_services
 from fabfile.config.services.parser import parse_services
 from fabfile.config.services.warnings import find_backup_warnings, find_service_warnings
-from fabfile.postgres.expand import with_default_backups, with_layouts
+from fabfile.postgres.expand import with_default_backups, with_layouts, with_recipes
 from tests.support.samples.cluster import as_published, make_cluster
 
 CLUSTER = make_cluster(m1="manager worker", w1="worker", w2="worker")
@@ -192,3 +192,25 @@ def test_changed_settings_of_a_database_are_reported_once(members: tuple[int, in
         for entry, count in zip(entries, members, strict=True)
     )
     assert list(diff_settings(before, after)) == [f"~ db (settings); changed: {changed}"]
+
+
+@pytest.mark.parametrize(
+    ("backup", "recipe", "days"),
+    [
+        ("{}", RECIPE, 7),
+        ("{keep: 2d}", RECIPE, 2),
+        ("{continuous: 14d}", RECIPE, 14),
+        ("{continuous: false}", RECIPE, 0),
+        ("{}", 2, 0),
+    ],
+)
+def test_continuous_backup_needs_a_server_that_retains_its_log(backup: str, recipe: int, days: int) -> None:
+    services = parse(f"db: {{postgres: 17, volumes: [{{source: data, target: /data, backup: {backup}}}]}}")
+    assert backup_policies(make_cluster(), with_recipes(services, {"db": recipe}))["data"].continuous == days * 86400
+
+
+@pytest.mark.parametrize(("kind", "period"), [("postgres: 17", "3d"), ("image: redis", "1d")])
+def test_continuous_backup_is_limited_to_keep_and_to_databases(kind: str, period: str) -> None:
+    backup = f"{{every: 1h, keep: 2d, continuous: {period}}}"
+    with pytest.raises(InputError, match="continuous"):
+        parse(f"db: {{{kind}, volumes: [{{source: data, target: /data, backup: {backup}}}]}}")

@@ -25,6 +25,8 @@ from nexus_agents.protocol.backups import (
     FailureReason,
     RepositoryStatus,
     SnapshotInfo,
+    SnapshotKind,
+    archive_name,
 )
 from nexus_agents.protocol.hosts import Drain, Pause
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
@@ -204,3 +206,19 @@ def test_drill_that_a_restore_or_a_deploy_cancels_is_no_failure() -> None:
     cluster.values[keys.DESIRED_SERVICES] = DesiredServices(services={"db": replace(cluster.spec, revision="new")})
     assert (cluster.step(), cluster.state.drill_record("data").failed) == ({}, {})
     assert cluster.drill(CANCEL_INTERVAL) is BackupState.OK
+
+
+def test_archive_is_drilled_daily_and_its_dumps_weekly() -> None:
+    cluster, kinds = Cluster(), []
+    policy = replace(cluster.state.policies.volumes["data"], continuous=DAY)
+    point = SnapshotInfo(id="2", at=NOW, kind=SnapshotKind.BASE)
+    cluster.values[keys.BACKUP_POLICIES] = BackupPolicies(volumes={"data": policy})
+    cluster.values[keys.repository_status_key(archive_name("data"), "a")] = RepositoryStatus(newest=point)
+    for _ in range(8):
+        while assignment := cluster.step().get("w2"):
+            kinds.append("base" if assignment.snapshot == point else "dump")
+            cluster.report("w2", assignment.id)
+            cluster.step(1)
+        cluster.now += DAY
+    assert kinds == ["base", "dump", *["base"] * 6, "dump", "base"]
+    assert not obsolete_keys(cluster.state)

@@ -1,0 +1,198 @@
+"""Define a PostgreSQL database's continuous archive, and find the times to which it can restore. This module does no I/O.
+
+The archive is a restic repository with base backups and batches of the write-ahead log (WAL). Their tags describe them, so
+nothing parses the WAL, and the repository alone is enough for a recovery. Positions are log sequence numbers, in bytes.
+Times are Unix seconds.
+
+A *chain* is WAL without a gap, which can cross failovers. A gap or a restore starts the next one. A base counts from the
+batch that confirms it, which is the first one after its end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field, fields, replace
+from itertools import pairwise
+
+from .backups import CLOCK_TOLERANCE, Failure, SnapshotInfo, SnapshotKind, tag_value
+from .codec import OPTIONAL, TIMESTAMP, try_from_data
+
+BASE_FILE, WAL_FILE = "base.tar", "wal.tar"  # the only file in a snapshot of each kind
+RESOLUTION = 0.001  # seconds, of the times of commits
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Batch:
+    """The WAL from `first` to `end`. Each field is a tag of its snapshot."""
+
+    chain: int
+    history: str  # identifies the data; each restore changes it
+    timeline: int
+    first: int  # the start of its first segment, which replaces any earlier copy
+    start: int  # the end of its predecessor or, after a failover, the part of that which the new leader has
+    end: int
+    until: float = field(metadata=TIMESTAMP)  # it contains a commit at or after this time
+    tail: str  # `SEGMENT:LENGTH:CHECKSUM` of its last segment
+    base: str = ""  # the label of the base that it confirms
+
+    @property
+    def order(self) -> tuple[int, int, int]:
+        """Its place in the archive, which depends on no clock."""
+        return self.chain, self.timeline, self.end
+
+    def tags(self) -> list[str]:
+        return [SnapshotKind.WAL.tag, *(f"{f.name}={value}" for f in fields(self) if (value := getattr(self, f.name)) != "")]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Range:
+    """The times, inclusive, to which one base can be recovered."""
+
+    base: SnapshotInfo
+    start: float = field(metadata=TIMESTAMP)
+    end: float = field(metadata=TIMESTAMP)
+    is_open: bool = False  # it reaches the newest batch, so the next one extends it
+    damaged_until: float = field(default=0, metadata=OPTIONAL)  # its chain continues until then, but has lost a batch
+
+    def point(self, at: float) -> SnapshotInfo:
+        """Return a recovery point, which is the base with another time. It has the commits from before that time."""
+        return replace(self.base, at=at)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ArchiveContents:
+    """A summary of an archive, and the result of the verb `ranges`."""
+
+    ranges: tuple[Range, ...] = ()  # in the order of their chains and bases
+    shipped_at: float = 0  # `until` of the newest batch
+    restored_at: float = 0  # when the current history began, if there was an earlier one
+
+    def newest(self, now: float) -> SnapshotInfo | None:
+        """Return the newest recovery point that is not dated in the future."""
+        points = (each.point(each.end) for each in reversed(self.ranges) if each.end <= now + CLOCK_TOLERANCE)
+        return max(points, key=lambda point: point.at, default=None)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ArchiveRequest:
+    """`wal` or `base`: add to the archive in one destination. The result is an `ArchiveReport`."""
+
+    destination: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ArchiveReport:
+    """A worker writes it to `keys.archive_report_key`. It counts only while the worker holds the volume."""
+
+    at: float = field(default=0, metadata=TIMESTAMP)  # when the last attempt to ship WAL started
+    failure: Failure | None = field(default=None, metadata=OPTIONAL)  # of that attempt
+    stopped_at: float = field(default=0, metadata=TIMESTAMP)  # the last attempt that found the database stopped
+    retention: int = 0  # bytes of WAL that the server keeps
+    base_at: float = field(default=0, metadata=TIMESTAMP)  # of the newest base from which all later WAL is stored, or 0
+    base_attempts: int = 0  # since the last success, including one that is running
+    base_attempted_at: float = field(default=0, metadata=TIMESTAMP)  # when the last one started or, later, failed
+    base_failure: Failure | None = field(default=None, metadata=OPTIONAL)
+
+
+@dataclass(frozen=True, slots=True)
+class StoredBatch:
+    """A batch, and the snapshot that has it."""
+
+    batch: Batch
+    snapshot: SnapshotInfo
+
+
+@dataclass(frozen=True, slots=True)
+class Recovery:
+    """What to extract, in order, and the timeline to follow."""
+
+    base: SnapshotInfo
+    batches: tuple[SnapshotInfo, ...]
+    timeline: int
+
+
+def stored_batches(snapshots: Iterable[SnapshotInfo]) -> list[StoredBatch]:
+    """Return the complete batches with valid tags, in order."""
+    found = (
+        StoredBatch(batch, snapshot)
+        for snapshot in snapshots
+        if snapshot.kind is SnapshotKind.WAL and not snapshot.is_incomplete and (batch := _parse_batch(snapshot.tags))
+    )
+    return sorted(found, key=lambda stored: stored.batch.order)
+
+
+def _parse_batch(tags: Sequence[str]) -> Batch | None:
+    try:
+        numbers = {name: int(tag_value(tags, name)) for name in ("chain", "timeline", "first", "start", "end")}
+        until = float(tag_value(tags, "until"))
+    except ValueError:
+        return None
+    texts = {name: tag_value(tags, name) for name in ("history", "tail", "base")}
+    return try_from_data(Batch, {**numbers, **texts, "until": until})
+
+
+def base_tags(label: str, after: Batch) -> list[str]:
+    """Return the tags of a base that starts `after` that batch was read."""
+    return [SnapshotKind.BASE.tag, f"base={label}", f"chain={after.chain}", f"start={after.end}"]
+
+
+def _replayable(snapshots: Sequence[SnapshotInfo], batches: Sequence[StoredBatch]) -> Iterator[tuple[SnapshotInfo, range]]:
+    """Yield each confirmed base, and the indexes of the batches that can be replayed on it, from its confirmation."""
+    bases = {tag_value(s.tags, "base"): s for s in snapshots if s.kind is SnapshotKind.BASE and not s.is_incomplete}
+    for index, marker in enumerate(stored.batch for stored in batches):
+        if marker.base and (base := bases.get(marker.base)) and _first_needed(base, batches, index) is not None:
+            end = index + 1
+            # A new leader may lack the end of its predecessor's WAL. A base that contains that part cannot follow it.
+            while end < len(batches) and _follows(before := batches[end - 1].batch, after := batches[end].batch):
+                if after.timeline != before.timeline and after.start < marker.end:
+                    break
+                end += 1
+            yield base, range(index, end)
+
+
+def _follows(before: Batch, after: Batch) -> bool:
+    return before.chain == after.chain and after.first <= before.end
+
+
+def _first_needed(base: SnapshotInfo, batches: Sequence[StoredBatch], index: int) -> int | None:
+    """Walk back from the base's confirmation to the batch in which it started. Return None if one is missing."""
+    start = tag_value(base.tags, "start")
+    if not start.isdecimal() or tag_value(base.tags, "chain") != str(batches[index].batch.chain):
+        return None
+    while batches[index].batch.first > int(start):
+        if not (index and _follows(batches[index - 1].batch, batches[index].batch)):
+            return None
+        index -= 1
+    return index
+
+
+def summarize(snapshots: Sequence[SnapshotInfo]) -> ArchiveContents:
+    """Evaluate a complete listing of an archive."""
+    batches, ranges = stored_batches(snapshots), []
+    if not batches:
+        return ArchiveContents()
+    chain_ends = {stored.batch.chain: stored.batch.until for stored in batches}
+    for base, indexes in _replayable(snapshots, batches):
+        marker, last = batches[indexes[0]].batch, batches[indexes[-1]].batch
+        following = batches[indexes.stop].batch if indexes.stop < len(batches) else None
+        is_damaged = following is not None and following.chain == last.chain and not _follows(last, following)
+        # On a standby, the confirmation's last commit can precede the end of the base.
+        if (start := round(marker.until + RESOLUTION, 3)) <= last.until:
+            damaged_until = chain_ends[last.chain] if is_damaged else 0
+            ranges.append(Range(base=base, start=start, end=last.until, is_open=not following, damaged_until=damaged_until))
+    restores = [after.batch.until for before, after in pairwise(batches) if before.batch.history != after.batch.history]
+    return ArchiveContents(ranges=tuple(ranges), shipped_at=batches[-1].batch.until, restored_at=(restores or [0])[-1])
+
+
+def plan_recovery(snapshots: Sequence[SnapshotInfo], point: SnapshotInfo) -> Recovery | None:
+    """Return what a `Range.point` needs, or None if the archive no longer has all of it."""
+    batches = stored_batches(snapshots)
+    for base, indexes in _replayable(snapshots, batches):
+        # The first batch that reaches the time has the timeline that was live then.
+        last = next((index for index in indexes if batches[index].batch.until >= point.at), None)
+        if base.id == point.id and last is not None:
+            needed = batches[_first_needed(base, batches, indexes[0]) : last + 1]
+            # A quiet database sends the same segment many times.
+            distinct = [this for this, following in pairwise(needed) if following.batch.first > this.batch.first]
+            return Recovery(base, tuple(s.snapshot for s in (*distinct, needed[-1])), needed[-1].batch.timeline)
+    return None

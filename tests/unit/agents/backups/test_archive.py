@@ -1,0 +1,181 @@
+"""Tests for a database's continuous archive: its ranges, its retention, its schedule and its health."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from nexus_agents.backups.manager import retention
+from nexus_agents.backups.schedule import is_base_due, is_wal_due
+from nexus_agents.backups.server import Quota, Upload
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.archive import ArchiveReport, plan_recovery, summarize
+from nexus_agents.protocol.backups import Failure, RepositoryStatus, archive_name
+from tests.support.samples.archive import SEGMENT, START, Archive
+from tests.support.samples.backup_health import DAY, LOAD_FAILED, backup_health, backup_values, unloadable_dump_values
+
+
+@pytest.fixture
+def archive() -> Archive:
+    """Its range is from second 600 to 900."""
+    archive = Archive()
+    archive.take_base()
+    return archive
+
+
+@pytest.mark.parametrize("lost", [0, 500, SEGMENT])
+def test_range_crosses_a_failover(archive: Archive, lost: int) -> None:
+    archive.ship(2 * SEGMENT)
+    archive.fail_over(lost)
+    archive.ship()
+    assert archive.spans == [(600, 1500)]
+    [whole] = summarize(archive.snapshots).ranges
+    plans = [plan_recovery(archive.snapshots, whole.point(START + second)) for second in (1200, 1201, 1501)]
+    assert [plan and plan.timeline for plan in plans] == [1, 2, None]
+
+
+def test_base_does_not_follow_a_leader_that_lacks_its_end(archive: Archive) -> None:
+    archive.take_base()
+    archive.fail_over(lost=1500)
+    archive.ship()
+    assert archive.spans == [(600, 2100), (1500, 1800)]
+
+
+def test_fork_segment_comes_from_the_new_timeline(archive: Archive) -> None:
+    archive.change(end=12 * SEGMENT + 5)
+    archive.fail_over()
+    assert archive.server.segment_names(11 * SEGMENT) == ["00000001000000000000000B", "00000002000000000000000C"]
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"end": 30 * SEGMENT},  # the server has deleted what the archive lacks
+        {"history": "2"},
+        {"end": 9 * SEGMENT},  # older files were restored
+        {"previous_tail": "other"},  # likewise, and they have caught up
+        {"timeline": 5},
+    ],
+)
+def test_other_log_starts_a_chain_that_needs_a_base(archive: Archive, change: dict[str, Any]) -> None:
+    archive.change(**change)
+    archive.ship()
+    assert [(each.is_open, each.damaged_until) for each in summarize(archive.snapshots).ranges] == [(False, 0)]
+    archive.change(previous_tail="")
+    archive.take_base()
+    assert archive.spans == [(600, 900), (1800, 2100)]
+
+
+def test_standby_that_is_behind_ships_nothing(archive: Archive) -> None:
+    archive.change(is_standby=True, end=archive.server.end - 5000)
+    assert archive.ship() is None
+
+
+def test_recovery_fetches_each_segment_once(archive: Archive) -> None:
+    for written in (10, 10, SEGMENT, 10, 10):
+        archive.ship(written)
+    recovery = plan_recovery(archive.snapshots, summarize(archive.snapshots).ranges[0].point(archive.now))
+    assert recovery
+    assert recovery.batches == (archive.snapshots[-3], archive.snapshots[-1])
+
+
+def test_lost_batch_is_damage(archive: Archive) -> None:
+    for _ in range(3):
+        archive.ship(SEGMENT)
+    del archive.snapshots[-2]
+    [remaining] = summarize(archive.snapshots).ranges
+    assert (remaining.end, remaining.damaged_until, remaining.is_open) == (START + 1200, archive.now, False)
+    assert plan_recovery(archive.snapshots, remaining.point(archive.now)) is None
+
+
+def prune(archive: Archive, ledger: retention.Ledger, now: float) -> retention.Ledger:
+    bases = [each.base for each in summarize(archive.snapshots).ranges]
+    ledger = retention.record(ledger, bases, 2 * DAY, now)
+    expired = retention.expired_in_archive(ledger, bases, archive.snapshots, 2 * DAY, now)
+    archive.snapshots = [snapshot for snapshot in archive.snapshots if snapshot not in expired]
+    return ledger
+
+
+def test_period_stays_restorable_and_nothing_expires_without_new_bases(archive: Archive) -> None:
+    ledger = retention.new_ledger("url", [], START)
+    for _ in range(6):
+        archive.take_base(seconds=DAY)
+        ledger = prune(archive, ledger, archive.now)
+    (start, end), count = archive.spans[0], len(archive.snapshots)
+    assert 2 * DAY < end - start < 3 * DAY
+    assert not prune(archive, ledger, archive.now + 30 * DAY).findings
+    assert len(archive.snapshots) == count
+
+
+def test_forged_bases_displace_nothing_within_the_period(archive: Archive) -> None:
+    real, ledger = list(archive.snapshots), prune(archive, retention.new_ledger("url", [], START), archive.now)
+    archive.fail_over(lost=5000)
+    for _ in range(5):
+        archive.take_base(seconds=7200)
+    prune(archive, ledger, archive.now)
+    assert set(real) <= set(archive.snapshots)
+
+
+def test_wal_is_due_after_five_minutes_or_a_quarter_of_the_retention() -> None:
+    report = ArchiveReport(at=START, retention=1 << 30)
+    assert [is_wal_due(report, size << 20, START + age) for size, age in ((16, 299), (16, 300), (300, 5))] == [0, 1, 1]
+    assert not is_wal_due(replace(report, failure=Failure()), 1 << 30, START + 5)
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({}, True),
+        ({"base_at": START - 3600}, False),
+        ({"base_at": START - DAY}, True),
+        ({"failure": Failure()}, False),
+        ({"stopped_at": START}, False),
+        ({"base_attempts": 1, "base_attempted_at": START - 100}, True),
+        ({"base_attempts": 2, "base_attempted_at": START - 100}, False),
+    ],
+)
+def test_base_is_due_daily_with_growing_delays(fields: dict[str, Any], expected: bool) -> None:
+    assert is_base_due(ArchiveReport(at=START, **fields), START) == expected
+
+
+def continuous_values(waited: float, report: ArchiveReport) -> dict[str, Any]:
+    values, name = backup_values(START), archive_name("data")
+    policies = values[keys.BACKUP_POLICIES]
+    policy = replace(policies.volumes["data"], continuous=DAY, destinations=("nearby",))
+    return values | {
+        keys.BACKUP_POLICIES: replace(policies, volumes={"data": policy}),
+        keys.repository_status_key(name, "nearby"): RepositoryStatus(checked_at=START, shipped_at=START - waited),
+        keys.archive_report_key("w1", "data", "nearby"): report,
+    }
+
+
+@pytest.mark.parametrize(
+    ("waited", "report", "is_problem"),
+    [
+        (800, ArchiveReport(failure=Failure()), False),
+        (1000, ArchiveReport(), True),
+        (DAY, ArchiveReport(stopped_at=START - 300), False),
+        (60, ArchiveReport(base_attempts=2, base_failure=Failure()), False),
+        (60, ArchiveReport(base_attempts=3, base_failure=Failure()), True),
+    ],
+)
+def test_only_a_lasting_failure_is_a_problem(waited: float, report: ArchiveReport, is_problem: bool) -> None:
+    assert backup_health(continuous_values(waited, report), START).volumes["data"].has_problem == is_problem
+
+
+def test_dump_that_does_not_load_is_only_a_risk_once_the_archive_is_proven() -> None:
+    values = unloadable_dump_values(START)
+    drill = backup_health(values, START).volumes["data"].drill
+    assert (drill.is_problem, drill.dump_failure) == (False, LOAD_FAILED)
+    del values[keys.drill_record_key(archive_name("data"))]
+    assert backup_health(values, START).volumes["data"].drill.is_problem
+
+
+def test_archive_stops_before_the_dumps_in_a_limited_destination(tmp_path: Path) -> None:
+    (tmp_path / "stored").write_bytes(bytes(800))
+    quota = Quota(str(tmp_path), max_size=1000)
+    with quota.reserve(10, Upload.ARCHIVE) as archive_fits, quota.reserve(10, Upload.BACKUP) as dump_fits:
+        assert (archive_fits, dump_fits) == (False, True)
