@@ -55,7 +55,7 @@ from .host_paths import check_host_paths
 from .plan.application import application_warnings, check_application, plan_application, with_completed_release
 from .plan.model import ApplicationPlan, DeployPlan, Supply
 from .plan.observe import read_under_lock
-from .postgres import reconnect_previous_versions
+from .postgres import print_time_before_release, reconnect_previous_versions
 from .previous_versions import HISTORY_PREFIXES, retry_rollouts, save_previous_versions
 from .progress_views import ConsoleProgress
 from .publish import ApplicationChange, is_same_deploy, publish_application
@@ -139,6 +139,7 @@ def apply_application(
             finish_handover(fleet, servers, delivered, lock)
             _wait(fleet, delivered, awaited)
         except Exit:  # a failed version leaves files behind too
+            print_time_before_release(fleet, delivered)
             reconnect_previous_versions(fleet, servers, delivered, lock)
             _prune(fleet, deploy, delivered, lock, progress)
             raise

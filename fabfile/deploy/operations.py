@@ -48,7 +48,7 @@ from .plan.observe import fetch_adoptions, fetch_workload, observe_cluster
 from .plan.placement import check_placement, fit_handover
 from .plan.planner import published_after
 from .plan.resolve import check_identity
-from .postgres import apply_moves, plan_moves
+from .postgres import apply_moves, plan_moves, print_time_before_release
 from .progress_views import ConsoleProgress, JsonProgress, create_progress
 from .rollout.execute import refuse_unlisted_primary
 from .views import show_risks
@@ -248,7 +248,8 @@ def apply_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> None
     has_failed = bool(application and any(is_failure(application, finding) for finding in findings))
     if plan.has_changes or not (application and application.affects_services):  # a retry has reported its own result
         print_message(f"{_describe_result(plan, findings)} ({progress.seconds:.1f} s)")
-    if has_failed:
+    if application and has_failed:
+        print_time_before_release(fleet, application)
         raise Exit(code=1)
 
 
