@@ -19,6 +19,7 @@ from fabfile.lab import compose
 from tests.e2e.support.catalogs import EXTENSIONS, SCHEMA, describe, run_sql
 from tests.e2e.support.lab import Lab, eventually, service_hosts
 from tests.e2e.support.postgres import CLIENT, DB, SECONDS, WORKERS, Postgres
+from tests.e2e.support.recovery_points import as_option, next_second, wait_for_open_range
 
 pytestmark = pytest.mark.skipif(platform.machine() != "x86_64", reason="the database's image is tested only on amd64")
 
@@ -109,10 +110,18 @@ def test_no_write_is_lost_with_the_leaders_host_and_a_backup_undoes_a_mistake(sh
     assert result.returncode == 0, result.stderr
     backup = json.loads(result.stdout)
     saved = describe(lab, "db-1")
+    shop.admin_sql("CREATE TABLE public.late_order AS SELECT 7")
+    extended = describe(lab, "db-1")
+    wait_for_open_range(shop, "db-data")
+    before_mistake = next_second()
     shop.admin_sql("DELETE FROM public.orders")
     assert describe(lab, "db-1") != saved
     lab.inv_ok("volume.restore", "db-data", "--at", backup["backups"][0]["id"], "--yes", timeout=2 * SECONDS)
     assert describe(lab, "db-1") == saved
+
+    # The dump lacks this order, and the time precedes a restore.
+    lab.inv_ok("volume.restore", "db-data", "--at", as_option(before_mistake), "--yes", timeout=2 * SECONDS)
+    assert describe(lab, "db-1") == extended
     shop.admin_sql("DROP RULE closed ON public.orders")
     with placing_orders() as orders:
         wait_for_more(orders, shop)
