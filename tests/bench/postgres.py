@@ -1,7 +1,8 @@
-"""bench.postgres: the pauses in writes to a replicated database, its throughput and its memory."""
+"""bench.postgres: the pauses in writes to a replicated database, its throughput, its memory and its restores."""
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shlex
@@ -10,28 +11,36 @@ import traceback
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, field
+from datetime import datetime, timezone
 from enum import Enum
 from itertools import product
 from pathlib import Path
+from secrets import token_hex
 from statistics import median
+from typing import Any
 
 import yaml
 
 from fabfile.common.errors import InputError, NexusError
+from fabfile.facts.paths import RESTIC_BINARY
 from fabfile.lab import engine, nodes
 from fabfile.lab.compose import ORACLE_NODE
 from tests.bench.harness import machine, tools
 from tests.bench.harness.measure import Progress
 from tests.bench.harness.report import format_number, goal_line, table
 from tests.bench.lab.replace import new_lab
-from tests.e2e.support.lab import Lab, remove_volumes
+from tests.e2e.support.lab import Lab, eventually, remove_volumes
 from tests.e2e.support.postgres import CLIENT, DB, SECONDS, WORKERS, Postgres, Writer
 from tests.e2e.support.postgres_faults import processes
+from tests.support.markdown import DOCS_DIR, code_blocks
 
 _CLOUD_WORKERS = ("w1", "m2", "w2")
 # One thread would connect its clients in turn, which takes most of a run between clouds.
 _WORKLOADS = {"read, 1 client": "-S -c 1", "write, 1 client": "-N -c 1", "write, 8 clients": "-N -c 8 -j 8"}
 _PROGRAMS = {"postgres": "PostgreSQL", "patroni": "Patroni", "etcd": "etcd", "python3": "supervisor", "haproxy": "proxy"}
+_REPOSITORY, _MANUAL_DIRECTORY = "/srv/bench-backups", "/srv/bench-manual"
+_SCALE_PER_GB = 64  # of pgbench
+_RESTORE_TIMEOUT = 7200  # seconds
 _NOTES = """
 - Each worker that stays up has a client that commits ten rows per second through `db:5432`. A *pause* is the longest time
   for which one of them got no acknowledgement, until all members were ready again. Goals apply to the slowest run.
@@ -39,6 +48,10 @@ _NOTES = """
 - pgbench runs `select-only` and `simple-update` at scale 2. The plain server has the same image, runs on the leader's host
   and has no proxy. All hosts share one machine's cores and disk, so the standbys' work slows down the leader.
 - Memory is the proportional set size after pgbench, with PostgreSQL's default settings.
+- Backups are measured on a single server with a repository on its own host. Eight clients write for 30 times the duration of
+  the other runs, which is one upload interval by default. Base backups are not in that time. pgbench's data compresses well.
+- Each restore runs once, and replays the log of those writes. *By hand* is the script of the point-in-time guide, on a local
+  copy of the repository. It ends when the server accepts connections, and `volume.restore` when the service is ready.
 """
 
 
@@ -71,6 +84,8 @@ class Results:
     pauses: dict[Event, list[Pause]] = field(default_factory=dict)
     throughput: list[list[str]] = field(default_factory=list)
     memory: list[list[str]] = field(default_factory=list)
+    write_rates: list[tuple[float, float]] = field(default_factory=list)  # per second, without and with continuous backups
+    restores: dict[str, float] = field(default_factory=dict)  # seconds, by method
     failures: list[str] = field(default_factory=list)
     is_finished: bool = False
 
@@ -92,19 +107,30 @@ class Results:
         gaps += "" if self.is_finished else "- INCOMPLETE: the run has not finished\n"
         throughput = table(("pgbench", "from", "plain, per s", "three members, per s", "ratio"), self.throughput)
         memory = table(("memory in MB", "host", *_PROGRAMS.values(), "total"), self.memory)
-        return list(filter(None, (self.setup, gaps, *pauses, throughput, memory, _NOTES))), goals_met and not gaps
+        backups, backup_goals_met = render_backups(self.write_rates, self.restores)
+        parts = (self.setup, gaps, *pauses, throughput, memory, *backups, _NOTES)
+        return list(filter(None, parts)), goals_met and backup_goals_met and not gaps
 
 
 def measure(
-    runs: int, seconds: int, progress: Progress, *, clouds: bool, reuse: Path | None, save: Callable[[list[str]], None]
+    runs: int,
+    seconds: int,
+    progress: Progress,
+    *,
+    gigabytes: int,
+    clouds: bool,
+    reuse: Path | None,
+    save: Callable[[list[str]], None],
 ) -> tuple[list[str], bool]:
     """Return the result of `Results.render`. Raises NexusError if the cluster cannot be deployed.
 
     Args:
         seconds: The duration of each run of pgbench.
+        gigabytes: The size of the database that is backed up and restored.
         reuse: The hosts.yml of a running cluster of this benchmark or of tests/e2e/postgres. None replaces the lab.
     """
     setup = f"{machine.size()}. PostgreSQL {DB['postgres']}. Rounds: {runs}, with {seconds} s for each run of pgbench.\n"
+    setup += f"The database that is backed up and restored has {gigabytes} GB.\n"
     results = Results(setup, clouds, progress, save)
     try:
         with _cluster(progress, clouds, reuse) as database:
@@ -114,6 +140,8 @@ def measure(
                 results.memory = measure_memory(database)
             with results.step("measuring pauses"):
                 measure_pauses(database, runs, results)
+            with results.step("measuring continuous backups"):
+                measure_backups(database, gigabytes, runs, 30 * seconds, results)
                 results.is_finished = True
     except AssertionError as error:
         raise NexusError(f"bench.postgres failed: {error}") from error
@@ -134,6 +162,23 @@ def render_pauses(pauses: Mapping[Event, Sequence[Pause]], *, clouds: bool) -> t
     lines = "".join(goal_line(*goal, more_is_better=False) for goal in goals)
     goals_met = all(value <= limit for _, limit, value in goals)
     return [table(("pause in writes when", "goal", "median s", "min", "max"), rows), lines], goals_met
+
+
+def render_backups(write_rates: Sequence[tuple[float, float]], restores: Mapping[str, float]) -> tuple[list[str], bool]:
+    """Return the tables and the goals for what `Results` has so far, and whether those goals are met."""
+    parts, goals = [], ""
+    if write_rates:
+        row = [format_number(median(column)) for column in zip(*write_rates, strict=True)]
+        parts.append(table(("writes per s, dumps only", "with continuous backups"), [row]))
+    kept = median(continuous / plain for plain, continuous in write_rates) if write_rates else None
+    slowdown = restores["--at TIME"] / restores["by hand"] if "--at TIME" in restores else None
+    if restores:
+        parts.append(table(("restore", "s"), [[method, format_number(value)] for method, value in restores.items()]))
+    if kept is not None:
+        goals += goal_line("writes keep 0.9 of their rate with continuous backups", 0.9, kept)
+    if slowdown is not None:
+        goals += goal_line("a restore takes at most 1.5 times as long as by hand", 1.5, slowdown, more_is_better=False)
+    return [*parts, goals], (kept is None or kept >= 0.9) and (slowdown is None or slowdown <= 1.5)
 
 
 @contextmanager
@@ -257,3 +302,97 @@ def measure_memory(database: Postgres) -> list[list[str]]:
 def _megabytes(lab: Lab, node: str, pids: Sequence[str]) -> float:
     files = " ".join(f"/proc/{pid}/smaps_rollup" for pid in pids)
     return sum(int(line.split()[1]) for line in lab.run(node, f"cat {files} | grep ^Pss:").splitlines()) / 1024
+
+
+def measure_backups(database: Postgres, gigabytes: int, runs: int, seconds: int, results: Results) -> None:
+    """Measure the writes to a new single server with and without continuous backups, and then time its restores."""
+    lab, node, name = database.lab, database.workers[-1], f"pg{token_hex(3)}"  # a used name would wait for a restore
+    volume = f"{name}-data"
+
+    def configure(continuous: str | bool) -> None:
+        backup = {"every": "1d", "to": ["bench"], "drill": False, "continuous": continuous}
+        mount = {"source": volume, "target": "/var/lib/postgresql/data", "backup": backup}
+        server = {"postgres": DB["postgres"], "labels": {"host": node}, "volumes": [mount]}
+        entries: dict[str, Any] = {name: server, "baseline": {**CLIENT, "database": name}}
+        database.configure(**entries)
+
+    def write_rate(continuous: str | bool) -> float:
+        configure(continuous)
+        lab.deploy_accepting_risks()
+        if continuous:
+            _wait_for_range(lab, volume)
+        return _rate(database, node, "baseline", f"{_WORKLOADS['write, 8 clients']} -T {seconds}")
+
+    def restore(at: str) -> float:
+        started = time.monotonic()
+        lab.inv_ok("volume.restore", volume, "--at", at, "--yes", timeout=_RESTORE_TIMEOUT)
+        elapsed = time.monotonic() - started
+        _wait_for_range(lab, volume)  # its new base backup must not slow down the next restore
+        return elapsed
+
+    with _repository(database, node, volume):
+        configure(continuous=False)
+        lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=3 * SECONDS)
+        _pgbench(database, node, "baseline", f"--initialize --init-steps dtGvp --scale {gigabytes * _SCALE_PER_GB}")
+        for _ in range(runs):
+            results.write_rates.append((write_rate(continuous=False), write_rate(continuous="7d")))
+        _wait_for_range(lab, volume)  # heavy writes can leave a gap
+        target = datetime.now(timezone.utc).isoformat(" ", "seconds")
+        [dump] = json.loads(lab.inv("volume.backup", volume, "--json", timeout=_RESTORE_TIMEOUT).stdout)["backups"]
+        _wait_for_range(lab, volume)
+        results.restores["by hand"] = _recover_by_hand(lab, node, volume, target)
+        results.restores["--at TIME"] = restore(target)
+        results.restores["the dump"] = restore(dump["id"])
+
+
+@contextmanager
+def _repository(database: Postgres, node: str, volume: str) -> Iterator[None]:
+    """Add the destination `bench` to hosts.yml. Afterwards, remove it with the added services and the volume's copies."""
+    lab, original = database.lab, database.lab.inventory.read_text()
+    inventory = yaml.safe_load(original)
+    inventory["backups"] = {**(inventory.get("backups") or {}), "bench": {"host": node, "path": _REPOSITORY}}
+    lab.inventory.write_text(yaml.safe_dump(inventory, sort_keys=False))
+    try:
+        yield
+    finally:
+        lab.inventory.write_text(original)
+        database.configure()
+        lab.deploy_accepting_risks()
+        copies = [copy for copy in lab.run(node, "ls /var/lib/nexus-volumes").split() if copy.startswith(volume)]
+        remove_volumes(lab, *sorted(copies, reverse=True))
+        lab.run(node, f"rm -rf {_REPOSITORY} {_MANUAL_DIRECTORY}")
+
+
+def _wait_for_range(lab: Lab, volume: str) -> None:
+    """Wait until the continuous backup can restore the present."""
+    now = time.time()
+
+    def covers_now() -> bool:
+        time.sleep(10)  # each attempt competes with the base backup
+        lab.inv("chaos.restore-volume", volume, "--dry-run")  # uploads the newest log
+        ranges = json.loads(lab.inv("volume.backups", volume, "--json").stdout)["ranges"]
+        return any(each["open"] and each["end"] > now for each in ranges)
+
+    eventually(covers_now, _RESTORE_TIMEOUT / 4, lambda: lab.inv("volume.list").stdout)
+
+
+def _recover_by_hand(lab: Lab, node: str, volume: str, target: str) -> float:
+    """Return the seconds that the guide's script takes in the database's image."""
+    directory, variables = _MANUAL_DIRECTORY, json.loads(lab.inv("volume.key", volume, "--json").stdout)
+    lab.run(node, f"mkdir -p {directory}/work && cp -r {_REPOSITORY}/wal-{volume} {directory}/repository")
+    lab.run(node, f"cp {RESTIC_BINARY} {directory}/restic && chown -R 999:999 {directory}")  # the image's postgres
+
+    def run(script: str) -> str:
+        exports = "".join(f"export {name}={shlex.quote(value)}\n" for name, value in variables.items())
+        lab.run(node, f"cat >{directory}/script", stdin=f"PATH=$PATH:/manual\n{exports}{script}")
+        options = f"--rm --network none --user postgres --volume {directory}:/manual --workdir /manual/work"
+        return lab.run(node, f"docker run {options} {CLIENT['image']} bash -e /manual/script")
+
+    variables |= {"RESTIC_REPOSITORY": "/manual/repository", "HOME": "/manual", "TARGET": target}
+    base = json.loads(run("restic --no-lock snapshots --json --tag kind=base"))[-1]
+    variables |= {"BASE": base["id"], "CHAIN": dict(tag.partition("=")[::2] for tag in base["tags"])["chain"]}
+    started = time.monotonic()
+    run(code_blocks(DOCS_DIR / "guides/point-in-time.md")[-1].text)
+    elapsed = time.monotonic() - started
+    lab.run(node, f"rm -r {directory}")
+    return elapsed
