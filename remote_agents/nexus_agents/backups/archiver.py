@@ -129,6 +129,8 @@ class Archiver:
         added = SnapshotInfo(id=upload.snapshot_id, at=upload.at, kind=SnapshotKind.WAL, tags=tuple(batch.tags()))
         base_at = max((each.base.at for each in summarize([*snapshots, added]).ranges if each.is_open), default=0)
         self._report = replace(self._report, at=started, failure=None, retention=server.retention, base_at=base_at)
+        if base_at > self._report.base_attempted_at:  # another member may have succeeded since
+            self._report = replace(self._report, base_attempts=0, base_failure=None)
         return batch
 
     def _open(self) -> Restic:

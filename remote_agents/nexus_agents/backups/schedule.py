@@ -49,7 +49,8 @@ def is_wal_due(report: ArchiveReport, written: int, now: float) -> bool:
 
 def is_base_due(report: ArchiveReport, now: float) -> bool:
     """Return whether to take a base backup. One is useless unless WAL is being shipped."""
-    if report.failure or report.at <= report.stopped_at or 0 <= now - report.base_at + CLOCK_TOLERANCE < BASE_INTERVAL:
+    is_shipping = not report.failure and report.at > max(report.stopped_at, now - 2 * WAL_INTERVAL)
+    if not is_shipping or 0 <= now - report.base_at + CLOCK_TOLERANCE < BASE_INTERVAL:
         return False
     delay = min(MIN_RETRY_DELAY * 2 ** min(report.base_attempts - 1, 10), MAX_BASE_RETRY_DELAY)
     return not report.base_attempts or not 0 <= now - report.base_attempted_at < delay
