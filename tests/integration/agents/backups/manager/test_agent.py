@@ -30,6 +30,7 @@ from nexus_agents.backups.restic import Restic
 from nexus_agents.common.consul import Consul, ConsulError, read_values
 from nexus_agents.common.manager_client import ManagerError, RequestRefused
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.archive import summarize
 from nexus_agents.protocol.backups import (
     CONSUL,
     CONSUL_FILE,
@@ -51,6 +52,7 @@ from nexus_agents.protocol.backups import (
     ServerSettings,
     SnapshotKind,
     WorkerSettings,
+    archive_name,
     key_service_token,
     server_key,
 )
@@ -64,6 +66,7 @@ from tests.support.local_servers import TIMEOUT, free_ports
 from tests.support.messages import make_spec
 from tests.support.polling import wait_for
 from tests.support.restic import rest_server_binary, restic_binary
+from tests.support.samples.archive import Archive
 
 pytestmark = [pytest.mark.linux, pytest.mark.slow]
 LOCAL = "127.0.0.1"
@@ -263,6 +266,34 @@ def test_a_prune_waits_for_runs_and_locks_and_spares_the_proven_backup(cluster: 
     assert (status.count, status.failure) == (3, None)
     assert cluster.restic().snapshots() == [proven, *recent]
     cluster.restic().run("check", "--read-data")
+
+
+def test_a_prune_of_an_archive_leaves_the_period_restorable(cluster: Cluster) -> None:
+    name, model = archive_name("data"), Archive()
+    cluster.put(keys.BACKUP_POLICIES, BackupPolicies(volumes={"data": replace(POLICY, continuous=HOUR)}))
+    model.change(until=cluster.now)
+
+    def check() -> RepositoryStatus:
+        loop = cluster.loop()
+        while loop.step() and not loop.jobs.by_volume:
+            pass
+        cluster.finish(loop)
+        return cluster.state.status(name, "near")
+
+    check()
+    bases = []
+    for _ in range(3):
+        known = len(model.snapshots)
+        bases.append(model.take_base(seconds=DAY).at)
+        for snapshot in model.snapshots[known:]:
+            date = time.strftime("%F %T", time.localtime(snapshot.at))
+            tags = (f"--tag={tag}" for tag in snapshot.tags)
+            cluster.restic(name).run("backup", f"--time={date}", *tags, "--stdin-from-command", "echo", date)
+        cluster.now = model.now
+        status = check()
+    remaining = cluster.restic(name).snapshots()
+    assert [each.base.at for each in summarize(remaining).ranges] == [int(at) for at in bases[1:]]
+    assert (len(remaining), status.findings, status.failure, status.shipped_at) == (8, (), None, model.now)
 
 
 def test_a_vanished_repository_is_recreated_and_reported(cluster: Cluster) -> None:
