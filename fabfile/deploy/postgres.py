@@ -145,4 +145,6 @@ def print_time_before_release(fleet: Fleet, plan: ApplicationPlan) -> None:
         if times := [record.at for record, spec in records if record and record.revision == spec.revision]:
             before = format_exact_time(int(min(times)) - 1)  # the database has another host's clock
             print_message(f"note: the release command may have changed {', '.join(volumes)}, and nothing has undone that")
+            if plan.failed_releases or plan.retries:
+                print_message("note: this was a retry; the first attempt has printed an earlier time")
             print_message(f"hint: the time before it is --at '{before}'; see docs/guides/point-in-time.md")
