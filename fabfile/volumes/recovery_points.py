@@ -74,9 +74,12 @@ def find_point(name: str, archives: Archives, at: float, now: float, *, is_live:
         is_live: The database runs, and was just asked to ship its WAL. A later time than that means the present.
 
     Raises:
-        RefusedError: The time should be restorable, so an earlier dump would be an unexpected loss.
+        RefusedError: The time is in the future. Or it should be restorable, so an earlier dump would be an unexpected loss.
     """
     ranges = [(destination, each) for destination, contents in archives.items() for each in contents.ranges]
+    if ranges and at > now + _PRESENT:  # the present would include the mistake
+        problem = f"{format_exact_time(at)} is in the future"
+        raise RefusedError(Refusal.INVALID_ARGUMENT, problem, "check the date and the zone, or use --at latest")
     if containing := [(to, each.point(at)) for to, each in ranges if each.start <= at <= each.end]:
         return containing[-1]
     hint = f"inv volume.backups {name} lists the ranges and the dumps for --at"
@@ -93,11 +96,12 @@ def find_point(name: str, archives: Archives, at: float, now: float, *, is_live:
     return newest
 
 
-def require_current_history(name: str, archives: Archives, newest: SnapshotInfo) -> None:
-    """Raise RefusedError if the newest backup has the data that a restore has since replaced."""
-    if newest.at < (restored_at := max((contents.restored_at for contents in archives.values()), default=0)):
-        problem = f"{name} was restored at about {format_exact_time(int(restored_at))}, and has no backup since"
-        raise RefusedError(Refusal.VOLUME_BACKUP_SUSPECT, problem, f"choose a time with --at: inv volume.backups {name}")
+def require_same_history(name: str, archives: Archives, backup: SnapshotInfo, at: float) -> None:
+    """Raise RefusedError if a restore had replaced the backup's data by the time `at`."""
+    if restores := [time for contents in archives.values() for time in contents.restores if backup.at < time <= at]:
+        problem = f"{name} was restored at about {format_exact_time(int(max(restores)))}, and has no backup from then on"
+        hint = f"name a time before that, or a dump's ID: inv volume.backups {name}"
+        raise RefusedError(Refusal.VOLUME_BACKUP_SUSPECT, f"{problem} up to the requested time", hint)
 
 
 def outside_warnings(archives: Archives, at: float, dump: SnapshotInfo) -> Iterator[str]:
@@ -106,3 +110,5 @@ def outside_warnings(archives: Archives, at: float, dump: SnapshotInfo) -> Itera
         yield f"{format_exact_time(at)} is outside the ranges that can be restored, so this uses the last dump before it"
         if (closest := max((period.end for period in periods if period.end <= at), default=0)) > dump.at:
             yield f"--at '{format_local_time(closest)}' would lose less"
+        if any(period.is_open and period.end < at for period in periods):
+            yield "if the database is only stopped, start it first: it then uploads the rest of its write-ahead log"

@@ -44,7 +44,7 @@ def prepare_rename(context: VolumeContext, old: str, new: str) -> Rename | None:
     if own.backups and not (ownership := read_ownership(context.servers)).is_owner:
         problem = f"cannot copy the backups of {old}, because the repositories are read-only: {ownership.describe()}"
         raise RefusedError(Refusal.NOT_OWNER, problem, "if these hosts are to replace production: inv takeover")
-    own = with_archives(context, keyring, old, own)
+    own, existing = with_archives(context, keyring, old, own), with_archives(context, keyring, new, existing)
     return replace(plan, destinations=plan_backup_copies(new, own, existing), archives=tuple(own.archives))
 
 

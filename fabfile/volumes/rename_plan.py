@@ -161,6 +161,10 @@ def plan_backup_copies(new: str, own: BackupListing, existing: BackupListing) ->
         if backup_identity(newest) not in history:
             hint = f"choose another name, or move the directory {repository_name(new)} out of {destination}"
             raise RefusedError(Refusal.VOLUME_NAME_TAKEN, f"{destination} has backups of an earlier volume {new}", hint)
+    # Dumps are copied first, so an archive without them is not from this volume.
+    for destination in existing.archives.keys() - {backup.destination for backup in existing.backups}:
+        hint = f"choose another name, or move the directory {repository_name(archive_name(new))} out of {destination}"
+        raise RefusedError(Refusal.VOLUME_NAME_TAKEN, f"{destination} has backups of an earlier database {new}", hint)
     return tuple(sorted({backup.destination for backup in own.backups}))
 
 

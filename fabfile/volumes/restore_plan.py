@@ -30,7 +30,7 @@ from ..config.model.postgres import MEMBER_OVERHEAD, MEMBERS
 from ..placement.capacity import Workload, check_change_fits
 from .checks import free_space_errors, require_host, require_single_host, target_host_errors
 from .model import Placement, VolumeSurvey, colocated_volumes
-from .recovery_points import Archives, find_point, newest_points, outside_warnings, require_current_history
+from .recovery_points import Archives, find_point, newest_points, outside_warnings, require_same_history
 
 NEWEST = ("", "now", "latest")  # values of --at
 _SNAPSHOT_ID = re.compile(r"[0-9a-f]{8,64}")
@@ -128,8 +128,8 @@ def select_backup(name: str, listing: BackupListing, at: str, now: float) -> Bac
         if at in NEWEST and listing.archives:
             matches += [Backup(*point) for point in newest_points(listing.archives, now)]
             matches.sort(key=lambda backup: backup.snapshot.at)
-            for newest in matches[-1:]:
-                require_current_history(name, listing.archives, newest.snapshot)
+        if matches:
+            require_same_history(name, listing.archives, matches[-1].snapshot, limit)
     if matches:
         return matches[-1]
     problem = f"found no backup of {name}"

@@ -65,7 +65,7 @@ class ArchiveContents:
 
     ranges: tuple[Range, ...] = ()  # in the order of their chains and bases
     shipped_at: float = 0  # `until` of the newest batch
-    restored_at: float = 0  # when the current history began, if there was an earlier one
+    restores: tuple[float, ...] = ()  # when each history after the first one began
 
     def newest(self, now: float) -> SnapshotInfo | None:
         """Return the newest recovery point that is not dated in the future."""
@@ -151,7 +151,7 @@ def _replayable(snapshots: Sequence[SnapshotInfo], batches: Sequence[StoredBatch
 
 
 def _follows(before: Batch, after: Batch) -> bool:
-    return before.chain == after.chain and after.first <= before.end
+    return (before.chain, before.history) == (after.chain, after.history) and after.first <= before.end
 
 
 def _first_needed(base: SnapshotInfo, batches: Sequence[StoredBatch], index: int) -> int | None:
@@ -181,7 +181,7 @@ def summarize(snapshots: Sequence[SnapshotInfo]) -> ArchiveContents:
             damaged_until = chain_ends[last.chain] if is_damaged else 0
             ranges.append(Range(base=base, start=start, end=last.until, is_open=not following, damaged_until=damaged_until))
     restores = [after.batch.until for before, after in pairwise(batches) if before.batch.history != after.batch.history]
-    return ArchiveContents(ranges=tuple(ranges), shipped_at=batches[-1].batch.until, restored_at=(restores or [0])[-1])
+    return ArchiveContents(ranges=tuple(ranges), shipped_at=batches[-1].batch.until, restores=tuple(restores))
 
 
 def plan_recovery(snapshots: Sequence[SnapshotInfo], point: SnapshotInfo) -> Recovery | None:

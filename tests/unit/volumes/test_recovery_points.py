@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from fabfile.common.formatting import format_exact_time
 from fabfile.common.refusals import Refusal
 from fabfile.volumes.recovery_points import describe_gaps, list_periods
+from fabfile.volumes.rename_plan import plan_backup_copies
 from fabfile.volumes.restore_plan import Backup, BackupListing, select_backup, selection_warnings
 from nexus_agents.protocol.archive import summarize
 from nexus_agents.protocol.backups import SnapshotInfo, SnapshotKind
@@ -67,11 +70,23 @@ def test_time_after_a_lost_batch_is_refused(archive: Archive) -> None:
         select(archive, 3500)
 
 
-def test_latest_never_undoes_a_restore(archive: Archive) -> None:
+def test_later_time_never_undoes_a_restore(archive: Archive) -> None:
     assert select(archive, None).snapshot.at == archive.now
     archive.change(history="restored")
     archive.ship()
-    with refused(Refusal.VOLUME_BACKUP_SUSPECT):
-        select(archive, None)
+    for second in (None, 3001):
+        with refused(Refusal.VOLUME_BACKUP_SUSPECT):
+            select(archive, second)
     archive.take_base()
     assert select(archive, None).snapshot.at == archive.now
+
+
+def test_future_time_is_refused(archive: Archive) -> None:
+    with refused(Refusal.INVALID_ARGUMENT):
+        select(archive, 2700 + 3600, is_live=True)
+
+
+def test_rename_refuses_the_archive_of_an_earlier_database(archive: Archive) -> None:
+    with refused(Refusal.VOLUME_NAME_TAKEN):
+        plan_backup_copies("new", listing_of(archive), replace(listing_of(archive), backups=()))
+    assert plan_backup_copies("new", listing_of(archive), listing_of(archive)) == ("local",)
