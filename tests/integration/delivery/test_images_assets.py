@@ -13,6 +13,7 @@ from fabfile.delivery import images
 from fabfile.delivery.images import extract_assets
 from fabfile.deploy.progress_views import ConsoleProgress
 from fabfile.ssh.fleet import Fleet
+from fabfile.volumes import transfer
 from tests.support.hosts.fake_programs import script_with_fakes
 from tests.support.hosts.loopback_sshd import make_remote, sshd
 from tests.support.messages import make_spec
@@ -45,7 +46,7 @@ def test_assets_are_extracted_and_missing_image_is_skipped(tmp_path: Path, monke
     (tmp_path / "docker").chmod(0o755)
     (tmp_path / "has").write_text("x:1\n")
     monkeypatch.setattr(images, "AGENT_ZIPAPP", str(tmp_path / "program"))
-    monkeypatch.setattr(images, "load_shell_script", lambda name: script_with_fakes(name, tmp_path))
+    monkeypatch.setattr(transfer, "load_shell_script", lambda name: script_with_fakes(name, tmp_path))
     services = parser.parse_services("services: {web: {image: 'x:2', port: 8080, assets: /a}}", Path("services.yml"))
     progress = RecordingProgress()
     with sshd() as server:
