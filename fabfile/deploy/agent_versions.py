@@ -20,7 +20,11 @@ from ..ssh.remote import Remote
 
 def find_outdated(remotes: Iterable[Remote], path: str = AGENT_ZIPAPP) -> dict[str, tuple[int, int]]:
     """Return the major and minor version of the hosts whose agents are too old. Agents that do not run are omitted."""
-    return {host: version for host, version in fetch_releases(remotes, path).items() if version < PREVIOUS_RELEASE}
+    return _too_old(fetch_releases(remotes, path))
+
+
+def _too_old(releases: Mapping[str, tuple[int, int]]) -> dict[str, tuple[int, int]]:
+    return {host: release for host, release in releases.items() if release < PREVIOUS_RELEASE}
 
 
 def require_supported_cluster(
@@ -42,7 +46,7 @@ def require_supported_cluster(
         if not read_only:
             raise refusal
         print_warnings([f"{refusal.message}; {refusal.hint}"])
-    outdated = {name: release for name, release in releases.items() if release < PREVIOUS_RELEASE}
+    outdated = _too_old(releases)
     managers = [host.name for host in fleet.cluster.hosts_with_role("manager") if host.name in installed]
     if managers and all(name in outdated for name in managers):
         major, minor = max(outdated[name] for name in managers)
