@@ -12,6 +12,7 @@ from functools import partial
 from invoke.exceptions import Exit
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.reports import WaitReason
 from nexus_agents.protocol.rollouts import FailureCause, Rollout, RolloutState
 from nexus_agents.protocol.spec import CheckKind
 
@@ -276,9 +277,16 @@ def _report_not_ready(fleet: Fleet, observer: _Observer, desired: set[str]) -> N
     if "all" in health.paused:
         return
     for service in pending:
-        # If all instances pass, the service only lacks hosts, and its version is not the cause.
-        if not (service.instances and all(i.current and i.passing for i in service.instances)):
+        if _may_be_the_version(service):
             _print_rollback_hint(fleet, service.name)
+
+
+def _may_be_the_version(service: ServiceHealth) -> bool:
+    """Return False if the service only lacks hosts, its data or another service, which no rollback provides."""
+    if service.waiting_reason or service.awaits or service.held_volume:
+        return False
+    is_explained = (i.current and (i.passing or i.wait_reason is WaitReason.MISSING_INPUT) for i in service.instances)
+    return not (service.instances and all(is_explained))
 
 
 def _print_rollback_hint(fleet: Fleet, name: str) -> None:

@@ -19,7 +19,7 @@ from fabfile.health.problems import ProblemKind
 from fabfile.health.services import InstanceHealth, RecentRestarts, ServiceHealth, ServicesHealth
 from fabfile.health.services_parser import parse_services_health
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.reports import InstanceState
+from nexus_agents.protocol.reports import InstanceState, WaitReason
 from nexus_agents.protocol.rollouts import FailureCause, Rollout, RolloutFailure, RolloutState
 from tests.support.consul.kv_entries import entry
 from tests.support.samples.dashboard import SIX_HOSTS
@@ -122,6 +122,27 @@ def test_timeout_names_the_service_and_a_useful_rollback(
     assert "error: not all services are ready: web\n" in output
     assert "inv service.logs web\n" in output
     assert ("inv service.rollback web\n" in output) is suggests_rollback
+
+
+@pytest.mark.parametrize(
+    "service",
+    [
+        ServiceHealth("web", 1, (), waiting_reason="cannot start: its volume is held"),
+        ServiceHealth(
+            "web", 1, (InstanceHealth("w1", InstanceState.WAITING, False, True, wait_reason=WaitReason.MISSING_INPUT),)
+        ),
+    ],
+    ids=["held volume", "missing volume"],
+)
+def test_service_without_its_data_gets_no_rollback_hint(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], service: ServiceHealth
+) -> None:
+    monkeypatch.setattr(health_wait, "SERVICE_READY_TIMEOUT", -1)
+    monkeypatch.setattr(health_wait, "fetch_services_health", lambda _: ServicesHealth((service,)))
+    monkeypatch.setattr(deploy_wait, "can_roll_back", lambda *_: True)
+    with pytest.raises(Exit):
+        wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), SERVICES, {"web"})
+    assert "service.rollback" not in capsys.readouterr().err
 
 
 def reading(state: str, revision: str, instance: str = "running") -> ServicesHealth:
