@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import BackupPolicies
@@ -32,3 +33,12 @@ def publish_repositories(servers: Sequence[Remote], cluster: Cluster, now: float
     else:
         store.delete_prefix(keys.REPOSITORY_LEDGERS)
         store.delete_prefix(keys.BACKUPS)
+
+
+def restart_schedules(servers: Sequence[Remote], now: float) -> None:
+    """Count overdue backups, and the delay before a retry, from `now` in Unix seconds. Raises HostError."""
+    store = KvStore(servers)
+    entry = store.get(keys.BACKUP_POLICIES)
+    if (policies := entry.try_decode(BackupPolicies)) and not policies.rejected:
+        volumes = {name: replace(policy, since=now) for name, policy in policies.volumes.items()}
+        store.put(entry.key, replace(policies, volumes=volumes, since=now), index=entry.index)

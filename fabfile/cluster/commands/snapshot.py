@@ -28,6 +28,7 @@ from ...console.options import parse_comma_list
 from ...console.output import confirm_by_name, print_json, print_message, print_table, print_warnings
 from ...consul_client import lock, snapshots
 from ...consul_client.ownership import cluster_fingerprint, read_ownership, write_ownership
+from ...consul_client.published_backups import restart_schedules
 from ...consul_client.published_services import read_published_services
 from ...consul_client.snapshot_format import Snapshot, parse_snapshot
 from ...consul_client.snapshots import SavedSnapshot
@@ -250,6 +251,7 @@ def takeover(c: Context, inventory_: str = "", yes: bool = False, debug: bool = 
         generation = max(int(time.time()), current.generation + 1)
         owner = Ownership(cluster=cluster_fingerprint(secrets), state=OwnershipState.OWNER, generation=generation)
         with lock.cluster_lock(managers, "takeover", print_message):
+            restart_schedules(managers, round(time.time()))
             write_ownership(managers, owner)
     print_message(f"{cluster.name} has taken over; keep the old hosts off")
     print_message("next: inv status")

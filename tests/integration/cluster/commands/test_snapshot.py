@@ -13,6 +13,8 @@ from fabfile.health.services import ServicesHealth
 from fabfile.ssh import fleet
 from fabfile.workspace.vault.store import Vault
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.backups import BackupPolicies, BackupPolicy
+from nexus_agents.protocol.codec import to_data
 from tests.sim.consul_model.backends import RealConsul
 from tests.support.cli_types import RunCli
 from tests.support.consul.real_api import Api, real_consul
@@ -121,3 +123,14 @@ def test_takeover_needs_confirmation_and_outranks_the_last_owner(run_cli: RunCli
         assert run_cli("takeover", "--yes")[0] == 0
         stored = consul.call("GET", f"{path}?raw")[2]
         assert (stored["state"], stored["generation"]) == ("owner", future + 1)
+
+
+@pytest.mark.usefixtures("hosts")
+def test_takeover_restarts_the_backup_schedules(run_cli: RunCli, consul: RealConsul) -> None:
+    """A first backup that fails would otherwise count as failing since the policy's creation, and wait for an hour."""
+    path = f"/v1/kv/{keys.BACKUP_POLICIES}"
+    policy = BackupPolicy(service="db", every=3600, keep=86400, destinations=("far",), since=1)
+    consul.call("PUT", path, to_data(BackupPolicies(volumes={"data": policy})))
+    consul.call("PUT", f"/v1/kv/{keys.OWNERSHIP}", {"state": "recovered"})
+    assert run_cli("takeover", "--yes")[0] == 0
+    assert consul.call("GET", f"{path}?raw")[2]["volumes"]["data"]["since"] > 1
