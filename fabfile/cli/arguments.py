@@ -15,6 +15,7 @@ from .usage_errors import UnknownWordError
 
 # command -> (number of required positional arguments, the option that an extra argument stands for)
 OPTIONAL_POSITIONALS = {
+    "recover": (0, "--file"),
     "host.replace": (1, "--address"),
     "deploy": (0, "--plan"),
     "logs": (0, "--service"),

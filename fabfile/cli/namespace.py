@@ -28,6 +28,7 @@ _COMMANDS = {
     "demo": "cli.demo:demo",
     "pause": "hosts.commands.maintenance:pause",
     "resume": "hosts.commands.maintenance:resume",
+    "recover": "cluster.commands.recover:recover",
     "takeover": "cluster.commands.snapshot:takeover",
     "destroy": "hosts.commands.destroy:destroy",
     "doctor": "doctor.commands:doctor",

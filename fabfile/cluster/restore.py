@@ -67,17 +67,27 @@ def restore_snapshot(fleet: Fleet, servers: Sequence[Remote], old: Snapshot | No
             raise NexusError("timed out waiting for the hosts; nothing was changed", "run the same command again")
         log("restoring Consul's state")
         snapshots.restore_snapshot(fleet[query_first_server(servers, _host_if_leader_known)], archive)
-        sync_tokens(fleet.cluster, servers, secrets)
-        if fleet.cluster.backups:  # the snapshot may name other repositories, or none
-            publish_repositories(servers, fleet.cluster, round(time.time()))
-            if keys.DESIRED_SERVICES not in current.values:
-                workers = fleet.select(host for host in fleet.cluster.hosts_with_role("worker") if host.name in hosts)
-                guard_recovered_volumes(servers, workers, log)
+        _apply_inventory(fleet.cluster, servers, secrets)
+        if fleet.cluster.backups and keys.DESIRED_SERVICES not in current.values:
+            workers = fleet.select(host for host in fleet.cluster.hosts_with_role("worker") if host.name in hosts)
+            guard_recovered_volumes(servers, workers, log)
     for volume in disputed_volumes(parse_snapshot(archive).values):
         record = json.dumps(to_data(VolumePlacement(host="HOST")))
         log(f"warning: the cluster's records and the workers disagree on which host has the volume {volume}")
         log(f"hint: find its data with inv volume.list, then run: inv consul -- kv put {keys.volume_key(volume)} '{record}'")
     return safety_snapshot
+
+
+def complete_restore(fleet: Fleet, servers: Sequence[Remote], secrets: Secrets, log: Log) -> None:
+    """Finish a restore that may have been killed after it replaced Consul's state. Safe to call at any later time."""
+    _apply_inventory(fleet.cluster, servers, secrets)
+    _resume_orchestrators(servers, log)
+
+
+def _apply_inventory(cluster: Cluster, servers: Sequence[Remote], secrets: Secrets) -> None:
+    sync_tokens(cluster, servers, secrets)
+    if cluster.backups:  # the snapshot may name other repositories, or none
+        publish_repositories(servers, cluster, round(time.time()))
 
 
 def volumes_to_restore(fleet: Fleet, servers: Sequence[Remote]) -> list[str]:
@@ -144,16 +154,20 @@ def _join_members(servers: Sequence[Remote], addresses: Iterable[str]) -> None:
 def _orchestrators_stopped(managers: Sequence[Remote], log: Log) -> Iterator[float]:
     """Stop the orchestrators and always restart them. Yield the monotonic time until which all are certain to be stopped."""
     deadline = time.monotonic() + RESTORE_TIMEOUT
-    log("stopping the orchestrators; services keep running")
+    log("stopping the orchestrators; this affects no running service")
     try:
         _, errors = for_each_host(managers, lambda remote: run_orchestrator_script(remote, "hold", str(AUTO_RESTART_DELAY)))
         if errors:
             raise MultipleErrors(errors)
         yield deadline
     finally:
-        _, errors = for_each_host(managers, lambda remote: run_orchestrator_script(remote, "resume"))
-        for error in errors:
-            log(f"warning: {error.message}; its orchestrator will restart within {AUTO_RESTART_DELAY // 60} minutes")
+        _resume_orchestrators(managers, log)
+
+
+def _resume_orchestrators(managers: Sequence[Remote], log: Log) -> None:
+    _, errors = for_each_host(managers, lambda remote: run_orchestrator_script(remote, "resume"))
+    for error in errors:
+        log(f"warning: {error.message}; its orchestrator will restart within {AUTO_RESTART_DELAY // 60} minutes")
 
 
 def sync_tokens(cluster: Cluster, servers: Sequence[Remote], secrets: Secrets) -> None:

@@ -17,6 +17,7 @@ from nexus_agents.protocol.network import DesiredHosts
 
 from ..common.errors import OutdatedPlanError
 from ..config.model.application import application_in
+from ..config.model.handover import Handover
 from ..config.model.record import ApplicationRecord
 from ..config.model.secrets import Secrets
 from ..config.model.service import Published, Services
@@ -96,7 +97,9 @@ def prepare_application(
     active = [service for service in services if service.name not in published.stops]
     failed = find_failed_releases(fleet.select(running_managers(cluster, facts)), active)
     print_warnings(application_warnings(cluster, plan, expanded.published, time.time()))
-    print_warnings(unavailable_warnings(supply.artifacts.unavailable), hidden_file_warnings(services))
+    recovering = {name for name, stop in published.stops.items() if stop.for_recovery}  # their earlier versions are lost
+    unavailable = [e for e in supply.artifacts.unavailable if e.need.is_current or e.need.service not in recovering]
+    print_warnings(unavailable_warnings(unavailable), hidden_file_warnings(services))
     return replace(plan, ancestry=ancestry, failed_releases=tuple(f.service for f in failed), absent_paths=absent_paths)
 
 
@@ -122,17 +125,13 @@ def apply_application(
         NexusError: Another step failed.
     """
     servers = _servers(fleet, plan)
-    _record_commit(servers, plan)
+    plan = _record_commit(servers, plan)
     if not (plan.has_work or _has_leftovers(deploy, plan)):
         _wait(fleet, plan, awaited)
         wait_for_second_copies(servers, plan.supply.artifacts.second_copies, print_message)
         return
     with application_lock(servers, plan.after.name, command, print_message) as lock:
-        store_passwords(fleet.cluster, plan.databases.passwords)
-        _require_current(fleet, deploy, plan, lock)
-        with progress.running():
-            delivered = _deliver(fleet, servers, deploy, plan, progress)
-            _publish(fleet, deploy, delivered, hosts, lock, progress)
+        delivered = _deliver_and_publish(fleet, deploy, plan, hosts, lock, progress)
         published_at = time.monotonic()
         _retry_failures(servers, delivered, lock)
         try:
@@ -148,6 +147,30 @@ def apply_application(
         _prune(fleet, deploy, delivered, lock, progress)
         verify_extensions(fleet, plan.databases.setups)
     wait_for_second_copies(servers, plan.supply.artifacts.second_copies, print_message)
+
+
+def publish_stopped(
+    fleet: Fleet, deploy: DeployPlan, plan: ApplicationPlan, command: str, progress: ConsoleProgress
+) -> ApplicationPlan:
+    """Apply the plan of an application whose services are stopped, and return it with its final digests."""
+    with application_lock(_servers(fleet, plan), plan.after.name, command, print_message) as lock:
+        return _deliver_and_publish(fleet, deploy, replace(plan, handover=Handover()), None, lock, progress)
+
+
+def _deliver_and_publish(
+    fleet: Fleet,
+    deploy: DeployPlan,
+    plan: ApplicationPlan,
+    hosts: DesiredHosts | None,
+    lock: ApplicationLock,
+    progress: ConsoleProgress,
+) -> ApplicationPlan:
+    store_passwords(fleet.cluster, plan.databases.passwords)
+    _require_current(fleet, deploy, plan, lock)
+    with progress.running():
+        delivered = _deliver(fleet, _servers(fleet, plan), deploy, plan, progress)
+        _publish(fleet, deploy, delivered, hosts, lock, progress)
+    return delivered
 
 
 def _has_leftovers(deploy: DeployPlan, plan: ApplicationPlan) -> bool:
@@ -223,12 +246,14 @@ def _publish(
     publish_application(fleet, servers, change, lock, state.entries)
 
 
-def _record_commit(servers: Sequence[Remote], plan: ApplicationPlan) -> None:
+def _record_commit(servers: Sequence[Remote], plan: ApplicationPlan) -> ApplicationPlan:
+    """Return the plan with the stored record, because an image that is built again leads to a publication after all."""
     if not plan.publishes and (before := plan.before.record) and (after := record_without_changes(plan)):
         store = KvStore(servers)
         entry = store.get(keys.APPLICATIONS + plan.after.name)
-        if entry.try_decode(ApplicationRecord) == before:
-            store.put(entry.key, after, index=entry.index)
+        if entry.try_decode(ApplicationRecord) == before and store.put(entry.key, after, index=entry.index):
+            return replace(plan, before=replace(plan.before, record=after))
+    return plan
 
 
 def _retry_failures(servers: Sequence[Remote], plan: ApplicationPlan, lock: ApplicationLock) -> None:

@@ -97,7 +97,7 @@ def apply_cluster(
         if len(plan.host_plans) == len(cluster.hosts):
             ClusterVault(cluster).release_subnets(cluster)
         print_warnings(push_inventory(cluster, plan.selected))
-        if not plan.deployed_hosts:
+        if not (plan.deployed_hosts or plan.secrets.management):
             progress.notice("cluster", describe_recovery(cluster))
         # Try running managers first: a host may be reachable over SSH while its Consul is down.
         servers = fleet.select(sorted(plan.reachable_managers(), key=lambda host: host not in plan.running_managers()))

@@ -42,6 +42,8 @@ def _trust_hop(cluster: Cluster, host: Host, hop: int, *, fingerprint: str, yes:
             f"if it was reinstalled: inv trust --hosts {host.name} --replace",
         )
     print_message(f"{host.name}: {name} offers {key.get_name()} {offered}")
+    if pinned:
+        print_message(f"warning: it replaces {' and '.join(pinned)}, which is expected only after a reinstallation")
     if yes and hop:
         raise RefusedError(
             Refusal.JUMP_HOST_UNKNOWN,

@@ -69,7 +69,8 @@ def plan_databases(
         state = _observe(fleet, service, published, workers.hosts.keys(), facts.keys())
         check_version(service.name, settings.version, state)
         recipes[service.name] = RECIPE if services.updates_databases else choose_recipe(service, state.deployed)
-        setups.append(plan_setup(fleet, service, state.deployed, recipes[service.name]))
+        running = None if service.name in published.stops else state.deployed
+        setups.append(plan_setup(fleet, service, running, recipes[service.name]))
         entries[service.name] = with_extensions(service, state.deployed)
         if settings.members == MEMBERS:
             state = with_disks(fleet, state, service.pinned_volumes[0], workers)

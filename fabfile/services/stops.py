@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.hosts import OperatorRequest
@@ -21,6 +22,7 @@ from ..health.queries import manager_remotes
 from ..health.services import ServiceHealth
 from ..health.wait import poll_services
 from ..ssh.fleet import Fleet
+from ..ssh.remote import Remote
 from .jobs import RESPONSE_TIMEOUT
 
 
@@ -49,6 +51,12 @@ def stop_services(fleet: Fleet, application: ApplicationState, names: Collection
     for service in _wait(fleet, names, RESPONSE_TIMEOUT + seconds, _pending_stop):
         for host in service.unconfirmed_hosts:
             print_message(f"warning: {host} is down; if it is only disconnected, it runs {service.name} until it reconnects")
+
+
+def stop_for_recovery(servers: Sequence[Remote], names: Collection[str]) -> None:
+    """Stop services before they are published, so that they never start. Raises HostError."""
+    for name in names:
+        KvStore(servers).put(keys.STOPS + name, replace(new_request(), for_recovery=True))
 
 
 def resume_services(fleet: Fleet, application: ApplicationState, names: Collection[str], command: str) -> None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -20,14 +20,15 @@ from ..common.refusals import Refusal
 from ..config.inventory.ssh import split_gateway, validate_ssh_destination
 from ..config.model.cluster import BinarySource, Cluster, Host, SshDefaults
 from ..config.yaml.validators import validate_port, validate_user_name
+from ..facts.identity import original_id
 from ..ssh.fleet import share_remote
 from ..ssh.openssh import SshConfigError, resolve_ssh_settings
 from ..ssh.remote import Remote
-from ..workspace.hosts_file import HOSTS_FILE, find_hosts_file, load_hosts_text
+from ..workspace.hosts_file import HOSTS_FILE, STATE_ROOT, find_hosts_file, load_hosts_text
 from ..workspace.services_file import SERVICES_FILE, load_application
 from ..workspace.state import StateDirectory, restrict_permissions
-from .cache import read_cached_state
-from .copies import Copy, CopyReader
+from .cache import read_cached_state, read_local_records
+from .copies import Copy, CopyReader, read_copy
 from .model import ClusterState, DeployedInventory, Endpoint
 from .operations import pull_state
 
@@ -97,6 +98,18 @@ def discover_cluster(entry_points: Cluster, env: Mapping[str, str], cwd: Path) -
     if current.inventory and current.inventory != first.state.inventory:  # the first manager has missed a change
         cluster = _build_cluster(entry_points, entry, first, current.inventory, env, cwd)
     return cluster, warnings
+
+
+def find_superseded_state(entry_points: Cluster) -> Path | None:
+    """Return the project's state directory if the listed managers are a recovered copy of its cluster."""
+    with closing(Remote(entry_points, entry_points.hosts[0])) as remote:
+        state = read_copy(remote).state
+    if state and state.cluster_id != original_id(state.cluster_id):
+        for directory in entry_points.source.with_name(STATE_ROOT).glob("*/"):
+            own = read_local_records(directory, "cluster.json").get("id", "")
+            if own != state.cluster_id and original_id(own) == original_id(state.cluster_id):
+                return directory
+    return None
 
 
 def _require_one_cluster(entry: Host, state: ClusterState, others: Iterable[Copy]) -> None:

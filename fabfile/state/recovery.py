@@ -11,11 +11,12 @@ import os
 import re
 import shutil
 import subprocess
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
 from pyrage import DecryptError, IdentityError, decrypt, x25519
 
+from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.backups import CONSUL, STATE_TAG, repository_name, repository_password, tag_value
 
 from ..common.errors import InputError, NexusError, RefusedError
@@ -25,13 +26,16 @@ from ..common.refusals import Refusal
 from ..config.model.cluster import BackupDestination, Cluster
 from ..workspace.state import REPLICATED_FILE, SECRETS_FILE
 from ..workspace.vault.backups import derive_master_key
+from ..workspace.vault.export import read_export, require_export
 from ..workspace.vault.serialization import serialize_secrets
+from ..workspace.vault.store import parse_vault_file
 from .cache import parse_state, serialize_state
 from .model import ClusterState
 
 _KEY_LINE = re.compile(rb"^AGE-SECRET-KEY-1\w+", re.M)
 _LOGIN_VARIABLES = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
 _RESTIC_TIMEOUT = 120  # seconds
+_LOGIN_TIMEOUT = 20  # seconds; restic retries a rejected key or a refused connection for many minutes
 _RUNBOOK_HINT = "see docs/runbook/whole-cluster-lost.md"
 
 
@@ -49,6 +53,22 @@ def read_recovery_key(file: Path) -> str | None:
     except OSError:
         return None
     return match[0].decode() if match else None
+
+
+def load_newest_state(
+    cluster: Cluster, file: Path, passphrase: Callable[[], str], env: Mapping[str, str]
+) -> tuple[dict[str, bytes], list[str]]:
+    """Like `download_state`, for a file with the recovery key or an export. An export may be old, so the bucket wins."""
+    if key := read_recovery_key(file):
+        return download_state(cluster, key, env)
+    require_export(file)
+    exported = read_export(file, cluster.name, passphrase())
+    secrets = parse_vault_file(exported[SECRETS_FILE], file)
+    if not (cluster.has_bucket and secrets.snapshots):
+        return exported, []
+    bucket, values = next(entry for entry in cluster.backups.values() if entry.s3), secrets.app_values(DEFAULT_APP)
+    login = (values.get(name, "").strip() for name in (bucket.access_key, bucket.secret_key))
+    return download_state(cluster, secrets.snapshots, {**dict(zip(_LOGIN_VARIABLES, login, strict=True)), **env})
 
 
 def download_state(cluster: Cluster, key: str, env: Mapping[str, str]) -> tuple[dict[str, bytes], list[str]]:
@@ -71,7 +91,7 @@ def download_state(cluster: Cluster, key: str, env: Mapping[str, str]) -> tuple[
     for name, destination in cluster.backups.items():
         try:
             found += _read_bucket(destination, key, env) if destination.s3 else ()
-        except (NexusError, ValueError, DecryptError, IdentityError, subprocess.TimeoutExpired) as error:
+        except (NexusError, ValueError, DecryptError, IdentityError) as error:
             errors.append(f"cannot read {name}: {sanitize_line(str(error))}")
     if not found:
         raise NexusError("\n".join(errors) or "no bucket has the cluster's state", _RUNBOOK_HINT)
@@ -93,13 +113,22 @@ def _read_bucket(destination: BackupDestination, key: str, env: Mapping[str, str
         "RESTIC_PASSWORD": repository_password(derive_master_key(key), CONSUL),
     }
 
-    def restic(*args: str) -> bytes:
+    def restic(*args: str, timeout: float = _RESTIC_TIMEOUT) -> bytes:
         argv = ["restic", "--no-lock", "--no-cache", *args]
-        result = subprocess.run(argv, env=variables, input=b"", capture_output=True, timeout=_RESTIC_TIMEOUT, check=False)
+        try:
+            result = subprocess.run(argv, env=variables, input=b"", capture_output=True, timeout=timeout, check=False)
+        except subprocess.TimeoutExpired as error:
+            last_error = os.fsdecode(error.stderr or b"").strip().rpartition("\n")[2]
+            raise NexusError(
+                re.sub(r".*retrying after \S+ ", "", last_error)[:300] or f"no response within {timeout} s"
+            ) from None
+        if b"wrong password" in result.stderr:  # before 0.17, restic has no exit code for it
+            raise NexusError("the recovery key belongs to another cluster")
         if result.returncode:
             raise NexusError(" ".join(os.fsdecode(result.stderr).split())[:300])
         return result.stdout
 
+    restic("cat", "config", timeout=_LOGIN_TIMEOUT)
     snapshots = json.loads(restic("snapshots", "--json")) or ()
     label, snapshot = max(((tag_value(s.get("tags") or (), STATE_TAG), s["id"]) for s in snapshots), default=("", ""))
     if label:

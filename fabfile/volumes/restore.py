@@ -27,7 +27,7 @@ from .host_runs import HostRunError, run_on_host
 from .integrity import fetch_drills, fetch_status, report_restore
 from .model import COMMITTING_RESTORE, PERSISTENT_HOLDS, Placement
 from .operations import VolumeContext
-from .postgres import fetch_unchanged_database, load_command, start_generation
+from .postgres import fetch_unchanged_database, load_command, start_generation, write_seed
 from .repositories import fetch_policy, list_backups, live_destinations, load_keyring, ship_wal, stored_backup, with_archives
 from .restore_plan import (
     NEWEST,
@@ -271,6 +271,15 @@ def _retire_old_copy(context: VolumeContext, restore: Restore) -> None:
         stop_stale_copy(context.fleet[old_host], context.survey, name, operations.old_copy_suffix("moved"), context.report)
     else:
         operations.rename_old_copies(context, name, [context.fleet[old_host]])
+
+
+def allow_empty_start(context: VolumeContext, name: str) -> None:
+    """Let the services of a volume whose data is lost start without it. The operator must have accepted that."""
+    context.placements.delete_data_markers(name)
+    if placement := context.placements.get(name):
+        if context.survey.group(name) and (layout := fetch_unchanged_database(context, name).layout):
+            write_seed(context.fleet[placement.host], name, layout.generation, may_create=True)
+        context.placements.write(placement, placement.host, None)
 
 
 def finish_restore(context: VolumeContext, name: str) -> None:

@@ -38,6 +38,7 @@ class RiskKind(StrEnum):
     NO_VOLUME = "no-volume"  # a container that is replaced has a database outside every volume
     UNSCANNED = "unscanned"  # the search for such a database has failed
     STALE_COPY = "stale-copy"  # a database continues from a copy that may lack commits
+    EMPTY = "empty"  # a recovery starts a volume without its data
     SHRINK = "shrink"  # a database goes from three copies to one
     ARCHITECTURES = "architectures"  # a database's members differ in architecture
     BACKUP_OFF = "backup-off"

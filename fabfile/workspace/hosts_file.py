@@ -36,6 +36,7 @@ from .editing import (
 )
 
 HOSTS_FILE = "hosts.yml"
+STATE_ROOT = ".nexus"
 HOSTS_FILE_HINT = "check --inventory and NEXUS_HOSTS"
 _PLACEHOLDER_PATH = Path("/nonexistent")  # for validation that does not open any path in the file
 _REST_OF_LINE = re.compile(rf",?[^\S\r\n]*(?:#[^\r\n]*)?{LINE_END}")
@@ -59,7 +60,7 @@ def load_hosts_text(text: str, source: Path, env: Mapping[str, str], cwd: Path) 
     """Like `load_hosts_file`, for the text of a file `source` that need not exist yet."""
     home = home_directory(env)
     state = env.get("NEXUS_STATE")
-    state_root = _expand_path(state, home, cwd) if state else source.parent / ".nexus"
+    state_root = _expand_path(state, home, cwd) if state else source.parent / STATE_ROOT
     return parser.parse_inventory(text, source, state_root=state_root, home=home)
 
 

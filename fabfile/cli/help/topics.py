@@ -225,6 +225,7 @@ _CLUSTER = (
     Entry("snapshot.list", "List the stored snapshots", [""]),
     Entry("snapshot.get", "Download a stored snapshot", ["20260131T090000Z-m1-scheduled.snap prod.snap"]),
     Entry("snapshot.restore", "Restore the cluster state from a snapshot", ["prod.snap", "latest"]),
+    Entry("recover", "Recover a lost cluster on new hosts", ["prod.key", "--env staging"]),
     Entry("takeover", "Let a recovered cluster write backups and DNS", [""]),
     Entry("consul", "Run a Consul CLI command", ["-- members -detailed"], remainder="-- COMMAND..."),
     Entry("consul-ui", "Forward Consul's UI to a local port", ["", "--host m2 --port 8501"]),

@@ -58,7 +58,7 @@ from ..project_secrets import fetch_deployed_users, load_project_secrets
 
 ROTATION_KINDS = ("gossip", "tokens", "certs", "mesh")
 _MIN_PASSPHRASE = 8  # characters
-_PASSPHRASE_HELP = "file whose first line is the passphrase (default: prompt)"
+PASSPHRASE_HELP = "file whose first line is the passphrase (default: prompt)"
 _NAME_HELP = "letters, digits and _, like a variable name: DB_PASSWORD"
 _FILE_HELP = "file that contains the value (default: stdin, or prompt)"
 _PREVIOUS_HELP = "restore the value from before the last change or removal"
@@ -101,7 +101,7 @@ def rotate(
     positional=["file"],
     help={
         "file": "where to write the encrypted copy",
-        "passphrase_file": _PASSPHRASE_HELP,
+        "passphrase_file": PASSPHRASE_HELP,
         "recovery_key": "write only the recovery key, unencrypted; with the backup bucket, it restores everything",
     },
 )
@@ -116,7 +116,7 @@ def export(
     if recovery_key:
         _export_recovery_key(cluster, path)
         return
-    passphrase = _read_passphrase(passphrase_file, twice=True)
+    passphrase = read_passphrase(passphrase_file, twice=True)
     with _audited_change(cluster, "export all secrets"):
         write_atomically(path, export_state(cluster.state, passphrase))
         record_export(cluster.state)
@@ -142,7 +142,7 @@ def _export_recovery_key(cluster: Cluster, path: Path) -> None:
     positional=["file"],
     help={
         "file": "a file written by secrets.export; with a recovery key, the secrets come from the backup bucket",
-        "passphrase_file": _PASSPHRASE_HELP,
+        "passphrase_file": PASSPHRASE_HELP,
         "replace": "replace existing secrets, keeping a backup",
         "new_hosts": "recover or rehearse on new hosts only; later commands refuse the old ones",
     },
@@ -166,7 +166,7 @@ def import_(
         print_warnings(warnings)
         backup_directory = import_files(files, path, cluster.state, replace, new_hosts=new_hosts)
     else:
-        backup_directory = import_state(path, cluster.state, _read_passphrase(passphrase_file), replace, new_hosts=new_hosts)
+        backup_directory = import_state(path, cluster.state, read_passphrase(passphrase_file), replace, new_hosts=new_hosts)
         record_export(cluster.state)
     if backup_directory:
         print_message(f"the previous secrets are saved in {display_path(backup_directory)}")
@@ -181,7 +181,7 @@ def _audited_change(cluster: Cluster, description: str) -> Iterator[None]:
         yield
 
 
-def _read_passphrase(file: str, twice: bool = False) -> str:
+def read_passphrase(file: str, twice: bool = False) -> str:
     """Read the passphrase from the first line of `file`, or prompt for it if `file` is empty.
 
     Args:
@@ -191,10 +191,10 @@ def _read_passphrase(file: str, twice: bool = False) -> str:
         try:
             lines = Path(file).read_text(encoding="utf-8").splitlines()
         except UnicodeError:
-            raise InputError([f"--passphrase-file {quote_value(file)}: is not UTF-8 text"], _PASSPHRASE_HELP) from None
+            raise InputError([f"--passphrase-file {quote_value(file)}: is not UTF-8 text"], PASSPHRASE_HELP) from None
         except OSError as error:
             reason, hint = explain_read_error(Path(file), error)
-            raise InputError([f"--passphrase-file {quote_value(file)}: {reason}"], hint or _PASSPHRASE_HELP) from None
+            raise InputError([f"--passphrase-file {quote_value(file)}: {reason}"], hint or PASSPHRASE_HELP) from None
         passphrase = lines[0] if lines else ""
     elif sys.stdin.isatty():
         passphrase = _prompt("Passphrase: ")

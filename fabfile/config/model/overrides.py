@@ -35,6 +35,8 @@ class Override:
 
     @property
     def end_command(self) -> str:
+        if self.request.for_recovery:
+            return "recover"
         return f"service.start {self.service}" if self.is_stop else f"service.maintenance {self.service} off"
 
     @property

@@ -120,6 +120,17 @@ def _as_new_incarnation(files: Mapping[str, bytes]) -> dict[str, bytes]:
     }
 
 
+def require_export(file: Path) -> None:
+    """Raise InputError unless the file is in the age format, so that no passphrase is requested for a wrong file."""
+    try:
+        is_encrypted = file.read_bytes().startswith(b"age-encryption.org/")
+    except OSError as error:
+        raise InputError([f"{display_path(file)}: {explain_read_error(file, error)[0]}"]) from None
+    if not is_encrypted:
+        problem = f"{display_path(file)}: is neither a recovery key nor an export"
+        raise InputError([problem], "use a file that inv secrets.export has written")
+
+
 def read_export(file: Path, cluster: str, passphrase: str) -> dict[str, bytes]:
     """Decrypt an export and return its files by name.
 

@@ -36,6 +36,7 @@ class OperatorRequest:
     since: float = field(default=0, metadata=LENIENT_TIMESTAMP)
     requested_by: str = field(default="", metadata=LENIENT)
     reason: str = field(default="", metadata=LENIENT)  # for display only
+    for_recovery: bool = field(default=False, metadata=wire(omit=True, lenient=True))  # a stop that `recover` ends
 
 
 class DrainPurpose(StrEnum):

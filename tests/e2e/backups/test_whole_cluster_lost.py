@@ -1,4 +1,4 @@
-"""Rehearse the runbook on other machines while production runs. Then lose production, take over, and let it return."""
+"""Rehearse `recover` on other machines while production runs. Then lose production, take over, and let it return."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+
+from pyrage import x25519
 
 from fabfile.artifacts.binaries import cache_dir
 from fabfile.lab import compose
@@ -49,6 +51,7 @@ FILES = {
     "command": ["sh", "-c", "touch /srv/uploads/started; exec python3 -m http.server 8000"],
     "volumes": [{"source": "uploads", "target": "/srv/uploads", "backup": POLICY}],
 }
+CACHE = {"command": ["sleep", "infinity"], "volumes": [{"source": "cache", "target": "/srv/cache", "backup": False}]}
 
 
 @dataclass
@@ -61,32 +64,27 @@ class Shell:
     def run(self, line: str) -> subprocess.CompletedProcess[str]:
         program, *words = shlex.split(line.replace("~", self.env["HOME"]))
         if program == "nexus":
-            words += ["--yes"] * (words[0] in ("trust", "deploy", "snapshot.restore", "volume.restore", "takeover"))
+            words += ["--yes"] * (words[0] in ("recover", "takeover"))
             result = forked_inv.run(words, self.env, self.directory, 240)
             print(f"{self.directory.name}$ {line}\n{result.stdout}{result.stderr[-1500:]}")
             return result
-        if program == "cd":
-            self.directory = Path(words[0])
-        elif program == "export":
-            self.env.update(word.split("=") for word in words)
-        else:
-            assert program == "unset"
-            self.env = {name: value for name, value in self.env.items() if name not in words}
+        assert program == "cd"
+        self.directory = Path(words[0])
         return subprocess.CompletedProcess(line, 0, "", "")
 
     def run_ok(self, block: str) -> str:
-        """Run lines that must succeed, and return their stderr."""
+        """Run lines that must succeed without an error message, and return their output."""
         output = ""
         for line in block.splitlines():
             result = self.run(line)
-            assert result.returncode == 0, f"{line}: {result.stderr}"
-            output += result.stderr
+            assert (result.returncode, "error:" in result.stderr) == (0, False), f"{line}: {result.stderr}"
+            output += result.stdout + result.stderr
         return output
 
-    def assert_refuses_old_hosts(self, directory: Path, *commands: str) -> None:
-        for command in commands:
-            result = Shell(directory, self.env).run(f"nexus {command}")
-            assert (result.returncode, "but the state directory belongs to" in result.stderr) == (1, True), result
+    def refusal(self, line: str, **env: str) -> str:
+        result = Shell(self.directory, self.env | env).run(line)
+        assert result.returncode == 1, result
+        return result.stderr
 
 
 def create_application(directory: Path, services: dict[str, Any]) -> Repository:
@@ -151,7 +149,7 @@ def test_runbook_can_be_rehearsed_and_recovers_the_cluster(fresh_lab: Lab, tmp_p
         for app in (shop, blog):
             app.inv_ok("deploy", "--yes")
         lab.run("w1", f"echo photo >{VOLUMES}/{UPLOADS}/photo")
-        write_project(lab, roles=roles, backups=backups, services={"db": database})
+        write_project(lab, roles=roles, backups=backups, services={"db": database, "cache": CACHE})
         lab.deploy()
         with CommitWriter(lab, "w1") as writer:
             writer.await_more()
@@ -178,28 +176,38 @@ def test_runbook_can_be_rehearsed_and_recovers_the_cluster(fresh_lab: Lab, tmp_p
         env = {"AWS_ACCESS_KEY_ID": s3.access_key, "AWS_SECRET_ACCESS_KEY": s3.secret_key}
         env |= {"PATH": f"{tmp_path}:{os.environ['PATH']}", "NO_PROXY": "*", "no_proxy": "*"}
         env |= {"NEXUS_CACHE": str(cache_without_sources(tmp_path / "cache"))}
-        shell = Shell(project, shop.env | env | {"NEXUS_HOSTS": str(production.inventory)})
-        prepare, set_up, restore, restore_volume, deploy, take_over, verify = (b.text for b in code_blocks(RUNBOOK))
+        shell = Shell(project, shop.env | env)
+        recover, recover_other, take_over, verify = (block.text.strip() for block in code_blocks(RUNBOOK))
 
         replace_addresses(lab.inventory, "m1")  # the operator overlooks the worker
-        shell.run_ok(prepare)
-        shell.assert_refuses_old_hosts(project, "deploy")
-        shell.run("nexus destroy --hosts w1 --volumes --cluster lab --yes")
+        assert "still installed on w1" in shell.refusal(recover)
         replace_addresses(lab.inventory, "w1")
-        shell.run_ok(prepare.splitlines()[-1])
-        assert "no service was started" in shell.run(set_up).stderr
-        volumes = re.findall(r"next: \S+ volume.restore (\S+)", shell.run_ok(restore))
-        assert {*volumes} == {VOLUME, UPLOADS}
-        eventually(lambda: "has had data there" in lab.inv("service.list").stderr)
+        (project / "other.key").write_text(str(x25519.Identity.generate()))
+        assert "belongs to another cluster" in shell.refusal("nexus recover other.key")
+        assert "neither a recovery key nor an export" in shell.refusal("nexus recover hosts.yml")
+        assert "restic is not installed" in shell.refusal(recover, PATH="/nonexistent")
+        assert "cannot read offsite" in shell.refusal(recover, AWS_SECRET_ACCESS_KEY="wrong")
+        assert not lab.run(manager, "ls /etc/nexus /var/lib/nexus", check=False)
+        assert "still installed on m1, w1" in Shell(production.inventory.parent, shell.env).refusal(
+            f"nexus recover {tmp_path}/prod.key"
+        )
+
+        assert "--accept-risk empty:cache" in shell.refusal(recover)
         assert lab.run(worker, f"cd {VOLUMES} && find *").split() == [UPLOADS, f"{UPLOADS}/lost+found"]
-        for volume in volumes:
-            shell.run_ok(restore_volume.replace("VOLUME", volume))
+        output = shell.run_ok(f"{recover} --accept-risk empty:cache")
+        assert shop.git("rev-parse", "--short=12", "HEAD") in output
+        assert not lab.run(worker, f"ls {VOLUMES}/{UPLOADS}/started", check=False)
+        lab.run(worker, f"echo later >{VOLUMES}/cache/entry")
+        assert "restored" not in shell.run_ok(f"{recover} --accept-risk empty:cache")
+        assert lab.run(worker, f"cat {VOLUMES}/cache/entry") == "later\n"
+
         set_token = "secrets.set TOKEN --file public/index.html"
-        shell.assert_refuses_old_hosts(clones[0], "deploy", set_token, "app.remove shop --volumes --yes")
-        shell.assert_refuses_old_hosts(production.inventory.parent, "destroy --cluster lab --yes")
-        for directory in (*clones, project):
+        assert "not waiting for a recovery" in Shell(clones[0], shell.env).refusal("nexus recover")  # still production
+        for directory in clones:
             replace_addresses(directory / "services.yml", "m1")
-            shell.run_ok(deploy.replace("PROJECT", str(directory)))
+            shell.run_ok(recover_other.replace("PROJECT", str(directory)))
+        shell.directory = project
+        assert "rollback" not in lab.inv("status").stdout
         for domain, page in ((DOMAIN, "shop"), (SITE["domain"], "blog")):
             lab.eventually(worker, f"curl -sk --noproxy '*' --resolve {domain}:443:127.0.0.1 https://{domain} | grep {page}")
 

@@ -11,12 +11,15 @@ import pytest
 
 from fabfile.common.errors import InputError, LockLostError, OutdatedPlanError
 from fabfile.config.model.application import ApplicationState, desired_application
-from fabfile.config.model.record import ApplicationRecord
+from fabfile.config.model.record import ApplicationRecord, Commit
 from fabfile.config.model.service import Published, Services, desired_routes
 from fabfile.consul_client.application_lock import application_lock, destroy_session
 from fabfile.consul_client.kv import KvStore
 from fabfile.consul_client.published_backups import publish_repositories
 from fabfile.consul_client.published_services import fetch_published_services
+from fabfile.delivery.release import Release
+from fabfile.deploy.application_flow import _record_commit
+from fabfile.deploy.plan.model import ApplicationPlan
 from fabfile.deploy.plan.observe import read_under_lock
 from fabfile.deploy.publish import ApplicationChange, fetch_application, publish_application, with_served_routes
 from nexus_agents.protocol import keys
@@ -157,3 +160,15 @@ def test_earlier_read_neither_overwrites_another_application_nor_outlives_the_lo
             publish_application(Mock(), operator.servers, operator.plan(site("shop", version=2)), lock, state.entries)
         with pytest.raises(LockLostError):
             read_under_lock(operator.servers, lock)
+
+
+def test_recorded_commit_does_not_count_as_another_command(operator: Operator) -> None:
+    operator.deploy(site("shop"))
+    before = operator.read("shop")
+    assert before.record
+    after = replace(before, record=replace(before.record, commit=Commit(id="a" * 12)))
+    plan = ApplicationPlan(release=Release(site("shop")), facts={}, databases=Mock(), before=before, after=after)
+    plan = _record_commit(operator.servers, plan)
+    # The delivery has built a lost image again, so the same deploy publishes after all.
+    operator.apply(replace(operator.plan(site("shop", version=2)), before=plan.before))
+    assert operator.read("shop").specs["shop_web"].image == "web:2"
