@@ -12,9 +12,6 @@ _BACKTICK_ESCAPE = re.compile(r"(?i)(\s*#[^=\n]*=.*\n)*\s*#\s*escape\s*=\s*`")
 _ASSIGNMENT = re.compile(r"""(\w+)[= ]("[^"]*"|'[^']*'|\S*)""")
 _HERE_DOCUMENT = re.compile(r"""<<-?["']?(\w+)""")
 # Files that a development image copies to install packages, while the code itself is mounted.
-_SETUP_FILE = re.compile(
-    r"(.*/)?(requirements.*|(Gem|Pip)file.*|package.*|go\.\*|.*\.(txt|json|toml|lock|ya?ml|mod|sum|sh)\*?)"
-)
 _WEB_SERVER_IMAGE = re.compile(r"(.*/)?((nginx|httpd|caddy)([:@].*)?|(php|wordpress):.*apache.*)")
 
 
@@ -82,7 +79,6 @@ class Stage:
         command: The text of ENTRYPOINT and CMD, joined.
         entrypoint: The text after ENTRYPOINT, which is a JSON list or a command line.
         healthcheck: The text after HEALTHCHECK, without substituted variables.
-        code_paths: The absolute destinations of COPY and ADD, except for those of package lists and shell scripts.
     """
 
     base: str = ""
@@ -93,7 +89,6 @@ class Stage:
     user: str = ""
     entrypoint: str = ""
     healthcheck: str = ""
-    code_paths: tuple[str, ...] = ()
     copies: tuple[Copy, ...] = ()
     env: tuple[tuple[str, str], ...] = ()
 
@@ -198,5 +193,4 @@ def _with_copy(stage: Stage, sources: list[str], destination: str, origin: Stage
     path = posixpath.normpath(posixpath.join(stage.workdir or "/", destination))
     is_directory = destination.endswith(("/", ".")) or path == stage.workdir
     copies = (Copy(_components(source), path, is_directory, origin) for source in sources)
-    code_paths = () if all(map(_SETUP_FILE.fullmatch, sources)) else (path,)
-    return replace(stage, copies=(*stage.copies, *copies), code_paths=(*stage.code_paths, *code_paths))
+    return replace(stage, copies=(*stage.copies, *copies))

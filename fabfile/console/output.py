@@ -19,7 +19,7 @@ from ..common.manual import cite_by_command
 from ..common.refusals import Refusal
 from .activity import print_line
 from .audit_hooks import record_change_start
-from .prompts import TYPE_NAME, YES_NO
+from .prompts import TYPE_NAME, WITH_DEFAULT, YES_NO
 from .terminal import create_console
 
 program_name = "inv"  # cli.program sets this to "nexus" in an installed copy
@@ -121,6 +121,16 @@ def _prompt_yes_no(question: str, yes: bool) -> None:
     print(f"{question} {YES_NO}", end="", file=sys.stderr, flush=True)
     if sys.stdin.readline().strip().lower() not in ("y", "yes"):
         raise RefusedError(Refusal.NOT_CONFIRMED, "not confirmed; nothing was changed")
+
+
+def prompt_with_default(question: str, default: str) -> str:
+    """Return one line of input, or the default if it is empty. Raises RefusedError without a terminal."""
+    if not sys.stdin.isatty():
+        raise RefusedError(Refusal.TERMINAL_REQUIRED, "cannot ask without a terminal", "add --yes to take the defaults")
+    print(f"{question} {WITH_DEFAULT.format(default=default)}", end="", file=sys.stderr, flush=True)
+    if not (line := sys.stdin.readline()):
+        raise KeyboardInterrupt
+    return line.strip() or default
 
 
 def confirm_by_name(question: str, name: str, yes: bool) -> None:

@@ -27,7 +27,7 @@ from ..config.yaml.document import YamlDocument, parse_yaml
 from ..config.yaml.file_reader import PathRefusedError
 from ..config.yaml.variables import VariableResolver
 from . import networks, ports, safety, secrets
-from .builds import apply_dockerfile, prefer_image_variables
+from .builds import apply_dockerfile
 from .checks import replace_constant_check
 from .formats.compose import read_compose
 from .formats.compose_merge import encode_merge_tags, find_base_file
@@ -101,7 +101,6 @@ def convert_drafts(
         _drop_zero_limits(draft, lookup)
         apply_dockerfile(draft, project_files)
         replace_constant_check(draft, lookup)
-        prefer_image_variables(draft, project, project_files, lookup)
     networks.declare_networks(project)
     ports.convert_ports(project, project_files.read, lookup)
     _resolve_wildcard_domains(project.services)
@@ -146,6 +145,7 @@ def _default_unset_variables(project: ProjectDraft, lookup: VariableResolver) ->
         return result
 
     for draft in project.services:
+        draft.unset_variables += [name for name, text in draft.variables.items() if empty_if_unset(text, lookup) != text]
         draft.rewrite_env(lambda _, text: with_defaults(text))
         if args := as_mapping(draft.keys.get("build")).get("args"):
             args |= {name: with_defaults(text) for name, text in args.items()}
@@ -348,7 +348,8 @@ def _remove_invalid_setting(
     if isinstance(value, dict) and len(path) > 2:  # the reason does not name an entry of a nested mapping
         reason = f"{quote_value('.'.join(map(str, path[1:])))}: {reason}"
     show_value = isinstance(value, (str, int)) and quote_value(value) not in reason
-    draft.note_unsupported(key, f"skipped {quote_value(value)}: {reason}" if show_value else f"skipped: {reason}")
+    text = f"skipped {quote_value(value)}: {reason}" if show_value else f"skipped: {reason}"
+    draft.note_unsupported(key, text, required=key in ("env_file", "volumes"))
     return True
 
 

@@ -13,7 +13,6 @@ from typing import Any, Literal
 from nexus_agents.protocol.spec import PortProtocol
 
 from ..config.services.keys.image import database_data_directory
-from ..config.services.keys.table import SERVICE_KEYS
 from ..config.yaml.file_reader import FileReader, null_reader
 
 # decide:   the operator must act or make a decision before the service works
@@ -22,8 +21,6 @@ from ..config.yaml.file_reader import FileReader, null_reader
 NoteKind = Literal["decide", "lost", "needless"]
 LOOPBACK_ONLY = ("127.0.0.1",)  # an `allow_from` value that blocks all remote clients
 ACCESS_KEYS = ("allow_from", "forward_auth", "basic_auth")
-SUPPORTED_KEYS = frozenset(key.name for key in SERVICE_KEYS)
-SUPPORTS_IMAGE_BUILDS = {"build", "local"} <= SUPPORTED_KEYS  # `build` alone could be the build command of a `source`
 
 
 def _no_files(_: str) -> Sequence[str]:
@@ -109,6 +106,7 @@ class ServiceDraft:
         code_mounts: The paths in the container at which the build context was mounted.
         mounts_code: Whether it mounted any of the project's code.
         runs_once: Whether the input explicitly disables restarts.
+        unset_variables: The variables that the input declares, but that have no value.
         missing_env_files: The required environment files that do not exist.
         steps: What the operator must do before the first deploy, as sentences without a period.
     """
@@ -128,6 +126,7 @@ class ServiceDraft:
     host_paths: list[str] = field(default_factory=list)
     links: list[str] = field(default_factory=list)
     code_mounts: list[str] = field(default_factory=list)
+    unset_variables: list[str] = field(default_factory=list)
     missing_env_files: list[str] = field(default_factory=list)
     steps: list[str] = field(default_factory=list)
 
@@ -159,6 +158,12 @@ class ServiceDraft:
         """All environment variables, from both `env_file` and `env`."""
         return {**self.env_from_files, **self.env}
 
+    @property
+    def volume_targets(self) -> list[str]:
+        """The paths in the container at which volumes are mounted."""
+        mounts = self.keys.get("volumes", ())
+        return [(as_mapping(m).get("target") or m.removesuffix(":ro").rpartition(":")[2]).rstrip("/") for m in mounts]
+
     def variables_and_build_args(self) -> list[tuple[str, str, dict[str, str]]]:
         """Return the name and the value of each, and the mapping in which to store a new value."""
         args = as_mapping(self.keys.get("build")).get("args", {})
@@ -171,24 +176,17 @@ class ServiceDraft:
         rewritten = {name: rewrite(name, value) for name, value in current.items()}
         self.env |= {name: value for name, value in rewritten.items() if name in self.env or value != current[name]}
 
-    def set_key(self, key: str, value: Any, input_key: str = "") -> None:
-        """Set a services.yml key, or add a note about `input_key` if services.yml does not support it."""
-        if key in SUPPORTED_KEYS:
-            self.keys[key] = value
-        else:
-            self.note_unsupported(input_key or key, f"services.yml does not support {key} yet")
-
     def set_pids_limit(self, value: Any, input_key: str) -> None:
         """Set `pids_limit`, unless the value means unlimited: 0 or -1 in Docker."""
         if str(value) in ("0", "-1"):
             self.note_ignored(input_key)
         else:
-            self.set_key("pids_limit", value, input_key)
+            self.keys["pids_limit"] = value
 
     def set_extra_hosts(self, entries: Iterable[str], input_key: str) -> None:
         """Set `extra_hosts` from `NAME:ADDRESS` entries."""
         hosts = list(entries)
-        self.set_key("extra_hosts", hosts, input_key)
+        self.keys["extra_hosts"] = hosts
         if any(entry.endswith("host-gateway") for entry in hosts):
             self.note_decision(
                 input_key,
@@ -236,6 +234,7 @@ class ProjectDraft:
         secret_paths: The files that contain the other secrets, by name.
         internal_networks: The networks without external access, by their names in the input.
         networks: The top-level `networks` of services.yml.
+        development_volumes: Where a development server that is not deployed had its volumes.
         from_docker: Whether Docker ran the services, so that its defaults apply.
         unset_is_empty: Whether an unset variable in the input stands for an empty string.
     """
@@ -247,6 +246,7 @@ class ProjectDraft:
     secret_paths: dict[str, str] = field(default_factory=dict)
     internal_networks: set[str] = field(default_factory=set)
     networks: dict[str, dict[str, bool]] = field(default_factory=dict)
+    development_volumes: list[str] = field(default_factory=list)
     from_docker: bool = False
     unset_is_empty: bool = False
 

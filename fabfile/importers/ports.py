@@ -153,7 +153,7 @@ def convert_ports(project: ProjectDraft, read: FileReader, lookup: VariableLooku
     _assign_domains(services, read)
     for draft in services:
         if draft.keys.get("port") == 443 and "domain" in draft.keys:
-            draft.set_key("scheme", "https")
+            draft.keys["scheme"] = "https"
         _set_port_lists(draft)
 
 
@@ -188,7 +188,7 @@ def _assign_domains(services: Iterable[ServiceDraft], read: FileReader) -> None:
             f"and connect to the service over {'HTTPS' if https_only else 'plain HTTP'}",
         )
         if https_only:
-            draft.set_key("scheme", "https")
+            draft.keys["scheme"] = "https"
         elif with_tls:
             draft.note_decision("files", f"{', '.join(with_tls)}: remove the TLS configuration and any redirect to HTTPS")
 

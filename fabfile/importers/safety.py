@@ -49,8 +49,8 @@ _NEGATED_VARIABLE = re.compile(r"(^|_)(NO|DISABLE|HIDE)_", re.IGNORECASE)
 _DEBUG_OFF = {"1": "0", "true": "false", "True": "False", "TRUE": "FALSE", "yes": "no", "on": "off"}
 _REFERENCE = re.compile(r"(?<!\$)\$\{(\w+)(:?[-?][^${}]*)?\}")
 _PRODUCTION_DEFAULT = re.compile(r"\$\{\w+:?-production\}")
-_MODE_VARIABLE = re.compile(r"(\w+_)?(ENV(IRONMENT)?|SETTINGS_MODULE)")
-_DEVELOPMENT_MODE = re.compile(r"(.*[._])?(dev|development|local)", re.IGNORECASE)
+_MODE_VARIABLE = re.compile(r"(\w+_)?(ENV(IRONMENT)?|SETTINGS(_MODULE)?|CONFIG|MODE)")
+_DEVELOPMENT_MODE = re.compile(r"(.*[._])?(dev|development|local)(config)?", re.IGNORECASE)
 
 
 def is_placeholder(value: str) -> bool:
@@ -86,15 +86,16 @@ def is_database_password(draft: ServiceDraft, variable: str) -> bool:
     return draft.is_database and (is_own or bool(_DATABASE_PASSWORD.fullmatch(variable)))
 
 
-def internal_secrets(project: ProjectDraft) -> set[str]:
+def internal_secrets(project: ProjectDraft, *, only_signing_keys: bool = False) -> set[str]:
     """Return the names of the secrets that only the project's services must know, so that any random value works."""
     names = set()
     for draft in project.services:
+        is_database = draft.is_database and not only_signing_keys
         for variable, name in draft.keys.get("secrets", {}).items():
-            if is_signing_key(variable) or is_database_password(draft, variable):
+            if is_signing_key(variable) or (is_database and is_database_password(draft, variable)):
                 names.add(name)
         for file, name in draft.keys.get("secret_files", {}).items():
-            if is_signing_key(file.replace("-", "_")) or (draft.is_database and "pass" in file.lower()):
+            if is_signing_key(file.replace("-", "_")) or (is_database and "pass" in file.lower()):
                 names.add(name)
     return names
 
@@ -144,7 +145,7 @@ def review_variables(draft: ServiceDraft, lookup: VariableLookup) -> None:
             changed[name] = corrected
             draft.note_decision("environment", f"{name} turned on debug mode, which can show code and settings to visitors")
         elif _MODE_VARIABLE.fullmatch(name) and _DEVELOPMENT_MODE.fullmatch(value) and not draft.is_database:
-            if _PRODUCTION_DEFAULT.fullmatch(text):
+            if _PRODUCTION_DEFAULT.fullmatch(text) or (changed is draft.env and name in ("NODE_ENV", "RAILS_ENV")):
                 changed[name] = "production"
             else:
                 place = " under build.args" * (changed is not draft.env)

@@ -16,14 +16,14 @@ from typing import Any
 
 from nexus_agents.protocol.network import ClusterHost
 
-from ..common.dockerfile import copied_paths, parse_dockerfile
+from ..common.dockerfile import parse_dockerfile
 from ..common.errors import InputError
 from ..common.formatting import join_truncated
 from ..config.services.keys.secrets import all_secret_names, database_secret_names
 from ..config.services.parser import parse_services
 from ..config.yaml.document import parse_yaml
 from ..config.yaml.variables import DOTENV_FILE
-from ..importers.builds import read_stage
+from ..importers.builds import build_paths, read_stage
 from ..importers.convert import convert_drafts
 from ..importers.formats.compose_merge import BASE_FILE_NAMES
 from ..importers.model import LOOPBACK_ONLY, ImportNote, ProjectDraft, ServiceDraft, as_mapping
@@ -31,30 +31,33 @@ from ..importers.writer import list_required_variables, list_service_steps, rend
 from ..workspace.services_file import SERVICES_FILE
 from . import sites
 from .availability import service_points
-from .backups import LOCAL_KEEP, schedule_backups
+from .backups import LOCAL_KEEP, choose_update_order, schedule_backups
 from .code import DJANGO_SETTINGS, OTHER_MANIFESTS, CodeReader, require_dockerfile
 from .compose import read_compose_project, read_development_services, runs_development_server
-from .ignore import build_paths, exclude_private_files
 from .imported import complete_imported, read_kamal_project
-from .model import ANY_DOMAIN, Application
+from .model import ANY_DOMAIN, Application, Questions
 from .postgres import convert_databases
 from .repository import Repository
-from .secrets import collect_secrets
-from .sources import KAMAL_FILE, Source, SourceKind, list_sources, parse_source
+from .secrets import collect_secrets, exclude_private_files
+from .sources import (
+    FRAMEWORK,
+    KAMAL_FILE,
+    Source,
+    SourceKind,
+    choose_source,
+    list_files,
+    list_sources,
+    parse_source,
+    production_candidates,
+)
 from .stacks import loaded_files
-from .updates import choose_update_order
 
 _HELLO_PORT = 8080
-_UNREAD_FILES = ("fly.toml", "render.yaml", "heroku.yml", "railway.json", "railway.toml", "app.yaml", "netlify.toml")
-_UNREAD_MANIFEST = re.compile(
-    r"mix\.exs|Cargo\.toml|pom\.xml|build\.(gradle(\.kts)?|sbt)|.*\.([cf]sproj|sln|cabal)|project\.clj"
-)
 _NOT_CODE = re.compile(r"\..*|README.*|LICENSE.*|hosts\.yml|hello")
 # Debug modes of Flask and Django. Their error pages show source code and settings, and Flask's has a Python console.
 _DEBUG_SETTING = r"""^DEBUG\s*=\s*True|^[^#\n]*FLASK_DEBUG[=: '"]+(1|[Tt]rue)"""
 _DEBUG_SERVER = r"^[^#\n]*\.run\(.*debug\s*=\s*True"
 _SERVES_UPLOADS = r"django\.views\.static|storages\.backends"  # `static()` in urls.py works only in debug mode
-_BUILD_STAND_INS = {"SECRET_KEY": "build", "DATABASE_URL": "postgresql://build@build/build"}  # the settings read them
 _HELLO_PAGE = "<!doctype html>\n<title>Hello</title>\n<h1>Hello from Nexus Ops</h1>\n"
 
 
@@ -64,6 +67,7 @@ def describe_application(
     *,
     domain: str = "",
     source: str = "",
+    questions: Questions | None = None,
     workers: int = 1,
     can_back_up: bool = False,
     is_backup_local: bool = False,
@@ -74,6 +78,7 @@ def describe_application(
     Args:
         domain: The web service's domain. Without one, it serves every domain and address over HTTP.
         source: The value of `--from`.
+        questions: Asks what the files do not declare. None takes the defaults.
         workers: The number of workers in the cluster.
         can_back_up: Whether the cluster has or gets a backup repository.
         is_backup_local: Whether that is only a size-limited one on the cluster's only server.
@@ -83,7 +88,9 @@ def describe_application(
         InputError: The application's files are invalid or cannot be converted, or it needs a Dockerfile.
     """
     repository = Repository(directory, environment)
-    detector = _Detector(repository, domain or ANY_DOMAIN, workers, parse_source(repository, source))
+    detector = _Detector(
+        repository, domain or ANY_DOMAIN, workers, parse_source(repository, source), questions or Questions()
+    )
     if not os.path.lexists(directory / SERVICES_FILE):
         return detector.describe(can_back_up, is_backup_local, capacity or {})
     if source:
@@ -94,9 +101,9 @@ def describe_application(
 class _Detector:
     """One inspection of a project directory."""
 
-    def __init__(self, repository: Repository, domain: str, workers: int, source: Source) -> None:
+    def __init__(self, repository: Repository, domain: str, workers: int, source: Source, questions: Questions) -> None:
         self._repository, self._domain, self._workers, self._source = repository, domain, workers, source
-        self._app = Application("")
+        self._app = Application("", questions=questions)
 
     def review(self, can_back_up: bool, is_backup_local: bool) -> Application:
         """Return what an existing services.yml still needs."""
@@ -126,6 +133,9 @@ class _Detector:
     def describe(self, can_back_up: bool, is_backup_local: bool, capacity: Mapping[str, ClusterHost]) -> Application:
         """Return a new services.yml and what it needs."""
         app, repository = self._app, self._repository
+        descriptions = list_files(repository, SourceKind.COMPOSE, SourceKind.DOCKERFILE)
+        if self._source.kind is SourceKind.AUTOMATIC and len(descriptions) > 1 and app.questions.prompt:
+            self._source = choose_source(repository, app.questions, self._best_source())
         app.found, project = self._detect() if self._source.kind is SourceKind.AUTOMATIC else self._read_chosen()
         exclude_private_files(repository, project, app)
         result = convert_drafts(project, app.found, repository.files, repository.environment, chosen_domain=self._domain)
@@ -141,7 +151,7 @@ class _Detector:
         choose_update_order(repository, project, app)
         collect_secrets(repository, project, app)
         self._summarize(project)
-        if others := list_sources(repository, (app.found, *app.used_sources)):
+        if others := [name for name in list_sources(repository) if name not in (app.found, *app.used_sources)]:
             app.notes.append(f"--from can choose instead: {', '.join(others)}")
         for comment in dict.fromkeys(app.comments):
             project.add_note("decide", "", comment)
@@ -149,6 +159,22 @@ class _Detector:
         title = f"Generated{origin} by nexus init. `nexus service.keys` lists all settings."
         app.files[SERVICES_FILE] = "\n".join(render_services_file(project, app.found, title).lines) + "\n"
         return app
+
+    def _best_source(self) -> str:
+        """Return what the automatic choice reads, or an empty string if there is none."""
+        trial = _Detector(self._repository, self._domain, self._workers, Source(), Questions())
+        with suppress(InputError):
+            found = trial._detect()[0]
+            return FRAMEWORK if FRAMEWORK in trial._app.used_sources else found
+        return self._find_compose_file()
+
+    def _find_compose_file(self) -> str:
+        """One with another name or directory may only show how to run the published image."""
+        repository = self._repository
+        others = production_candidates(repository, SourceKind.COMPOSE)
+        if self._has_code() and not repository.has("Dockerfile"):
+            others = [name for name in others if "build:" in repository.read(name)]
+        return next(filter(repository.has, (*BASE_FILE_NAMES, *others)), "")
 
     def _report(self, notes: Sequence[ImportNote], project: ProjectDraft) -> None:
         """Turn the conversion's required notes into steps, and name what it dropped. All notes are comments in the file."""
@@ -176,7 +202,7 @@ class _Detector:
 
     def _detect(self) -> tuple[str, ProjectDraft]:
         repository = self._repository
-        compose = next(filter(repository.has, BASE_FILE_NAMES), "")
+        compose = self._find_compose_file()
         if compose and (others := read_development_services(repository, compose)):
             reader = CodeReader(repository, self._domain, self._workers, Application(""), others, is_compose_unused=True)
             with suppress(InputError):  # without another way to run the code, the Compose file is used
@@ -224,6 +250,9 @@ class _Detector:
         app, repository = self._app, self._repository
         if unset := [name for name in list_required_variables(project) if not repository.lookup(name)]:
             app.steps.append(f"Set {', '.join(unset)} in {DOTENV_FILE}")
+        if empty := [name for d in project.services if not d.is_disabled for name in d.unset_variables if name not in unset]:
+            names = ", ".join(dict.fromkeys(empty))
+            app.steps.append(f"Set {names} in {SERVICES_FILE}, unless optional: {app.found} declares no value")
         for draft in project.services:
             if draft.keys.get("allow_from") != list(LOOPBACK_ONLY):
                 app.domains += repository.domains_of(draft.keys)
@@ -231,59 +260,24 @@ class _Detector:
                 app.notes.append(
                     f"{draft.name} opens {', '.join(public)} to everyone; remove its publish key to prevent that"
                 )
-        if stateless := [draft.name for draft in project.services if build_paths(draft) and "volumes" not in draft.keys]:
-            app.comments.append(f"{', '.join(stateless)}: without a volume, written files are lost at each restart")
-        for draft in (draft for draft in project.services if build_paths(draft) and "volumes" in draft.keys):
-            targets = (as_mapping(v).get("target") or v.removesuffix(":ro").split(":")[-1] for v in draft.keys["volumes"])
-            verb = "is" if len(draft.keys["volumes"]) == 1 else "are"
-            app.comments.append(
-                f"{draft.name}: only {', '.join(targets)} {verb} kept at a restart; other written files are lost"
-            )
-        contexts = dict.fromkeys(paths[0] for paths in map(build_paths, project.services) if paths)
-        names = (path.name for context in contexts for path in sorted((repository.directory / context).glob("*")))
-        if manifest := next(filter(_UNREAD_MANIFEST.fullmatch, names), ""):
-            app.steps.append(
-                f"init does not read this language ({manifest}): set its variables, database and volumes yourself"
-            )
         is_dotenv_used = any(DOTENV_FILE in draft.keys.get("env_file", ()) for draft in project.services)
         if repository.has(DOTENV_FILE) and not is_dotenv_used and any(DOTENV_FILE in n for n in app.ignore.values()):
             app.comments.append(f"{DOTENV_FILE} is not deployed; to set variables, see docs/guides/configuration.md")
-        app.comments += [
-            f"{name} was not read; compare its commands and variables" for name in _UNREAD_FILES if repository.has(name)
-        ]
+        app.is_static = all("static" in draft.keys for draft in project.services)
         if not app.domains:
             domain = render_value(self._domain)
             app.steps.append(f"To serve a website, set its port and domain: {domain} in {SERVICES_FILE}; none was found")
-        elif app.found and not all("static" in draft.keys for draft in project.services):
+        elif app.found and not app.is_static:
             app.steps += self._steps_before_going_public(project.services)
 
     def _steps_before_going_public(self, services: Sequence[ServiceDraft]) -> list[str]:
-        app, repository, steps = self._app, self._repository, []
+        app, repository, steps = self._app, self._repository, list[str]()
         texts = {**repository.sources, **{name: repository.read(name) for name in ("Dockerfile", "Procfile")}, **app.files}
         texts[SERVICES_FILE] = "\n".join(f"{draft.keys} {draft.env}" for draft in services)
-        has_uploads = any(repository.search(r"\bmodels\.(File|Image)Field\(|^MEDIA_URL\b")) and any(
-            "volumes" in d.keys for d in services if d.builds_image and "domain" in d.keys
-        )
-        if has_uploads and not any(repository.search(_SERVES_UPLOADS)):
-            steps.append(
-                "If pages link to uploaded files, add a view for MEDIA_URL: docs/guides/uploads.md#serve-djangos-uploads"
-            )
         if DJANGO_SETTINGS in texts:
-            return steps
-        for path in dict.fromkeys(copied_paths(texts["Dockerfile"])):
-            if re.match(r"(\./)?(dist|build|target|out)/", f"{path}/") and not os.path.lexists(repository.directory / path):
-                steps.append(f"Build {path} before each deploy: the Dockerfile copies it, but it does not exist")
-        if repository.has("manage.py") and not any(name.endswith("ALLOWED_HOSTS") for d in services for name in d.variables):
-            host = "the server's address" if app.domains[0] == ANY_DOMAIN else app.domains[0]
-            steps.append(f"Check that Django's ALLOWED_HOSTS includes {host}")
-        builds = (
-            repository.read(os.path.normpath(os.path.join(*p))) for p in map(build_paths, services) if p and p[0] == "."
-        )
-        commands = " ".join((*builds, *repository.shell_scripts.values(), texts[SERVICES_FILE]))
-        if any(repository.search(r"django\.contrib\.staticfiles")) and "collectstatic" not in commands:
-            serving = "" if any(repository.search("whitenoise")) else ", and serve the files, for example with WhiteNoise"
-            values = "".join(f"{n}={v} " for n, v in _BUILD_STAND_INS.items() if f"'{n}'" in texts[SERVICES_FILE])
-            steps.append(f"Add `RUN {values}python manage.py collectstatic --no-input` to the Dockerfile{serving}")
+            if any(repository.search(r"\bmodels\.(File|Image)Field\(")) and not any(repository.search(_SERVES_UPLOADS)):
+                app.notes.append("no view for MEDIA_URL was found: docs/guides/uploads.md#serve-djangos-uploads")
+            return []
         has_server = re.search("gunicorn|uvicorn", texts["Dockerfile"] + texts[SERVICES_FILE])  # so `run()` is not called
         pattern = re.compile(_DEBUG_SETTING if has_server else f"{_DEBUG_SETTING}|{_DEBUG_SERVER}", re.MULTILINE)
         for draft in (draft for draft in services if draft.builds_image and "domain" in draft.keys):

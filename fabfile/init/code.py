@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field, replace
-from itertools import islice
 from typing import NoReturn
 
 from ..common.dockerfile import Stage, parse_dockerfile
@@ -15,30 +14,23 @@ from ..importers.builds import to_image_build
 from ..importers.formats.procfile import read_procfile
 from ..importers.model import ProjectDraft, ServiceDraft
 from ..importers.mounts import DROPPED_VOLUME_STEP, find_code_mount
+from ..importers.safety import is_console
 from ..workspace.services_file import SERVICES_FILE
 from . import production, sites, stacks
 from .compose import runs_development_server
 from .databases import database_of_image
 from .model import Application, Settings
-from .packages import PYTHON_MANIFESTS, package_scripts, read_dependencies, workspace_dependencies
+from .packages import PYTHON_MANIFESTS, read_dependencies, workspace_dependencies
 from .production import Code
-from .repository import PLAIN_PATH, Repository
-from .sources import FRAMEWORK, Source, SourceKind
+from .repository import Repository
+from .sources import FRAMEWORK, Source, SourceKind, production_candidates
 from .stacks import Recipe, Stack
 
 DJANGO_SETTINGS, RAILS_MASTER_KEY = "nexus_settings.py", "config/master.key"
 OTHER_MANIFESTS = ("Gemfile", "Cargo.toml", "composer.json", "pom.xml", "build.gradle", "build.gradle.kts", "mix.exs")
 _DEFAULT_PORT = 8080
 _GENERATED_NAMES = ("Dockerfile", "Dockerfile.production", "Dockerfile.nexus")
-_DOCKERFILE_PATTERNS = ("Dockerfile.prod*", "Containerfile", *(f"{'*/' * depth}Dockerfile" for depth in (1, 2, 3)))
-_NOT_THE_APPLICATION = re.compile(
-    r"(^|/)(\.\w+|node_modules|venv|vendor|tests?|e2e|docs?|examples?|dev\w*|nginx|db|deb\w*|rpm)/"
-)
 _SERVER_CODE = r"""^(from|import) (flask|fastapi|django)\b|<\?php|(require\(|from )["']express["']"""
-_COMPILED_IN = re.compile("PUBLIC_|VITE_|REACT_APP_")
-_RUNS_SCRIPT = re.compile(r"\bnpm\W+run\W+(\w[\w:-]*)")
-_LOOPBACK = r"""["'](localhost|127\.0\.0\.1)"""
-_LISTENS_ON_LOOPBACK = rf"\.(Run|Start|Listen|ListenAndServe)\({_LOOPBACK}:|\.listen\(\w+, *{_LOOPBACK}"
 _KEEPS_CLIENTS_IN_MEMORY = frozenset(("express-session", "socket.io", "flask-socketio"))
 
 
@@ -73,7 +65,7 @@ class CodeReader:
         """Return what was found and its services, or None if there is no code to run.
 
         Raises:
-            InputError: The code needs a Dockerfile, or one of several must be chosen.
+            InputError: The code needs a Dockerfile.
         """
         repository, dependencies = self.repository, read_dependencies(self.repository)
         stack = stacks.find_framework(repository, dependencies)
@@ -86,7 +78,7 @@ class CodeReader:
         if not (stack or any(map(repository.has, OTHER_MANIFESTS))):
             stack = next((stack for stack in stacks.LANGUAGES if stack.matches(repository, dependencies)), None)
         recipe = stack.inspect(repository, dependencies) if stack else Recipe()
-        dockerfile = self._find_dockerfile(can_generate=bool(recipe.command))
+        dockerfile = self._find_dockerfile()
         text = repository.read(dockerfile) if dockerfile else stacks.GENERATED_HEADER
         is_generated, stage = text.startswith(stacks.GENERATED_HEADER), parse_dockerfile(text)
         # A Go project's Procfile names a binary that only a buildpack creates.
@@ -123,24 +115,17 @@ class CodeReader:
             require_dockerfile(f"{path} is server code, but init cannot build it from this directory", alternative)
         return None
 
-    def _find_dockerfile(self, *, can_generate: bool) -> str:
-        """Return the application's Dockerfile, or an empty string. Raises InputError if one of several must be chosen."""
-        repository, top = self.repository, self.repository.directory
+    def _find_dockerfile(self) -> str:
+        """Return the application's most likely Dockerfile, or an empty string."""
+        repository = self.repository
         if self.source.kind in (SourceKind.DOCKERFILE, SourceKind.FRAMEWORK):
             return self.source.path
         if repository.has("Dockerfile") and not (self.is_compose_unused and self._is_for_development()):
             return "Dockerfile"
-        found = (path.relative_to(top).as_posix() for pattern in _DOCKERFILE_PATTERNS for path in sorted(top.glob(pattern)))
-        usable = (name for name in filter(PLAIN_PATH.fullmatch, found) if not _NOT_THE_APPLICATION.search(name))
-        stages = {name: parse_dockerfile(repository.read(name)) for name in usable}
-        names = [name for name, stage in stages.items() if stage.command or stage.http_port]
-        names = [name for name in names if "prod" in name] or names
-        if len(names) > 1 and not can_generate:
-            hint = "choose one with --from, or write a Compose file that builds them"
-            raise InputError([f"there are several Dockerfiles: {', '.join(names)}"], hint)
-        if len(names) > 1:
-            self.app.notes.append(f"{', '.join(names)}: not used; --from chooses one")
-        return names[0] if len(names) == 1 else ""
+        names = (name for name in production_candidates(repository, SourceKind.DOCKERFILE) if name != "Dockerfile")
+        stages = {name: parse_dockerfile(repository.read(name)) for name in names}
+        servers = [name for name, stage in stages.items() if stage.command or stage.http_port]
+        return min(servers, key=lambda name: ("prod" not in name, not stages[name].http_port), default="")
 
     def _is_for_development(self) -> bool:
         has_command = parse_dockerfile(self.repository.read("Dockerfile")).command
@@ -159,16 +144,10 @@ class CodeReader:
 
     def _web_service(self, code: Code, recipe: Recipe) -> ProjectDraft:
         port = code.stage.http_port or recipe.port
-        is_go = code.stack is stacks.GO  # the other generated images choose the port; Gin's Run() reads PORT
-        is_known = port or (any(self.repository.search(r'\.Run\(\)|"PORT"')) if is_go else code.is_generated)
-        if not (is_known or any(self.repository.search(r"(?i:env)\w{0,20}(\.\w+)?\W{1,3}PORT\b"))):
-            step = f"Change port in {SERVICES_FILE} unless the program listens on $PORT or on that port (no EXPOSE found)"
-            self.app.steps.append(step)
-        script, scripts = _RUNS_SCRIPT.search(code.stage.command), package_scripts(self.repository)
-        if script and scripts and script[1] not in scripts:
-            self.app.steps.append(f"Add the script {script[1]} to package.json: {code.dockerfile} runs it")
-        for path, _ in islice(self.repository.search(_LISTENS_ON_LOOPBACK), 1):
-            self.app.steps.append(f"Make {path} listen on 0.0.0.0: the load balancer cannot reach localhost in a container")
+        if not (port or code.is_generated):
+            self.app.notes.append(
+                f"{code.dockerfile} has no EXPOSE, so the port of web is a guess; it is also passed as $PORT"
+            )
         if self._procfile_name and (others := re.findall(r"(?m)^(?!web:)([\w-]+):", self.repository.read("Procfile"))):
             self.app.steps.append(
                 f"Add the Procfile's {', '.join(others)} to {SERVICES_FILE}: "
@@ -198,7 +177,9 @@ class CodeReader:
         if code is None:
             stage = Stage(workdir="/run/source")
             plain = Code(repository=self.repository, dependencies=frozenset(), stack=None, dockerfile="", stage=stage)
-            _apply(production.configure(plain, self.domain, {}, self.app)[0], project, [])
+            settings = production.configure(plain, self.domain, {}, self.app)[0]
+            production.ask_for_volumes(plain, settings, self.app, "web", is_declared=False)
+            _apply(settings, project, [])
         return project
 
     def _for_production(self, code: Code, recipe: Recipe, project: ProjectDraft) -> ProjectDraft:
@@ -209,13 +190,12 @@ class CodeReader:
             code = replace(code, repository=Repository(self.repository.directory / context, {}))
         settings, databases = production.configure(code, self.domain, images, self.app)
         for draft in (draft for draft, database in known if not database):
-            if draft.is_database:
+            if draft.is_database or (draft.new_volumes and not (draft.builds_image or is_console(draft))):
+                draft.keys.pop("depends_on", None)
                 databases.append(draft)
                 self.app.steps.append(f"Give the application the address of the service {draft.name}")
-            elif draft.builds_image:
-                self.app.steps.append(f"Add the Compose file's {draft.name} to {SERVICES_FILE} if production needs it")
             else:
-                self.app.comments.append(f"the Compose file's {draft.name} is not deployed")
+                self.app.notes.append(f"the Compose file's {draft.name} is not deployed")
         if code.stack is stacks.RAILS and self.repository.has(RAILS_MASTER_KEY):
             settings.secrets["RAILS_MASTER_KEY"] = "RAILS_MASTER_KEY"
             project.secret_paths["RAILS_MASTER_KEY"] = RAILS_MASTER_KEY
@@ -223,13 +203,17 @@ class CodeReader:
         mounts = (find_code_mount("", path, build, code.repository.files) for path in code.stage.volumes)
         over_code = [mount.target for mount in mounts if mount and mount.is_copied]
         self.app.steps += map(DROPPED_VOLUME_STEP.format, over_code)
-        settings.volumes[:0] = [path for path in code.stage.volumes if path not in over_code]
+        declared = [path for path in code.stage.volumes if path not in over_code]
+        settings.guessed_volumes += self.development.development_volumes
+        settings.volumes[:0] = declared
+        production.ask_for_volumes(code, settings, self.app, "web", is_declared=bool(declared))
         _apply(settings, project, databases)
         recipe = replace(recipe, release=recipe.release or production.find_recipe(code)[1].release)
         for web in (draft for draft in project.services if "domain" in draft.keys):
             production.add_release(code, recipe, web, self.app)
             # Replicas that migrate when they start would do so at the same time.
             is_understood = code.is_generated or (databases and ("release" in web.keys or not recipe.release))
+            is_understood = is_understood and web.name not in self.app.single_reasons
             has_state = settings.volumes or settings.has_unmounted_data or _KEEPS_CLIENTS_IN_MEMORY & code.dependencies
             if self.workers > 1 and is_understood and not has_state:
                 web.keys["replicas"] = 2
@@ -237,21 +221,28 @@ class CodeReader:
                 state = "writes local files" if settings.has_unmounted_data else "may keep sessions in memory"
                 self.app.single_reasons[web.name] = f"it {state}"
         if code.is_generated and code.stack:
-            self._generate_files(code.dockerfile, code.stack, recipe, settings)
+            self._generate_files(code.dockerfile, code.stack, recipe, settings, project)
         project.services += databases
         return project
 
-    def _generate_files(self, dockerfile: str, stack: Stack, recipe: Recipe, settings: Settings) -> None:
+    def _generate_files(
+        self, dockerfile: str, stack: Stack, recipe: Recipe, settings: Settings, project: ProjectDraft
+    ) -> None:
         values = {
             name: re.sub(r"\$\{\w+\}", "build", value) for name, value in settings.env.items() if name not in stack.env
         }
-        values |= {name: "build" for name in (*settings.secrets, *settings.unset) if not _COMPILED_IN.search(name)}
-        if (
-            stack.template == "node"
-            and recipe.build
-            and (public := ", ".join(filter(_COMPILED_IN.search, (*settings.secrets, *settings.unset))))
-        ):
-            self.app.steps.append(f"Also set {public} with ENV before the build in the Dockerfile: the pages contain them")
+        stand_ins = [*settings.secrets, *settings.unset]
+        if stack.template == "node" and recipe.build:  # it can use their values, and compile them into the pages
+            own = [name for name, secret in settings.secrets.items() if secret not in self.app.random_secrets]
+            stand_ins = [name for name in settings.secrets if name not in own]
+            recipe = replace(recipe, build_secrets=own, build_arguments=settings.unset)
+            for draft in project.services if own else ():
+                build = draft.keys["build"]
+                draft.keys["build"] = {
+                    **({"context": build} if isinstance(build, str) else build),
+                    "secrets": {n: n for n in own},
+                }
+        values |= dict.fromkeys(stand_ins, "build")
         variables = "".join(
             f"{name}='{value}' " for name, value in values.items() if re.fullmatch(r"[\w./:@*,+?=-]+", value)
         )

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import posixpath
 import re
 from contextlib import suppress
 from glob import glob
 from itertools import product
-from urllib.parse import unquote
 
 from nexus_agents.protocol.spec import PortProtocol
 
@@ -15,21 +15,21 @@ from ..common.dockerfile import copied_paths, is_http_port, parse_dockerfile
 from ..common.errors import InputError
 from ..config.services.private_names import looks_private
 from ..config.yaml.document import parse_yaml
-from ..importers.builds import read_stage, to_image_build
+from ..importers.builds import build_paths, read_stage, to_image_build
 from ..importers.convert import read_drafts
-from ..importers.formats.compose_merge import encode_merge_tags
+from ..importers.formats.compose_merge import BASE_FILE_NAMES, encode_merge_tags
 from ..importers.formats.processes import MIGRATION_COMMAND
 from ..importers.model import ProjectDraft, ServiceDraft, as_mapping
-from ..importers.ports import read_nginx_domains
+from ..importers.ports import format_port_list, read_nginx_domains
 from ..importers.safety import close_development_access, is_console
 from ..importers.secrets import is_secret
 from ..importers.values import as_list, escape_interpolation, single_variable_name, try_interpolate
-from .ignore import build_paths
 from .model import ANY_DOMAIN, Application
 from .packages import package_scripts
 from .repository import Repository
 
 _WEB_NAMES = ("nginx", "proxy", "frontend", "web", "app")  # the outermost layer first
+_FASTCGI_PORT = 9000  # it executes code for any client
 _OTHER_FILE = re.compile(r"(docker-)?compose[.-](.+)\.ya?ml")
 _PRODUCTION_NAMES = ("prod", "production", "deploy")
 _EXAMPLE_SUFFIXES = ("example", "sample", "template", "dist")
@@ -46,21 +46,44 @@ _WATCH_SCRIPT = re.compile(r"\b(npm run|yarn|pnpm) \S*watch")
 _WORKER = re.compile(r"work|celery|sidekiq|huey|queue|job|cron|schedul|beat|consum|cable|serve\b|corn")
 _START_SCRIPT = re.compile(r"\b(npm|yarn|pnpm)\W+(run\W+)?start(?![\w:-])")
 _RAILS_SERVER = re.compile(r"\b(rails\W+s(erver)?|puma)\b")  # in development mode unless RAILS_ENV says otherwise
-_REDIS_PERSISTENCE = re.compile(r"--(appendonly (?!no)|save\W+[\d{]|dir|dbfilename|include)|\.conf|-server [^-]")
 _RELOAD_OPTION = re.compile(r" --reload(?![\w-])")
 
 
+def _read_files(repository: Repository, names: list[str]) -> ProjectDraft:
+    """A file in a subdirectory is included, which makes its paths relative to the project."""
+    files = {name: repository.read(name) for name in names}
+    if "/" in names[0]:
+        files = {"include.yml": json.dumps({"include": [{"path": names}]})}
+    return read_drafts(files, repository.files, repository.lookup)
+
+
+def _development_servers(repository: Repository, project: ProjectDraft) -> tuple[list[ServiceDraft], bool]:
+    """Return the servers that run the project's code for development, and whether another one runs it in production."""
+    served = [draft for draft in project.services if draft.exposed_ports]
+    built = [draft for draft in served if (paths := build_paths(draft)) and paths[0] == "."]
+    servers = [draft for draft in built if _is_for_development(repository, draft)]
+    others = [d for d in served if d not in servers and (d in built or d.name in ("web", "app"))]
+    # One that mounts the code too may be a tool, such as a queue's monitor.
+    return servers, any(not d.code_mounts or all(_web_rank(d) < _web_rank(s) for s in servers) for d in others)
+
+
 def read_development_services(repository: Repository, name: str) -> ProjectDraft | None:
-    """Return the other services of a Compose file that runs the project's own code for development."""
-    if _choose_files(repository, name, Application("")) != [name]:
+    """Return the services of a Compose file that runs the project's own code only for development, without that one."""
+    if name in BASE_FILE_NAMES and _choose_files(repository, name, Application("")) != [name]:
         return None
-    project = read_drafts({name: repository.read(name)}, repository.files, repository.lookup)
-    built = (draft for draft in project.services if (paths := build_paths(draft)) and paths[0] == ".")
-    web = next((draft for draft in built if draft.exposed_ports and _is_for_development(repository, draft)), None)
-    _drop_development_tools(project, Application(""))
+    project = _read_files(repository, [name])
+    servers, has_production = _development_servers(repository, project)
+    if has_production or not servers:
+        return None
+    _drop_development_tools(repository, project, Application(""))
     for draft in project.services:
         close_development_access(draft)
-    return ProjectDraft([draft for draft in project.services if draft is not web]) if web else None
+    others = [draft for draft in project.services if draft is not servers[0]]
+    return ProjectDraft(others, development_volumes=_built_volumes(project))
+
+
+def _built_volumes(project: ProjectDraft) -> list[str]:
+    return [path for draft in project.services if draft.builds_image for path in draft.volume_targets]
 
 
 def _is_for_development(repository: Repository, draft: ServiceDraft) -> bool:
@@ -70,9 +93,11 @@ def _is_for_development(repository: Repository, draft: ServiceDraft) -> bool:
     return bool(_DEVELOPMENT_BUILD.search(f"{build.dockerfile} {build.target}") or (draft.code_mounts and runs_sources))
 
 
-def _drop_development_tools(project: ProjectDraft, app: Application) -> None:
+def _drop_development_tools(repository: Repository, project: ProjectDraft, app: Application) -> None:
     """Remove the services that work on the mounted checkout, such as asset watchers. They would restart in a loop."""
-    tools = []
+    servers, has_production = _development_servers(repository, project)
+    needed_by = {name for draft in project.services for name in draft.keys.get("depends_on", ())}
+    tools = [draft.name for draft in servers if has_production and not (draft.name in needed_by or "domain" in draft.keys)]
     for draft in project.services:
         text = " ".join((draft.name, *as_list(draft.keys.get("entrypoint")), *as_list(draft.keys.get("args"))))
         is_used = draft.exposed_ports or {"domain", "schedule", "release"} & draft.keys.keys() or _WORKER.search(text)
@@ -131,22 +156,6 @@ def _remove_reload_option(draft: ServiceDraft) -> None:
         draft.keys["args"] = words[0] if is_text else words
 
 
-def _keep_cache_in_memory(draft: ServiceDraft) -> None:
-    """Remove the volume that the import gave to a Redis without persistence. It would tie a cache to one host."""
-    has_added_volume = draft.keys.get("volumes") == [f"{draft.name}:/data"] and not draft.had_mounts
-    args = as_list(draft.keys.get("args")) or [f"{draft.image_name}-server"]
-    is_plain = args[0].startswith(("--", "redis-server", "valkey-server")) and "entrypoint" not in draft.keys
-    may_persist = _REDIS_PERSISTENCE.search(" ".join((*args, *draft.variables.values())))
-    if draft.image_name in ("redis", "valkey") and has_added_volume and is_plain and not may_persist:
-        del draft.keys["volumes"]
-        draft.notes = [note for note in draft.notes if (note.kind, note.key) != ("decide", "volumes")]
-        # A deploy refuses to delete a dump in the container, and warns of a data directory without a mount.
-        draft.keys |= {"args": [*args, "--save", ""], "tmpfs": [*as_list(draft.keys.get("tmpfs")), "/data"]}
-        draft.note_unsupported(
-            "volumes", "a restart empties it; unless it is a cache, replace tmpfs and --save with a volume"
-        )
-
-
 def read_compose_project(
     repository: Repository, name: str, domain: str, app: Application, *, is_chosen: bool = False
 ) -> ProjectDraft:
@@ -155,26 +164,22 @@ def read_compose_project(
     A file that `is_chosen` with --from gets no override, and keeps its published images.
     Notes and steps are added to `app`. Raises InputError if a file is invalid, or if an environment file is missing.
     """
-    names = [name] if is_chosen else _choose_files(repository, name, app)
-    project = read_drafts({file: repository.read(file) for file in names}, repository.files, repository.lookup)
-    _drop_development_tools(project, app)
+    names = [name] if is_chosen or name not in BASE_FILE_NAMES else _choose_files(repository, name, app)
+    project = _read_files(repository, names)
+    if name not in names:
+        project.development_volumes = _built_volumes(_read_files(repository, [name]))
+    _drop_development_tools(repository, project, app)
     _require_env_files(repository, project)
     if not is_chosen:
         _build_checkout(repository, project, name, app)
     for draft in project.services:
         close_development_access(draft)
         _remove_reload_option(draft)
-        _keep_cache_in_memory(draft)
         is_postgres = (
             re.match(r"postgres(:|$)", str(draft.keys.get("image"))) and not {"args", "entrypoint"} & draft.keys.keys()
         )
         if is_postgres and not re.search("POSTGRES_(PASSWORD|HOST_AUTH_METHOD)", f"{draft.variables} {draft.keys}"):
-            if account := _account_of_clients(repository, draft, project):
-                draft.env |= {name: value for name, value in account.items() if name not in draft.variables}
-            else:
-                app.steps.append(
-                    f"Give {draft.name} and its clients the same secret POSTGRES_PASSWORD: it needs one to start"
-                )
+            app.steps.append(f"Give {draft.name} and its clients the same secret POSTGRES_PASSWORD: it needs one to start")
     if routed := [
         draft for draft in project.services if "domain" in draft.keys and not _is_local_tool(repository, draft, project)
     ]:
@@ -186,26 +191,27 @@ def read_compose_project(
         draft.keys["domain"] = names if names and domain == ANY_DOMAIN else domain
         if with_tls and port != 443:
             app.steps.append(f"Remove TLS and redirects to HTTPS from {', '.join(with_tls)}: the load balancer does both")
+    _close_backends(project, app)
     return project
 
 
-def _account_of_clients(repository: Repository, database: ServiceDraft, project: ProjectDraft) -> dict[str, str]:
-    """Return the variables that create the account which PostgreSQL's clients use. Equal passwords share a secret."""
-    url = re.compile(rf"://([\w.-]+):([^\s@]+)@{re.escape(database.name)}(?::\d+)?(?:/([\w-]*)|$)")
-    for variables in (draft.variables for draft in project.services):
-        for name, text in variables.items():
-            if match := url.search(text) or url.search(try_interpolate(text, repository.lookup)):
-                user, password, schema = match[1], unquote(match[2]), match[3]
-            elif text == database.name and name.endswith("HOST"):
-                values = {key.removeprefix(name.removesuffix("HOST")): value for key, value in variables.items()}
-                user, password = values.get("USER") or values.get("USERNAME"), values.get("PASSWORD", values.get("PASS", ""))
-                schema = values.get("NAME") or values.get("DATABASE") or values.get("DB")
-            else:
-                continue
-            if password:
-                account = {"POSTGRES_USER": user, "POSTGRES_DB": schema}
-                return {key: v for key, v in account.items() if v and v != "postgres"} | {"POSTGRES_PASSWORD": password}
-    return {}
+def _close_backends(project: ProjectDraft, app: Application) -> None:
+    """Unpublish the ports that would let visitors bypass the site's proxy, and its TLS."""
+    sites = [draft for draft in project.services if "domain" in draft.keys]
+    proxied = {name for site in sites for name in site.keys.get("depends_on", ())}
+    for draft in (draft for draft in project.services if sites and draft not in sites):
+        public = (port for port in draft.exposed_ports if port.public and port.protocol == PortProtocol.TCP)
+        is_backend = draft.name in proxied or (draft.builds_image and any(site.name in _WEB_NAMES[:2] for site in sites))
+        if closed := [
+            p
+            for p in public
+            if p.host not in (80, 443)
+            and ((is_backend and p.container >= 1024) or is_http_port(p.container) or p.container == _FASTCGI_PORT)
+        ]:
+            draft.exposed_ports = [port.unpublished() if port in closed else port for port in draft.exposed_ports]
+            app.notes.append(
+                f"{draft.name} does not publish {format_port_list(closed)}; if browsers need it, give it a domain"
+            )
 
 
 def _choose_files(repository: Repository, base: str, app: Application) -> list[str]:

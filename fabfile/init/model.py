@@ -16,11 +16,13 @@ from ..common.formatting import quote_value
 from ..config.inventory.ssh import validate_ssh_destination
 from ..config.model.cluster import Cluster
 from ..config.yaml import validators
+from ..console.output import print_message
 from ..facts.model import Facts
 from ..ssh.settings import parse_jump_host
 
 ANY_DOMAIN = "*"
 _USAGE_HINT = "for example: inv init root@203.0.113.10 --domain app.example.org"
+NONE = "none"  # the answer for an empty value
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +66,33 @@ class SinglePoint:
 
 
 @dataclass(slots=True)
+class Questions:
+    """Each question is asked once, although `init` inspects a project again after it has probed the hosts.
+
+    Attributes:
+        prompt: Takes a question and its default, and returns the answer. None takes every default, as `--yes` does.
+    """
+
+    prompt: Callable[[str, str], str] | None = None
+    _answers: dict[str, str] = field(default_factory=dict)
+
+    def ask(self, question: str, default: str, check: Callable[[str], str] = lambda _: "", intro: str = "") -> str:
+        """Return the answer, which is empty for NONE. `check` returns why an answer is invalid, or an empty string."""
+        if self.prompt is None:
+            return default
+        if intro and question not in self._answers:
+            print_message(intro)
+        while question not in self._answers:
+            answer = self.prompt(question, default or NONE)
+            answer = "" if answer.lower() == NONE else answer
+            if answer != default and (problem := check(answer)):
+                print_message(problem)
+            else:
+                self._answers[question] = answer
+        return self._answers[question]
+
+
+@dataclass(slots=True)
 class Application:
     """What is needed to deploy the application in a directory.
 
@@ -77,11 +106,13 @@ class Application:
         missing_secrets: The names of the secrets that the operator must set.
         domains: The domains that it serves. `*` is any domain or address.
         notes: What the operator must know before confirming: what is left out, and what becomes public.
+        guesses: The defaults that `--yes` has taken for the questions.
         comments: The explanations, which go to the top of services.yml.
         used_sources: The values of `--from` that were read, besides `found`.
         steps: What the operator must do before the first deploy.
         development_data: The database files that must not be deployed if the repository has them.
         has_backups: Whether any of its volumes has a backup policy.
+        is_static: Whether it has only static sites, which store nothing.
         single_reasons: Why a service got only one instance or member, by name.
         single_points: Its services that stop with one host.
     """
@@ -95,13 +126,22 @@ class Application:
     missing_secrets: list[str] = field(default_factory=list)
     domains: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
+    questions: Questions = field(default_factory=Questions)
+    guesses: list[str] = field(default_factory=list)
     comments: list[str] = field(default_factory=list)
     used_sources: list[str] = field(default_factory=list)
     steps: list[str] = field(default_factory=list)
     development_data: list[str] = field(default_factory=list)
     has_backups: bool = False
+    is_static: bool = False
     single_reasons: dict[str, str] = field(default_factory=dict)
     single_points: list[SinglePoint] = field(default_factory=list)
+
+    def ask(self, question: str, default: str, guess: str, check: Callable[[str], str] = lambda _: "") -> str:
+        """Return the operator's answer. With `--yes`, return the default, and report `guess`, which describes it."""
+        if self.questions.prompt is None:
+            self.guesses.append(guess)
+        return self.questions.ask(question, default, check)
 
 
 @dataclass(slots=True)
@@ -113,6 +153,7 @@ class Settings:
         generated: The secrets that get a random value.
         unset: The variables that the operator must set.
         volumes: The directories that must persist.
+        guessed_volumes: Further directories that seem to hold data.
         links: The target of each symbolic link that the image needs, by path.
         has_unmounted_data: Whether the code writes files for which no volume could be chosen.
     """
@@ -122,6 +163,7 @@ class Settings:
     generated: list[str] = field(default_factory=list)
     unset: list[str] = field(default_factory=list)
     volumes: list[str] = field(default_factory=list)
+    guessed_volumes: list[str] = field(default_factory=list)
     links: dict[str, str] = field(default_factory=dict)
     has_unmounted_data: bool = False
 

@@ -88,7 +88,7 @@ def _server_obstacles(draft: ServiceDraft, image: str, repository: Repository) -
         yield f"it does not use port {PORT}"
     if _PARAMETER.sub("", _arguments(draft)) not in ("", "\0postgres"):
         yield "it has its own command"
-    for target in _mount_targets(draft):
+    for target in draft.volume_targets:
         if not (target.startswith(_DATA_ROOT) or variables.get("PGDATA", "").startswith(target)):
             yield f"it mounts {target}"
 
@@ -100,7 +100,12 @@ def _client_obstacles(project: ProjectDraft, repository: Repository) -> Iterator
             yield f"{path} needs a superuser"
     stages = (read_stage(client.keys["build"], repository.files) for client in project.services if client.builds_image)
     commands = " ".join((*(stage.command for stage in stages), *(str(client.keys) for client in project.services)))
-    scripts = (text for path, text in repository.shell_scripts.items() if path.rpartition("/")[2] in commands)
+    scripts = (
+        repository.read(path)
+        for name, paths in repository.scripts.items()
+        if name.endswith((".sh", "entrypoint")) and name in commands
+        for path in paths
+    )
     if _CREATES_USER.search(" ".join((commands, *scripts))):
         yield "a command creates another user, which needs a superuser"
 
@@ -117,11 +122,6 @@ def _arguments(draft: ServiceDraft) -> str:
     return "".join(f"\0{word}" for word in draft.keys.get("args", ()))
 
 
-def _mount_targets(draft: ServiceDraft) -> list[str]:
-    mounts = draft.keys.get("volumes", ())
-    return [(m["target"] if isinstance(m, dict) else m.removesuffix(":ro").rpartition(":")[2]).rstrip("/") for m in mounts]
-
-
 def _password_secret(draft: ServiceDraft) -> str:
     file = draft.variables.get(f"{PASSWORD_VARIABLE}_FILE", "").removeprefix("/run/secrets/")
     return str(draft.keys.get("secrets", {}).get(PASSWORD_VARIABLE) or draft.keys.get("secret_files", {}).get(file, ""))
@@ -130,7 +130,7 @@ def _password_secret(draft: ServiceDraft) -> str:
 def _as_entry(draft: ServiceDraft, image: str) -> ServiceDraft:
     """Return an entry with the same names, password and volume, so that its clients need no change."""
     tagged = _OFFICIAL_IMAGE.sub(r"\g<version>", image)
-    version = int(tagged or (18 if _DATA_ROOT in _mount_targets(draft) else 17))  # version 18 moved the mount there
+    version = int(tagged or (18 if _DATA_ROOT in draft.volume_targets else 17))  # version 18 moved the mount there
     parameters = {name.replace("-", "_"): value for name, value in _PARAMETER.findall(_arguments(draft))}
     keys = {key: value for key, value in draft.keys.items() if key not in _REPLACED_KEYS}
     keys["postgres"] = {"version": version, "parameters": parameters} if parameters else version

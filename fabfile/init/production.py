@@ -5,23 +5,22 @@ from __future__ import annotations
 import posixpath
 import re
 import shlex
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from itertools import islice
 
 from ..common.dockerfile import Stage, copied_paths
+from ..common.errors import InputError
 from ..importers.formats.processes import MIGRATION_COMMAND
 from ..importers.model import ServiceDraft
-from ..importers.values import as_list
-from ..importers.writer import render_value
+from ..importers.values import as_list, escape_interpolation, to_argv
 from . import databases, storage
 from .databases import Database
 from .model import Application, Settings, to_name
-from .packages import read_dependencies
+from .packages import package_scripts, read_dependencies
 from .repository import Repository
 from .stacks import DJANGO, RAILS, Recipe, Stack, default_settings_module, django_settings_module, find_framework
-from .storage import DATA_DIRECTORY, DataPath
+from .storage import DATA_DIRECTORY
 from .variables import Variables, choose_values, find_fixed_signing_keys, library_values, read_variables
 
 _SQLITE_URL = f"sqlite:///{DATA_DIRECTORY}/db.sqlite3"
@@ -29,7 +28,7 @@ _SETTINGS_VARIABLE = "DJANGO_SETTINGS_MODULE"
 _COMMENT_LINE = re.compile(r"(?m)^[ \t]*#.*")
 # The programs are only in its virtual environment.
 _RUNNER = re.compile(r"\b(poetry|uv|pipenv|pdm)\W+run\b((?:\W+--(?:no-sync|no-dev|frozen|locked))*)")
-NO_MIGRATION = "Set release in services.yml to the migration command, unless the application creates its own tables"
+_CREATES_DATABASE = re.compile(r"\bdb:(prepare|setup|create)\b")
 _RUNS_ARGUMENTS = re.compile(r'(?m)(^|else|\*\))\s*exec "?\$\{?@')
 
 
@@ -71,7 +70,7 @@ def configure(code: Code, domain: str, images: Mapping[str, str], app: Applicati
     ) * code.has_django_settings
     variables = replace(variables, names=tuple(dict.fromkeys((*variables.names, *implied))))
     settings, services = Settings(env=dict(stack.env if stack else {})), []
-    settings.env |= library_values(code.dependencies, domain, app) | select_django_settings(code, {}, app)
+    settings.env |= library_values(code.dependencies, domain, app) | select_django_settings(code, {})
     if stack and stack.signing_key:
         settings.generate(stack.signing_key)
     has_server = False  # until the code is connected to one, it may still use SQLite
@@ -95,10 +94,7 @@ def configure(code: Code, domain: str, images: Mapping[str, str], app: Applicati
             )
         elif not is_connected and (database is not databases.REDIS or database.name in images):
             example = "MONGODB_URI" if database is databases.MONGODB else "DATABASE_URL"
-            app.steps.append(f"Connect the application to {database.name}: no variable such as {example} was found")
-    if services and not code.has_django_settings:
-        for path, _ in islice(code.repository.search(r"sslmode=require|\bssl: *(true|\{)"), 1):
-            app.steps.append(f"Check that {path} does not require TLS from the database, which relies on the encrypted mesh")
+            app.notes.append(f"{database.name} is not set up: there is a driver, but no variable such as {example}")
     if not has_server and (code.has_django_settings or _reads_sqlite_url(code, variables)):
         settings.env |= dict.fromkeys(variables.matching("(SQLALCHEMY_)?DATABASE_UR[LI]"), _SQLITE_URL)
         settings.volumes.append(DATA_DIRECTORY)
@@ -106,14 +102,19 @@ def configure(code: Code, domain: str, images: Mapping[str, str], app: Applicati
         settings.env["DATABASE_URL"] = f"file:{DATA_DIRECTORY}/db.sqlite3"  # Prisma's syntax
         settings.volumes.append(DATA_DIRECTORY)
     keep_files(code, settings, app, with_sqlite=not (has_server or settings.volumes))
-    choose_values(variables, domain, settings, app)
+    choose_values(variables, domain, settings, app, trusts_code=code.is_generated)
     if not code.has_django_settings and (
         files := find_fixed_signing_keys(code.repository, code.settings_module(settings.env))
     ):
-        settings.generate("SECRET_KEY")
-        app.steps.append(
-            f"Read the signing key in {', '.join(files)} from the variable SECRET_KEY: its value is in the code"
-        )
+        if variables.generated:  # the value may be only the default of that variable
+            app.notes.append(
+                f"{', '.join(files)} has a fixed signing key; check that {min(variables.generated)} replaces it"
+            )
+        else:
+            settings.generate("SECRET_KEY")
+            app.steps.append(
+                f"Read the signing key in {', '.join(files)} from the variable SECRET_KEY: its value is in the code"
+            )
     app.random_secrets += [*settings.generated, *(name for draft in services for name in draft.keys["secrets"].values())]
     return settings, services
 
@@ -144,7 +145,7 @@ def _prisma_reads_sqlite_url(repository: Repository) -> bool:
 
 
 def keep_files(code: Code, settings: Settings, app: Application, *, with_sqlite: bool) -> None:
-    """Give each database file and upload directory that is outside `settings.volumes` a volume, or else a step."""
+    """Guess a volume for each database file and upload directory that is outside `settings.volumes`."""
     working_directory = code.stage.workdir or "/"
     files = storage.find_sqlite_files(code.repository, working_directory, code.stage.command) if with_sqlite else []
     uploads = storage.find_upload_directories(code.repository, code.stage)
@@ -155,23 +156,46 @@ def keep_files(code: Code, settings: Settings, app: Application, *, with_sqlite:
             app.comments.append(f"uploads are stored in {DATA_DIRECTORY}/media")
         return
     for data in sorted((*files, *uploads), key=lambda data: len(data.directory)):
-        if any(data.path.startswith(f"{volume.rstrip('/')}/") or data.path == volume for volume in settings.volumes):
+        if _is_inside(data.path, (*settings.volumes, *settings.guessed_volumes)):
             continue
         if data.directory:
-            settings.volumes.append(data.directory)
+            settings.guessed_volumes.append(data.directory)
         elif code.is_generated and data in files and shlex.quote(data.path) == data.path:
             settings.links[data.path] = f"{DATA_DIRECTORY}/{(data.local or data.path[1:]).replace('/', '-')}"
             settings.volumes.append(DATA_DIRECTORY)
-        elif data.path or not {*settings.volumes} - {DATA_DIRECTORY if code.is_generated else ""}:
-            app.steps.append(_volume_step(data))
+        elif data.path:
+            problem = f"Move {data.path} (see {data.source}) to a volume without code"
+            app.steps.append(f"{problem}, such as data:{DATA_DIRECTORY}: otherwise each restart deletes it")
+            settings.has_unmounted_data = True
+        elif not {*settings.volumes, *settings.guessed_volumes} - {DATA_DIRECTORY if code.is_generated else ""}:
+            app.notes.append(
+                f"{data.source} may write files at an unknown path; each restart deletes those outside a volume"
+            )
             settings.has_unmounted_data = True
 
 
-def _volume_step(data: DataPath) -> str:
-    return (
-        f"Store {data.path or 'the data'} (see {data.source}) in a directory of its own, and mount a volume there, such as "
-        f"volumes: [data:{DATA_DIRECTORY}]; otherwise each restart deletes the data"
-    )
+def _is_inside(path: str, directories: Iterable[str]) -> bool:
+    return any(posixpath.join(path, "").startswith(posixpath.join(directory, "")) for directory in directories)
+
+
+def ask_for_volumes(code: Code, settings: Settings, app: Application, service: str, *, is_declared: bool) -> None:
+    """Add the directories that hold data to `settings.volumes`. Declared ones are the answer, unless the code shows more."""
+    workdir = code.stage.workdir or "/"
+    guessed = [path for path in dict.fromkeys(settings.guessed_volumes) if not _is_inside(path, settings.volumes)]
+    if is_declared and not guessed:
+        return
+
+    def paths(answer: str) -> list[str]:
+        return [posixpath.normpath(posixpath.join(workdir, word)) for word in answer.replace(",", " ").split()]
+
+    def check(answer: str) -> str:
+        is_valid = all(re.fullmatch(r"[\w./@+-]+", path) and not _is_inside(workdir, [path]) for path in paths(answer))
+        return "" if is_valid else f"Enter directories in the container, such as /data, but not the code's own, {workdir}."
+
+    known = f", besides {' '.join(dict.fromkeys(settings.volumes))}" * bool(settings.volumes)
+    guess = f"{service} has {'data in ' + ' '.join(guessed) if guessed else 'no data directory'}{known}"
+    answer = app.ask(f"Which directories of {service} hold data{known}?", " ".join(guessed), guess, check)
+    settings.volumes += [path for path in paths(answer) if not _is_inside(path, settings.volumes)]
 
 
 def add_volumes(draft: ServiceDraft, paths: Iterable[str], owner: str) -> None:
@@ -211,70 +235,75 @@ def find_recipe(code: Code) -> tuple[Code, Recipe]:
     return code, Recipe()
 
 
-def select_django_settings(code: Code, variables: Mapping[str, str], app: Application) -> dict[str, str]:
-    """Return the variable that a Django project without default settings needs, or else add a step for it."""
+def select_django_settings(code: Code, variables: Mapping[str, str]) -> dict[str, str]:
+    """Return the variable that a Django project without default settings needs."""
     is_selected = code.has_django_settings or code.settings_module(variables) or default_settings_module(code.repository)
-    if is_selected or not any(code.repository.search(r"^\s*from django\.core\.([aw]sgi|management) import")):
-        return {}
-    if code.repository.has("manage.py") and (module := django_settings_module(code.repository)):
-        return {_SETTINGS_VARIABLE: module}
-    app.steps.append(f"Set {_SETTINGS_VARIABLE} under env in services.yml: the code has no default")
-    return {}
+    module = not is_selected and code.repository.has("manage.py") and django_settings_module(code.repository)
+    return {_SETTINGS_VARIABLE: module} if module else {}
 
 
-def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application, other_script: str = "") -> None:
-    """Run the migration before each new version. An entrypoint would get it as arguments, and may ignore them.
+def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application, other_commands: str = "") -> None:
+    """Ask for the command that migrates before each new version, unless the service's start already migrates.
 
     Args:
-        other_script: A script that one of the project's services runs, and that may migrate.
+        other_commands: Those of the project's other services, whose scripts may migrate.
     """
     if "release" in web.keys:
         return
-    if not recipe.release:
-        has_server = re.search("gunicorn|uvicorn", f"{code.stage.command} {web.keys.get('args')}")
-        if (code.is_generated or has_server) and _lacks_tables(code.repository):
-            app.steps.append("Set release in services.yml to a command that creates the tables: the server does not do that")
-        elif databases.POSTGRES.service in web.keys.get("depends_on", ()):
-            app.steps.append(NO_MIGRATION)
-        return
-    if "prisma" in recipe.release and not code.is_generated and not _may_have_prisma(code):
-        app.steps.append(
-            f"Add Prisma and its schema to the image, and set release in services.yml: {shlex.join(recipe.release)}"
-        )
-        return
     entrypoint, arguments = (" ".join(as_list(web.keys.get(key))) for key in ("entrypoint", "args"))
     command = f"{entrypoint or code.stage.entrypoint} {arguments}" if entrypoint or arguments else code.stage.command
-    paths = [word.split("/") for word in re.findall(r"[\w./-]+", command)]
-    copied_from = ("/".join(parts[n:]) for parts in paths for n in range(len(parts)) if parts[n].strip("."))
-    scripts = {name: _COMMENT_LINE.sub("", code.repository.read(name)) for name in filter(code.repository.has, copied_from)}
-    runner = _RUNNER.search(" ".join((command, *scripts.values(), code.stage.command)))
-    entrypoint = entrypoint or code.stage.entrypoint
-    is_runner = _RUNNER.fullmatch(entrypoint.strip('[]" '))
-    release = list(recipe.release)
-    if runner and not is_runner:
-        release[:0] = [runner[1], "run", *re.findall(r"--[\w-]+", runner[2])]
-    elif environment := re.search(r"(?<![^\s\"'])[\w./-]*venv/bin/", command):  # it may not be on PATH
-        release[0] = environment[0] + release[0]
-    setting = f"release: {render_value(release)} in services.yml"
-    is_exec_form = entrypoint.startswith("[")  # otherwise it gets no arguments
-    runs_arguments = is_runner or any(_RUNS_ARGUMENTS.search(text) for name, text in scripts.items() if name in entrypoint)
-    scripts = {name: text for name, text in scripts.items() if entrypoint or name.endswith(".sh")}
-    scripts |= {
-        n: t for n, t in code.repository.shell_scripts.items() if posixpath.basename(n) == posixpath.basename(other_script)
-    }
-    migrating = (name for name, text in scripts.items() if _always_migrates(text, command))
+    scripts = {name: _with_called_scripts(code, text) for name, text in _named_scripts(code, f"{command} {other_commands}")}
+    migrating = (name for name, text in scripts.items() if _always_migrates(text, command) or _CREATES_DATABASE.search(text))
     if owner := "its command" if migrates(command) else next(migrating, ""):
-        app.comments.append(f"{web.name}: {owner} runs the migrations; before you add replicas, use {setting} instead")
-    elif not entrypoint or (is_exec_form and runs_arguments):
-        web.keys["release"] = release
-    else:
-        app.steps.append(f"Make the image migrate its database, or set {setting}")
+        app.comments.append(f"{web.name}: {owner} runs the migrations; before you add replicas, use release instead")
+        app.single_reasons[web.name] = "it migrates when it starts"
+        return
+    entrypoint, release = entrypoint or code.stage.entrypoint, list(recipe.release)
+    is_runner = _RUNNER.fullmatch(entrypoint.strip('[]" '))
+    if release and not is_runner:
+        if runner := _RUNNER.search(" ".join((command, *scripts.values(), code.stage.command))):
+            release[:0] = [runner[1], "run", *re.findall(r"--[\w-]+", runner[2])]
+        elif environment := re.search(r"(?<![^\s\"'])[\w./-]*venv/bin/", command):  # it may not be on PATH
+            release[0] = environment[0] + release[0]
+    runs_arguments = is_runner or any(_RUNS_ARGUMENTS.search(text) for _, text in _named_scripts(code, entrypoint))
+    is_exec_form = entrypoint.startswith("[") or len(as_list(web.keys.get("entrypoint"))) == 1
+    if release and entrypoint and not (is_exec_form and runs_arguments):
+        app.notes.append(f"the ENTRYPOINT of {web.name} may ignore a release command, such as {shlex.join(release)}")
+        release = []
+    default = shlex.join(release)
+    guess = f"{web.name} migrates with {default}" if release else f"{web.name} needs no migration command"
+    if answer := app.ask(f"Which command migrates the database of {web.name}?", default, guess):
+        web.keys["release"] = release if answer == default else to_argv(escape_interpolation(answer), for_shell=True)
+
+
+def _named_scripts(code: Code, command: str) -> Iterator[tuple[str, str]]:
+    """Yield the name and the text of each script that a command names. Its path in the image may differ."""
+    repository, words = code.repository, {posixpath.basename(word) for word in re.findall(r"[\w./-]+", command)}
+    for name in (name for word in sorted(words) for name in repository.scripts.get(word.removesuffix(".conf"), ())):
+        with suppress(InputError):
+            if not re.match(r"#!(?!.*sh\b)", text := repository.read(name)):  # such as bin/rails
+                yield name, _COMMENT_LINE.sub("", text)
+    called = re.findall(r"\b(?:npm|pnpm|yarn)\W+(?:run\W+)?(\w[\w:-]*)", command)
+    yield from (
+        (f"the script {n}", text) for n, text in package_scripts(repository).items() if n.removeprefix("pre") in called
+    )
+
+
+def _with_called_scripts(code: Code, script: str, depth: int = 3) -> str:
+    """Return a script in which each line is followed by the scripts that it calls."""
+    if not depth:
+        return script
+    lines = (
+        (line, *(_with_called_scripts(code, t, depth - 1) for _, t in _named_scripts(code, line)))
+        for line in script.splitlines()
+    )
+    return "\n".join(text for texts in lines for text in texts)
 
 
 def ignores_arguments(code: Code) -> bool:
     """Return whether the image's entrypoint is a command line or a script that would run instead of a given command."""
     entrypoint = code.stage.entrypoint
-    scripts = [text for name, text in code.repository.shell_scripts.items() if posixpath.basename(name) in entrypoint]
+    scripts = [text for _, text in _named_scripts(code, entrypoint)]
     return bool(entrypoint) and (not entrypoint.startswith("[") or any(not re.search(r"\$\{?[@*1]", t) for t in scripts))
 
 
@@ -297,16 +326,3 @@ def _always_migrates(script: str, command: str) -> bool:
 def migrates(text: str) -> bool:
     """Return whether a command or a script mentions a migration. It may run only under some condition."""
     return bool(MIGRATION_COMMAND.search(text) or re.search(r"\b(db|alembic) upgrade|\bdb[ :]push", text))
-
-
-def _may_have_prisma(code: Code) -> bool:
-    text = code.repository.read(code.dockerfile)
-    return "prisma" in text or not {".", "./"}.isdisjoint(copied_paths(text))
-
-
-def _lacks_tables(repository: Repository) -> bool:
-    """Return whether the code has a schema that only a command or a `__main__` block creates, or nothing at all."""
-    at_start = (re.split(r"(?m)^if __name__|^@.*\.command\(", text)[0] for text in repository.sources.values())
-    return any(repository.search(r"\(db\.Model\b|, db\.Model\)|\bdb\.Model$|\.create_all\b")) and not any(
-        "create_all" in text for text in at_start
-    )

@@ -71,9 +71,13 @@ class Repository:
         return {name: text for name, text in self._read_sources(re.compile(r".*\.sql")).items() if "migrat" in name.lower()}
 
     @cached_property
-    def shell_scripts(self) -> Mapping[str, str]:
-        """Its shell scripts, by path."""
-        return self._read_sources(re.compile(r".*\.sh|.*entrypoint"))
+    def scripts(self) -> Mapping[str, list[str]]:
+        """The paths of the small files that a start command may run, by their names without `.conf`."""
+        found: dict[str, list[str]] = {}
+        for name in self._source_names(re.compile(r"[\w-]+|.*\.(sh|conf)")):
+            if self.has(name) and (self.directory / name).stat().st_size <= _MAX_SOURCE_BYTES:
+                found.setdefault(Path(name).name.removesuffix(".conf"), []).append(name)
+        return found
 
     def _read_sources(self, pattern: re.Pattern[str]) -> Mapping[str, str]:
         texts: dict[str, str] = {}

@@ -1,23 +1,84 @@
-"""Decide where the value of each secret comes from."""
+"""Decide where the value of each secret comes from, and keep secrets and local files out of images and sources."""
 
 from __future__ import annotations
 
+import os
 import posixpath
 import re
+from collections.abc import Sequence
 from contextlib import suppress
+from pathlib import Path
 
+from ..common.dockerfile import copied_paths
+from ..common.errors import InputError
 from ..config.services.keys.secrets import decode_secret
 from ..config.yaml.interpolation import InterpolationError, Interpolator
+from ..config.yaml.variables import DOTENV_FILE
+from ..importers.builds import build_paths
 from ..importers.model import ProjectDraft
 from ..importers.safety import internal_secrets, is_guessable, is_weak
 from ..importers.writer import secret_names
+from ..workspace.git import find_in_index
+from ..workspace.services_file import SERVICES_FILE
 from .model import Application
 from .repository import Repository
+
+PACKAGES = (".venv", "venv", "node_modules")
+_PROJECT_FILES = ("hosts.yml", SERVICES_FILE)  # editing them must not create a new version of the application
+_ENV_FILES = (DOTENV_FILE, ".env.local")
+_PRIVATE_IF_PRESENT = ("config/master.key", ".kamal", "db.sqlite3")
+_PRIVATE_NAME = re.compile(
+    r"(docker-)?compose([.-].+)?\.ya?ml|\.env\.(dev|prod|stag)\w*(\.local)?"
+)  # they can have passwords
+_SAMPLE_FILE = re.compile(r"(?i)(?<![a-z])(example|sample|template|dist)(?![a-z])")
+
+
+def exclude_private_files(repository: Repository, project: ProjectDraft, app: Application) -> None:
+    """Fill in `app.ignore`."""
+    if any(posixpath.normpath(str(draft.keys.get("source"))) == "." for draft in project.services):
+        app.ignore[".nexusignore"] = (*(f"/{name}" for name in _PROJECT_FILES), *_ENV_FILES, *PACKAGES)
+    if dockerfiles := [paths[1] for paths in map(build_paths, project.services) if paths and paths[0] == "."]:
+        present = [
+            name for name in (*_PRIVATE_IF_PRESENT, *app.development_data) if os.path.exists(repository.directory / name)
+        ]
+        private = dict.fromkeys(
+            (
+                ".git",
+                *_ENV_FILES,
+                *present,
+                *filter(_PRIVATE_NAME.fullmatch, repository.names),
+                *secret_files(project).values(),
+            )
+        )
+        _exclude_from_images(repository, dockerfiles, list(private), app)
+
+
+def _exclude_from_images(
+    repository: Repository, dockerfiles: Sequence[str], private: Sequence[str], app: Application
+) -> None:
+    """Exclude the private paths from the build context, except those that a COPY or a `!` pattern names."""
+    specific = [name for file in dockerfiles if repository.has(name := posixpath.normpath(f"{file}.dockerignore"))]
+    ignore_files = [".dockerignore", *(name for name in specific if "/" not in name)]
+    app.steps += [f"Add .nexus and .env to {name}, which replaces .dockerignore" for name in specific if "/" in name]
+    named = [path for file in dockerfiles for path in copied_paths(repository.read(file))]
+    for file in ignore_files:
+        with suppress(InputError):  # a link out of the project, for which the operator gets a manual step
+            named += re.findall(r"(?m)^!(\S+)", repository.read(file))
+    needed = {name for name in (*private, *PACKAGES) if any(Path(p.lstrip("/")).is_relative_to(name) for p in named)}
+    for file in ignore_files:
+        has_decided = file in repository.names and "Dockerfile" not in app.files  # on the packages
+        optional = private if has_decided else [*private, *PACKAGES]
+        app.ignore[file] = (".nexus", *_PROJECT_FILES, *(name for name in optional if name not in needed))
+    app.notes += [
+        f"{name} can end up in the image, because the Dockerfile or .dockerignore names it"
+        for name in private
+        if name in needed and os.path.lexists(repository.directory / name)
+    ]
 
 
 def collect_secrets(repository: Repository, project: ProjectDraft, app: Application) -> None:
     """Add each secret to `app` as one to store, to generate or to request. It may already list some to generate."""
-    internal = internal_secrets(project)
+    internal, signing_keys = internal_secrets(project), internal_secrets(project, only_signing_keys=True)
     for name in (name for name in secret_names(project) if name not in app.random_secrets):
         value = _secret_value(repository, project, name)
         if name in internal and is_weak(value):
@@ -26,8 +87,28 @@ def collect_secrets(repository: Repository, project: ProjectDraft, app: Applicat
                 _report_replacement(project, name, app)
         elif is_guessable(value, project):
             app.missing_secrets.append(name)
+        elif (file := _find_published(repository, value)) and name in signing_keys:
+            app.random_secrets.append(name)
+            app.notes.append(
+                f"{name} is published in {file}, so it gets a new value; for existing data: inv secrets.set {name}"
+            )
         else:
             app.secrets[name] = value
+            if file:
+                app.notes.append(f"{name} is published in {file}; unless existing data needs it: inv secrets.set {name}")
+
+
+def _find_published(repository: Repository, value: str) -> str:
+    """Return a sample file or a tracked one that contains the value, or an empty string."""
+    line = max(re.split(r"[\n$]", value), key=len)  # Compose doubles each $
+    if len(line) < len("password"):  # it would also match by chance
+        return ""
+    paths = (path for pattern in ("*", "*/*", "*/*/*") for path in repository.directory.glob(pattern))
+    for path in (path for path in paths if _SAMPLE_FILE.search(path.name) and path.is_file()):
+        with suppress(OSError):
+            if line.encode() in repository.files.read(name := path.relative_to(repository.directory).as_posix()):
+                return name
+    return find_in_index(repository.directory, line)
 
 
 def _report_replacement(project: ProjectDraft, name: str, app: Application) -> None:

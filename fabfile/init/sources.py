@@ -1,21 +1,28 @@
-"""The descriptions of an application that `init --from` chooses between."""
+"""The descriptions of an application that the operator chooses between."""
 
 from __future__ import annotations
 
+import os
 import posixpath
 import re
-from collections.abc import Collection
 from dataclasses import dataclass
 from enum import Enum, auto
+from pathlib import Path
 
 from ..common.errors import InputError
 from ..common.formatting import quote_value
 from . import stacks
+from .model import Questions
 from .packages import read_dependencies
 from .repository import PLAIN_PATH, Repository
 
 KAMAL_FILE = "config/deploy.yml"
 FRAMEWORK = "framework"
+_MAX_DEPTH = 3  # directories
+_NOT_THE_PROJECT = re.compile(r"\.(?!docker$).*|node_modules|venv|vendor")
+_NOT_FOR_PRODUCTION = re.compile(
+    r"(?i)(?<![a-z])(tests?|e2e|ci|docs?|dev\w*|local|debug|override|nginx|db|deb\w*|rpm)(?![a-z])|(^|/)examples?/"
+)
 
 
 class SourceKind(Enum):
@@ -31,8 +38,8 @@ class SourceKind(Enum):
 
 _FILE_NAMES = {
     SourceKind.KAMAL: re.escape(KAMAL_FILE),
-    SourceKind.COMPOSE: r"[^/]+\.ya?ml",  # only at the top, because its paths are copied to services.yml
-    SourceKind.DOCKERFILE: r"(?i)(?!.*\.dockerignore$).*(docker|container)file[^/]*",
+    SourceKind.COMPOSE: r".+\.ya?ml",
+    SourceKind.DOCKERFILE: r"(?i)(?!.*\.(dockerignore|md|j2|sh|py|[jt]s|go|rb)$).*(docker|container)file[^/]*",
     SourceKind.PROCFILE: r"Procfile[^/]*",
 }
 
@@ -45,12 +52,42 @@ class Source:
     path: str = ""
 
 
-def list_sources(repository: Repository, used: Collection[str] = ()) -> list[str]:
-    """Return the values of `--from` that suit this project, except the `used` ones."""
-    files = [name for name in (*repository.names, KAMAL_FILE) if _kind_of(repository, name)]
-    names = [name for name in files if _kind_of(repository, name) is not SourceKind.COMPOSE or "compose" in name]
-    names += [FRAMEWORK] if stacks.find_framework(repository, read_dependencies(repository)) else []
-    return [name for name in names if name not in used]
+def list_files(repository: Repository, *kinds: SourceKind) -> list[str]:
+    """Return the files of these kinds, by default of all, nearest to the top first."""
+    names = []
+    for parent, directories, files in os.walk(repository.directory):
+        path = Path(parent).relative_to(repository.directory)
+        directories[:] = [d for d in directories if len(path.parts) < _MAX_DEPTH and not _NOT_THE_PROJECT.fullmatch(d)]
+        for name in ((path / file).as_posix() for file in files):
+            kind = _kind_of(repository, name)
+            if kind and kind in (kinds or _FILE_NAMES) and (kind is not SourceKind.COMPOSE or "compose" in name):
+                names.append(name)
+    return sorted(names, key=lambda name: (name.count("/"), name))
+
+
+def production_candidates(repository: Repository, kind: SourceKind) -> list[str]:
+    """Return the files of a kind whose path suggests no other purpose, the most likely one first."""
+    names = (name for name in list_files(repository, kind) if not _NOT_FOR_PRODUCTION.search(name))
+    return sorted(names, key=lambda name: ("prod" not in name, name.count("/"), len(name)))
+
+
+def list_sources(repository: Repository) -> list[str]:
+    """Return the values of `--from` that suit this project."""
+    return list_files(repository) + [FRAMEWORK] * bool(stacks.find_framework(repository, read_dependencies(repository)))
+
+
+def choose_source(repository: Repository, questions: Questions, default: str) -> Source:
+    """Ask which description to read. `default` is the automatic choice, which need not be a file."""
+    choices = list(dict.fromkeys(filter(None, (default, *list_sources(repository)))))
+    by_number = {str(number): name for number, name in enumerate(choices, 1)}
+    listing = "".join(f"\n  {number}. {name}" for number, name in by_number.items())
+    answer = questions.ask(
+        "Which one describes production?",
+        "1",
+        lambda text: "" if text in (*by_number, *choices) else f"Enter a number from 1 to {len(choices)}.",
+        intro=f"This project has several descriptions:{listing}",
+    )
+    return Source() if (name := by_number.get(answer, answer)) == default else parse_source(repository, name)
 
 
 def parse_source(repository: Repository, text: str) -> Source:
@@ -60,7 +97,7 @@ def parse_source(repository: Repository, text: str) -> Source:
     path = posixpath.normpath(text).removeprefix(f"{repository.directory}/")
     if kind := _kind_of(repository, path):
         return Source(kind, path)
-    problem = "must be a Dockerfile in this project, or a Compose file or Procfile in this directory"
+    problem = "must be a Compose file or a Dockerfile in this project, or a Procfile in this directory"
     choices = ", ".join(list_sources(repository))
     raise InputError(
         [f"--from {quote_value(text)}: {problem if repository.has(path) else 'file not found'}"],
@@ -69,6 +106,7 @@ def parse_source(repository: Repository, text: str) -> Source:
 
 
 def _kind_of(repository: Repository, path: str) -> SourceKind | None:
-    if not (repository.has(path) and PLAIN_PATH.fullmatch(path)) or path.startswith(("/", "../")):
-        return None
-    return next((kind for kind, pattern in _FILE_NAMES.items() if re.fullmatch(pattern, path)), None)
+    kind = next((kind for kind, pattern in _FILE_NAMES.items() if re.fullmatch(pattern, path)), None)
+    return (
+        kind if kind and PLAIN_PATH.fullmatch(path) and repository.has(path) and not path.startswith(("/", "../")) else None
+    )

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
+from ..common.dockerfile import parse_dockerfile
 from ..common.formatting import join_truncated
 from ..config.yaml.variables import load_env_file
 from ..importers.model import as_mapping
@@ -21,6 +22,7 @@ from .stacks import loaded_files
 _EXAMPLE_FILES = (
     ".env.production.example",
     ".env.example",
+    ".env.local.example",
     ".env.sample",
     ".env.template",
     ".env.dist",
@@ -60,9 +62,9 @@ _READ_BY_LIBRARIES = {
     "@sveltejs/adapter-node": ("ORIGIN",),
 }
 _OWN_DOMAIN = re.compile(r"((DEFAULT|APP|SITE)_)?DOMAIN")
-_NOT_FOR_PRODUCTION = re.compile(
-    r"(?i)localhost|127\.0\.0\.1|example|\b(dev|development|debug|local|test|console)\b|your|^my-|change|fix.?me|xxx|\*\*|<.*>"
-)
+_PLACEHOLDER = re.compile(r"(?i)example|your|^my-|change|fix.?me|xxx|\*\*|<.*>")
+LOCAL_URL = re.compile(r"(?i)\b(https?|wss?)://(localhost|127\.0\.0\.1|0\.0\.0\.0)(?![\w.-])")
+_FOR_DEVELOPMENT = re.compile(r"(?i)localhost|127\.0\.0\.1|\b(dev|development|debug|local|test|console)\b")
 _SETS_SIGNING_KEY = (
     r"""(?:\b(?:JWT_)?SECRET_KEY["'\]]*|\.secret_key|(?:[sS]ession\(\{[^}]{0,300}?\b|JWT_|jwt)(?i:secret)) *[:=] *"""
 )
@@ -86,14 +88,13 @@ class Variables:
     """The variables of an application.
 
     Attributes:
-        examples: The values in its example file, whose path is `example_file`.
+        examples: The values in its example file.
         names: All that it is known to read, including the examples.
         required: Those that it reads without a default.
         declared: Those in app.json.
         generated: The signing keys, and those for which app.json requests a random value.
     """
 
-    example_file: str
     examples: Mapping[str, str]
     names: tuple[str, ...]
     required: frozenset[str]
@@ -109,12 +110,12 @@ def read_variables(repository: Repository, dockerfile: str) -> Variables:
     """Read the code, app.json, and the example file at the top or next to the Dockerfile."""
     files = (posixpath.join(parent, name) for parent in (posixpath.dirname(dockerfile), "") for name in _EXAMPLE_FILES)
     file = next(filter(repository.has, files), "")
-    entries = load_env_file(file, repository.files.read, lambda _: "")[0] if file else {}
-    examples = {name: entry.value or "" for name, entry in entries.items()}
+    examples = _read_examples(repository, file) if file else {}
     declared = as_mapping(read_json(repository, "app.json").get("env"))
     names = [*examples, *(name for name in declared if name.isascii() and name.isidentifier())]
     names += (match[1] for pattern in _READS for _, match in repository.search(pattern))
-    names += filter(is_signing_key, _library_variables(read_dependencies(repository)))
+    in_image = dict(parse_dockerfile(dockerfile and repository.read(dockerfile)).env)
+    names += filter(is_signing_key, (*in_image, *_library_variables(read_dependencies(repository))))
     names += ["DATABASE_URL"] * any(repository.search(r"\bdj_database_url\.config\(|\benv\.db(_url)?\((\)|default)"))
     for _, match in repository.search(_DESTRUCTURING):
         names += re.findall(rf"(?:^|,)\s*{_NAME}", match[1])
@@ -129,7 +130,6 @@ def read_variables(repository: Repository, dockerfile: str) -> Variables:
     generated = [name for name in declared if as_mapping(declared[name]).get("generator") == "secret"]
     generated += (*filter(is_signing_key, names), *(match[1] for _, match in repository.search(_SIGNING_KEY_VARIABLE)))
     return Variables(
-        example_file=file,
         examples=examples,
         names=tuple(name for name in dict.fromkeys(names) if not _SET_BY_THE_PLATFORM.fullmatch(name)),
         required=frozenset(required),
@@ -138,12 +138,28 @@ def read_variables(repository: Repository, dockerfile: str) -> Variables:
     )
 
 
-def choose_values(variables: Variables, domain: str, settings: Settings, app: Application) -> None:
-    """Add a value for each variable that `settings` lacks, or else a step or a note. No example secret is used."""
-    open_names, optional, credentials = [], [], []
+def _read_examples(repository: Repository, file: str) -> dict[str, str]:
+    """A reference to a variable that the file does not define becomes a placeholder."""
+
+    def read(lookup: Callable[[str], str | None]) -> dict[str, str]:
+        return {name: entry.value or "" for name, entry in load_env_file(file, repository.files.read, lookup)[0].items()}
+
+    unresolved = read(lambda name: f"<{name}>")
+    return read(lambda _: None) or read(lambda name: None if name in unresolved else f"<{name}>") or unresolved
+
+
+def choose_values(variables: Variables, domain: str, settings: Settings, app: Application, *, trusts_code: bool) -> None:
+    """Add a value for each variable that `settings` lacks, or else a step or a comment. No example secret is used.
+
+    Args:
+        trusts_code: Whether a variable counts as needed if only the code suggests that. A Dockerfile may select other code.
+    """
+    open_names, optional = [], []
     for name in (name for name in variables.names if name not in settings.env and name not in settings.secrets):
         example = variables.examples.get(name, "")
-        is_needed = name in variables.required or bool(example)
+        is_declared = name in variables.examples or name in variables.declared
+        is_unusable = _PLACEHOLDER.search(example) or LOCAL_URL.search(example)
+        is_needed = is_unusable or (name in variables.required and (is_declared or trusts_code))
         if name in variables.generated:
             settings.generate(name)
         elif name.endswith("ALLOWED_HOSTS"):
@@ -156,33 +172,28 @@ def choose_values(variables: Variables, domain: str, settings: Settings, app: Ap
                 settings.env[name] = example
         elif address := own_address(name, example, domain):
             settings.env[name] = address
-        elif is_needed and is_secret(name, example or "unset"):
+        elif (is_needed or example) and is_secret(name, example or "unset"):
             settings.secrets[name] = name
-        elif example and not _NOT_FOR_PRODUCTION.search(example):
+        elif example and not (is_unusable or _FOR_DEVELOPMENT.search(example)):
             settings.env[name] = escape_interpolation(example)
         elif is_needed:
             open_names.append(name)
-        elif name in variables.examples or name in variables.declared:
+        elif is_declared or name in variables.required or is_secret(name, "unset"):
             optional.append(name)
-        elif is_secret(name, "unset"):
-            credentials.append(name)
     settings.unset += open_names
     if open_names:
-        app.steps.append(f"Set {', '.join(open_names)} under env in services.yml: no value for production was found")
-    if credentials:
-        app.comments.append(
-            f"the code also reads {join_truncated(credentials, 12)}; to set them, see docs/guides/configuration.md"
+        app.steps.append(
+            f"Set {', '.join(open_names)} under env in services.yml, unless optional: no value for production was found"
         )
     if optional:
-        listed = join_truncated(optional, 12)
-        app.comments.append(f"{variables.example_file or 'app.json'} also lists {listed}; see docs/guides/configuration.md")
+        app.comments.append(f"the application may also read {join_truncated(optional, 20)}: docs/guides/configuration.md")
 
 
 def library_values(dependencies: frozenset[str], domain: str, app: Application) -> dict[str, str]:
     """Return what libraries need behind a load balancer. Without it, pages load but logins fail."""
     names = [name for name in _library_variables(dependencies) if not is_signing_key(name)]
     if domain == ANY_DOMAIN and (urls := list(filter(_OWN_ORIGIN.fullmatch, names))):
-        app.steps.append(f"Set {', '.join(urls)} under env in services.yml to the site's URL: logins fail without it")
+        app.notes.append(f"logins may fail until {', '.join(urls)} under env in services.yml is the site's URL")
         names = [name for name in names if name not in urls]
     return {name: f"https://{domain}" if _OWN_ORIGIN.fullmatch(name) else "true" for name in names}
 

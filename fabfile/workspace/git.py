@@ -60,6 +60,11 @@ def list_tracked_files(directory: Path) -> list[str]:
     return sorted(path.relative_to(directory).as_posix() for path in paths)
 
 
+def find_in_index(directory: Path, line: str) -> str:
+    """Return a tracked file that contains the text, or an empty string. Uncommitted edits do not count."""
+    return (_run_git(directory, "grep", "--cached", "-Flzf", "-", stdin=line) or "").partition("\0")[0]
+
+
 def checkout_id(directory: Path) -> str:
     """Return an ID of the project directory. A new clone at the same path usually gets another one."""
     return blob_id(f"{directory.resolve()} {directory.stat().st_ino}")[:_ID_LENGTH]
@@ -166,13 +171,13 @@ def _output(directory: Path, *args: str) -> str:
     return _run_git(directory, *args) or ""
 
 
-def _run_git(directory: Path, *args: str) -> str | None:
+def _run_git(directory: Path, *args: str, stdin: str = "") -> str | None:
     """Return Git's output, or None if it is missing, fails or times out. The repository's fsmonitor is never started."""
     argv = ["git", "-C", str(directory), "-c", "core.fsmonitor=false", *args]
     try:
         return subprocess.run(
             argv,
-            stdin=subprocess.DEVNULL,
+            input=stdin,
             capture_output=True,
             text=True,
             errors="replace",

@@ -76,7 +76,10 @@ def run_in_terminal(
         with suppress(OSError):  # Linux reports the end of the output as EIO
             while chunk := os.read(reader, 65536):
                 output.extend(chunk)
-                if confirm and (answer := expected_answer(_ESCAPES.sub("", output[-1000:].decode(errors="ignore")))):
+                if (
+                    confirm
+                    and (answer := expected_answer(_ESCAPES.sub("", output[-1000:].decode(errors="ignore")))) is not None
+                ):
                     os.write(reader, f"{answer}\n".encode())
 
     thread = threading.Thread(target=read, daemon=True)

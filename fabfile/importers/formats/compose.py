@@ -25,8 +25,7 @@ from ..values import (
     try_interpolate,
     unique_names,
 )
-from .compose_dependencies import apply_dependencies
-from .compose_jobs import convert_one_off_services
+from .compose_jobs import apply_dependencies, convert_one_off_services
 from .compose_keys import (
     EQUIVALENT_KEYS,
     IGNORED_KEYS,
@@ -131,7 +130,7 @@ def _mark_locally_built_images(project: ProjectDraft) -> None:
     for draft in project.services:
         image = draft.keys.get("image")
         if image in built and "build" not in draft.keys and image is not None:
-            draft.set_key("local", True)
+            draft.keys["local"] = True
 
 
 def _service_name(compose_name: str) -> str:
@@ -152,7 +151,7 @@ def _read_service(draft: ServiceDraft, service: Mapping[str, Any], context: Comp
             consume(value)
             draft.note_ignored(key)
         elif key in EQUIVALENT_KEYS:
-            draft.set_key(EQUIVALENT_KEYS[key], consume(value), key)
+            draft.keys[EQUIVALENT_KEYS[key]] = consume(value)
         elif key in KEY_HANDLERS:
             KEY_HANDLERS[key](draft, value, context)
         else:

@@ -174,7 +174,7 @@ def _read_healthcheck(draft: ServiceDraft, value: Any, context: ComposeContext) 
     if healthcheck.get("start_interval"):
         draft.note_ignored("healthcheck.start_interval")  # a failing check runs every second
     if is_true(context.interpolate(healthcheck.get("disable"))) or test in (["NONE"], "NONE"):
-        draft.set_key("check", "ttl")
+        draft.keys["check"] = "ttl"
     elif argv := _healthcheck_argv(test):
         set_docker_check(draft, argv, settings, "healthcheck")
     elif not set_image_check(draft, read_stage(draft.keys.get("build"), context.files).healthcheck, settings):
@@ -199,6 +199,7 @@ def _read_environment(draft: ServiceDraft, value: Any, context: ComposeContext) 
         may_be_omitted = context.has_dotenv or not is_secret(name, f"${{{source_variable}}}")
         if is_optional and may_be_omitted and text != f"${{{source_variable}}}":
             unset.append(name)
+            draft.unset_variables += [name] * (text is None)
             continue
         draft.env[name] = f"${{{name}}}" if text is None else text
         if is_optional:
@@ -504,7 +505,7 @@ def _read_x_ports(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
 
 def _mapping_handler(key: str) -> KeyHandler:
     """Return a handler for a key that takes a mapping or a list of `NAME=value`."""
-    return lambda draft, value, _: draft.set_key(key, as_key_values(value))
+    return lambda draft, value, _: draft.keys.update({key: as_key_values(value)})
 
 
 def _read_extra_hosts(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
@@ -513,7 +514,7 @@ def _read_extra_hosts(draft: ServiceDraft, value: Any, _: ComposeContext) -> Non
 
 
 def _read_x_pre_deploy(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
-    draft.set_key("release", to_argv(as_mapping(value).get("command", value)), "x-pre_deploy")
+    draft.keys["release"] = to_argv(as_mapping(value).get("command", value))
 
 
 KEY_HANDLERS: Mapping[str, KeyHandler] = {
@@ -554,6 +555,6 @@ KEY_HANDLERS: Mapping[str, KeyHandler] = {
     "logging": _read_logging,
     "log_driver": lambda draft, value, context: _read_logging(draft, {"driver": value}, context),
     "pull_policy": lambda draft, value, _: (
-        draft.set_key("pull", "always", "pull_policy") if value == "always" else draft.note_ignored("pull_policy")
+        draft.keys.update(pull="always") if value == "always" else draft.note_ignored("pull_policy")
     ),
 }

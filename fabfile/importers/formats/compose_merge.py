@@ -145,7 +145,8 @@ def _rebase(document: dict[str, Any], directory: str, lookup: VariableLookup) ->
 
     def moved(value: Any) -> Any:
         path = try_interpolate(value, lookup)
-        return f"./{_join(directory, path)}" if isinstance(path, str) and not _NOT_RELATIVE.search(path) else value
+        is_relative = isinstance(path, str) and not _NOT_RELATIVE.search(path)
+        return f"./{_join(directory, path)}".removesuffix("/.") if is_relative else value
 
     def move_key(settings: Any, key: str) -> Any:
         return {**settings, key: moved(settings[key])} if key in as_mapping(settings) else settings

@@ -69,19 +69,17 @@ def read_docker_options(
         elif name == "pids-limit":
             draft.set_pids_limit(value, input_key)
         elif name == "ulimit":
-            draft.set_key(
-                "ulimits", {key: _parse_ulimit(text or "") for key, text in as_key_values(value).items()}, input_key
-            )
+            draft.keys["ulimits"] = {key: _parse_ulimit(text or "") for key, text in as_key_values(value).items()}
         elif name == "sysctl":
-            draft.set_key("sysctls", as_key_values(value), input_key)
+            draft.keys["sysctls"] = as_key_values(value)
         elif name == "env":
             draft.env.update({key: text or "" for key, text in as_key_values(value).items()})
         elif name in ("init", "read-only"):
-            draft.set_key(name.replace("-", "_"), is_true(value), input_key)
+            draft.keys[name.replace("-", "_")] = is_true(value)
         elif name in _SIZE_OPTIONS:
             draft.keys[_SIZE_OPTIONS[name]] = to_megabytes(value)
         elif key := _EQUIVALENT_OPTIONS.get(name):
-            draft.set_key(key, as_list(value) if key in _LIST_KEYS else value, input_key)
+            draft.keys[key] = as_list(value) if key in _LIST_KEYS else value
         elif name == "security-opt":
             draft.note_unsupported(input_key, SECURITY_OPT_REASON)
         elif name in _IGNORED_OPTIONS:

@@ -20,7 +20,7 @@ from ...config.yaml.document import YamlDocument
 from ...config.yaml.file_reader import describe_read_error
 from ...config.yaml.interpolation import VariableLookup
 from ..builds import read_build, read_stage
-from ..model import SUPPORTS_IMAGE_BUILDS, ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
+from ..model import ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
 from ..mounts import add_database_volume, add_mount, find_writable_directories
 from ..networks import join_network
 from ..ports import parse_port_entry
@@ -215,12 +215,8 @@ def _deep_merge(base: Mapping[str, Any], override: Mapping[str, Any]) -> Mapping
 
 
 def _note_global_settings(project: ProjectDraft, top: Mapping[str, Any]) -> None:
-    registry = as_mapping(top.get("registry"))
-    if SUPPORTS_IMAGE_BUILDS:
+    if top.get("registry"):
         project.add_note("needless", "registry")  # images are copied from the operator's Docker to the workers
-    elif registry:
-        server = registry.get("server", "docker.io")
-        project.add_note("decide", "registry", f"{server}: the workers must log in to this registry before they can pull")
     if "error_pages_path" in top:
         project.add_note("lost", "error_pages_path", "the load balancers serve their own error pages")
     if "traefik" in top:
@@ -265,7 +261,7 @@ def _read_role(
             top.get("deploy_timeout"),
         )
         if directory := str(settings.get("asset_path") or top.get("asset_path") or "").partition(":")[0]:
-            draft.set_key("assets", directory, "asset_path")
+            draft.keys["assets"] = directory
     else:
         read_proxy_labels(draft, labels)
         if is_primary and draft.env.get("PORT", "").isdecimal():
@@ -335,13 +331,13 @@ def _read_proxy(
     hosts = [host if re.search(r"[.$]", host) else "*" for host in _collect_values(proxy, "host", "hosts")]
     if canonical := proxy.get("canonical_host"):
         hosts = [str(canonical), *(host for host in hosts if host != canonical)]
-        draft.set_key("redirect", True, "proxy.canonical_host")
+        draft.keys["redirect"] = True
     prefixes = _collect_values(proxy, "path_prefix", "path_prefixes")
     add_routes(draft, [(host, path) for host in hosts for path in prefixes or ["/"]])
     if prefixes and is_true(proxy.get("strip_path_prefix", "true")):
-        draft.set_key("strip", True, "proxy.strip_path_prefix")
+        draft.keys["strip"] = True
     if size := as_mapping(proxy.get("buffering")).get("max_request_body"):
-        draft.set_key("max_body", to_megabytes(size), "proxy.buffering.max_request_body")
+        draft.keys["max_body"] = to_megabytes(size)
     for route in (draft.keys, *draft.keys.get("routes", ())):
         if "*" in as_list(route.get("domain")) and "*" not in _collect_values(proxy, "host", "hosts"):
             draft.deny_access(route, "allow_from", "proxy.host is a local name")

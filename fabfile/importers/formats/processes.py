@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 
 from ...config.services.keys.process import find_shell_syntax
-from ..model import SUPPORTED_KEYS, ServiceDraft
+from ..model import ServiceDraft
 from ..values import escape_interpolation, to_argv
 
 _PORT_ARGUMENT = re.compile(
@@ -58,15 +58,3 @@ def _bind_to_all_interfaces(draft: ServiceDraft, argv: Sequence[str], key: str) 
         return f"{option}{new}"
 
     return _LOCAL_BIND_OPTION.sub(replace_address, "\0".join(argv)).split("\0")
-
-
-def set_project_source(draft: ServiceDraft, key: str) -> None:
-    """Configure how a program in the project directory gets to the workers."""
-    if "source" in SUPPORTED_KEYS:
-        draft.keys["source"] = "."
-        return
-    directory = draft.keys.setdefault("working_dir", "/srv/app")
-    draft.note_decision(key, f"the program must be installed in {directory} on the workers")
-    program = str(draft.keys["command"][0])
-    if "/" in program and not program.startswith("/"):
-        draft.keys["command"] = [f"{directory}/{program.removeprefix('./')}", *draft.keys["command"][1:]]

@@ -7,10 +7,10 @@ import re
 from ...config.yaml.file_reader import FileReader
 from ...config.yaml.interpolation import VariableLookup
 from ...config.yaml.variables import DOTENV_FILE, load_env_file
-from ..model import SUPPORTED_KEYS, ProjectDraft, ServiceDraft
+from ..model import ProjectDraft, ServiceDraft
 from ..secrets import import_env_file
 from ..values import escape_interpolation, to_argv
-from .processes import set_command, set_project_source
+from .processes import set_command
 
 _PROCESS_LINE = re.compile(r"([A-Za-z0-9_-]+):\s*(.+)")
 _DEFAULT_PORT = 5000  # Foreman's and Heroku's first port
@@ -34,12 +34,12 @@ def read_procfile(text: str, read: FileReader, lookup: VariableLookup) -> Projec
             draft.listen_port = draft.listen_port or _DEFAULT_PORT
         if match[1] == "web":
             draft.note_decision("domain", "the previous platform assigned one; set domain: NAME to make the service public")
-        set_project_source(draft, match[1])
+        draft.keys["source"] = "."
         project.services.append(draft)
     if release:
         _set_release_command(project, release)
     _read_dotenv(project, read, lookup)
-    if "source" in SUPPORTED_KEYS and project.services:
+    if project.services:
         project.add_note(
             "decide",
             "source",
@@ -64,7 +64,7 @@ def _read_dotenv(project: ProjectDraft, read: FileReader, lookup: VariableLookup
 
 def _set_release_command(project: ProjectDraft, line: str) -> None:
     first = next((d for d in project.services if d.name == "web"), project.services[0] if project.services else None)
-    if first is not None and "release" in SUPPORTED_KEYS:
+    if first is not None:
         argv = to_argv(escape_interpolation(line), for_shell=True)
         is_relative = "/" in argv[0] and not argv[0].startswith("/")  # a shell resolves it from the working directory
         first.keys["release"] = ["sh", "-c", f"exec {escape_interpolation(line)}"] if is_relative else argv

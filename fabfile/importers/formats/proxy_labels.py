@@ -13,10 +13,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from ..model import SUPPORTED_KEYS, ExposedPort, ServiceDraft, as_mapping
+from ..model import ExposedPort, ServiceDraft, as_mapping
 from ..values import as_key_values, as_list, is_true, to_argv, unique_names
 
-_SUPPORTS_DOMAIN_LISTS = "redirect" in SUPPORTED_KEYS  # `redirect` points to the first domain, so it implies a list
 _HOST_RULE = re.compile(r"Host\(([^)]*)\)")
 _HOST_REGEXP_RULE = re.compile(r"HostRegexp\(((?:[`'\"][^`'\"]*[`'\"][,\s]*)*)\)")
 _PATH_ONLY_RULE = re.compile(r"PathPrefix\([^)]*\)")
@@ -73,7 +72,7 @@ def read_proxy_labels(draft: ServiceDraft, labels: Mapping[str, str | None]) -> 
         elif _PORT_LABEL.fullmatch(label):
             draft.listen_port = int(text) if text.isdecimal() else None
         elif _SCHEME_LABEL.fullmatch(label) and text in ("https", "h2c"):
-            draft.set_key("scheme", text, "labels (scheme)")
+            draft.keys["scheme"] = text
         elif re.fullmatch(r"caddy(_[0-9]+)?", label):
             names = [
                 "*" if name in _CATCH_ALL_ADDRESSES else re.sub(r"https?://", "", name) for name in re.split(r"[\s,]+", text)
@@ -83,9 +82,9 @@ def read_proxy_labels(draft: ServiceDraft, labels: Mapping[str, str | None]) -> 
             port = re.search(r"upstreams (?:https? )?([0-9]+)", text)
             draft.listen_port = int(port[1]) if port else draft.listen_port
             if "upstreams https" in text:
-                draft.set_key("scheme", "https", "labels (caddy)")
+                draft.keys["scheme"] = "https"
         elif _CADDY_TLS_LABEL.fullmatch(label):
-            draft.set_key("scheme", "https", "labels (caddy)")
+            draft.keys["scheme"] = "https"
         elif (
             label.startswith(("traefik.", "caddy"))
             and not _IGNORED_PROXY_LABEL.fullmatch(label)
@@ -203,7 +202,7 @@ def _read_middleware_label(draft: ServiceDraft, label: str, text: str, users: li
         draft.note_decision("labels (basicauth)", "the labels contain only password hashes; set the passwords again")
     elif kind in ("forwardauth", "ipallowlist", "ipwhitelist"):
         draft.note_unsupported_label(label, f"the route is open to everyone until you set {kinds[kind]}")
-    elif kind and kinds[kind] in SUPPORTED_KEYS:
+    elif kind:
         draft.note_decision("labels", f"{label.split('.')[-1]} of {kind}: use {kinds[kind]} instead")
     else:
         draft.note_unsupported_label(label, "not supported by the load balancers")
@@ -247,7 +246,7 @@ def add_routes(draft: ServiceDraft, routes: list[tuple[str, str]], settings: Map
     becomes a list instead. `settings` are added to the new items of `routes`.
     """
     routes = list(dict.fromkeys(routes))
-    if _SUPPORTS_DOMAIN_LISTS and len(routes) > 1 and len({path for _, path in routes}) == 1 and "domain" not in draft.keys:
+    if len(routes) > 1 and len({path for _, path in routes}) == 1 and "domain" not in draft.keys:
         draft.keys["domain"] = [domain for domain, _ in routes]
         if routes[0][1] != "/":
             draft.keys["path"] = routes[0][1]

@@ -13,8 +13,8 @@ from fabfile.common.dockerfile import parse_dockerfile
 from fabfile.common.errors import InputError
 from fabfile.importers.model import LOOPBACK_ONLY
 from fabfile.init.application import describe_application
-from fabfile.init.files import plan_ignore_files, writing
 from fabfile.init.model import Application
+from fabfile.init.operations import plan_ignore_files, writing
 
 
 def describe(directory: Path, files: dict[str, str], **options: Any) -> tuple[Application, dict[str, Any]]:
@@ -115,7 +115,7 @@ def test_dockerfile(tmp_path: Path) -> None:
     assert services["web"]["volumes"] == ["web-data:/data"]
     assert {".nexus", "hosts.yml", ".env"} <= set(app.ignore[".dockerignore"])
     assert "node_modules" not in app.ignore[".dockerignore"]
-    assert "EXPOSE" in app.steps[0]
+    assert ("EXPOSE" in str(app.notes), app.steps) == (True, [])
 
 
 @pytest.mark.parametrize(
@@ -236,12 +236,6 @@ def test_secrets_in_app_json_are_generated(tmp_path: Path) -> None:
     app, services = describe(tmp_path, {"Procfile": "web: serve\nqueue: work", "app.json": manifest})
     assert app.random_secrets == list(services["web"]["secrets"]) == list(services["queue"]["secrets"]) == ["COOKIE"]
     assert any("REGION" in note for note in app.comments)
-
-
-def test_django_must_allow_the_domain(tmp_path: Path) -> None:
-    app, _ = describe(tmp_path, {"Procfile": "web: serve", "manage.py": ""}, domain="example.org")
-    [step] = app.steps
-    assert "ALLOWED_HOSTS includes example.org" in step
 
 
 @pytest.mark.parametrize(("package", "output"), [("react-scripts", "./build"), ("@vue/cli-service", "./dist")])

@@ -117,23 +117,6 @@ def test_dns_is_named_unless_the_cluster_manages_the_domain(tmp_path: Path) -> N
     assert not list(cluster_points(managed, ["example.org"]))
 
 
-@pytest.mark.parametrize(
-    ("keys", "is_cache"),
-    [
-        ("", True),
-        ("command: --maxmemory 9m", True),
-        ("command: --save 60 1", False),
-        *((f"volumes: ['{source}:/data']", False) for source in ("db", "./db", "../db", "~/db", ".")),
-        ("volumes: ['./dump.rdb:/data/dump.rdb']", False),
-    ],
-)
-def test_cache_gets_no_volume_and_writes_no_dump(tmp_path: Path, keys: str, is_cache: bool) -> None:
-    app, _ = convert(tmp_path, f"image: redis, {keys}")
-    redis = parse_services(app.files["services.yml"], Path("services.yml"), null_reader, {}).service("db")
-    assert (not redis.volumes) == ((redis.command or ())[-2:] == ("--save", "")) == is_cache
-    assert "/data" in redis.mount_targets
-
-
 @pytest.mark.parametrize(("script", "is_converted"), [("createdb b", True), ("createuser b", False)])
 def test_client_may_create_databases_but_not_users(tmp_path: Path, script: str, is_converted: bool) -> None:
     services = convert(tmp_path, PLAIN, {"a.sh": script}, web="image: shop, command: ./a.sh")[1]

@@ -85,7 +85,7 @@ def test_checkout_replaces_its_published_image(tmp_path: Path) -> None:
 def test_django_without_default_settings(tmp_path: Path) -> None:
     files = {**DJANGO, "manage.py": "from django.core.management import x", "Procfile": "web: gunicorn shop.wsgi"}
     app, _ = describe(tmp_path, {**files, "shop/models.py": "photo = models.ImageField()"})
-    assert ("from shop.settings import" in app.files["nexus_settings.py"], "MEDIA_URL" in str(app.steps)) == (True, True)
+    assert ("from shop.settings import" in app.files["nexus_settings.py"], "MEDIA_URL" in str(app.notes)) == (True, True)
     assert describe(tmp_path, PLAIN)[1]["web"]["env"]["DJANGO_SETTINGS_MODULE"] == "shop.settings"
 
 
@@ -121,7 +121,7 @@ def test_host_path_is_a_step_and_a_placeholder_is_a_volume(tmp_path: Path) -> No
 def test_login_library_gets_its_address(tmp_path: Path, files: dict[str, str]) -> None:
     env = describe(tmp_path, files | node("next", "next-auth"), domain="a.org")[1]["web"]["env"]
     assert (env["AUTH_TRUST_HOST"], env["AUTH_URL"]) == ("true", "https://a.org")
-    assert "AUTH_URL" in str(describe(tmp_path, {})[0].steps)
+    assert "AUTH_URL" in str(describe(tmp_path, {})[0].notes)
 
 
 def test_zero_limits_and_unused_settings_are_not_reported(tmp_path: Path) -> None:
@@ -149,9 +149,9 @@ def test_code_gets_the_variables_that_it_shared_with_its_database_through_dotenv
 @pytest.mark.parametrize(
     ("files", "word"),
     [
-        (compose(WEB + ", environment: {APP_PIN: '${APP_PIN:-}'}"), "APP_PIN"),
-        ({**PLAIN, "settings.py": "INSTALLED_APPS = ['django.contrib.staticfiles']"}, "collectstatic"),
         ({**PLAIN, "compose.yml": "services: {db: {image: postgres}}"}, "read DATABASE_URL"),
+        (compose(WEB + ", environment: {CONFIG: config.DevelopmentConfig}"), "Set CONFIG for production"),
+        (compose(others="db: {image: 'postgres:17'}"), "POSTGRES_PASSWORD"),
     ],
 )
 def test_required_action_is_a_step(tmp_path: Path, files: dict[str, str], word: str) -> None:

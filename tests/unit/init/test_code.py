@@ -12,7 +12,6 @@ import pytest
 
 from fabfile.common.dockerfile import parse_dockerfile
 from fabfile.common.errors import InputError
-from fabfile.init.production import NO_MIGRATION
 from tests.unit.init.test_application import describe, image_lacks
 
 PLAIN = {"Dockerfile": 'FROM python:3.13-slim\nWORKDIR /app\nCOPY . .\nEXPOSE 8000\nCMD ["python", "server.py"]\n'}
@@ -102,9 +101,8 @@ def test_signing_key_is_recognized_by_its_use(tmp_path: Path, code: str, is_fixe
 def test_kamal_precedes_the_dockerfile(tmp_path: Path) -> None:
     kamal = "service: shop\nimage: a/shop\nservers: [192.0.2.1]\nproxy: {host: shop.example.org, app_port: 8000}\n"
     kamal += "env: {secret: [MAIL_KEY]}\nvolumes: ['data:/app/data']"
-    app, services = describe(tmp_path, {**PLAIN, "config/deploy.yml": kamal, "fly.toml": ""})
+    app, services = describe(tmp_path, {**PLAIN, "config/deploy.yml": kamal})
     assert (services["shop"]["volumes"], app.missing_secrets) == (["data:/app/data"], ["MAIL_KEY"])
-    assert any("fly.toml" in note for note in app.comments)
 
 
 @pytest.mark.parametrize(
@@ -143,7 +141,7 @@ def test_database_comes_with_the_application(tmp_path: Path, files: dict[str, st
     if "postgres" not in database:
         assert {"check", "backup", "restore"} <= database.keys() - {"publish", "domain"}
         assert "backup" in database["volumes"][0]
-    assert (app.secrets, app.missing_secrets, {*app.steps} - {NO_MIGRATION}) == ({}, [], set())
+    assert (app.secrets, app.missing_secrets, {*app.steps}) == ({}, [], set())
     assert set(database["secrets"].values()) <= set(app.random_secrets)
 
 
@@ -161,7 +159,7 @@ def test_example_file_gives_no_development_value(tmp_path: Path) -> None:
     app, services = describe(tmp_path, {**PLAIN, ".env.example": example + "STRIPE_KEY=sk_x\nSENTRY_DSN="}, domain="a.org")
     assert services["web"]["env"] == {"DEBUG": "False", "SITE_URL": "https://a.org", "PAGE_SIZE": 20}
     assert (app.secrets, app.random_secrets, app.missing_secrets) == ({}, ["SECRET_KEY"], ["STRIPE_KEY"])
-    assert ("MAIL_HOST" in app.steps[0], "SENTRY_DSN" in app.comments[0]) == (True, True)
+    assert (app.steps, "MAIL_HOST, SENTRY_DSN" in app.comments[0]) == ([], True)
 
 
 @pytest.mark.parametrize(
@@ -193,7 +191,7 @@ def test_files_get_a_volume_or_a_step(tmp_path: Path, files: dict[str, str], vol
     app, services = describe(tmp_path, files, workers=2)
     web: dict[str, Any] = services["web"]
     assert [entry.split(":")[1] for entry in web.get("volumes", ())] == ([volume] if volume else [])
-    assert (any("each restart deletes" in step for step in app.steps), "replicas" in web) == (volume is None, False)
+    assert ("each restart deletes" in str(app.steps + app.notes), "replicas" in web) == (volume is None, False)
 
 
 def test_development_database_stays_out_of_the_image(tmp_path: Path) -> None:
@@ -217,24 +215,19 @@ def test_imported_code_gets_its_signing_key_and_migration(tmp_path: Path) -> Non
     files = {"compose.yml": compose, "alembic.ini": "", ".env.example": "JWT_SECRET=sample\nMAIL_HOST=mail"}
     app, services = describe(tmp_path, FLASK | PLAIN | files)
     assert services["web"]["secrets"] == services["worker"]["secrets"] == app.random_secrets == ["JWT_SECRET"]
-    assert (services["web"]["release"][0], "MAIL_HOST" in app.comments[0]) == ("alembic", True)
+    assert services["web"]["release"][0] == "alembic"
 
 
 @pytest.mark.parametrize(
     ("files", "word"),
     [
-        (FLASK | {"a.py": "class A(db.Model):\nif __name__ == '__main__':\n  db.create_all()"}, "creates the tables"),
         (FLASK | {"config.yaml": 'encryptionKey: "abc"'}, "signing key"),
-        (node("next", "pg") | {"a.js": "connect(`${process.env.DATABASE_URL}?sslmode=require`)"}, "TLS"),
         (node("next") | {"a.js": "SENDER: z.string(),", ".env.example": "SENDER="}, "SENDER"),
-        ({"go.mod": "", "main.go": "func main() {}"}, "Change port"),
-        ({"Dockerfile": "FROM node\nCOPY dist/api api\nEXPOSE 80"}, "dist/api"),
         ({"Dockerfile": "FROM node\nEXPOSE 80\nCMD sleep infinity"}, "production server"),
-        (FLASK | {"a.py": "sqlite3.connect('a.db')\nimage.save(picture_path)"}, "each restart deletes"),
     ],
 )
 def test_missing_part_is_a_step(tmp_path: Path, files: dict[str, str], word: str) -> None:
-    [step] = {*describe(tmp_path, files)[0].steps} - {NO_MIGRATION}
+    [step] = {*describe(tmp_path, files)[0].steps}
     assert word in step
 
 
@@ -265,12 +258,6 @@ def test_environment_file_that_selects_the_profiles_must_exist(tmp_path: Path) -
         describe(tmp_path, {"compose.yml": "services: {web: {image: a, profiles: [web], env_file: .env}}"})
 
 
-@pytest.mark.parametrize("volume", ["", "VOLUME /data"])
-def test_service_without_a_volume_is_noted(tmp_path: Path, volume: str) -> None:
-    app, _ = describe(tmp_path, {"Dockerfile": PLAIN["Dockerfile"] + volume})
-    assert any("lost at each restart" in note for note in app.comments) == (not volume)
-
-
 def test_backup_that_stops_the_service_is_noted(tmp_path: Path) -> None:
     app, _ = describe(tmp_path, RAILS | PLAIN, workers=2, can_back_up=True)
     assert any("backup stops web" in note for note in app.comments)
@@ -279,4 +266,4 @@ def test_backup_that_stops_the_service_is_noted(tmp_path: Path) -> None:
 def test_unknown_migration_and_optional_credentials_are_noted(tmp_path: Path) -> None:
     main = 'func main() { os.Getenv("DATABASE_URL"); os.Getenv("MAIL_API_KEY") }'
     app = describe(tmp_path, {"go.mod": "require github.com/lib/pq v1.10.0", "main.go": main})[0]
-    assert (NO_MIGRATION in app.steps, "MAIL_API_KEY" in app.files["services.yml"]) == (True, True)
+    assert "MAIL_API_KEY" in app.files["services.yml"]

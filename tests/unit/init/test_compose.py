@@ -27,8 +27,7 @@ def test_environment_file_for_development_is_overridden(tmp_path: Path) -> None:
     dotenv = "SECRET_KEY=changeme\nJWT_SECRET=\nADMIN_PASSWORD=changeme\nDEBUG=True\nNODE_ENV=development\n"
     app, services = describe(tmp_path, f"web: {{{WEB}, env_file: .env}}", {".env": dotenv})
     assert (app.secrets, app.random_secrets, app.missing_secrets) == ({}, ["SECRET_KEY", "JWT_SECRET"], ["ADMIN_PASSWORD"])
-    assert services["web"]["env"] == {"DEBUG": "False"}
-    assert any("NODE_ENV" in step for step in app.steps)
+    assert services["web"]["env"] == {"DEBUG": "False", "NODE_ENV": "production"}
 
 
 @pytest.mark.parametrize("password", ["postgres", "${POSTGRES_PASSWORD:-postgres}"])
@@ -64,20 +63,6 @@ def test_only_the_password_changes_if_it_equals_a_name(tmp_path: Path) -> None:
 def test_database_password_that_no_client_receives_is_a_step(tmp_path: Path) -> None:
     app, _ = describe(tmp_path, f"web: {{{WEB}}}, db: {{image: postgres, environment: [POSTGRES_PASSWORD=dev]}}")
     assert ["POSTGRES_PASSWORD" in step for step in app.steps] == [True]
-
-
-@pytest.mark.parametrize(
-    ("dockerfile", "keys", "has_step"),
-    [
-        (DOCKERFILE, "volumes: ['.:/src'], command: python /src/server.py", True),
-        ("FROM a\nWORKDIR /app\nCOPY requirements.txt .", "volumes: ['.:/app']", True),
-        (DOCKERFILE, "volumes: ['.:/app/']", False),
-        (DOCKERFILE, "volumes: ['.:/src']", False),
-    ],
-)
-def test_mounted_code_that_the_image_lacks_is_a_step(tmp_path: Path, dockerfile: str, keys: str, has_step: bool) -> None:
-    app, _ = describe(tmp_path, f"web: {{build: ., ports: ['80:80'], {keys}}}", {"Dockerfile": dockerfile})
-    assert any("COPY" in step for step in app.steps) == has_step
 
 
 def test_environment_file_must_exist_but_can_be_empty(tmp_path: Path) -> None:

@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.init.production import NO_MIGRATION
 from tests.unit.delivery.test_hidden_files import COPIES, commit
 from tests.unit.init.test_application import describe
 from tests.unit.init.test_code import PLAIN
@@ -47,38 +46,13 @@ def test_dropped_mount_leaves_no_empty_volume_and_names_its_data(tmp_path: Path)
     assert any("static/uploads" in step for step in app.steps)
 
 
-@pytest.mark.parametrize(
-    ("name", "image", "value", "is_kept"),
-    [
-        ("DJANGO_SETTINGS_MODULE", "shop.settings.production", "shop.settings.dev", False),
-        ("MODE", "prod", "${MODE:-dev}", False),
-        ("CONFIG", "config.Config", "config.DevelopmentConfig", False),
-        ("DB_NAME", "prod", "dev", True),
-        ("STORE", "/app/prod.db", "/data/dev.db", True),
-        ("SITE_URL", "https://example.org", "https://shop.dev", True),
-        ("LOG", "app.log", "/dev/stdout", True),
-    ],
-)
-def test_image_overrides_development_values(tmp_path: Path, name: str, image: str, value: str, is_kept: bool) -> None:
-    keys = f"environment: {{{name}: '{value}'}}, volumes: ['data:/data']"
-    others = f"worker: {{image: shop, {keys}}}, db: {{image: mysql, environment: [MYSQL_DATABASE=dev]}}"
-    app, services = describe(tmp_path, project(keys, f'ENV A="b c" {name}={image}', others))
-    assert [name in services[service].get("env", {}) for service in ("web", "worker")] == [is_kept] * 2
-    assert (f"{name} had a" in app.files["services.yml"]) != is_kept
-
-
-def test_image_overrides_an_environment_file(tmp_path: Path) -> None:
-    _, services = describe(tmp_path, project("env_file: a.env", "ENV MODE prod") | {"a.env": "MODE=dev"})
-    assert services["web"]["env"] == {"MODE": "prod"}
-
-
 @pytest.mark.parametrize(("copy", "is_found"), [("api .", True), (". .\nWORKDIR api", True), (". .", False)])
 def test_migration_next_to_the_dockerfile(tmp_path: Path, copy: str, is_found: bool) -> None:
     files = project(build="{dockerfile: api/Dockerfile}", others="store: {image: postgres}")
     api = ALEMBIC | {"Dockerfile": f"FROM a\nWORKDIR /app\nCOPY {copy}"}
     app, services = describe(tmp_path, files | {f"api/{name}": text for name, text in api.items()})
     assert services["web"].get("release") == (["alembic", "upgrade", "head"] if is_found else None)
-    assert any("release" in step for step in app.steps) != is_found
+    assert ("web needs no migration command" in app.guesses) != is_found
 
 
 @pytest.mark.parametrize(
@@ -98,33 +72,10 @@ def test_release_runs_like_the_command(tmp_path: Path, dockerfile: str, web: str
     ("web", "dockerfile"),
     [("", 'ENTRYPOINT ["/app/start.sh"]'), ("entrypoint: ./start.sh", ""), ("command: ./start.sh", "")],
 )
-def test_conditional_migration_becomes_a_release_or_a_step(tmp_path: Path, web: str, dockerfile: str) -> None:
+def test_conditional_migration_becomes_a_release(tmp_path: Path, web: str, dockerfile: str) -> None:
     files = {"manage.py": "", "start.sh": '[ "$1" = /bin/uwsgi ] && python manage.py migrate\nexec "$@"'}
     app, services = describe(tmp_path, project(web, dockerfile) | files)
-    assert ("release" in services["web"]) != ("release: [python, manage.py, migrate" in str(app.steps))
-
-
-def test_unset_variables_are_a_step(tmp_path: Path) -> None:
-    code = 'os.environ["REGION"], os.getenv("DATABASE_URL"), os.environ["IN_IMAGE"], os.getenv("OPTIONAL")'
-    [step] = describe(tmp_path, project(dockerfile="ENV IN_IMAGE=1") | {"server.py": code})[0].steps
-    assert "Set REGION, DATABASE_URL for" in step
-
-
-@pytest.mark.parametrize("manifest", ["mix.exs", "Shop.csproj"])
-def test_unread_language_is_a_step(tmp_path: Path, manifest: str) -> None:
-    assert any(manifest in step for step in describe(tmp_path, PLAIN | {manifest: ""})[0].steps)
-
-
-def test_persistent_paths_are_named(tmp_path: Path) -> None:
-    assert any("only /app/data" in note for note in describe(tmp_path, project("volumes: ['data:/app/data']"))[0].comments)
-
-
-@pytest.mark.parametrize("client", ["'DATABASE_URL=postgresql://me:dev@db/me'", "DB_HOST=db, DB_USER=me, DB_PASSWORD=dev"])
-def test_database_without_a_password_gets_that_of_its_client(tmp_path: Path, client: str) -> None:
-    app, services = describe(tmp_path, project(f"environment: [{client}]", others="db: {image: 'postgres:17'}"))
-    assert (app.random_secrets, app.missing_secrets, app.steps) == (["POSTGRES_PASSWORD"], [], [NO_MIGRATION])
-    assert "POSTGRES_PASSWORD" in str(services["web"])
-    assert services["db"]["env"]["POSTGRES_USER"] == "me"
+    assert ("release" in services["web"], app.steps) == (True, [])
 
 
 def test_replaced_domain_is_replaced_in_urls(tmp_path: Path) -> None:
@@ -158,8 +109,7 @@ def test_uploads_follow_constants_and_nested_volumes(tmp_path: Path, base: str) 
 def test_code_without_effect_needs_no_step(tmp_path: Path) -> None:
     code = "DEBUG = False\nif 'CDN' in os.environ:\n    a = os.environ['ZONE']\nb = os.environ['REGION']"
     files = project(dockerfile="\nENV DJANGO_SETTINGS_MODULE=shop.live")
-    [step] = describe(tmp_path, files | {"shop/base.py": "DEBUG = True", "shop/live.py": code})[0].steps
-    assert step.startswith("Set REGION for")
+    assert not describe(tmp_path, files | {"shop/base.py": "DEBUG = True", "shop/live.py": code})[0].steps
 
 
 @pytest.mark.parametrize("prefix", ["/app/.venv/bin/", "uv run --no-sync "])

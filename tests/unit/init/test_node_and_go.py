@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.init.production import NO_MIGRATION
 from tests.unit.init.test_application import describe
 from tests.unit.init.test_code import PLAIN, node
 
@@ -56,7 +55,7 @@ EXPORT = node("next") | {"next.config.ts": "export default {output: 'export'}", 
 def test_configuration_is_complete(tmp_path: Path, files: dict[str, str], text: str) -> None:
     app, _ = describe(tmp_path, files, domain="a.org")
     assert text in "".join(app.files.values())
-    assert app.steps in ([], [NO_MIGRATION])
+    assert not app.steps
 
 
 @pytest.mark.parametrize(
@@ -64,16 +63,12 @@ def test_configuration_is_complete(tmp_path: Path, files: dict[str, str], text: 
     [
         (EXPORT | {"app/about/page.tsx": ""}, "trailingSlash"),
         (EXPRESS | {"a.js": "session({secret: pkg.name})"}, "signing key"),
-        (EXPRESS | {"Dockerfile": "FROM node\nEXPOSE 80\nCMD npm run prod"}, "script prod"),
         (node(start="nodemon a.js") | {"Dockerfile": "FROM node\nEXPOSE 80\nCMD npm start"}, "production server"),
-        (EXPRESS | {"Dockerfile": "FROM node\nCOPY api api\nEXPOSE 80", "db/schema.prisma": ""}, "Add Prisma"),
         (GO | {"a.go": 'var JWTSecret = []byte("abc")'}, "signing key"),
         (GO | {"conf/app.ini": "JwtSecret = 123"}, "signing key"),
         (EXPRESS | {"auth.js": "module.exports = {\n  secret: 'abc'}"}, "signing key"),
         (EXPRESS | {"auth.js": "jwt.sign({id: user.id}, 'abc')"}, "signing key"),
-        (GO | {"main.go": 'func main() { r.Run("localhost:8080") }'}, "0.0.0.0"),
         (GO | {".env.example": "BUCKET=my-bucket"}, "BUCKET"),
-        (GO | {"a.go": '_ "example.org/orm/dialects/mysql"'}, "MySQL"),
     ],
 )
 def test_missing_part_is_a_step(tmp_path: Path, files: dict[str, str], word: str) -> None:
@@ -81,6 +76,6 @@ def test_missing_part_is_a_step(tmp_path: Path, files: dict[str, str], word: str
     assert word in step
 
 
-def test_variable_that_the_build_needs_is_a_step(tmp_path: Path) -> None:
+def test_variable_that_the_build_needs_is_an_argument(tmp_path: Path) -> None:
     files = node("next", build="next build") | {"env.js": "NEXT_PUBLIC_SHOP: z.string(), process.env.NEXT_PUBLIC_SHOP"}
-    assert "NEXT_PUBLIC_SHOP with ENV" in describe(tmp_path, files)[0].steps[-1]
+    assert "ARG NEXT_PUBLIC_SHOP\n" in describe(tmp_path, files)[0].files["Dockerfile"]

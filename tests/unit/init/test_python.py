@@ -27,7 +27,7 @@ def test_generated_files_suit_the_code(tmp_path: Path, files: dict[str, str], te
 
 def test_settings_field_without_a_default_is_a_step(tmp_path: Path) -> None:
     settings = "class Settings(BaseSettings):\n    algorithm: str\n    size: int = 1\n    title: Optional[str]\n"
-    [step] = describe(tmp_path, PLAIN | {"config.py": settings})[0].steps
+    [step] = describe(tmp_path, FLASK | {"config.py": settings})[0].steps
     assert step.startswith("Set ALGORITHM under")
 
 
@@ -53,7 +53,7 @@ def test_compose_file_for_development_gives_no_command_and_no_unused_database(
         build,
         None,
     )  # only a known language shows what is unused
-    assert ("Dockerfile" in app.files, any("jobs" in step for step in app.steps)) == (False, True)
+    assert ("Dockerfile" in app.files, "jobs" in str(app.notes)) == (False, True)
 
 
 @pytest.mark.parametrize(
@@ -81,7 +81,7 @@ def test_code_behind_its_own_proxy_is_completed(tmp_path: Path, script: str, has
     }
     app, services = describe(tmp_path, DJANGO | files, domain="a.org")
     assert services["web"]["env"] == {"ALLOWED_HOSTS": "localhost 127.0.0.1 a.org", "FORWARDED_ALLOW_IPS": "*"}
-    assert ("release" in services["web"], "migrate" in str(app.steps)) == (has_release, not has_release)
+    assert ("release" in services["web"], "migrate" in str(app.notes)) == (has_release, not has_release)
 
 
 def test_only_port_of_the_only_service_gets_the_domain(tmp_path: Path) -> None:
