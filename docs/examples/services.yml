@@ -43,6 +43,7 @@ services:
     # The number of instances, spread over the workers: a number (default: 1; 0 stops the service), `all` for one
     # per worker, or a range. `{min: 2, max: 6, cpu: 60}` scales to keep each instance near 60 percent of one core.
     replicas: 2
+    near: orders                 # load balancers prefer the instances on the host of this database's leader
 
     # Run only on workers that have all these labels in hosts.yml. `host: w1` selects w1. Default: any worker.
     labels: {disk: ssd}

@@ -21,7 +21,7 @@ dns:
   # Or, instead of rfc2136:
   # cloudflare: {token: "${secret:DNS_KEY}"}
 
-# For services with a volume. With two destinations, one is always at another provider.
-# backups:
-#   oracle: {host: oracle}
-#   linode: {host: linode, max_size: 10G}
+# With two destinations, one is always at another provider than the database's leader.
+backups:
+  oracle: {host: oracle}
+  linode: {host: linode, max_size: 10G}

@@ -16,8 +16,10 @@ from nexus_agents.protocol.network import (
     HostHealth,
     NetworkTable,
     TableVersion,
+    database_hosts,
     endpoint_states,
 )
+from nexus_agents.protocol.routes import RouteTable
 
 from ..common.formatting import sanitize_line
 
@@ -44,6 +46,7 @@ class NetworkHealth:
         hosts: The hosts that the operator has published. None until the first deploy has done so.
         table: None until the primary has written the first one.
         passing: The endpoints that pass their check on a live host, by service.
+        preferred_hosts: The host of the database's leader, if known, by service with `near`.
         confirmations: One for each router and balancer.
     """
 
@@ -52,6 +55,7 @@ class NetworkHealth:
     ledger: AddressLedger | None = None
     passing: Mapping[str, tuple[Endpoint, ...]] = field(default_factory=dict)
     confirmations: tuple[TableConfirmation, ...] = ()
+    preferred_hosts: Mapping[str, frozenset[str]] = field(default_factory=dict)
 
     @property
     def version(self) -> TableVersion:
@@ -89,7 +93,11 @@ def parse_network_health(values: Mapping[str, Any], live: Collection[str]) -> Ne
     if table is None:
         return NetworkHealth(hosts)
     health = {host: try_from_data(HostHealth, values.get(keys.health_key(host))) or HostHealth() for host in table.hosts}
+    routes = try_from_data(RouteTable, values.get(keys.ROUTES))
     return NetworkHealth(
+        preferred_hosts={
+            r.service: database_hosts(table, r.near, health, live) for r in (routes.routes if routes else ()) if r.near
+        },
         hosts=hosts,
         table=table,
         ledger=try_from_data(AddressLedger, values.get(keys.ADDRESS_LEDGER)),

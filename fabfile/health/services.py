@@ -189,6 +189,7 @@ class ServiceHealth:
     deferred_by: str = ""
     server_errors: ResponseCount | None = None
     has_disposable_volume: bool = False
+    preferred_hosts: frozenset[str] | None = None  # see `NetworkHealth`; None without `near`
     active_hosts: tuple[str, ...] = field(default=(), compare=False)
     unconfirmed_hosts: tuple[str, ...] = field(default=(), compare=False)
 
@@ -291,6 +292,10 @@ class ServiceHealth:
             *[f"{self.name}: the previous version is still running on {outdated_hosts}"] * bool(outdated_hosts),
         ]
 
+    def is_preferred(self, instance: InstanceHealth) -> bool:
+        """Return whether load balancers send requests to this instance first, because of `near`."""
+        return instance.passing and instance.host in (self.preferred_hosts or ())
+
     def json(self) -> dict[str, Any]:
         """Return the stable `--json` representation."""
         return {
@@ -306,6 +311,7 @@ class ServiceHealth:
                 | ({"check_output": i.check_output} if i.check_output else {})
                 | ({"remark": to_data(i.remark)} if i.remark else {})
                 | ({"restarts": asdict(i.restarts)} if i.restarts else {})
+                | ({"preferred": True} if self.is_preferred(i) else {})
                 | ({"host_down": True} if i.host_down else {})
                 for i in self.instances
             ],

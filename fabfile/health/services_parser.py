@@ -156,6 +156,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
                 is_release_deferred=name in stops and not update.rollout and _needs_release(spec, release),
                 deferred_by=sanitize_line(deferral.stopped) if deferral else "",
                 server_errors=None if any(override.service == name for override in overrides) else failing.get(name),
+                preferred_hosts=network.preferred_hosts.get(name),
                 has_disposable_volume=name in disposable,
                 active_hosts=tuple(sorted(occupied[name] & live)),
                 unconfirmed_hosts=tuple(sorted(occupied[name] - live)),

@@ -53,7 +53,11 @@ def describe_placement(service: ServiceHealth, database: DatabaseHealth | None =
         return describe_job_schedule(service.job)
     if service.is_static:
         return "load balancers"
-    return " ".join(summarize_places(i.host if i.passing else f"{i.host}:{i.label}" for i in service.instances)) or "-"
+    places = (
+        f"{i.host}:preferred" if service.is_preferred(i) else i.host if i.passing else f"{i.host}:{i.label}"
+        for i in service.instances
+    )
+    return " ".join(summarize_places(places)) or "-"
 
 
 def placement_backoff_lines(services_health: ServicesHealth) -> list[str]:
@@ -112,7 +116,9 @@ def print_instance_table(service: ServiceHealth, *members: ServiceHealth) -> Non
             f"{i.host}/{i.slot}",
             keys.instance_name(s.name, i.slot),
             i.address or "-",
-            i.label + " (previous version)" * (i.passing and i.current == s.is_reverted),
+            i.label
+            + " (previous version)" * (i.passing and i.current == s.is_reverted)
+            + " (preferred)" * s.is_preferred(i),
             "yes" if i.passing else "no",
         ]
         for s in (service, *members)

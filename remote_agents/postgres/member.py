@@ -70,6 +70,8 @@ class StatusHandler(BaseHTTPRequestHandler):
         with suppress(ConnectionError):
             self.send_response_only(200 if is_ok else 503, reason or None)
             self.send_header("Content-Length", str(len(body.encode())))
+            if monitor.status.is_writable:
+                self.send_header("Nexus-Role", "leader")  # for load balancers, through the worker's check
             self.end_headers()
             self.wfile.write(body.encode())
 

@@ -178,6 +178,7 @@ def _rebuild_service(spec: ServiceSpec, application: ApplicationState) -> Servic
         route=_rebuild_route(main) if main else None,
         routes=tuple(_rebuild_route(route) for route in routes if route is not main),
         maintenance=None if page is None else MaintenancePage(page=page),
+        near=next((route.near for route in routes), ""),
         backup=settings.backup,
         restore=settings.restore,
         volume_backups=backups,

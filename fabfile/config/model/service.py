@@ -119,6 +119,7 @@ class Service(ServiceSpec):
     volume_writers: Mapping[str, tuple[str, ...]] = field(default_factory=dict)  # `writers`, by target
     postgres: PostgresSettings | None = None  # of a single server, or of a database that has no layout yet
     database: str = ""  # as in services.yml; `secret_env` and `depends_on` have its effects
+    near: str = ""  # a database; applies to all routes
     member_labels: Mapping[str, str] = field(default_factory=dict)  # a database's `labels`, in its proxy
     slo: Objective | None = None  # checked by drills
     rollback_spec: ServiceSpec | None = None  # the previous version, while a rollback keeps it active
@@ -234,6 +235,7 @@ class Service(ServiceSpec):
                 _as_message(Route, route),
                 service=self.name,
                 app=self.app,
+                near=self.near,
                 scheme=self._scheme_of(route.port or self.port),
                 maintenance=None if self.maintenance is None else self.maintenance.page or True,
             )

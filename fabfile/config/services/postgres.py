@@ -67,6 +67,10 @@ def as_server(service: Service, settings: PostgresSettings) -> Service:
 
 def find_database_errors(services: Services) -> Iterator[ValidationError]:
     """Yield the errors between each qualified database, its parameters and the other services."""
+    for service in services:
+        # An environment inherits `near`, but no route.
+        if service.near and (service.all_routes or not services.environment) and (problem := _near_problem(service)):
+            yield service.error_at(("near",), problem)
     for database in services:
         if database.postgres:
             problems = (*_own_problems(database), *_parameter_problems(database.postgres))
@@ -116,3 +120,15 @@ def _conflicts(service: Service, database: Service) -> Iterator[tuple[KeyPath, s
             yield service.volume_key(volume), f"is the volume of the database {name}; use another one"
     if service.database == name and not can_connect(service, database):
         yield ("database",), f"{name} is on none of this service's networks; add a common one to networks"
+
+
+def _near_problem(service: Service) -> str:
+    if not service.all_routes or service.is_static_site:
+        return "applies only to requests that load balancers send to instances; add domain, or remove it"
+    if any(route.sticky for route in service.all_routes):
+        return "cannot be used with sticky, which keeps clients on distant instances; remove one of them"
+    if service.replicas.min != service.replicas.max:
+        return (
+            "cannot be used with autoscaling, because new instances on other hosts get no requests; set replicas to a number"
+        )
+    return ""

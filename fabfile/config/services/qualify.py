@@ -42,6 +42,7 @@ def _qualify_service(service: Service, app: str) -> Service:
         app=app,
         name=name(service.name),
         depends_on=tuple(map(name, service.depends_on)),
+        near=service.near and name(service.near),
         awaited_releases=tuple(map(name, service.awaited_releases)),
         networks=tuple(sorted(n if n.startswith(SHARED_NETWORK_PREFIX) else name(n) for n in service.networks)),
         volumes=tuple(replace(v, source=name(v.source)) if v.is_named else v for v in service.volumes),

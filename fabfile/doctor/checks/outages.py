@@ -30,15 +30,24 @@ def _check_database_distances(diagnostics: Diagnostics) -> Iterator[Issue]:
         for name, spec in workload.specs.items()
         if not spec.group and (spec.engine or database_data_directory(spec.image or ""))
     }
-    servers |= {name: {database.leader.host} for name, database in replicated_databases(health).items() if database.leader}
+    replicated = replicated_databases(health)
+    servers |= {name: {database.leader.host} for name, database in replicated.items() if database.leader}
+    near = {route.service: route.near for route in workload.routes}
     for name, dependencies in sorted(find_dependencies(workload.specs).items()):
         clients = workload.hosts_of(name)
         for database in sorted(dependencies & servers.keys()):
+            targets, hint = servers[database], ""
+            if near.get(name) == database:  # only a host without an instance is distant, now or after a failover
+                members = {member.host for member in replicated[database].members} if database in replicated else targets
+                targets, hint = members - clients, "run an instance on each host of the database, as with `replicas: all`"
+            elif name in near and workload.specs[database].engine:
+                hint = "set `near` to the database, and run an instance on each of its hosts"
             for link in diagnostics.links:
-                is_used = link.source in clients and link.target in servers[database]
+                is_used = link.source in clients and link.target in targets
                 if is_used and link.round_trip and link.round_trip > MAX_DATABASE_ROUND_TRIP:
                     values = {"name": name, "database": database, "host": link.target, "ms": f"{link.round_trip * 1000:.0f}"}
-                    yield Issue((link.source,), values)
+                    values["when"] = "" if link.target in servers[database] else " after a failover"
+                    yield Issue((link.source,), values, hint=hint)
 
 
 OUTAGE_CHECKS: tuple[Check[Diagnostics], ...] = (
@@ -54,7 +63,7 @@ OUTAGE_CHECKS: tuple[Check[Diagnostics], ...] = (
         "database distance",
         "each instance is within 5 ms of the databases that it uses",
         Severity.RISK,
-        "each query from {name} to {database} on {host} takes {ms} ms longer",
+        "each query from {name} to {database} on {host} takes {ms} ms longer{when}",
         "use hosts in one region, or give both the `labels` of nearby hosts",
         _check_database_distances,
     ),

@@ -22,6 +22,7 @@ from ..common.watch import watch_ticks
 from ..protocol import keys
 from ..protocol.codec import to_data, try_from_data, valid_entries
 from ..protocol.monitoring import BalancerStats, TrafficStats
+from ..protocol.network import database_hosts
 from ..protocol.routes import Route, RouteTable
 from .caddy.admin import CaddyAdmin, CaddyUnreachableError
 from .caddy.config import validate_routes
@@ -43,15 +44,20 @@ class NoRoutesError(Exception):
 def build_input(table: RouteTable, network: NetworkState, history: RouteHistory | None = None) -> BalancerInput:
     """Combine the routes with the endpoints of their services."""
     routes = tuple(serving_route(r, candidate_endpoints(network, r.service), history or {}) for r in table.routes)
-    instances, ports, checks = {}, {}, dict[Instance, Check]()
+    instances, ports, preferred, checks = {}, {}, {}, dict[Instance, Check]()
     for group, (service, route) in upstream_groups(validate_routes(routes)[0]).items():
         port, entry = route.port if route else None, network.table.services.get(service)
         endpoints = [(e, passes) for e, passes in candidate_endpoints(network, service) if not route or can_serve(e, route)]
         instances[group] = {instance_at(e, port): passes for e, passes in endpoints}
         ports[group] = sorted({instance_at(e, port)[1] for e in (entry.endpoints if entry else ())})
         checks |= {instance_at(e, port): check for e, _ in endpoints if (check := http_check(e))}
+        if route and route.near:
+            hosts = database_hosts(network.table, route.near, network.health, network.live_hosts)
+            preferred[group] = frozenset(instance_at(e, port) for e, passes in endpoints if passes and e.host in hosts)
     assigned = frozenset(name for name, entry in network.table.services.items() if entry.endpoints)
-    return BalancerInput(routes, instances, table.rejected, network.table.version, assigned, ports=ports, checks=checks)
+    return BalancerInput(
+        routes, instances, table.rejected, network.table.version, assigned, ports=ports, checks=checks, preferred=preferred
+    )
 
 
 class LastGoodInput:

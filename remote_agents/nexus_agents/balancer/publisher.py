@@ -98,6 +98,7 @@ class BalancerInput:
         held: The groups whose requests Caddy was holding when this input was saved.
         ports: For each group, those of all its endpoints.
         checks: The HTTP check of each instance that has one.
+        preferred: For each group with `near`, its passing instances on the database's host. Not saved: leaders change.
     """
 
     routes: Sequence[Route]
@@ -108,6 +109,7 @@ class BalancerInput:
     held: frozenset[str] = frozenset()
     ports: Mapping[str, Sequence[int]] = field(default_factory=dict)
     checks: Mapping[Instance, Check] = field(default_factory=dict)
+    preferred: Mapping[str, frozenset[Instance]] = field(default_factory=dict)
 
     def to_json(self) -> dict[str, Any]:
         """Return the fields that `from_json` needs. "upstreams" is {group: [[IP address, port]]}, for passing instances."""
@@ -206,11 +208,14 @@ class Publisher:
 
     def _update_upstreams(self, desired: BalancerInput, routes: Sequence[Route], now: float) -> None:
         before, self._upstreams = self._upstreams, {}
-        for group, (service, _) in upstream_groups(routes).items():
+        for group, (service, route) in upstream_groups(routes).items():
             last = before.get(group) or Upstreams(empty_since=now if group in desired.held else None)
             is_expected = service in desired.assigned or group in desired.held
             instances, ports = desired.instances.get(group, {}), desired.ports.get(group, ())
             self._upstreams[group] = next_upstreams(last, instances, ports, is_expected=is_expected, now=now)
+            if (route and route.near) or last.preferred is not None:  # Caddy may still run a route that had `near`
+                preferred = desired.preferred.get(group, frozenset())
+                self._upstreams[group] = replace(self._upstreams[group], preferred=preferred)
             self._log_once(f"group {group}", f"{group} {self._upstreams[group].describe()}")
         for upstreams in (*before.values(), *self._upstreams.values()):
             if upstreams.failing_since and now < upstreams.failing_since + MAX_GAP:

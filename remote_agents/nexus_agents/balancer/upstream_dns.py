@@ -15,7 +15,7 @@ from pathlib import Path
 
 from ..common.notify import log
 from ..common.runtime import SIGKILL, Lock, sleep
-from .upstreams import Instance, Upstreams
+from .upstreams import Instance, Upstreams, preferred_group
 
 RUNTIME_DIR = "/run/nexus-balancer"
 RESOLVER = ("127.0.0.1", 8305)  # as in nexus-upstreams.service
@@ -34,10 +34,16 @@ def upstream_name(group: str, port: int) -> str:
 
 def render_hosts(groups: Mapping[str, Upstreams], failing: Collection[Instance]) -> str:
     """Render the hosts file without the `failing` instances. A group keeps them if it has no others: they may be busy."""
+    records = {}
+    for group, upstreams in sorted(groups.items()):
+        passing = [instance for instance in upstreams.instances if instance not in failing]
+        records[group] = passing or list(upstreams.instances)
+        if upstreams.preferred is not None:
+            records[preferred_group(group)] = [i for i in passing if i in upstreams.preferred] or records[group]
     return "".join(
         f"{address} {upstream_name(group, port)}\n"
-        for group, upstreams in sorted(groups.items())
-        for address, port in ([i for i in upstreams.instances if i not in failing] or upstreams.instances)[:_MAX_RECORDS]
+        for group, instances in records.items()
+        for address, port in instances[:_MAX_RECORDS]
     )
 
 

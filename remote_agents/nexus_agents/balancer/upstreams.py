@@ -25,6 +25,7 @@ class Upstreams:
         empty_since: The monotonic time at which the group lost its last instance. None if it has one, or never had one.
         is_held: Whether requests wait for the next instance.
         failing_since: The monotonic time since which it has held requests or had only failing instances, or None.
+        preferred: The instances that get each request's first attempt. None if the group has never had `near`.
     """
 
     instances: tuple[Instance, ...] = ()
@@ -32,6 +33,7 @@ class Upstreams:
     empty_since: float | None = None
     is_held: bool = False
     failing_since: float | None = None
+    preferred: frozenset[Instance] | None = None
 
     @property
     def is_down(self) -> bool:
@@ -41,13 +43,19 @@ class Upstreams:
     def describe(self) -> str:
         """Return what Caddy does with the requests, for the log."""
         if self.instances:
-            return "is routed to " + ", ".join(f"{address}:{port}" for address, port in self.instances)
+            preferred = self.preferred or ()
+            return "is routed to " + ", ".join(f"{i[0]}:{i[1]}" + " (preferred)" * (i in preferred) for i in self.instances)
         return "has no healthy instances; Caddy " + ("holds its requests" if self.is_held else "responds with 503")
 
 
 def upstream_group(service: str, port: int | None = None, scheme: Scheme = Scheme.HTTP) -> str:
     """Return the name of a route's upstreams: `web` for plain HTTP on the main port, otherwise such as `web:9000:h2c`."""
     return service + (f":{port}" if port else "") + ("" if scheme is Scheme.HTTP else f":{scheme}")
+
+
+def preferred_group(group: str) -> str:
+    """Return the name of a group's preferred upstreams, which are all of them while it has no healthy preferred one."""
+    return f"{group}:near"
 
 
 def upstream_groups(routes: Iterable[Route]) -> dict[str, tuple[str, Route | None]]:

@@ -55,6 +55,7 @@ class CheckResult:
     timed_out: bool = False
     status: int = field(default=0, compare=False)  # of the last HTTP response
     remark: str = field(default="", compare=False)  # if it passed: the reason phrase, or the last line of output
+    is_leader: bool = field(default=False, compare=False)  # if it passed: the response has `Nexus-Role: leader`
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,10 +92,10 @@ def probe(target: Target) -> CheckResult:
                 connected = True
                 if target.path is None:
                     return CheckResult(True)
-                status, reason, location = _get(sock, target, deadline, cookies)
+                status, reason, headers = _get(sock, target, deadline, cookies)
             if 200 <= status < 300 or (target.h2c and status in _REDIRECTS):
-                return CheckResult(True, status=status, remark=reason)
-            if status not in _REDIRECTS or not location:
+                return CheckResult(True, status=status, remark=reason, is_leader=headers.get("nexus-role") == "leader")
+            if status not in _REDIRECTS or not (location := headers.get("location")):
                 return CheckResult(False, f"{label}: {status} {reason}".rstrip(), status=status)
             if (redirected := _redirect_target(target, location)) is None:
                 return CheckResult(True, status=status)
@@ -143,14 +144,14 @@ def _redirect_target(target: Target, location: str) -> Target | None:
     return replace(target, path=path) if target.host and url.hostname == target.host.lower() else None
 
 
-def _get(sock: socket.socket, target: Target, deadline: float, cookies: dict[str, str]) -> tuple[int, str, str]:
-    """Send a request, and return the status code, its reason and the Location header. Raises OSError or ValueError.
+def _get(sock: socket.socket, target: Target, deadline: float, cookies: dict[str, str]) -> tuple[int, str, dict[str, str]]:
+    """Send a request, and return the status code, its reason and the headers. Raises OSError or ValueError.
 
     A visitor sends and updates `cookies`, by name, because a login's redirects fail or loop without them.
     """
     path = quote((target.path or "/").partition("#")[0], safe="/%?&=:;@+,$!*'()[]")
     if target.h2c:
-        return _get_h2c(sock, target, path, deadline), "", ""
+        return _get_h2c(sock, target, path, deadline), "", {}
     if target.https:
         sock = _tls_context().wrap_socket(_until(sock, deadline), server_hostname=target.host)
     with sock:
@@ -165,7 +166,7 @@ def _get(sock: socket.socket, target: Target, deadline: float, cookies: dict[str
             _discard_body(sock, body, 0 if status == 204 else int(headers.get("content-length", MAX_BODY_SIZE)), deadline)
     if target.as_visitor:
         cookies.update(value.partition(";")[0].partition("=")[::2] for name, value in fields if name == "set-cookie")
-    return status, reason, headers.get("location", "")
+    return status, reason, headers
 
 
 def _request_headers(target: Target, own_address: str) -> str:

@@ -178,6 +178,7 @@ class InstanceHealth:
     revision: str
     address: str | None = field(default=None, metadata=OPTIONAL)
     passing: bool = field(default=False, metadata=LENIENT)
+    is_leader: bool = field(default=False, metadata=wire(omit=True, lenient=True))  # of a replicated database
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -236,3 +237,19 @@ def serving_endpoints(states: Sequence[tuple[Endpoint, EndpointState]]) -> tuple
     """
     passing = tuple(endpoint for endpoint, state in states if state is EndpointState.PASSING)
     return passing or tuple(endpoint for endpoint, state in states if state is EndpointState.LAST_SEEN_PASSING)
+
+
+def database_hosts(
+    table: NetworkTable, database: str, health: Mapping[str, HostHealth], live_hosts: Collection[str]
+) -> frozenset[str]:
+    """Return the host of a database's leader or single server.
+
+    The result is empty if that is unknown, and can have two hosts for a moment after a failover.
+    """
+    members = [entry for name, entry in table.services.items() if entry.is_member and name.rpartition("-")[0] == database]
+    return frozenset(
+        endpoint.host
+        for entry in members or filter(None, [table.services.get(database)])
+        for endpoint, state in endpoint_states(entry, health, live_hosts, table.offline_hosts)
+        if state is EndpointState.PASSING and (not members or health[endpoint.host].instances[endpoint.instance].is_leader)
+    )

@@ -66,6 +66,7 @@ class Route(Extensible):
     max_body: int = field(default=0, metadata=OPTIONAL)  # bytes; 0 is unlimited
     compress: bool = field(default=False, metadata=OPTIONAL)
     sticky: bool = field(default=False, metadata=OPTIONAL)  # a cookie keeps each client on one instance
+    near: str = field(default="", metadata=OPTIONAL)  # a database; the instances on its leader's host are preferred
     accounts: Mapping[str, str] = field(default_factory=dict, repr=False, metadata=OPTIONAL)  # user -> bcrypt hash
     forward_auth: ForwardAuth | None = field(default=None, metadata=OPTIONAL)
     allow_from: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # read it through `networks`

@@ -341,7 +341,10 @@ class WorkerAgent:
         withdrawn = frozenset(name for name, evaluation in evaluations.items() if not _keeps_serving(evaluation))
         listed = {
             name: InstanceHealth(
-                revision=unit.revision, address=unit.address, passing=self._checks.is_passing(name, unit.revision)
+                revision=unit.revision,
+                address=unit.address,
+                passing=self._checks.is_passing(name, unit.revision),
+                is_leader=self._checks.is_leader(name),
             )
             for name, unit in units.items()
             if unit.revision is not None and name not in withdrawn

@@ -17,6 +17,7 @@ from tests.e2e.support.base_images import POSTGRES, REDIS
 from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.lab import ROOT, eventually
 from tests.e2e.support.new_user import BALANCER, BALANCER_ADDRESS, DOMAIN, NewUser, new_user
+from tests.e2e.support.postgres_image import provide_substitute
 from tests.e2e.support.public_dns import ZONE, dns_server
 from tests.support.walkthrough import Command, read_steps
 
@@ -127,7 +128,7 @@ def test_compose_stack_processes_its_queue_and_keeps_its_data(user: NewUser) -> 
     eventually(lambda: json.loads(curl(user, "/")) == {**counts, "again": 1})
 
 
-def test_three_clouds_publishes_every_host_and_serves_from_each(baseline: Baseline, tmp_path: Path) -> None:
+def test_three_clouds_publishes_every_host_and_serves_beside_the_leader(baseline: Baseline, tmp_path: Path) -> None:
     nodes = {node.name: node for node in CLOUD_NODES}
     hosts = [nodes[name] for name in ("m2", "lb1", "m3")]  # one per cloud; the first has Oracle's rules
     lab = baseline.new_nodes(clouds=True)
@@ -135,7 +136,10 @@ def test_three_clouds_publishes_every_host_and_serves_from_each(baseline: Baseli
         (user.home / "dns.key").write_text(dns.key)
         edits = [(f"203.0.113.{number}", host.ssh) for number, host in enumerate(hosts, 1)]
         edits += [("ubuntu", "root"), ("ns1.example.org", dns.address), ("example.org", ZONE)]
+        for host in hosts:
+            provide_substitute(user.docker, host.name)
         follow_readme(user, "three-clouds", edits)
 
         eventually(lambda: dns.lookup(DOMAIN) == {host.cluster for host in hosts})
-        eventually(lambda: {"oracle", "digitalocean", "linode"} <= set(curl(user, "/'?[1-20]'").split()))
+        [leader] = re.findall(r"(\w+) \(db-\d\): leader", user.run("nexus service.list db"))
+        eventually(lambda: re.findall(r"served by (\w+)", curl(user, "/'?[1-10]'")) == [leader] * 10)

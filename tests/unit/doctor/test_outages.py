@@ -8,6 +8,7 @@ from fabfile.doctor.diagnose import diagnose
 from fabfile.health.services import ServicesHealth
 from fabfile.network.links import Link, LinkState
 from fabfile.placement.outages import outage_table, predict_outages
+from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import VolumeMount
 from tests.support.samples.database_health import database_health
 from tests.support.samples.diagnostics import WEB, make_diagnostics, status
@@ -49,6 +50,17 @@ def test_only_clients_far_from_their_database_are_named() -> None:
     [finding] = (f for f in diagnose(make_diagnostics(consul=consul, links=links)).findings if f.check != "latency")
     assert (finding.check, finding.hosts) == ("database distance", ("s2",))
     assert all(part in finding.text for part in ("web", "db", "6 ms"))
+
+
+@pytest.mark.parametrize(("near", "replicas", "advice"), [("", 3, "`near`"), ("db", 3, None), ("db", 1, "on each host")])
+def test_distant_database_advice_follows_near(near: str, replicas: int, advice: str | None) -> None:
+    database = sized("db", 10, engine="postgres", labels={"host": "big"})
+    web = sized("web", 10, replicas, depends_on=("db",), labels={"host": "s1"} if replicas == 1 else {})
+    workload = running(database, web, routes=(Route(service="web", domain="a.org", near=near),))
+    consul = status(services_health=ServicesHealth((WEB,), "m1", 3, workload=workload))
+    diagnosis = diagnose(make_diagnostics(consul=consul, links=(Link("s1", "big", LinkState.UP, "", 0.15),)))
+    steps = [f.fix_steps[0] for f in diagnosis.findings if f.check == "database distance"]
+    assert [advice in step for step in steps] == [True] if advice else not steps
 
 
 def test_outdated_and_unsafe_database_is_named() -> None:

@@ -1,4 +1,4 @@
-"""The `postgres` and `database` keys.
+"""The `postgres`, `database` and `near` keys.
 
 `expand_databases` writes their defaults into the document as ordinary keys, which are then validated like any others.
 """
@@ -104,11 +104,19 @@ POSTGRES_KEYS = (
         "none",
         range="a service in this file that has `postgres`",
     ),
+    Key(
+        "near",
+        validators.validate_service_name,
+        "load balancers [prefer the instances on the host of this database's leader](../guides/three-clouds.md#serve-pages-"
+        "beside-the-database). Requires a route, and excludes `sticky` and autoscaling",
+        "none",
+        range="a service in this file that has `postgres`",
+    ),
 )
 
 
 def expand_databases(tree: YamlDocument, known_keys: Iterable[str]) -> tuple[YamlDocument, set[str]]:
-    """Return the normalized document with the defaults and errors of both keys, and the names of replicated databases."""
+    """Return the normalized document with the defaults and errors of these keys, and the names of replicated databases."""
     services = tree.value.get("services") if isinstance(tree.value, dict) else None
     if not isinstance(services, dict):
         return tree, set()
@@ -117,11 +125,15 @@ def expand_databases(tree: YamlDocument, known_keys: Iterable[str]) -> tuple[Yam
     databases = {name: _with_defaults(name, entry, refused) for name, entry in mappings.items() if "postgres" in entry}
     expanded, errors = {**services, **databases}, list(tree.errors)
     for name, service in mappings.items():
+        if name not in databases:
+            errors += (
+                tree.error_at(("services", name, *path), text) for path, text in _unknown_databases(service, databases)
+            )
         if name in databases:
             problems = [*_key_problems(service, refused), *_variable_problems(service)]
         elif not isinstance(target := service.get("database"), str):
             continue
-        elif not (problems := list(_client_problems(service, databases))):
+        elif not (problems := list(_client_problems(service))) and target in databases:
             expanded[name] = _as_client(service, databases[target])
         errors += (tree.error_at(("services", name, *path), message) for path, message in problems)
     replicated = {name for name in databases if _is_replicated(services[name])}
@@ -201,10 +213,14 @@ def _is_account_name(value: object) -> bool:
     return isinstance(value, str) and bool(re.fullmatch(r"(?!pg_|nexus_)[A-Za-z_][A-Za-z0-9_-]{0,62}", value))
 
 
-def _client_problems(service: Mapping[str, Any], databases: Mapping[str, Any]) -> _Problems:
-    if (name := service["database"]) not in databases:
-        advice = schema.did_you_mean(name, databases) or "define it, as in db: {postgres: 17}"
-        yield ("database",), f"{quote_value(name)} is not a service with the key postgres; {advice}"
+def _unknown_databases(service: Mapping[str, Any], databases: Mapping[str, Any]) -> _Problems:
+    for key in ("database", "near"):
+        if isinstance(name := service.get(key), str) and name not in databases:
+            advice = schema.did_you_mean(name, databases) or "define it, as in db: {postgres: 17}"
+            yield (key,), f"{quote_value(name)} is not a service with the key postgres; {advice}"
+
+
+def _client_problems(service: Mapping[str, Any]) -> _Problems:
     for key in ("env", "secrets"):
         if URL_VARIABLE in _entries(service, key):
             yield (key, URL_VARIABLE), "is also set by database; remove one of them"

@@ -4,6 +4,9 @@ Caddy finds the instances in DNS (see `upstream_dns`). While it cannot connect t
 timeout. Only a failed connection attempt proves that a request was not delivered, so most requests get a new connection
 and are never sent twice. A GET, HEAD or OPTIONS without a body first gets two more attempts, one on a kept connection.
 
+With `near`, a request first goes to the preferred instances, and a GET's further attempts go to all. Caddy cannot pass a
+body to a second handler, so other requests reach the rest once DNS has replaced a preferred instance that fails its check.
+
 There are no passive health checks, because a client could eject every instance with a URL that drops the connection.
 """
 
@@ -16,7 +19,7 @@ from dataclasses import dataclass
 from ...protocol.routes import Scheme
 from ..routes import HEALTH_PATH, Route, is_wildcard
 from ..upstream_dns import DOWN_DIRECTORY, SELF_NAME, upstream_name
-from ..upstreams import upstream_group
+from ..upstreams import preferred_group, upstream_group
 from .proxy import CLOSE_CONNECTION, RETRY_AFTER, Json, hide_server_header, subroute, text_response
 
 IDLE_TIMEOUT = 0.4  # seconds; a worker regards a connection that stays open for longer than 0.5 s as an open request
@@ -67,13 +70,19 @@ def delivery_handlers(route: Route, settings: DeliverySettings) -> list[Json]:
     unavailable = text_response(503, text, RETRY_AFTER)
     if not settings.ports.get(group):
         return [unavailable]
-    proxy = first = reverse_proxy(route, group, settings)
+    any_instance = reverse_proxy(route, group, settings)
+    proxy = first = reverse_proxy(route, group, settings, is_preferred=bool(route.near))
     # Connections to a wildcard's instances differ in their TLS server name.
     if can_keep := settings.is_current and not (route.scheme is Scheme.HTTPS and is_wildcard(route.domain)):
         keep_alive = {"idle_timeout": _duration(IDLE_TIMEOUT), "max_idle_conns_per_host": MAX_IDLE_CONNECTIONS}
         first = {**proxy, "transport": {**proxy["transport"], "keep_alive": keep_alive}}
     # A dying instance can fail two attempts: one that it was handling, and one that waits in its listener's queue.
-    repeat = {"match": [_REPEATABLE], "handle": [*([_DISCARD_BODY] if can_keep else []), attempt(first), attempt(proxy)]}
+    attempts = [
+        attempt(first),
+        attempt(any_instance),
+        *([until_connected(any_instance, route.timeout)] if route.near else []),
+    ]
+    repeat = {"match": [_REPEATABLE], "handle": [*([_DISCARD_BODY] if can_keep else []), *attempts]}
     last = until_connected(proxy, route.timeout)
     buffered = [{"match": [_SMALL_BODY], "handle": [{**last, "request_buffers": 1_000_000}]}] if settings.is_current else []
     return [subroute([if_down(group, unavailable, settings), repeat, *buffered, _CLOSE_AFTER_STREAM, {"handle": [last]}])]
@@ -100,9 +109,10 @@ def until_connected(proxy: Json, seconds: float) -> Json:
     return {**proxy, "load_balancing": {**proxy["load_balancing"], **retries}}
 
 
-def reverse_proxy(route: Route, group: str, settings: DeliverySettings) -> Json:
+def reverse_proxy(route: Route, group: str, settings: DeliverySettings, *, is_preferred: bool = False) -> Json:
     """Return a handler that tries one instance of the group once, on a new connection. The group must have ports."""
-    sources = [_dns_source(upstream_name(group, port), port, settings) for port in settings.ports[group]]
+    records = preferred_group(group) if is_preferred else group
+    sources = [_dns_source(upstream_name(records, port), port, settings) for port in settings.ports[group]]
     policy: Json = {"policy": "least_conn"}
     if route.sticky:
         name = "nexus_" + hashlib.sha256(group.encode()).hexdigest()[:8]

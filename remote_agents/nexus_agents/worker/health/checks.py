@@ -132,6 +132,10 @@ class _Runner:
         return self.result is not None and self.result.passed
 
     @property
+    def is_leader(self) -> bool:
+        return self.result is not None and self.result.is_leader
+
+    @property
     def is_proven(self) -> bool:
         return self.passed and self.route_failure is None
 
@@ -169,11 +173,11 @@ class _Runner:
     def _run(self) -> None:
         started, has_passed = now(), self.passed
         while not self._stopped.is_set():
-            passed_before, began = self.passed, now()
+            before, began = (self.passed, self.is_leader), now()
             self.result = self._check_once() or self.result
             self.seconds = now() - began if self.passed and self.check.target else None
             has_passed |= self.passed
-            if self.passed != passed_before:
+            if (self.passed, self.is_leader) != before:
                 self._on_change()
             self._stopped.wait(next_delay(self.check, self.passed, None if has_passed else now() - started))
 
@@ -191,7 +195,7 @@ class HealthChecks:
     Args:
         file: Where the checks are stored. It must outlive the agent but not a reboot.
         host_address: See `build_check`.
-        on_change: Called from another thread when a check starts or stops passing.
+        on_change: Called from another thread when a check starts or stops passing, or a member's role changes.
     """
 
     def __init__(self, file: Path, host_address: str, on_change: Callable[[], None]) -> None:
@@ -234,6 +238,11 @@ class HealthChecks:
         """Return whether the instance runs this revision and may get traffic."""
         runner = self._runners.get(name)
         return runner is not None and runner.check.revision == revision and runner.may_serve
+
+    def is_leader(self, name: str) -> bool:
+        """Return whether the check of a database's member reports that it accepts writes."""
+        runner = self._runners.get(name)
+        return runner is not None and runner.is_leader
 
     def awaits_route(self, name: str) -> bool:
         """Return `InstanceReport.awaits_route`."""

@@ -71,7 +71,7 @@ def test_example_file_is_valid_and_uses_every_key() -> None:
     balancer = Host("lb1", "lb1", ("loadbalancer",))
     [warning] = find_service_warnings(services, replace(inventory, hosts=(*inventory.hosts, balancer)))
     assert "hello-world, discovery, node-exporter can connect" in warning  # they show the host's network
-    assert len(known_keys()) == 100
+    assert len(known_keys()) == 101
     assert [key for key in sorted(known_keys()) if f"{key}:" not in text] == []
     used = set().union(*(entry for entry in yaml.safe_load(text)["services"].values() if isinstance(entry, dict)))
     assert used == {key.name for key in SERVICE_KEYS}

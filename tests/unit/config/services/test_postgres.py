@@ -42,6 +42,15 @@ def test_one_line_gives_a_server_and_one_line_connects_to_it() -> None:
     assert (web.depends_on, web.secrets) == (("shop_main-db",), {})
 
 
+def test_near_reaches_every_route_and_an_environment_needs_none() -> None:
+    entries = (
+        "db: {postgres: 17}, web: {image: x, port: 80, replicas: all, domain: a.org, routes: [{domain: b.org}], near: db}"
+    )
+    top = "app: shop\nenvironments: {staging: {}}"
+    assert [route.near for route in parse(entries, top).entries[1].route_entries()] == ["shop_db"] * 2
+    assert parse(entries, top, "staging").entries[1].route_entries() == []
+
+
 def test_url_follows_the_owner_and_its_secret() -> None:
     db = "db: {postgres: 17, env: [POSTGRES_USER=me, POSTGRES_DB=shop], secrets: [POSTGRES_PASSWORD]}"
     web = parse(f"{db}, web: {{image: web, database: db, depends_on: [db]}}").service("web")
@@ -124,6 +133,15 @@ def test_both_ways_of_adopting_keep_the_volume_the_owner_and_the_password() -> N
         ("db: {postgres: 17}, db-admin: {postgres: 17}", "db-admin.secrets"),
         ("db: {postgres: 17}, web: {image: x, aliases: [db-1]}", "web"),
         ("db: {postgres: 17}, web: {image: x, volumes: [db-data:/x]}", "web.volumes[0]"),
+        ("db: {image: postgres}, web: {image: x, port: 80, domain: a.org, near: db}", "web.near"),
+        ("db: {postgres: 17}, web: {image: x, port: 80, near: db}", "web.near"),
+        ("db: {postgres: 17, near: db}", "db.near"),
+        ("db: {postgres: 17}, web: {image: x, port: 80, domain: a.org, near: db, sticky: true}", "web.near"),
+        ("db: {postgres: 17}, web: {image: x, port: 80, routes: [{domain: a.org, sticky: true}], near: db}", "web.near"),
+        (
+            "db: {postgres: 17}, web: {image: x, port: 80, domain: a.org, near: db, replicas: {min: 1, max: 3, cpu: 50}}",
+            "web.near",
+        ),
         ("db: {image: postgres}, web: {image: x, database: db}", "web.database"),
         ("db: {postgres: 17}, web: {image: x, database: db, network: none}", "web.database"),
         ("db: {postgres: 17}, web: {image: x, database: db, env: {DATABASE_URL: x}}", "web.env.DATABASE_URL"),
