@@ -37,7 +37,7 @@ from .keys.postgres import expand_databases
 from .keys.secrets import find_secret_env_conflicts, split_secret_env, split_secret_files
 from .keys.table import SERVICE_KEYS
 from .normalize import coerce_numbers, normalize_services
-from .postgres import POSTGRES_HINT, as_server, find_database_errors
+from .postgres import NEAR_HINT, POSTGRES_HINT, as_server, find_database_errors, find_near_errors
 from .qualify import LONG_NAME_HINT, find_long_names, qualify
 from .shared_releases import link_releases
 
@@ -183,6 +183,7 @@ def parse_services(
     services = qualify(services, environments.application_name(value.get("app", DEFAULT_APP), environment))
     schema.raise_if_errors(find_long_names(services), source.name, LONG_NAME_HINT)
     schema.raise_if_errors(find_database_errors(services), source.name, POSTGRES_HINT)
+    schema.raise_if_errors(find_near_errors(services), source.name, NEAR_HINT)
     if (size := len(encode([desired_services(services), desired_routes(services)]))) > MAX_DESIRED_SERVICES_BYTES:
         limit = f"the services total {size >> 10} KiB; the limit is {MAX_DESIRED_SERVICES_BYTES >> 10} KiB"
         raise InputError([f"{source.name}: {limit}"], "move large env values, arguments and pages into files on the hosts")

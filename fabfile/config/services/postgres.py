@@ -16,6 +16,7 @@ from .network_warnings import can_connect
 from .qualify import MAX_QUALIFIED_LENGTH
 
 POSTGRES_HINT = "see docs/guides/postgres.md"
+NEAR_HINT = "see docs/guides/three-clouds.md"
 
 # Crash recovery can take long, and a restart would only begin it again.
 _SERVER_CHECK = HealthCheck(kind=CheckKind.EXEC, command=(*SERVER, "check"), interval=5.0, timeout=5.0, start_period=3600.0)
@@ -67,10 +68,6 @@ def as_server(service: Service, settings: PostgresSettings) -> Service:
 
 def find_database_errors(services: Services) -> Iterator[ValidationError]:
     """Yield the errors between each qualified database, its parameters and the other services."""
-    for service in services:
-        # An environment inherits `near`, but no route.
-        if service.near and (service.all_routes or not services.environment) and (problem := _near_problem(service)):
-            yield service.error_at(("near",), problem)
     for database in services:
         if database.postgres:
             problems = (*_own_problems(database), *_parameter_problems(database.postgres))
@@ -120,6 +117,13 @@ def _conflicts(service: Service, database: Service) -> Iterator[tuple[KeyPath, s
             yield service.volume_key(volume), f"is the volume of the database {name}; use another one"
     if service.database == name and not can_connect(service, database):
         yield ("database",), f"{name} is on none of this service's networks; add a common one to networks"
+
+
+def find_near_errors(services: Services) -> Iterator[ValidationError]:
+    """Yield an error for each service that cannot use its `near`. An environment inherits that key, but no route."""
+    for service in services:
+        if service.near and (service.all_routes or not services.environment) and (problem := _near_problem(service)):
+            yield service.error_at(("near",), problem)
 
 
 def _near_problem(service: Service) -> str:
