@@ -141,5 +141,9 @@ def test_three_clouds_publishes_every_host_and_serves_beside_the_leader(baseline
         follow_readme(user, "three-clouds", edits)
 
         eventually(lambda: dns.lookup(DOMAIN) == {host.cluster for host in hosts})
-        [leader] = re.findall(r"(\w+) \(db-\d\): leader", user.run("nexus service.list db"))
+        user.attempt("nexus service.list --name db --json >~/db.json 2>/dev/null")
+        database = next(entry for entry in json.loads((user.home / "db.json").read_text()) if entry["name"] == "db")[
+            "database"
+        ]
+        [leader] = (member["host"] for member in database["members"] if member["name"] == database["leader"])
         eventually(lambda: re.findall(r"served by (\w+)", curl(user, "/'?[1-10]'")) == [leader] * 10)
