@@ -31,14 +31,15 @@ from ..importers.writer import list_required_variables, list_service_steps, rend
 from ..workspace.services_file import SERVICES_FILE
 from . import sites
 from .availability import service_points
-from .backups import LOCAL_KEEP, choose_update_order, schedule_backups
+from .backups import LOCAL_KEEP, schedule_backups
 from .code import DJANGO_SETTINGS, OTHER_MANIFESTS, CodeReader, require_dockerfile
 from .compose import read_compose_project, read_development_services, runs_development_server
+from .ignore import exclude_private_files
 from .imported import complete_imported, read_kamal_project
 from .model import ANY_DOMAIN, Application, Questions
 from .postgres import convert_databases
 from .repository import Repository
-from .secrets import collect_secrets, exclude_private_files
+from .secrets import collect_secrets
 from .sources import (
     FRAMEWORK,
     KAMAL_FILE,
@@ -51,6 +52,7 @@ from .sources import (
     production_candidates,
 )
 from .stacks import loaded_files
+from .updates import choose_update_order
 
 _HELLO_PORT = 8080
 _NOT_CODE = re.compile(r"\..*|README.*|LICENSE.*|hosts\.yml|hello")

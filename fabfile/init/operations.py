@@ -3,52 +3,42 @@
 from __future__ import annotations
 
 import os
-import re
 import secrets
 import shutil
 import socket
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import replace
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 
-from voluptuous import Invalid
-
 from nexus_agents.protocol.applications import DEFAULT_APP
 
-from ..artifacts.dockerignore import is_excluded
 from ..common.errors import HostError, InputError, MultipleErrors, NexusError, RefusedError
 from ..common.paths import display_path, home_directory
 from ..common.refusals import Refusal
-from ..config.model.application import list_applications
 from ..config.model.cluster import Cluster, Host
-from ..config.model.service import Published
-from ..config.services.keys.application import validate_app_name
 from ..console.output import prompt_with_default
-from ..consul_client.published_services import read_published_services
 from ..deploy.plan.checks import check_host_requirements, require_reachable
 from ..facts.identity import read_identities, resolve_cluster_id
 from ..facts.model import Facts
 from ..health.endpoints import public_address, route_url
 from ..health.queries import fetch_services_health, manager_remotes
 from ..hosts.trust import trust_host
-from ..importers.writer import render_application_keys
 from ..placement.capacity import Workload
 from ..ssh.errors import login_settings
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.openssh import resolve_ssh_settings
 from ..ssh.remote import Remote
-from ..state.discovery import discover_cluster
 from ..state.operations import ClusterVault, pull_state
 from ..workspace.hosts_file import HOSTS_FILE, load_hosts_file, load_hosts_text
-from ..workspace.services_file import SERVICES_FILE, load_application
+from ..workspace.services_file import load_application
 from ..workspace.state import StateDirectory
 from ..workspace.vault.service_secrets import load_service_secrets, set_secret
-from . import inventory
+from . import inventory, join
 from .application import describe_application
 from .availability import cluster_points, manual_domains
+from .files import plan_ignore_files, writing
 from .model import ANY_DOMAIN, Application, FileChange, Proposal, Questions, Request
 
 # The usual hints of these refusals name `trust`, which needs a hosts.yml.
@@ -95,7 +85,7 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
         files[HOSTS_FILE], cluster = _render(request, proposed, env, backups)
     else:
         if is_new:
-            cluster = find_cluster(request, cluster, env)
+            cluster = join.find_cluster(request, cluster, env)
             facts = {host.name: members[host.name] for host in cluster.hosts if host.name in members}
         else:
             pull_state(cluster)
@@ -112,7 +102,7 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
     with suppress(InputError):  # the steps list the errors of an existing services.yml
         application.name = load_application(directory).name
     if is_new and members:
-        add_application(request, cluster, application)
+        join.add_application(request, cluster, application)
     _drop_stored_secrets(cluster, application)
 
     patterns = {**application.ignore, ".gitignore": (".nexus/", ".env", *application.ignore.get(".gitignore", ()))}
@@ -255,124 +245,3 @@ def _entry_points(cluster: Cluster, facts: Mapping[str, Facts], domains: Sequenc
     existing = [url_host.strip("[]")] if len(balancers) == 1 else []  # SSH has just used that name
     manual = [name for name in manual_domains(cluster, names) if name not in existing]
     return urls, [inventory.dns_step(manual, list(dict.fromkeys(addresses)))] if manual else []
-
-
-def plan_ignore_files(directory: Path, patterns: Mapping[str, Sequence[str]]) -> tuple[list[FileChange], list[str]]:
-    """Return the changes that add the missing patterns to each ignore file, and manual steps for links and the like."""
-    changes, steps = [], []
-    for name, required in patterns.items():
-        path = directory / name
-        old = path.read_text(encoding="utf-8-sig", errors="replace") if path.is_file() else ""
-        missing = [pattern for pattern in required if not _is_in_effect(name, old, pattern)]
-        exists = os.path.lexists(path)
-        if not missing:
-            continue
-        if exists and (path.is_symlink() or not path.is_file()):
-            steps.append(f"Add these lines to {name}, which is not a regular file: {', '.join(missing)}")
-        else:
-            separator = "\n" if old else ""
-            changes.append(FileChange(name, separator + "\n".join(["# Added by nexus init", *missing, ""]), append=exists))
-    return changes, steps
-
-
-def _is_in_effect(file_name: str, text: str, pattern: str) -> bool:
-    if not file_name.endswith(".dockerignore"):
-        # Only Docker normalizes lines. To Git, `.env/` is a directory, and `./.env` matches nothing.
-        comparable = r"!.*|(/|\*\*/)?[^\s/]+" + ("/?" if pattern.endswith("/") else "")
-        text = "\n".join(line for line in text.splitlines() if re.fullmatch(comparable, line))
-    return is_excluded(text, pattern.strip("/").split("/"))
-
-
-@contextmanager
-def writing(directory: Path, changes: Sequence[FileChange]) -> Iterator[None]:
-    """Apply the changes, and undo them all if one of them or the block fails.
-
-    Raises:
-        RefusedError: A file to create exists, even as a broken symbolic link.
-        OSError: A file cannot be written.
-    """
-    with ExitStack() as undo:
-        for change in changes:
-            try:
-                _write(directory, change, undo)
-            except FileExistsError:
-                raise RefusedError(
-                    Refusal.FILE_EXISTS, f"{change.name} already exists; nothing was written", "run this command again"
-                ) from None
-        yield
-        undo.pop_all()
-
-
-def _write(directory: Path, change: FileChange, undo: ExitStack) -> None:
-    path = directory / change.name
-    if path.parent != directory:
-        path.parent.mkdir()
-        undo.callback(path.parent.rmdir)
-    # The kernel does the checks, so a file or link that appeared during the prompt is safe too.
-    flags = os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK if change.append else os.O_CREAT | os.O_EXCL
-    with open(os.open(path, os.O_WRONLY | flags, 0o666), "wb") as file:
-        if change.append:
-            undo.callback(os.truncate, path, os.fstat(file.fileno()).st_size)
-        else:
-            undo.callback(path.unlink)
-        file.write(change.text.encode())
-
-
-def find_cluster(request: Request, servers: Cluster, env: Mapping[str, str]) -> Cluster:
-    """Return the cluster of the requested servers, and cache its state. Raises RefusedError without a manager."""
-    try:
-        cluster, _ = discover_cluster(replace(servers, has_hosts_file=False), env, request.directory)
-    except RefusedError as error:
-        if error.reason is Refusal.UNKNOWN_CLUSTER:
-            error.hint = "to add an application to this cluster, specify one of its managers"
-        raise
-    return replace(cluster, hosts=tuple(replace(host, key=servers.hosts[0].key) for host in cluster.hosts))
-
-
-def add_application(request: Request, cluster: Cluster, application: Application) -> None:
-    """Name the application, and add `app` and `cluster` to its new services.yml or to the operator's steps.
-
-    Raises:
-        NexusError: The name is invalid, or the cluster has an application with this name.
-    """
-    declared = load_application(request.directory)
-    is_named = declared.name != DEFAULT_APP
-    application.name = declared.name if is_named else _choose_name(request.name, cluster)
-    keys = render_application_keys(application.name, _manager_addresses(cluster.hosts))
-    if SERVICES_FILE in application.files:
-        comment, _, rest = application.files[SERVICES_FILE].partition("\n\n")
-        application.files[SERVICES_FILE] = f"{comment}\n\n{keys}\n{rest}"
-    elif not declared.cluster:
-        application.steps.insert(0, f"Add to {SERVICES_FILE}: {' and '.join(keys.splitlines()[is_named:])}")
-    if request.key:
-        application.steps.append(f"Add {request.key} to your SSH agent or ssh_config: {SERVICES_FILE} cannot name a key")
-    if ANY_DOMAIN in application.domains:
-        application.steps.append(
-            f"Set a domain in {SERVICES_FILE} if another application already serves {ANY_DOMAIN}, which only one can"
-        )
-
-
-def _choose_name(name: str, cluster: Cluster) -> str:
-    """Return `name` if it is valid and unused. A removed application keeps its name while it has volumes and secrets."""
-    try:
-        validate_app_name(name)
-    except Invalid as error:
-        raise InputError([f"{name} {error.msg}"], "name the application with --name") from None
-    with Fleet(cluster) as fleet:
-        published = read_published_services(manager_remotes(fleet), stale=True) or Published()
-    if any(application.name == name for application in list_applications(published)):
-        message = f"the cluster {cluster.name} already has an application named {name}"
-        hint = f"if this is its directory, restore its {SERVICES_FILE}; otherwise choose another name with --name"
-        raise RefusedError(Refusal.OTHER_CLUSTER, message, hint)
-    return name
-
-
-def _manager_addresses(hosts: Sequence[Host]) -> list[str]:
-    """Return every manager as `[user@]host[:port]`, so that the project works while one is down."""
-    return [
-        (f"{host.user}@" if host.user else "")
-        + (f"[{host.ssh}]" if ":" in host.ssh else host.ssh)
-        + (f":{host.port}" if host.port not in (None, 22) else "")
-        for host in hosts
-        if host.has_role("manager")
-    ]

@@ -11,10 +11,10 @@ from ..common.errors import InputError
 from ..common.paths import canonical_path
 from ..common.secret_detection import has_private_name
 from ..workspace.services_file import SERVICES_FILE
+from .ignore import PACKAGES
 from .model import ANY_DOMAIN, Application
 from .packages import node_manager, package_scripts
 from .repository import Repository
-from .secrets import PACKAGES
 
 _SITE_DIRECTORIES = ("dist", "_site", "build", "public", "site")
 # The package, the page that is only an input of its build, and the build's output directory.

@@ -25,7 +25,8 @@ from ..values import (
     try_interpolate,
     unique_names,
 )
-from .compose_jobs import apply_dependencies, convert_one_off_services
+from .compose_dependencies import apply_dependencies
+from .compose_jobs import convert_one_off_services
 from .compose_keys import (
     EQUIVALENT_KEYS,
     IGNORED_KEYS,

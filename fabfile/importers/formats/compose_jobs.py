@@ -1,4 +1,4 @@
-"""Convert the dependencies of Compose services, and turn one-off services into release commands or jobs."""
+"""Convert one-off Compose services to release commands or jobs."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from ..model import ProjectDraft, ServiceDraft, as_mapping
-from ..values import as_list
+from .compose_dependencies import reachable, required_dependencies
 from .processes import MIGRATION_COMMAND
 
 _MOUNT_KEYS = ("files", "volumes")  # the job's lists that can be appended to the service's
@@ -167,61 +167,3 @@ def _convert_to_job(job: ServiceDraft, reason: str) -> None:
         f"{reason}, so it is now a job that runs on inv service.start {job.name} and every January 1; "
         "use a service's release for commands that must run on every deploy",
     )
-
-
-def required_dependencies(service: Any) -> list[str]:
-    """Return the Compose names in a service's `depends_on`, except those with `required: false`."""
-    value = as_mapping(service).get("depends_on")
-    entries = as_mapping(value) or {name: None for name in as_list(value) if isinstance(name, str)}
-    return [name for name, entry in entries.items() if str(as_mapping(entry).get("required")).lower() != "false"]
-
-
-def apply_dependencies(
-    drafts: Mapping[str, ServiceDraft], services: Mapping[str, Any], release_owners: Mapping[str, str]
-) -> None:
-    """Set `depends_on` of each draft. All arguments use the Compose names.
-
-    Args:
-        services: The Compose service definitions.
-        release_owners: One-off service -> the service whose release command it became.
-    """
-    declared = {name: required_dependencies(services[name]) for name in drafts}
-    one_off = {name for name, draft in drafts.items() if name in release_owners or "schedule" in draft.keys}
-    for job, owner in release_owners.items():
-        declared[owner].append(job)
-    # A service that waited for a one-off service also waited for the dependencies of that one.
-    through_one_off = {name: declared[name] for name in one_off}
-    graph: dict[str, list[str]] = {name: [] for name in drafts if name not in release_owners}
-    awaited = {name: reachable(declared[name], through_one_off) for name in graph}
-    edges = [(name, other) for name in graph for other in awaited[name] if other in drafts and other not in one_off]
-    edges += [
-        (name, owner)
-        for job, owner in release_owners.items()
-        for name in graph
-        if job in awaited[name] and not _shares_release(drafts[name], drafts[owner])
-    ]
-    for name, other in dict.fromkeys(edges):
-        if name not in reachable([other], graph):
-            graph[name].append(other)
-        elif name != other:
-            drafts[name].note_unsupported("depends_on", f"does not wait for {drafts[other].name}, which waits for it")
-    for name, dependencies in graph.items():
-        if dependencies:
-            drafts[name].keys["depends_on"] = [drafts[other].name for other in dependencies]
-        elif "depends_on" in as_mapping(services[name]):
-            drafts[name].note_ignored("depends_on")
-        for other in (other for other in declared[name] if other not in services):
-            drafts[name].note_unsupported("depends_on", f"{other} is not defined in this file")
-
-
-def reachable(start: list[str], graph: Mapping[str, list[str]]) -> list[str]:
-    """Return the names in `start` and all that they depend on, directly or indirectly."""
-    found = list(dict.fromkeys(start))
-    for name in found:  # also visits the names that are appended
-        found += [other for other in graph.get(name, ()) if other not in found]
-    return found
-
-
-def _shares_release(draft: ServiceDraft, owner: ServiceDraft) -> bool:
-    """Return whether the service waits for the owner's release command without `depends_on`."""
-    return all(draft.keys.get(key) == owner.keys.get(key) for key in ("image", "build", "source"))

@@ -13,8 +13,8 @@ from fabfile.common.dockerfile import parse_dockerfile
 from fabfile.common.errors import InputError
 from fabfile.importers.model import LOOPBACK_ONLY
 from fabfile.init.application import describe_application
+from fabfile.init.files import plan_ignore_files, writing
 from fabfile.init.model import Application
-from fabfile.init.operations import plan_ignore_files, writing
 
 
 def describe(directory: Path, files: dict[str, str], **options: Any) -> tuple[Application, dict[str, Any]]:

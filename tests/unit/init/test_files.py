@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from fabfile.common.refusals import Refusal
+from fabfile.init.files import plan_ignore_files, writing
 from fabfile.init.model import FileChange
-from fabfile.init.operations import plan_ignore_files, writing
 from tests.support.refusals import refused
 
 

@@ -1,0 +1,75 @@
+"""Create project files without overwriting any, and undo the changes if one fails."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from ..artifacts.dockerignore import is_excluded
+from ..common.errors import RefusedError
+from ..common.refusals import Refusal
+from .model import FileChange
+
+
+def plan_ignore_files(directory: Path, patterns: Mapping[str, Sequence[str]]) -> tuple[list[FileChange], list[str]]:
+    """Return the changes that add the missing patterns to each ignore file, and manual steps for links and the like."""
+    changes, steps = [], []
+    for name, required in patterns.items():
+        path = directory / name
+        old = path.read_text(encoding="utf-8-sig", errors="replace") if path.is_file() else ""
+        missing = [pattern for pattern in required if not _is_in_effect(name, old, pattern)]
+        exists = os.path.lexists(path)
+        if not missing:
+            continue
+        if exists and (path.is_symlink() or not path.is_file()):
+            steps.append(f"Add these lines to {name}, which is not a regular file: {', '.join(missing)}")
+        else:
+            separator = "\n" if old else ""
+            changes.append(FileChange(name, separator + "\n".join(["# Added by nexus init", *missing, ""]), append=exists))
+    return changes, steps
+
+
+def _is_in_effect(file_name: str, text: str, pattern: str) -> bool:
+    if not file_name.endswith(".dockerignore"):
+        # Only Docker normalizes lines. To Git, `.env/` is a directory, and `./.env` matches nothing.
+        comparable = r"!.*|(/|\*\*/)?[^\s/]+" + ("/?" if pattern.endswith("/") else "")
+        text = "\n".join(line for line in text.splitlines() if re.fullmatch(comparable, line))
+    return is_excluded(text, pattern.strip("/").split("/"))
+
+
+@contextmanager
+def writing(directory: Path, changes: Sequence[FileChange]) -> Iterator[None]:
+    """Apply the changes, and undo them all if one of them or the block fails.
+
+    Raises:
+        RefusedError: A file to create exists, even as a broken symbolic link.
+        OSError: A file cannot be written.
+    """
+    with ExitStack() as undo:
+        for change in changes:
+            try:
+                _write(directory, change, undo)
+            except FileExistsError:
+                raise RefusedError(
+                    Refusal.FILE_EXISTS, f"{change.name} already exists; nothing was written", "run this command again"
+                ) from None
+        yield
+        undo.pop_all()
+
+
+def _write(directory: Path, change: FileChange, undo: ExitStack) -> None:
+    path = directory / change.name
+    if path.parent != directory:
+        path.parent.mkdir()
+        undo.callback(path.parent.rmdir)
+    # The kernel does the checks, so a file or link that appeared during the prompt is safe too.
+    flags = os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK if change.append else os.O_CREAT | os.O_EXCL
+    with open(os.open(path, os.O_WRONLY | flags, 0o666), "wb") as file:
+        if change.append:
+            undo.callback(os.truncate, path, os.fstat(file.fileno()).st_size)
+        else:
+            undo.callback(path.unlink)
+        file.write(change.text.encode())

@@ -1,0 +1,71 @@
+"""Keep the state, secrets, development data and local packages out of the services that contain the whole directory."""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from ..common.dockerfile import copied_paths
+from ..common.errors import InputError
+from ..config.yaml.variables import DOTENV_FILE
+from ..importers.builds import build_paths
+from ..importers.model import ProjectDraft
+from ..workspace.services_file import SERVICES_FILE
+from .model import Application
+from .repository import Repository
+from .secrets import secret_files
+
+PACKAGES = (".venv", "venv", "node_modules")
+_PROJECT_FILES = ("hosts.yml", SERVICES_FILE)  # editing them must not create a new version of the application
+_ENV_FILES = (DOTENV_FILE, ".env.local")
+_PRIVATE_IF_PRESENT = ("config/master.key", ".kamal", "db.sqlite3")
+_PRIVATE_NAME = re.compile(
+    r"(docker-)?compose([.-].+)?\.ya?ml|\.env\.(dev|prod|stag)\w*(\.local)?"
+)  # they can have passwords
+
+
+def exclude_private_files(repository: Repository, project: ProjectDraft, app: Application) -> None:
+    """Fill in `app.ignore`."""
+    if any(posixpath.normpath(str(draft.keys.get("source"))) == "." for draft in project.services):
+        app.ignore[".nexusignore"] = (*(f"/{name}" for name in _PROJECT_FILES), *_ENV_FILES, *PACKAGES)
+    if dockerfiles := [paths[1] for paths in map(build_paths, project.services) if paths and paths[0] == "."]:
+        present = [
+            name for name in (*_PRIVATE_IF_PRESENT, *app.development_data) if os.path.exists(repository.directory / name)
+        ]
+        private = dict.fromkeys(
+            (
+                ".git",
+                *_ENV_FILES,
+                *present,
+                *filter(_PRIVATE_NAME.fullmatch, repository.names),
+                *secret_files(project).values(),
+            )
+        )
+        _exclude_from_images(repository, dockerfiles, list(private), app)
+
+
+def _exclude_from_images(
+    repository: Repository, dockerfiles: Sequence[str], private: Sequence[str], app: Application
+) -> None:
+    """Exclude the private paths from the build context, except those that a COPY or a `!` pattern names."""
+    specific = [name for file in dockerfiles if repository.has(name := posixpath.normpath(f"{file}.dockerignore"))]
+    ignore_files = [".dockerignore", *(name for name in specific if "/" not in name)]
+    app.steps += [f"Add .nexus and .env to {name}, which replaces .dockerignore" for name in specific if "/" in name]
+    named = [path for file in dockerfiles for path in copied_paths(repository.read(file))]
+    for file in ignore_files:
+        with suppress(InputError):  # a link out of the project, for which the operator gets a manual step
+            named += re.findall(r"(?m)^!(\S+)", repository.read(file))
+    needed = {name for name in (*private, *PACKAGES) if any(Path(p.lstrip("/")).is_relative_to(name) for p in named)}
+    for file in ignore_files:
+        has_decided = file in repository.names and "Dockerfile" not in app.files  # on the packages
+        optional = private if has_decided else [*private, *PACKAGES]
+        app.ignore[file] = (".nexus", *_PROJECT_FILES, *(name for name in optional if name not in needed))
+    app.notes += [
+        f"{name} can end up in the image, because the Dockerfile or .dockerignore names it"
+        for name in private
+        if name in needed and os.path.lexists(repository.directory / name)
+    ]
