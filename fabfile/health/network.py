@@ -19,7 +19,7 @@ from nexus_agents.protocol.network import (
     database_hosts,
     endpoint_states,
 )
-from nexus_agents.protocol.routes import RouteTable
+from nexus_agents.protocol.routes import Route
 
 from ..common.formatting import sanitize_line
 
@@ -86,18 +86,15 @@ class NetworkHealth:
         return {address for address in self.ledger.owners if address not in withdrawn or withdrawn[address] > oldest}
 
 
-def parse_network_health(values: Mapping[str, Any], live: Collection[str]) -> NetworkHealth:
+def parse_network_health(values: Mapping[str, Any], live: Collection[str], routes: Collection[Route] = ()) -> NetworkHealth:
     """Evaluate the decoded KV values by key, given the hosts that are up. Invalid values count as missing."""
     hosts = try_from_data(DesiredHosts, values.get(keys.DESIRED_HOSTS))
     table = try_from_data(NetworkTable, values.get(keys.NETWORK_TABLE))
     if table is None:
         return NetworkHealth(hosts)
     health = {host: try_from_data(HostHealth, values.get(keys.health_key(host))) or HostHealth() for host in table.hosts}
-    routes = try_from_data(RouteTable, values.get(keys.ROUTES))
     return NetworkHealth(
-        preferred_hosts={
-            r.service: database_hosts(table, r.near, health, live) for r in (routes.routes if routes else ()) if r.near
-        },
+        preferred_hosts={r.service: database_hosts(table, r.near, health, live) for r in routes if r.near},
         hosts=hosts,
         table=table,
         ledger=try_from_data(AddressLedger, values.get(keys.ADDRESS_LEDGER)),

@@ -189,7 +189,7 @@ class ServiceHealth:
     deferred_by: str = ""
     server_errors: ResponseCount | None = None
     has_disposable_volume: bool = False
-    preferred_hosts: frozenset[str] | None = None  # see `NetworkHealth`; None without `near`
+    preferred_hosts: frozenset[str] = frozenset()  # see `NetworkHealth`
     active_hosts: tuple[str, ...] = field(default=(), compare=False)
     unconfirmed_hosts: tuple[str, ...] = field(default=(), compare=False)
 
@@ -294,7 +294,7 @@ class ServiceHealth:
 
     def is_preferred(self, instance: InstanceHealth) -> bool:
         """Return whether load balancers send requests to this instance first, because of `near`."""
-        return instance.passing and instance.host in (self.preferred_hosts or ())
+        return instance.passing and instance.host in self.preferred_hosts
 
     def json(self) -> dict[str, Any]:
         """Return the stable `--json` representation."""

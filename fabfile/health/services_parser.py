@@ -85,7 +85,8 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
     values = json_by_key(entries)
     assignments = _by_host(Assignment, keys.assignment_key, values)
     reports, live = _by_host(WorkerReport, keys.report_key, values), live_hosts(checks)
-    network = parse_network_health(values, live)
+    routes = table.routes if (table := try_from_data(RouteTable, values.get(keys.ROUTES))) else ()
+    network = parse_network_health(values, live, routes)
     desired = try_from_data(DesiredServices, values.get(keys.DESIRED_SERVICES)) or DesiredServices(services={})
     replica_counts = valid_entries(int, values.get(keys.REPLICA_COUNTS))
     waiting = valid_entries(str, values.get(keys.BLOCKED_SERVICES))
@@ -116,8 +117,8 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
         {host: set(map(keys.service_of, _names(assignment))) for host, assignment in assignments.items()},
         {host: set(map(keys.service_of, report.services)) for host, report in reports.items() if host in live},
     )
-    stops, routes = parse_stops(values_by_key(entries)), try_from_data(RouteTable, values.get(keys.ROUTES))
-    overrides = list_overrides(desired.services, routes.routes if routes else (), stops)
+    stops = parse_stops(values_by_key(entries))
+    overrides = list_overrides(desired.services, routes, stops)
     applied = try_from_data(StopStatus, values.get(keys.STOP_STATUS)) or StopStatus()
     idle, occupied = stops.keys() | applied.unstarted, _hosts_by_service(assignments, reports, values)
     failing = _failing_services(values, live)
@@ -156,7 +157,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
                 is_release_deferred=name in stops and not update.rollout and _needs_release(spec, release),
                 deferred_by=sanitize_line(deferral.stopped) if deferral else "",
                 server_errors=None if any(override.service == name for override in overrides) else failing.get(name),
-                preferred_hosts=network.preferred_hosts.get(name),
+                preferred_hosts=network.preferred_hosts.get(name, frozenset()),
                 has_disposable_volume=name in disposable,
                 active_hosts=tuple(sorted(occupied[name] & live)),
                 unconfirmed_hosts=tuple(sorted(occupied[name] - live)),
@@ -191,7 +192,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
             unready=frozenset((s.name, i.host) for s in services for i in s.instances) - passing,
             paused=frozenset(hosts if keys.ALL_HOSTS in paused else paused),
             stopped=frozenset(idle),
-            routes=routes.routes if routes else (),
+            routes=routes,
         ),
     )
 

@@ -187,7 +187,7 @@ class _TargetResolver:
                 f"{name} has no passing instance {f'on {host}' if host else 'on an eligible host'}",
                 f"it is passing on {', '.join(sorted(set(passing)))}" if passing else "it is not passing on any host",
             )
-        with_traffic = [h for h in eligible if h.name in (services[name].preferred_hosts or ())]
+        with_traffic = [h for h in eligible if h.name in services[name].preferred_hosts]
         chosen = self._sort_by_risk(with_traffic if with_traffic and self.fault.targets_instance else eligible)[0].name
         detail = f"one of {len(passing)} passing instances" if len(passing) > 1 else "its only passing instance"
         slot = min(i.slot for i in services[name].instances if i.passing and i.host == chosen)
