@@ -125,16 +125,14 @@ def expand_databases(tree: YamlDocument, known_keys: Iterable[str]) -> tuple[Yam
     databases = {name: _with_defaults(name, entry, refused) for name, entry in mappings.items() if "postgres" in entry}
     expanded, errors = {**services, **databases}, list(tree.errors)
     for name, service in mappings.items():
-        if name not in databases:
-            errors += (
-                tree.error_at(("services", name, *path), text) for path, text in _unknown_databases(service, databases)
-            )
         if name in databases:
             problems = [*_key_problems(service, refused), *_variable_problems(service)]
-        elif not isinstance(target := service.get("database"), str):
-            continue
-        elif not (problems := list(_client_problems(service))) and target in databases:
-            expanded[name] = _as_client(service, databases[target])
+        else:
+            problems = list(_unknown_databases(service, databases))
+            if isinstance(target := service.get("database"), str):
+                problems += (conflicts := list(_client_problems(service)))
+                if target in databases and not conflicts:
+                    expanded[name] = _as_client(service, databases[target])
         errors += (tree.error_at(("services", name, *path), message) for path, message in problems)
     replicated = {name for name in databases if _is_replicated(services[name])}
     return replace(tree, value={**tree.value, "services": expanded}, errors=tuple(errors)), replicated
