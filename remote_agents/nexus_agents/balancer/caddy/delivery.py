@@ -71,7 +71,7 @@ def delivery_handlers(route: Route, settings: DeliverySettings) -> list[Json]:
     if not settings.ports.get(group):
         return [unavailable]
     any_instance = reverse_proxy(route, group, settings)
-    proxy = first = reverse_proxy(route, group, settings, is_preferred=bool(route.near))
+    proxy = first = reverse_proxy(route, group, settings, is_preferred=True) if route.near else any_instance
     # Connections to a wildcard's instances differ in their TLS server name.
     if can_keep := settings.is_current and not (route.scheme is Scheme.HTTPS and is_wildcard(route.domain)):
         keep_alive = {"idle_timeout": _duration(IDLE_TIMEOUT), "max_idle_conns_per_host": MAX_IDLE_CONNECTIONS}
