@@ -11,7 +11,6 @@ from fnmatch import fnmatchcase
 _BACKTICK_ESCAPE = re.compile(r"(?i)(\s*#[^=\n]*=.*\n)*\s*#\s*escape\s*=\s*`")
 _ASSIGNMENT = re.compile(r"""(\w+)[= ]("[^"]*"|'[^']*'|\S*)""")
 _HERE_DOCUMENT = re.compile(r"""<<-?["']?(\w+)""")
-# Files that a development image copies to install packages, while the code itself is mounted.
 _WEB_SERVER_IMAGE = re.compile(r"(.*/)?((nginx|httpd|caddy)([:@].*)?|(php|wordpress):.*apache.*)")
 
 

@@ -163,7 +163,7 @@ class _Detector:
         return app
 
     def _best_source(self) -> str:
-        """Return what the automatic choice reads, or an empty string if there is none."""
+        """Return what the automatic choice reads, or an empty string if it finds nothing."""
         trial = _Detector(self._repository, self._domain, self._workers, Source(), Questions())
         with suppress(InputError):
             found = trial._detect()[0]
