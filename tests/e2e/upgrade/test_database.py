@@ -10,6 +10,7 @@ from fabfile.chaos.runner.load import LoadGenerator
 from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.catalogs import EXTENSIONS, SCHEMA, describe, run_sql
 from tests.e2e.support.postgres import CLIENT, DB, SECONDS, Postgres, Writer
+from tests.e2e.support.recovery_points import as_option, next_second, wait_for_open_range
 from tests.e2e.upgrade.shop import ORDER, SERVER
 from tests.e2e.upgrade.test_from_release import PREVIOUS
 from tests.support.toolkit_releases import checked_out
@@ -63,5 +64,14 @@ def test_upgrade_fails_no_request_and_the_update_loses_no_row(baseline: Baseline
     assert database.sql("SELECT count(*) FROM orders") == str(len(orders.samples))
     assert database.sql(f"CREATE DATABASE queue; {STARTED}") != started
 
+    wait_for_open_range(database, "db-data")
+    database.sql("INSERT INTO orders DEFAULT VALUES")  # in no dump and no base backup
+    updated, before_mistake = describe(lab, "db-1"), next_second()
+    database.sql("DELETE FROM orders")
+
     lab.inv_ok("volume.restore", "db-data", "--at", old_dump, "--yes", timeout=SECONDS)
     assert set(describe(lab, "db-1")) == set(saved)
+    lab.inv_ok("volume.restore", "db-data", "--at", as_option(before_mistake), "--yes", timeout=2 * SECONDS)
+    assert set(describe(lab, "db-1")) == set(updated)
+    assert database.sql("SELECT count(*) FROM orders") == str(len(orders.samples) + 1)
+    assert writer.missing() == set()
