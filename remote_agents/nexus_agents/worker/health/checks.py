@@ -115,6 +115,8 @@ class _Runner:
     ) -> None:
         self.check, self.pid = check, pid
         self.result: CheckResult | None = CheckResult(last.passed) if last else None
+        if isinstance(last, _Runner):  # without `timed_out`, the primary would take a busy instance for a failed one
+            self.result = last.result
         self.seconds: float | None = None  # the duration of the last probe, if it passed
         self.route_statuses: Mapping[str, int] = {}
         self.route_failure: CheckResult | None = None

@@ -138,6 +138,19 @@ def test_worker_requests_the_route_until_it_passes(tmp_path: Path, status: int, 
     assert all(f"X-Forwarded-{header}" in received[0] for header in ("For: 127.", "Host: a.test", "Proto: https"))
 
 
+def test_busy_instance_stays_busy_when_an_update_requests_its_route(tmp_path: Path) -> None:
+    checks, units = HealthChecks(tmp_path / "checks.json", "127.0.0.1", lambda: None), {"web": Unit("r1", "active", pid=7)}
+    with serving() as (hung, _):
+        old = replace(OLD, port=hung.port, check=HealthCheck(kind=CheckKind.HTTP, path="/", timeout=1))
+        checks.sync({"web": old}, units)
+        try:
+            wait_for(lambda: checks.has_timed_out("web"))
+            checks.sync({"web": replace(old, route_check=RouteCheck(path="/", port=hung.port), route_check_for="r2")}, units)
+            assert checks.has_timed_out("web")
+        finally:
+            checks.sync({}, {})
+
+
 def test_redirect_is_followed_with_its_cookies() -> None:
     redirect = b"HTTP/1.1 302 Found\r\nSet-Cookie: a=b=; Secure\r\nSet-Cookie: c=d\r\nLocation: /login\r\n\r\n"
     with serving([redirect], [b"HTTP/1.1 500 X\r\n\r\n"]) as (target, received):
