@@ -51,7 +51,8 @@ _SERVICES = {
 
 
 def deploy(lab: Lab, version: int) -> None:
-    common = {"port": 8471, "check": {"http": "/"}, "drain_timeout": "2m", "env": {"VERSION": version}}
+    check = {"http": "/", "route": False}  # the blocked servers cannot answer an update's request for their route
+    common = {"port": 8471, "check": check, "drain_timeout": "2m", "env": {"VERSION": version}}
     set_services(lab, {name: {**common, **entry, "domain": f"{name}.lab.test"} for name, entry in _SERVICES.items()})
     lab.inv_ok("service.deploy", "--yes")
 

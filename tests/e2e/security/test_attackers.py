@@ -89,6 +89,7 @@ _SERVICES: dict[str, dict[str, Any]] = {
     "hanging": {
         "command": ["python3", "-c", _HANGING_SERVER],
         "port": 8094,
+        "check": {"route": False},  # its route times out, which would fail every deploy
         "labels": {"host": "w1"},
         "secrets": ["SAME_HOST"],
         "domain": "shared.lab.test",

@@ -34,7 +34,7 @@ _SERVICES: dict[str, Any] = {
         "command": ["python3", "-I", "/etc/lab/counter.py"],
         "files": ["counter.py:/etc/lab/counter.py"],
         "port": 8096,
-        "check": "/health",
+        "check": {"http": "/health", "route": "/health"},  # `/` answers 503 until the first write creates the table
         "domain": "counter.lab.test",
         "depends_on": ["db"],
         "secret_files": ["DB_PASSWORD"],
