@@ -30,6 +30,11 @@ def volume(database: Postgres) -> Any:
     return row
 
 
+def last_dump(database: Postgres) -> float:
+    """Return the time of the newest confirmed dump, or 0. The volume's own `last_backup` also counts recovery points."""
+    return float(volume(database)["backup"]["destinations"]["local"]["last_backup"] or 0)
+
+
 def back_up(database: Postgres, note: str) -> Any:
     database.sql(f"DROP TABLE IF EXISTS note; CREATE TABLE note (value) AS VALUES ('{note}')")
     result = report(database, "volume.backup", "db-data")
@@ -54,7 +59,7 @@ def test_history_continues_and_an_absent_member_brings_no_data_back(database: Po
         second = back_up(database, "second")
         history = {entry["id"]: entry["kind"] for entry in report(database, "volume.backups", "db-data")["backups"]}
         assert history[first["id"]] == history[second["id"]] == "dump"
-        eventually(lambda: (volume(database)["backup"]["last_backup"] or 0) >= second["at"] - 1, SECONDS)
+        eventually(lambda: last_dump(database) >= second["at"] - 1, SECONDS)
         restore = ("volume.restore", "db-data", "--at", first["id"], "--yes")
         lab.kill_at("the previous data is saved", *restore)
         lab.inv_ok(*restore, timeout=SECONDS)
@@ -74,7 +79,7 @@ def test_scheduled_backups_and_drills(database: Postgres) -> None:
         assert volume(database)["backup"]["drill"]["state"] == "ok", volume(database)
         drill = report(database, "chaos.restore-volume", "db-data", "--yes")
         assert (drill["verdict"], drill["own_host"]) == ("PASS", False), drill
-        eventually(lambda: volume(database)["backup"]["last_backup"] > started + 1, SECONDS, lambda: volume(database))
+        eventually(lambda: last_dump(database) > started + 1, SECONDS, lambda: volume(database))
     finally:
         database.configure()
         database.lab.deploy_accepting_risks()
@@ -123,5 +128,5 @@ def test_empty_members_wait_for_a_dump_of_the_previous_release(database: Postgre
     assert database.sql("TABLE note") == "saved"
     # This supersedes the backup that failed above. Its host would otherwise retry it in a later test's failover.
     latest = back_up(database, "restored")
-    eventually(lambda: (volume(database)["backup"]["last_backup"] or 0) >= latest["at"] - 1, SECONDS)
+    eventually(lambda: last_dump(database) >= latest["at"] - 1, SECONDS)
     assert volume(database)["backup"]["state"] == "ok", volume(database)
