@@ -66,6 +66,7 @@ def test_upgrade_fails_no_request_and_the_update_loses_no_row(baseline: Baseline
 
     wait_for_open_range(database, "db-data")
     database.sql("INSERT INTO orders DEFAULT VALUES")  # in no dump and no base backup
+    database.sql("SELECT setval('orders_id_seq', 9000)")  # nextval logs 32 values ahead, which a recovery would skip
     updated, before_mistake = describe(lab, "db-1"), next_second()
     database.sql("DELETE FROM orders")
 
