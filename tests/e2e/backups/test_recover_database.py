@@ -11,7 +11,7 @@ from pathlib import Path
 from fabfile.lab import nodes
 from fabfile.lab.keys import known_hosts_file
 from tests.e2e.support.backups import VOLUMES, s3_server, write_project
-from tests.e2e.support.baseline import Baseline, remove_nodes
+from tests.e2e.support.baseline import remove_nodes
 from tests.e2e.support.lab import RELEASES, ROOT, Lab, eventually
 from tests.e2e.support.postgres import CLIENT, DB, SECONDS, Postgres, Writer
 from tests.support.restic import restic_binary
@@ -37,8 +37,8 @@ def kill_after(text: str, argv: list[str], env: dict[str, str]) -> None:
     raise AssertionError(f"the command ended without printing {text!r}")
 
 
-def test_killed_recovery_continues_and_returns_to_the_last_upload(baseline: Baseline, tmp_path: Path) -> None:
-    database = Postgres(lab := baseline.new_nodes())
+def test_killed_recovery_continues_and_returns_to_the_last_upload(fresh_lab: Lab, tmp_path: Path) -> None:
+    database = Postgres(lab := fresh_lab)
     database.provide_images()
     with s3_server() as s3:
         services = {"db": DB, "client": CLIENT, "uploader": UPLOADER}
