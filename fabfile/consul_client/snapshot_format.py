@@ -72,6 +72,15 @@ class Snapshot:
         return tuple(r for r in self.records if r.kind == kind)
 
 
+def is_complete(archive: bytes) -> bool:
+    """Return whether the archive is not empty, and ends with the gzip checksum of its content."""
+    try:
+        with gzip.GzipFile(fileobj=io.BytesIO(archive)) as file:
+            return file.seek(0, io.SEEK_END) > 0
+    except (OSError, EOFError, zlib.error):
+        return False
+
+
 def parse_snapshot(archive: bytes) -> Snapshot:
     """Parse a snapshot archive and verify its checksums.
 

@@ -36,7 +36,7 @@ from ..workspace.vault.credentials import snapshot_public_key
 from ..workspace.vault.store import Vault
 from .kv import KvStore
 from .ownership import cluster_fingerprint
-from .snapshot_format import TOKEN, Snapshot, parse_snapshot
+from .snapshot_format import TOKEN, Snapshot, is_complete, parse_snapshot
 from .stored_state import is_desired_state_key
 
 MAX_SNAPSHOTS_PER_REASON = 10
@@ -151,7 +151,7 @@ def local_snapshot_path(state: Path, name: str) -> Path:
 
 
 def take_snapshot(servers: Sequence[Remote]) -> bytes:
-    """Take a snapshot of the Raft leader's state through the first server that responds.
+    """Take a snapshot of the Raft leader's state through the first server that sends all of it.
 
     Raises:
         HostError: Every server failed. This is the last server's error.
@@ -159,9 +159,14 @@ def take_snapshot(servers: Sequence[Remote]) -> bytes:
     last_error: HostError | None = None
     for server in servers:
         try:
-            return _request(server, "GET", None)
+            archive = _request(server, "GET", None)
         except HostError as error:
             last_error = error
+            continue
+        # Consul sends the status before the data, so a follower whose connection to the leader is reset answers 200.
+        if is_complete(archive):
+            return archive
+        last_error = HostError(server.host.name, "Consul sent an incomplete snapshot", "run the same command again")
     raise last_error or NexusError("no manager is running", "inv status")
 
 

@@ -21,6 +21,7 @@ from fabfile.consul_client.published_backups import publish_repositories
 from fabfile.consul_client.snapshot_format import parse_snapshot
 from fabfile.consul_client.stored_state import NEW_MANAGERS_EPOCH_GAP
 from fabfile.deploy.rollout.new_managers import read_service_keys, require_no_orphaned_workers, seed_epoch
+from fabfile.ssh.consul_http import HttpResponse
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import to_data
 from tests.sim.consul_model.backends import RealConsul
@@ -100,6 +101,23 @@ def test_restore_reverts_desired_state_and_keeps_runtime_state(hosts: VolumeHost
     assert (safety_snapshot.values["mine"], safety_snapshot.values["more"]) == (b"2", b"1")
     assert [k.name for k in snapshots.list_remote_snapshots(servers)[0]] == [before]
     assert snapshots.download_snapshot(servers[0], before) == snapshots.local_snapshot_path(state, before).read_bytes()
+
+
+@pytest.mark.parametrize(("length", "error"), [(0, b""), (200, b""), (-1, b""), (200, b"failed to stream snapshot")])
+def test_truncated_snapshot_is_taken_again(hosts: VolumeHosts, consul: RealConsul, length: int, error: bytes) -> None:
+    class Follower(Api):
+        """Its connection to the leader is reset after it has sent the status."""
+
+        def request(self, *arguments: Any) -> HttpResponse:
+            response = super().request(*arguments)
+            return replace(response, body=response.body[:length] + error)
+
+    set_keys(consul, {"mine": 1})
+    follower = hosts.fleet["w1"]
+    follower.http = Follower(consul)  # type: ignore[assignment]
+    assert parse_snapshot(snapshots.take_snapshot([follower, hosts.fleet["m1"]])).values["mine"] == b"1"
+    with pytest.raises(HostError, match="incomplete"):
+        snapshots.take_snapshot([follower])
 
 
 def test_restore_keeps_users_locks_and_ends_the_primarys(hosts: VolumeHosts, consul: RealConsul) -> None:
