@@ -85,7 +85,9 @@ def test_backups_follow_a_rename_and_its_reversal(
 
     cluster = replace(hosts.fleet.cluster, backups={"nearby": BackupDestination(host="m1")})
     monkeypatch.setattr("fabfile.volumes.commands.Fleet", lambda _: connect(cluster, api))
-    monkeypatch.setattr(rename, "load_keyring", repositories.load_keyring)
+    keyring = repositories.load_keyring(cluster)
+    keyring = replace(keyring, destinations={name: keyring.destinations[name] for name in cluster.backups})
+    monkeypatch.setattr(rename, "load_keyring", lambda _: keyring)
     back_up("first")
     back_up("second")
     history = times("data")
