@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -62,7 +63,8 @@ def test_drill_uses_only_the_memory_that_is_free(postgres_cluster: Postgres, ser
 
     before = lab.run("w2", "systemctl show -P MemoryMax nexus.slice").strip()
     try:
-        wait_for_open_range(postgres_cluster, volume_of(server))
+        # The range from before a restore stays open until the restored server's first upload.
+        wait_for_open_range(postgres_cluster, volume_of(server), after=time.time())
         leave_free(170)
         passed = drill(postgres_cluster, server)
         assert (passed["verdict"], passed["restored"]) == ("PASS", CONTENTS), passed
