@@ -60,7 +60,7 @@ _MESSAGE_REASONS = {
     FailureReason.UNREACHABLE: r"dial tcp|connection re|timeout|timed out|broken pipe|\(50[0234]\)|tls:|\": EOF",
     FailureReason.DAMAGED: (
         r"verification failed|invalid data|not found in|unknown blob|damaged|too short|<data/\w+>.* does not exist"
-        r"|\(416\)|partial out of bounds read|nonce is invalid"
+        r"|\(416\)|partial out of bounds read|nonce is invalid|blob <data/\w+> not found"
     ),
 }
 _RETRY = re.compile(r"returned error, retrying after (?:(\d{1,4})m)?(\d{1,4}(?:\.\d+)?)s: ")
@@ -69,6 +69,8 @@ _DIAL_ERROR = re.compile(r'.*": dial tcp (\S+): (?:connect: )?')
 _TIME = re.compile(r"(\d{4})-(\d\d)-(\d\d)T(\d\d):(\d\d):(\d\d)(\.\d+)?(?:Z|([+-])(\d\d):(\d\d))")
 # A backup is complete despite these errors: the file is gone, or was read again because a repair has removed its data.
 _HARMLESS = re.compile(r"(: no such file or directory|; storing the file again|run `repair index` to try to repair it)$")
+_FAILED_LOAD = re.compile(r"Load\(<data/[^)]*\) failed: ")  # a request that restic has given up
+_DUMP_PANIC = "internal/dump.sendTrees("  # in the stack trace; restic 0.18 can crash while it handles a read error
 _COMMAND_OUTPUT = "subprocess "  # restic's prefix for the stderr of --stdin-from-command
 
 OnProgress = Callable[[int, int], None]  # bytes done, and the total or 0
@@ -182,6 +184,12 @@ class Restic:
         """Write one file of a snapshot. After an error, the output is incomplete."""
         self.run("dump", "--no-lock", "--", snapshot_id, path, stdout=stdout)
 
+    def dump_directory(self, snapshot_id: str, path: str, stdout: int | IO[bytes]) -> None:
+        """Write the entries of a snapshot's directory as a tar archive. After an error, the output is incomplete."""
+        # If restic 0.18 cannot read a subdirectory, it ends the archive there and succeeds. `stats` fails instead.
+        self.run("stats", "--no-lock", "--mode=raw-data", "--", snapshot_id)
+        self.dump(f"{snapshot_id}:{path}", "/", stdout)
+
     def run(
         self,
         *args: str,
@@ -225,6 +233,8 @@ class Restic:
                 _stop(process)
         if code and not (live and code == _EXIT_INCOMPLETE and output.has_vanished and not output.has_unreadable):
             raise classify(code, output.errors)
+        if args[0] == "dump" and any(map(_FAILED_LOAD.match, output.errors)):  # for example, after a concurrent prune
+            raise classify(1, output.errors)
         return "\n".join(output.lines)
 
     def _backup(
@@ -317,6 +327,8 @@ def classify(code: int, errors: Sequence[str], default: FailureReason = FailureR
     printed = [line.partition(": ")[2] for line in errors if line.startswith(_COMMAND_OUTPUT)]
     if code in _EXIT_REASONS:
         return BackupError(_EXIT_REASONS[code], own[0] if own else "")
+    if any(_DUMP_PANIC in line for line in own):
+        return BackupError(FailureReason.DAMAGED, "restic cannot read a part of the backup")
     for reason, pattern in _MESSAGE_REASONS.items():
         for line in reversed(own):
             # restic kills the command when the repository fails.

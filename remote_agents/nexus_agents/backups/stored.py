@@ -59,7 +59,7 @@ def _write_archive(restic: Restic, snapshot: SnapshotInfo, output: IO[bytes]) ->
     entry.type, entry.uid, entry.gid, entry.mtime = tarfile.DIRTYPE, root.uid, root.gid, int(snapshot.at)
     entry.mode = root.mode & 0o777 | sum(bit for flag, bit in _GO_MODE_BITS.items() if root.mode & flag)
     output.write(entry.tobuf())
-    restic.dump(f"{snapshot.id}:/{root.name}", "/", output)
+    restic.dump_directory(snapshot.id, f"/{root.name}", output)
 
 
 def copy(_volume: str, request: bytes, progress: Progress) -> SnapshotList:

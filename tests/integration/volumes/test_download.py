@@ -23,6 +23,7 @@ from fabfile.volumes.backup_file import verify_backup
 from fabfile.workspace.vault.backups import keyring
 from fabfile.workspace.vault.export import export_state
 from fabfile.workspace.vault.store import Vault
+from nexus_agents.backups.errors import BackupError
 from nexus_agents.backups.restic import Restic
 from nexus_agents.protocol.backups import DUMP_FILE, Credentials, SnapshotKind
 from tests.integration.volumes import test_restore
@@ -76,6 +77,36 @@ def test_backups_of_a_removed_volume_are_downloaded(
     save_dump(repositories.load_keyring(hosts.fleet.cluster).credentials("nearby", "data"))
     assert (fetch("dump"), gzip.decompress(Path("out/dump").read_bytes())) == (0, b"rows\n")
     assert verify_backup("out/dump") == (5, SnapshotKind.DUMP)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not can_mount(), reason="needs root and mount namespaces")
+@pytest.mark.parametrize("damage", ["overwritten directory", "deleted directory", "unindexed file"])
+def test_damage_below_the_top_directory_fails_the_download(
+    hosts: VolumeHosts, back_up: test_restore.BackUp, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch, damage: str
+) -> None:
+    monkeypatch.setattr(download, "load_keyring", repositories.load_keyring)
+    credentials = repositories.load_keyring(hosts.fleet.cluster).credentials("nearby", "data")
+    restic = Restic(credentials, binary=restic_binary())
+    hosts.volume_dir("w1", "data/albums").mkdir()
+    hosts.volume_dir("w1", "data/albums/photo").write_text("unchanged")
+    back_up("first")
+    directories, files = sorted(Path("repositories/volume-data/data").glob("*/*"), key=lambda path: path.stat().st_size)
+    back_up("second")  # its top directory is in a new pack, and refers to both old ones
+
+    if damage == "overwritten directory":
+        directories.write_bytes(bytes(directories.stat().st_size))
+    elif damage == "deleted directory":
+        directories.unlink()
+        # This is what remains to notice if a prune deletes the pack after the check.
+        with pytest.raises(BackupError, match="does not exist"):
+            restic.dump(f"{restic.snapshots()[-1].id}:/data", "/", subprocess.DEVNULL)
+    else:
+        files.unlink()
+        subprocess.run([restic_binary(), "--no-cache", "repair", "index"], env=credentials.environment(), check=True)
+
+    code, _, err = run_cli("volume.download", "data", "archive", "--from", "nearby")
+    assert (code, os.path.exists("archive"), "backup-findings" in err) == (1, False, True), err
 
 
 @pytest.mark.slow

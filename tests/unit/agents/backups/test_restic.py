@@ -39,6 +39,7 @@ def test_only_a_confirmed_snapshot_has_a_kind(fields: dict[str, Any], kind: Snap
             FailureReason.NO_BUCKET,
         ),
         (1, ["Fatal: Stat: User: arn:aws:iam::1:user/b is not authorized to perform: s3:ListBucket"], FailureReason.DENIED),
+        (2, ["github.com/restic/restic/internal/dump.sendTrees({0x1143910})", "\tx.go:55"], FailureReason.DAMAGED),
         (-9, [], FailureReason.INTERRUPTED),
         (1, ["Fatal: unable to open config file: unexpected HTTP response (401): 401 Unauthorized"], FailureReason.DENIED),
         (1, ["Fatal: write /var/cache/nexus-restic/restic-temp-pack-1: no space left on device"], FailureReason.OTHER),
