@@ -123,6 +123,10 @@ class Restic:
             raise BackupError(FailureReason.OTHER, "restic printed an invalid list of snapshots")
         return sorted(filter(None, map(parse_snapshot, entries)), key=lambda snapshot: (snapshot.at, snapshot.id))
 
+    def check_structure(self, *ids: str) -> None:
+        """Check that the snapshots' directories are readable, and that the index has their files. Reads no file data."""
+        self.run("stats", "--no-lock", "--mode=raw-data", "--", *ids)
+
     def backup_command(
         self, argv: Sequence[str], *, filename: str, host: str, tags: Sequence[str], on_progress: OnProgress | None = None
     ) -> Upload:
@@ -186,8 +190,7 @@ class Restic:
 
     def dump_directory(self, snapshot_id: str, path: str, stdout: int | IO[bytes]) -> None:
         """Write the entries of a snapshot's directory as a tar archive. After an error, the output is incomplete."""
-        # If restic 0.18 cannot read a subdirectory, it ends the archive there and succeeds. `stats` fails instead.
-        self.run("stats", "--no-lock", "--mode=raw-data", "--", snapshot_id)
+        self.check_structure(snapshot_id)  # at an unreadable subdirectory, restic 0.18 ends the archive and succeeds
         self.dump(f"{snapshot_id}:{path}", "/", stdout)
 
     def run(

@@ -84,4 +84,5 @@ def copy(_volume: str, request: bytes, progress: Progress) -> SnapshotList:
             raise BackupError(FailureReason.DAMAGED, f"restic did not copy snapshot {min(skipped)[:8]}")
         progress.step(f"copying the backups in {source.destination} ({len(missing)} left)")
         batch = missing[:_COPY_BATCH]
+        source.check_structure(*batch)  # restic copies a snapshot without the data that the index lacks, and succeeds
         target.run("copy", "--quiet", "--retry-lock=5m", "--", *batch)

@@ -6,6 +6,7 @@ These cases need real processes. The others are in tests/unit.
 from __future__ import annotations
 
 import json
+import subprocess
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -18,6 +19,7 @@ from fabfile.config.model.cluster import BackupDestination
 from fabfile.config.model.service import Service, Services, desired_services
 from fabfile.volumes import rename, repositories, store
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.backups import Keyring
 from nexus_agents.protocol.codec import encode, to_data
 from nexus_agents.protocol.ownership import Ownership, OwnershipState
 from tests.integration.volumes import test_restore
@@ -25,6 +27,7 @@ from tests.support.cli_types import RunCli
 from tests.support.consul.real_api import Api, real_consul
 from tests.support.hosts.script_host import tree
 from tests.support.hosts.volume_hosts import VolumeHosts, can_mount, connect
+from tests.support.restic import restic_binary
 from tests.unit.volumes.test_rename import COMMAND, deployed, encoded, service
 
 hosts, back_up = test_restore.hosts, test_restore.back_up
@@ -75,19 +78,39 @@ def test_interrupted_rename_is_resumed(hosts: VolumeHosts, api: Api, run_cli: Ru
         assert (hosts.names("w1"), tree(hosts.volume_dir("w1", "notes"))) == (["notes"], files)
 
 
-@needs_mounts
-@pytest.mark.slow
-def test_backups_follow_a_rename_and_its_reversal(
-    hosts: VolumeHosts, back_up: test_restore.BackUp, api: Any, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def times(name: str) -> list[float]:
-        return [backup["at"] for backup in json.loads(run_cli("volume.backups", name, "--json")[1])["backups"]]
-
+@pytest.fixture
+def keyring(hosts: VolumeHosts, back_up: test_restore.BackUp, api: Any, monkeypatch: pytest.MonkeyPatch) -> Keyring:
+    """Leave the cluster only the destination `nearby`, because a rename needs all of them."""
     cluster = replace(hosts.fleet.cluster, backups={"nearby": BackupDestination(host="m1")})
     monkeypatch.setattr("fabfile.volumes.commands.Fleet", lambda _: connect(cluster, api))
     keyring = repositories.load_keyring(cluster)
     keyring = replace(keyring, destinations={name: keyring.destinations[name] for name in cluster.backups})
     monkeypatch.setattr(rename, "load_keyring", lambda _: keyring)
+    return keyring
+
+
+@needs_mounts
+@pytest.mark.slow
+def test_backup_that_lacks_data_stops_the_rename(
+    hosts: VolumeHosts, back_up: test_restore.BackUp, keyring: Keyring, run_cli: RunCli
+) -> None:
+    back_up("first")
+    max(Path("repositories/volume-data/data").glob("*/*"), key=lambda path: path.stat().st_size).unlink()
+    environment = keyring.credentials("nearby", "data").environment()
+    subprocess.run([restic_binary(), "--no-cache", "repair", "index"], env=environment, check=True)
+    code, _, err = run_cli(*RENAME)
+    assert (code, hosts.names("w1"), "not found" in err) == (1, ["data"], True), err
+
+
+@needs_mounts
+@pytest.mark.slow
+@pytest.mark.usefixtures("keyring")
+def test_backups_follow_a_rename_and_its_reversal(
+    hosts: VolumeHosts, back_up: test_restore.BackUp, api: Any, run_cli: RunCli
+) -> None:
+    def times(name: str) -> list[float]:
+        return [backup["at"] for backup in json.loads(run_cli("volume.backups", name, "--json")[1])["backups"]]
+
     back_up("first")
     back_up("second")
     history = times("data")
