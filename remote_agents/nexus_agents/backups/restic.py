@@ -71,6 +71,7 @@ _TIME = re.compile(r"(\d{4})-(\d\d)-(\d\d)T(\d\d):(\d\d):(\d\d)(\.\d+)?(?:Z|([+-
 _HARMLESS = re.compile(r"(: no such file or directory|; storing the file again|run `repair index` to try to repair it)$")
 _FAILED_LOAD = re.compile(r"Load\(<data/[^)]*\) failed: ")  # a request that restic has given up
 _DUMP_PANIC = "internal/dump.sendTrees("  # in the stack trace; restic 0.18 can crash while it handles a read error
+_STACK_FRAME = re.compile(r"\n\S+\n\t\S+:\d+$", re.M)  # restic appends these to an unexpected error
 _COMMAND_OUTPUT = "subprocess "  # restic's prefix for the stderr of --stdin-from-command
 
 OnProgress = Callable[[int, int], None]  # bytes done, and the total or 0
@@ -298,7 +299,7 @@ class _Output:
     def add_error(self, line: str) -> None:
         match _json(line):  # a worker can forge whole lines, for example in the host name of a lock
             case {"message": str(text)} if text:
-                line = text
+                line = _STACK_FRAME.sub("", text)
             case {"error": {"message": text}, **fields}:
                 line = f"{fields.get('item')}: {text}"
                 if _HARMLESS.search(line):

@@ -104,6 +104,8 @@ def test_damage_below_the_top_directory_fails_the_download(
     else:
         files.unlink()
         subprocess.run([restic_binary(), "--no-cache", "repair", "index"], env=credentials.environment(), check=True)
+        with pytest.raises(BackupError, match=r"^Unknown blob \w+$"):
+            restic.restore(restic.snapshots()[-1].id, "restored")
 
     code, _, err = run_cli("volume.download", "data", "archive", "--from", "nearby")
     assert (code, os.path.exists("archive"), "backup-findings" in err) == (1, False, True), err
