@@ -16,6 +16,7 @@ RELEASE_COMMITS = {
     "0.3.0": "326de56e2fba792741af980ebd7cc5f28702ff4a",
     "0.4.0": "e93f862cd21655ca94b0f6a69114f69ea9ba9682",
     "0.5.0": "263de9cbbc29344f8577bb44d33c87d4ec0e10d9",
+    "0.6.0": "7c19b5e1f4a3280494c570e39c3670b3fdbc7587",
 }
 # Development versions from before the first release, whose clusters are refused but whose backups still restore.
 BEFORE_FORMATS = "39f0c0e9d4592fdb7545cefbbc4d89481f8742c5"
