@@ -103,7 +103,7 @@ def test_damage_below_the_top_directory_fails_the_download(
             restic.dump(f"{restic.snapshots()[-1].id}:/data", "/", subprocess.DEVNULL)
     else:
         files.unlink()
-        subprocess.run([restic_binary(), "--no-cache", "repair", "index"], env=credentials.environment(), check=True)
+        restic.run("repair", "index")
         with pytest.raises(BackupError, match=r"^Unknown blob \w+$"):
             restic.restore(restic.snapshots()[-1].id, "restored")
 

@@ -6,7 +6,6 @@ These cases need real processes. The others are in tests/unit.
 from __future__ import annotations
 
 import json
-import subprocess
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -18,6 +17,7 @@ from fabfile.common.errors import HostError
 from fabfile.config.model.cluster import BackupDestination
 from fabfile.config.model.service import Service, Services, desired_services
 from fabfile.volumes import rename, repositories, store
+from nexus_agents.backups.restic import Restic
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import Keyring
 from nexus_agents.protocol.codec import encode, to_data
@@ -96,8 +96,7 @@ def test_backup_that_lacks_data_stops_the_rename(
 ) -> None:
     back_up("first")
     max(Path("repositories/volume-data/data").glob("*/*"), key=lambda path: path.stat().st_size).unlink()
-    environment = keyring.credentials("nearby", "data").environment()
-    subprocess.run([restic_binary(), "--no-cache", "repair", "index"], env=environment, check=True)
+    Restic(keyring.credentials("nearby", "data"), binary=restic_binary()).run("repair", "index")
     code, _, err = run_cli(*RENAME)
     assert (code, hosts.names("w1"), "not found" in err) == (1, ["data"], True), err
 
