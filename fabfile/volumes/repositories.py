@@ -34,7 +34,7 @@ from ..health.queries import fetch_services_health
 from ..ssh.remote import Remote
 from ..workspace.vault import backups as vault_backups
 from ..workspace.vault.store import Vault
-from .host_runs import HostRunError, MissingAgentsError, run_on_host
+from .host_runs import HostRunError, run_on_host
 from .operations import VolumeContext
 from .restore_plan import Backup, BackupListing
 
@@ -121,8 +121,6 @@ def with_archives(
         credentials = keyring.credentials(destination, archive_name(name), admin=True)
         try:
             return run_on_host(manager, "ranges", name, credentials, ArchiveContents)
-        except MissingAgentsError:  # those of 0.5 exit alike, because they lack the verb
-            return None
         except HostError as error:
             if not (isinstance(error, HostRunError) and error.failure.reason is FailureReason.MISSING):
                 errors[f"the continuous backup in {destination}"] = error.first_line
