@@ -15,6 +15,7 @@ copy examples/custom-tasks/tasks.py instead.
 
 from invoke.collection import Collection
 
+from fabfile.backups.commands import backup, restore
 from fabfile.chaos.commands import build_chaos_collection
 from fabfile.cli.namespace import namespace
 from fabfile.deploy.commands import deploy, plan
@@ -26,7 +27,7 @@ from fabfile.init.commands import init
 from fabfile.monitoring.logs import logs
 from fabfile.postgres.commands import psql, switchover
 from fabfile.services.commands import restart, rollback, scale
-from fabfile.volumes.commands import backup, move, restore
+from fabfile.volumes.commands import move
 
 main_tasks = Collection(
     init,  # write hosts.yml and services.yml

@@ -19,17 +19,17 @@ from nexus_agents.protocol.restores import DrillRequest
 from nexus_agents.protocol.spec import CheckKind, ServiceSpec
 from nexus_agents.protocol.timing import format_duration
 
+from ..backups.host_runs import describe_failure, run_on_host
+from ..backups.isolated_copy import plan_copy, require_scheduled
+from ..backups.recovery_points import newest_points
+from ..backups.repositories import fetch_policy, list_backups, load_keyring, stored_backup, with_archives
+from ..backups.restore_plan import Backup, select_backup
 from ..common.errors import HostError, RefusedError
 from ..common.formatting import format_seconds, sanitize_line
 from ..common.refusals import Refusal
 from ..health.queries import fetch_services_health
 from ..volumes.checks import require_host, require_placement
-from ..volumes.host_runs import describe_failure, run_on_host
-from ..volumes.isolated_copy import plan_copy, require_scheduled
 from ..volumes.operations import VolumeContext
-from ..volumes.recovery_points import newest_points
-from ..volumes.repositories import fetch_policy, list_backups, load_keyring, stored_backup, with_archives
-from ..volumes.restore_plan import Backup, select_backup
 from .limits import Verdict
 from .verdict.record import DrillRecord, TimelineEvent
 

@@ -13,6 +13,9 @@ from invoke.exceptions import Exit
 
 from nexus_agents.protocol import keys
 
+from ..backups.repositories import list_backups, load_keyring, with_archives
+from ..backups.restore import allow_empty_start, finish_restore, prepare_from_repository, restore_volume
+from ..backups.restore_plan import Backup, has_current_data, select_backup
 from ..common.errors import RefusedError
 from ..common.formatting import format_local_time
 from ..common.refusals import Refusal
@@ -36,9 +39,6 @@ from ..services.stops import resume_services, stop_for_recovery
 from ..ssh.fleet import Fleet
 from ..volumes.commands import open_context
 from ..volumes.model import named_volumes
-from ..volumes.repositories import list_backups, load_keyring, with_archives
-from ..volumes.restore import allow_empty_start, finish_restore, prepare_from_repository, restore_volume
-from ..volumes.restore_plan import Backup, has_current_data, select_backup
 from ..volumes.risks import DataRisk, RiskKind
 from ..workspace.state import StateDirectory
 from .recover_hosts import SECRETS_WARNING

@@ -15,6 +15,7 @@ from pathlib import Path
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.ownership import OwnershipState
 
+from ..backups.repositories import load_secrets
 from ..common.errors import HostError, MultipleErrors, OutdatedPlanError, RefusedError
 from ..common.paths import display_path
 from ..common.refusals import Refusal
@@ -37,7 +38,6 @@ from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
 from ..state.cache import read_cached_state
 from ..state.copies import read_copy
-from ..volumes.repositories import load_secrets
 from ..workspace.state import StateDirectory, has_state
 from ..workspace.vault.export import import_files
 from .repository_snapshots import download_repository_snapshot

@@ -7,14 +7,14 @@ from collections.abc import Callable, Sequence
 from nexus_agents.protocol.backup_runs import ConsulSnapshotRequest
 from nexus_agents.protocol.backups import CONSUL, repository_name
 
+from ..backups.host_runs import export_volume
+from ..backups.repositories import load_keyring, read_repositories
+from ..backups.restore_plan import Backup
 from ..common.errors import NexusError, RefusedError
 from ..common.formatting import format_file_timestamp, quote_value
 from ..common.refusals import Refusal
 from ..consul_client.snapshots import LATEST_SNAPSHOT, REPOSITORY_SUFFIX
 from ..ssh.remote import Remote
-from ..volumes.host_runs import export_volume
-from ..volumes.repositories import load_keyring, read_repositories
-from ..volumes.restore_plan import Backup
 
 
 def list_repository_snapshots(manager: Remote, log: Callable[[str], None]) -> dict[str, Backup]:

@@ -9,6 +9,10 @@ from invoke.context import Context
 
 from nexus_agents.protocol.backups import FailureReason, SnapshotKind
 
+from ..backups.backup_file import as_backup, open_backup_for_reading
+from ..backups.commands import run_restore
+from ..backups.host_runs import HostRunError
+from ..backups.restore import prepare_restore
 from ..common.errors import InputError, NexusError, RefusedError
 from ..common.formatting import quote_value, sanitize_line
 from ..common.polling import Attempts
@@ -26,10 +30,7 @@ from ..health.postgres.status import DatabaseHealth, MemberHealth, MemberState, 
 from ..health.queries import fetch_services_health, find_service, manager_remotes, require_not_stopped, with_member_statuses
 from ..health.services import ServicesHealth
 from ..ssh.fleet import Fleet
-from ..volumes.backup_file import as_backup, open_backup_for_reading
-from ..volumes.commands import open_context, run_restore
-from ..volumes.host_runs import HostRunError
-from ..volumes.restore import prepare_restore
+from ..volumes.commands import open_context
 from .dumps import FORMATS_HINT, inspect_dump
 from .queries import find_server, run_sql
 

@@ -1,1 +1,1 @@
-"""List, move, back up, restore and remove the volumes of services."""
+"""List, move, rename and remove the volumes of services."""

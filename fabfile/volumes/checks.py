@@ -17,7 +17,8 @@ from nexus_agents.protocol.volumes import RENAMING, VOLUME_NAME
 from ..common.errors import InputError, RefusedError
 from ..common.formatting import format_bytes, sanitize_line
 from ..common.refusals import Refusal
-from ..config.model.cluster import Cluster, Host
+from ..config.model.cluster import Cluster, Host, majority
+from ..config.model.postgres import MEMBERS
 from ..config.model.service import VOLUMES_DIRECTORY, Services
 from .model import Placement, VolumeDirectory, VolumeSurvey, colocated_volumes, named_volumes
 
@@ -334,3 +335,8 @@ def _layout_obstacle(name: str, finding: LayoutFinding, change: VolumeChange) ->
         case LayoutFeature.RESERVED, VolumeChange.REPLACE:
             return f"{path} is not a directory", f"delete {path}"
     return None
+
+
+def lacks_quorum(survey: VolumeSurvey, name: str) -> bool:
+    """Return whether the volume is replicated, and too few members are available for it to have a standby."""
+    return bool(survey.group(name)) and len(survey.available_members(name)) < majority(MEMBERS)

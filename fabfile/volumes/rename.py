@@ -1,30 +1,21 @@
-"""Rename a volume: copy its backups, hold both names, rename the directory, and rewrite its records in one transaction.
-
-A repository's location and key follow from the volume's name alone, so that a recovery needs nothing but the secrets.
-That is why the backups are copied instead of being linked to the new name in Consul.
-"""
+"""Rename a volume: hold both names, rename the directory, and rewrite its records in one transaction."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.backup_runs import CopyRequest, SnapshotList
-from nexus_agents.protocol.backups import archive_name
 from nexus_agents.protocol.volumes import RENAMING
 
-from ..common.errors import HostError, NexusError, RefusedError
+from ..common.errors import NexusError, RefusedError
 from ..common.refusals import Refusal
 from ..consul_client.kv import Delete, KvConflictError, KvEntry, Put, values_by_key
-from ..consul_client.ownership import read_ownership
 from .checks import VolumeChange
-from .host_runs import run_on_host
 from .operations import VolumeContext, VolumeUsers, require_safe_layout, wait_until_unused
-from .rename_plan import Rename, RenameStage, Values, plan_backup_copies, plan_rename, record_prefixes, renamed_records
-from .repositories import choose_reader, list_backups, load_keyring, with_archives
+from .rename_plan import Rename, RenameStage, Values, plan_rename, record_prefixes, renamed_records
 from .transfer import run_volume_script
 
 _MAX_ATTEMPTS = 10  # to write the records
@@ -37,23 +28,18 @@ def prepare_rename(context: VolumeContext, old: str, new: str) -> Rename | None:
         return plan
     for name in (old, new):
         require_safe_layout(context, name, plan.source.host, VolumeChange.RENAME)
-    if not context.fleet.cluster.backups:
-        return plan
-    keyring = load_keyring(context.fleet.cluster)
-    own, existing = (list_backups(context, keyring, name) for name in (old, new))
-    if own.backups and not (ownership := read_ownership(context.servers)).is_owner:
-        problem = f"cannot copy the backups of {old}, because the repositories are read-only: {ownership.describe()}"
-        raise RefusedError(Refusal.NOT_OWNER, problem, "if these hosts are to replace production: inv takeover")
-    own, existing = with_archives(context, keyring, old, own), with_archives(context, keyring, new, existing)
-    return replace(plan, destinations=plan_backup_copies(new, own, existing), archives=tuple(own.archives))
+    return plan
 
 
 @contextmanager
-def renaming(context: VolumeContext, plan: Rename) -> Iterator[float | None]:
+def renaming(context: VolumeContext, plan: Rename, copy_backups: Callable[[], None]) -> Iterator[float | None]:
     """Rename the volume, and yield the monotonic time at which its services began to stop, or None if resuming.
 
     The block waits for the services. The old name stays held until then, so that a primary that has not yet read the
     new specs cannot create an empty volume.
+
+    Args:
+        copy_backups: Called under the lock before the services stop, unless the rename resumes after that.
 
     Raises:
         RefusedError: Another command has changed the volume since it was planned.
@@ -64,11 +50,11 @@ def renaming(context: VolumeContext, plan: Rename) -> Iterator[float | None]:
         # The operator confirmed without the lock.
         survey = replace(context.survey, placements=context.placements.all())
         current = plan_rename(survey, _read_records(context, old, plan.new), old=old, new=plan.new, command=context.command)
-        if current != replace(plan, destinations=(), archives=()):
+        if current != plan:
             problem = f"{old}: another process has changed its placement or its services"
             raise RefusedError(Refusal.CONCURRENT_CHANGE, problem, "run the same command again")
         if plan.stage is RenameStage.NOT_STARTED:
-            _copy_backups(context, plan)
+            copy_backups()
             stopped_at = time.monotonic()
         if plan.stage is not RenameStage.COMMITTED:
             _stop_services(context, plan)
@@ -77,20 +63,6 @@ def renaming(context: VolumeContext, plan: Rename) -> Iterator[float | None]:
         context.placements.delete_data_markers(old)
         obsolete = keys.volume_key(old), keys.pending_restore_key(old), keys.backup_report_key(plan.source.host, old)
         context.kv_store.transact(Delete(key) for key in obsolete)
-
-
-def _copy_backups(context: VolumeContext, plan: Rename) -> None:
-    names: tuple[str, ...] = plan.source.name, plan.new
-    copies = [(to, names) for to in plan.destinations] + [(to, tuple(map(archive_name, names))) for to in plan.archives]
-    for destination, pair in copies:
-        keyring = load_keyring(context.fleet.cluster)
-        source, target = (keyring.credentials(destination, name, admin=True) for name in pair)
-        request = CopyRequest(source=source, target=target)
-        try:
-            run_on_host(choose_reader(context), "copy", plan.new, request, SnapshotList, context.report)
-        except HostError as error:
-            error.hint = f"{plan.source.name} is unchanged; {error.hint}"
-            raise
 
 
 def _stop_services(context: VolumeContext, plan: Rename) -> None:

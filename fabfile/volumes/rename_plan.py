@@ -10,14 +10,12 @@ from typing import TypeVar
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.applications import qualified_name
 from nexus_agents.protocol.assignments import ReleaseRecord, ReleaseState
-from nexus_agents.protocol.backup_runs import backup_identity
 from nexus_agents.protocol.backups import (
     BackupPolicies,
     DrillRecord,
     FindingKind,
     RepositoryStatus,
     archive_name,
-    repository_name,
 )
 from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.rollouts import Rollout
@@ -30,7 +28,6 @@ from ..common.refusals import Refusal
 from ..config.model.versions import version_digest
 from .checks import plan_backup, refuse_replicated, require_single_host
 from .model import Placement, VolumeSurvey
-from .restore_plan import BackupListing
 
 T = TypeVar("T")
 Values = Mapping[str, bytes]  # by KV key
@@ -54,16 +51,12 @@ class Rename:
     Attributes:
         source: The placement of the old name.
         specs: The published services that use the volume, with its new name.
-        destinations: Those with backups to copy.
-        archives: Those with a database's archive to copy.
     """
 
     source: Placement
     new: str
     stage: RenameStage
     specs: tuple[ServiceSpec, ...]
-    destinations: tuple[str, ...] = ()
-    archives: tuple[str, ...] = ()
 
     @property
     def services(self) -> list[str]:
@@ -143,29 +136,6 @@ def _check_start(survey: VolumeSurvey, values: Values, old: str, new: str) -> Pl
         problem = f"the backups of {old} have an open finding, which a rename would hide"
         raise RefusedError(Refusal.VOLUME_BACKUP_SUSPECT, problem, f"repair or accept it first: inv volume.check {old}")
     return source
-
-
-def plan_backup_copies(new: str, own: BackupListing, existing: BackupListing) -> tuple[str, ...]:
-    """Return the destinations that have backups to copy, given those under the old name and under the `new` one.
-
-    The new name may have an earlier part of the same history, after an interrupted copy or when a rename is reversed.
-
-    Raises:
-        RefusedError: A destination is unreadable, or has another volume's backups under the new name.
-    """
-    if errors := {**existing.errors, **own.errors}:
-        lines = [f"cannot read the backups in {destination}: {error}" for destination, error in errors.items()]
-        raise RefusedError(Refusal.VOLUME_TRANSFER_BLOCKED, "\n".join(lines), "see docs/runbook/backup-errors.md")
-    history = {backup_identity(backup.snapshot) for backup in own.backups}
-    for destination, newest in {backup.destination: backup.snapshot for backup in existing.backups}.items():
-        if backup_identity(newest) not in history:
-            hint = f"choose another name, or move the directory {repository_name(new)} out of {destination}"
-            raise RefusedError(Refusal.VOLUME_NAME_TAKEN, f"{destination} has backups of an earlier volume {new}", hint)
-    # Dumps are copied first, so an archive without them is not from this volume.
-    for destination in existing.archives.keys() - {backup.destination for backup in existing.backups}:
-        hint = f"choose another name, or move the directory {repository_name(archive_name(new))} out of {destination}"
-        raise RefusedError(Refusal.VOLUME_NAME_TAKEN, f"{destination} has backups of an earlier database {new}", hint)
-    return tuple(sorted({backup.destination for backup in own.backups}))
 
 
 def renamed_records(values: Values, old: str, new: str) -> dict[str, object]:

@@ -13,6 +13,8 @@ from nexus_agents.protocol.backups import CONSUL, FailureReason
 from nexus_agents.protocol.ownership import OwnershipState
 from nexus_agents.protocol.volumes import members_by_host
 
+from ...backups.host_runs import HostRunError
+from ...backups.repositories import RepositoryContents, read_repositories
 from ...common.errors import HostError, RefusedError
 from ...common.formatting import format_local_time
 from ...common.refusals import Refusal
@@ -23,9 +25,7 @@ from ...consul_client.ownership import read_ownership, write_ownership
 from ...consul_client.published_backups import read_backup_policies
 from ...consul_client.published_services import fetch_published_services, read_deployed_services, read_published_hosts
 from ...ssh.remote import Remote
-from ...volumes.host_runs import HostRunError
 from ...volumes.model import AWAITING_RESTORE
-from ...volumes.repositories import RepositoryContents, read_repositories
 from ...volumes.store import PlacementStore, record_discovered_volumes
 from ...workspace.vault.backups import keyring
 

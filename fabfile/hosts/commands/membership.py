@@ -11,6 +11,7 @@ from pathlib import Path
 from invoke.context import Context
 from invoke.exceptions import Exit
 
+from ...backups.commands import restore_from_repository
 from ...common.errors import HostError, InputError, RefusedError
 from ...common.formatting import quote_value
 from ...common.refusals import Refusal
@@ -27,7 +28,6 @@ from ...deploy.operations import DeployRequest, apply_deploy, confirm_deploy, pr
 from ...deploy.postgres import require_spare_members
 from ...ssh.fleet import Fleet
 from ...state.discovery import find_entry_points
-from ...volumes import commands as volume_commands
 from ...volumes.store import survey_volumes
 from ...workspace.hosts_file import remove_host
 from ...workspace.vault.service_secrets import require_secrets
@@ -222,7 +222,7 @@ def _with_restores(removal: Removal, services: Services, *, restore: bool, yes: 
 def _restore_volumes(inventory: str, restores: Mapping[str, str], yes: bool) -> None:
     """Restore each volume on its host. Unless `yes` is set, each prompt shows the age of the backup."""
     for volume, host in restores.items():
-        volume_commands.restore_from_repository(inventory, volume, host=host, yes=yes)
+        restore_from_repository(inventory, volume, host=host, yes=yes)
 
 
 def _load_for_removal(inventory: str) -> Cluster:

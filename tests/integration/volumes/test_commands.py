@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.volumes import backup_file
+from fabfile.backups import backup_file
 from fabfile.workspace.state import StateDirectory
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import SnapshotKind

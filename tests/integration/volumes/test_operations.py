@@ -15,13 +15,13 @@ from typing import Any
 
 import pytest
 
+from fabfile.backups.backup import back_up_to_file
+from fabfile.backups.backup_file import TRAILER_SIZE
+from fabfile.backups.restore import prepare_restore, restore_volume
 from fabfile.common.errors import HostError, InputError, LockLostError
 from fabfile.common.refusals import Refusal
 from fabfile.volumes import operations as volumes_operations
-from fabfile.volumes.backup import back_up_to_file
-from fabfile.volumes.backup_file import TRAILER_SIZE
 from fabfile.volumes.checks import plan_removal
-from fabfile.volumes.restore import prepare_restore, restore_volume
 from fabfile.volumes.transfer import run_volume_script
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backup_runs import ExportRequest

@@ -13,16 +13,17 @@ from typing import Any
 
 import pytest
 
+from fabfile.backups import repositories
 from fabfile.common.errors import HostError
 from fabfile.config.model.cluster import BackupDestination
 from fabfile.config.model.service import Service, Services, desired_services
-from fabfile.volumes import rename, repositories, store
+from fabfile.volumes import rename, store
 from nexus_agents.backups.restic import Restic
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import Keyring
 from nexus_agents.protocol.codec import encode, to_data
 from nexus_agents.protocol.ownership import Ownership, OwnershipState
-from tests.integration.volumes import test_restore
+from tests.integration.backups import test_restore
 from tests.support.cli_types import RunCli
 from tests.support.consul.real_api import Api, real_consul
 from tests.support.hosts.script_host import tree
@@ -85,7 +86,7 @@ def keyring(hosts: VolumeHosts, back_up: test_restore.BackUp, api: Any, monkeypa
     monkeypatch.setattr("fabfile.volumes.commands.Fleet", lambda _: connect(cluster, api))
     keyring = repositories.load_keyring(cluster)
     keyring = replace(keyring, destinations={name: keyring.destinations[name] for name in cluster.backups})
-    monkeypatch.setattr(rename, "load_keyring", lambda _: keyring)
+    monkeypatch.setattr("fabfile.backups.rename.load_keyring", lambda _: keyring)
     return keyring
 
 

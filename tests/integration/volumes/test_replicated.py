@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
+from fabfile.backups.restore import prepare_restore, restore_volume
+from fabfile.backups.restore_plan import is_in_place
 from fabfile.common.errors import HostError
 from fabfile.common.refusals import Refusal
 from fabfile.volumes import postgres
 from fabfile.volumes.checks import plan_move, plan_removal
 from fabfile.volumes.model import list_volume_states
 from fabfile.volumes.rename import prepare_rename
-from fabfile.volumes.restore import prepare_restore, restore_volume
-from fabfile.volumes.restore_plan import is_in_place
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import SnapshotInfo, SnapshotKind
 from nexus_agents.protocol.codec import to_data

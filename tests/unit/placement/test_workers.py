@@ -6,13 +6,13 @@ from dataclasses import replace
 
 import pytest
 
+from fabfile.backups.isolated_copy import choose_worker
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Host
 from fabfile.hosts.checks import Removal, check_drainable, check_no_downtime, describe_role_effects
 from fabfile.hosts.lost_volumes import plan_restores
 from fabfile.placement.capacity import Workload
 from fabfile.placement.outages import predict_drain
-from fabfile.volumes.isolated_copy import choose_worker
 from fabfile.volumes.model import VolumeSurvey
 from nexus_agents.protocol.spec import Replicas, VolumeMount
 from tests.support.refusals import refused

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from fabfile.backups.restore_plan import plan_restore
 from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster, Host
@@ -23,7 +24,6 @@ from fabfile.volumes.model import (
     parse_placement,
     parse_volume_listing,
 )
-from fabfile.volumes.restore_plan import plan_restore
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import encode

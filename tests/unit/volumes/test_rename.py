@@ -7,13 +7,14 @@ from typing import Any
 
 import pytest
 
+from fabfile.backups.rename import plan_backup_copies
+from fabfile.backups.restore_plan import Backup, BackupListing
 from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.service import Service, Services, desired_services
 from fabfile.config.model.versions import build_rollback_spec
 from fabfile.volumes.model import Placement, VolumeDirectory, VolumeSurvey
-from fabfile.volumes.rename_plan import plan_backup_copies, plan_rename, record_prefixes, renamed_records
-from fabfile.volumes.restore_plan import Backup, BackupListing
+from fabfile.volumes.rename_plan import plan_rename, record_prefixes, renamed_records
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.assignments import ReleaseRecord, ReleaseState
 from nexus_agents.protocol.backups import (

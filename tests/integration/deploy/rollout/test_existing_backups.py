@@ -6,6 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from fabfile.backups.host_runs import HostRunError
+from fabfile.backups.repositories import RepositoryContents
+from fabfile.backups.restore_plan import Backup
 from fabfile.common.refusals import Refusal
 from fabfile.consul_client.kv import KvStore
 from fabfile.deploy.rollout.existing_backups import (
@@ -14,11 +17,8 @@ from fabfile.deploy.rollout.existing_backups import (
     guard_recovered_volumes,
     hold_empty_directories,
 )
-from fabfile.volumes.host_runs import HostRunError
 from fabfile.volumes.model import AWAITING_RESTORE, Placement
 from fabfile.volumes.operations import hold_volume
-from fabfile.volumes.repositories import RepositoryContents
-from fabfile.volumes.restore_plan import Backup
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import Failure, FailureReason, SnapshotInfo
 from nexus_agents.protocol.codec import to_data

@@ -32,10 +32,10 @@ from ..consul_client.kv import KvStore
 from ..consul_client.ownership import read_ownership
 from ..health.queries import fetch_services_health
 from ..ssh.remote import Remote
+from ..volumes.operations import VolumeContext
 from ..workspace.vault import backups as vault_backups
 from ..workspace.vault.store import Vault
 from .host_runs import HostRunError, run_on_host
-from .operations import VolumeContext
 from .restore_plan import Backup, BackupListing
 
 _MAX_PARALLEL_READS = 3  # each restic needs about 100 MB on the manager

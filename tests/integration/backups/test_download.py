@@ -16,22 +16,22 @@ from pathlib import Path
 
 import pytest
 
+from fabfile.backups import download, repositories
+from fabfile.backups.backup_file import verify_backup
 from fabfile.common.errors import HostError
 from fabfile.consul_client.kv import KvStore
-from fabfile.volumes import download, repositories
-from fabfile.volumes.backup_file import verify_backup
 from fabfile.workspace.vault.backups import keyring
 from fabfile.workspace.vault.export import export_state
 from fabfile.workspace.vault.store import Vault
 from nexus_agents.backups.errors import BackupError
 from nexus_agents.backups.restic import Restic
 from nexus_agents.protocol.backups import DUMP_FILE, Credentials, SnapshotKind
-from tests.integration.volumes import test_restore
+from tests.integration.backups import test_restore
 from tests.support.cli_types import RunCli
 from tests.support.hosts.script_host import tree
 from tests.support.hosts.volume_hosts import VolumeHosts, can_mount
 from tests.support.restic import restic_binary
-from tests.unit.volumes.test_download import create_cluster
+from tests.unit.backups.test_download import create_cluster
 
 ROOT = Path(__file__).parents[3]
 hosts, back_up = test_restore.hosts, test_restore.back_up

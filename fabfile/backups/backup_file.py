@@ -24,7 +24,7 @@ from ..common.errors import HostError, InputError, RefusedError
 from ..common.formatting import quote_value
 from ..common.paths import explain_read_error, validate_output_path
 from ..common.refusals import Refusal
-from .transfer import TransferProgress
+from ..volumes.transfer import TransferProgress
 
 T = TypeVar("T")
 

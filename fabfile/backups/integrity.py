@@ -31,10 +31,10 @@ from ..common.refusals import Refusal
 from ..console.output import confirm
 from ..consul_client.ownership import require_owner
 from ..health.backups import finding_problems, findings_json
+from ..volumes.checks import plan_backup
+from ..volumes.operations import VolumeContext
 from .backup import back_up_to_repositories, prepare_backup
-from .checks import plan_backup
 from .host_runs import BACKUP_RUNBOOK, HostRunError, describe_failure
-from .operations import VolumeContext
 from .repositories import select_destinations
 from .restore_plan import has_current_data
 

@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
+from fabfile.backups.recovery_points import describe_gaps, list_periods
+from fabfile.backups.rename import plan_backup_copies
+from fabfile.backups.restore_plan import Backup, BackupListing, select_backup, selection_warnings
 from fabfile.common.formatting import format_exact_time
 from fabfile.common.refusals import Refusal
-from fabfile.volumes.recovery_points import describe_gaps, list_periods
-from fabfile.volumes.rename_plan import plan_backup_copies
-from fabfile.volumes.restore_plan import Backup, BackupListing, select_backup, selection_warnings
 from nexus_agents.protocol.archive import summarize
 from nexus_agents.protocol.backups import SnapshotInfo, SnapshotKind
 from tests.support.refusals import refused

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import nexus_agents
-from fabfile.volumes.backup_file import BackupReader, open_backup_for_reading, verify_backup
+from fabfile.backups.backup_file import BackupReader, open_backup_for_reading, verify_backup
 from nexus_agents.protocol.backups import SnapshotKind
 from tests.integration.volumes import test_commands
 from tests.support import unusual_files

@@ -14,9 +14,9 @@ from ..common.formatting import sanitize_line
 from ..common.refusals import Refusal
 from ..placement.capacity import Workload
 from ..placement.workers import Mismatch, find_mismatch
-from .checks import require_placement
-from .model import VolumeSurvey
-from .operations import VolumeContext
+from ..volumes.checks import require_placement
+from ..volumes.model import VolumeSurvey
+from ..volumes.operations import VolumeContext
 from .repositories import fetch_policy
 
 

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from fabfile.backups.backup_file import open_backup_for_writing
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster
 from fabfile.config.model.service import Service, Services
 from fabfile.console.inputs import load_inventory
-from fabfile.volumes.backup_file import open_backup_for_writing
 from fabfile.volumes.checks import select_dump_loader
 from fabfile.workspace.vault.store import Vault
 from nexus_agents.protocol.backups import BackupPolicy

@@ -12,13 +12,13 @@ from nexus_agents.protocol.backups import BackupReport, BackupResult, SnapshotKi
 from ..common.errors import HostError, RefusedError
 from ..common.refusals import Refusal
 from ..consul_client.ownership import require_owner
+from ..volumes.checks import LayoutFeature
+from ..volumes.model import Placement
+from ..volumes.operations import VolumeContext, fetch_layout
+from ..volumes.transfer import TransferProgress, pack_volume
 from .backup_file import BackupWriter
-from .checks import LayoutFeature
 from .host_runs import MissingAgentsError, export_volume, run_on_host
-from .model import Placement
-from .operations import VolumeContext, fetch_layout
 from .repositories import fetch_policy, load_keyring, select_destinations
-from .transfer import TransferProgress, pack_volume
 
 
 def prepare_backup(context: VolumeContext, name: str, *, destination: str, live: bool, files: bool) -> BackupRequest:

@@ -8,13 +8,7 @@ from typing import Any
 
 import pytest
 
-from fabfile.common.errors import InputError
-from fabfile.common.formatting import format_local_time
-from fabfile.common.refusals import Refusal
-from fabfile.config.model.cluster import BackupDestination, Cluster, Host
-from fabfile.placement.capacity import Workload
-from fabfile.volumes.model import Placement, VolumeDirectory, VolumeSurvey
-from fabfile.volumes.restore_plan import (
+from fabfile.backups.restore_plan import (
     Backup,
     BackupListing,
     can_resume,
@@ -25,6 +19,12 @@ from fabfile.volumes.restore_plan import (
     require_good_default,
     select_backup,
 )
+from fabfile.common.errors import InputError
+from fabfile.common.formatting import format_local_time
+from fabfile.common.refusals import Refusal
+from fabfile.config.model.cluster import BackupDestination, Cluster, Host
+from fabfile.placement.capacity import Workload
+from fabfile.volumes.model import Placement, VolumeDirectory, VolumeSurvey
 from nexus_agents.protocol.backups import (
     INCOMPLETE_TAG,
     DrillRecord,

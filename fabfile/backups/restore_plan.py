@@ -25,11 +25,11 @@ from nexus_agents.protocol.timing import format_duration
 from ..common.errors import InputError, RefusedError
 from ..common.formatting import format_bytes, format_exact_time, format_local_time, quote_value, sanitize_line
 from ..common.refusals import Refusal
-from ..config.model.cluster import Cluster, majority
-from ..config.model.postgres import MEMBER_OVERHEAD, MEMBERS
+from ..config.model.cluster import Cluster
+from ..config.model.postgres import MEMBER_OVERHEAD
 from ..placement.capacity import Workload, check_change_fits
-from .checks import free_space_errors, require_host, require_single_host, target_host_errors
-from .model import Placement, VolumeSurvey, colocated_volumes
+from ..volumes.checks import free_space_errors, lacks_quorum, require_host, require_single_host, target_host_errors
+from ..volumes.model import Placement, VolumeSurvey, colocated_volumes
 from .recovery_points import Archives, find_point, newest_points, outside_warnings, require_same_history
 
 NEWEST = ("", "now", "latest")  # values of --at
@@ -306,11 +306,6 @@ def _choose_member(
         all_errors += errors
     hint = "omit --host" if host else "recover a member's host, or replace it with inv host.replace"
     raise RefusedError(Refusal.VOLUME_TRANSFER_BLOCKED, "\n".join([f"cannot restore {name}", *all_errors]), hint)
-
-
-def lacks_quorum(survey: VolumeSurvey, name: str) -> bool:
-    """Return whether the volume is replicated, and too few members are available for it to have a standby."""
-    return bool(survey.group(name)) and len(survey.available_members(name)) < majority(MEMBERS)
 
 
 def absent_member_warnings(survey: VolumeSurvey, name: str) -> list[str]:

@@ -8,7 +8,7 @@ import hashlib
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fabfile.volumes.backup_file import TRAILER_SIZE, BackupReader, checksum_trailer
+from fabfile.backups.backup_file import TRAILER_SIZE, BackupReader, checksum_trailer
 from nexus_agents.protocol.backups import SnapshotKind
 
 

@@ -19,15 +19,16 @@ from ..common.refusals import Refusal
 from ..config.model.postgres import UPDATE_COMMAND, recipe_of
 from ..consul_client.lock_holders import LockHolder
 from ..health.queries import fetch_services_health
-from . import operations
+from ..volumes import operations
+from ..volumes.checks import VolumeChange, free_space_errors, require_single_host, select_dump_loader
+from ..volumes.fence import fence_volume, fence_warning, needs_fence, stop_stale_copy
+from ..volumes.model import COMMITTING_RESTORE, PERSISTENT_HOLDS, Placement
+from ..volumes.operations import VolumeContext
+from ..volumes.postgres import fetch_unchanged_database, load_command, start_generation, write_seed
+from ..volumes.transfer import check_matching_uids, pull_missing_images, run_volume_script
 from .backup_file import BackupReader
-from .checks import VolumeChange, free_space_errors, require_single_host, select_dump_loader
-from .fence import fence_volume, fence_warning, needs_fence, stop_stale_copy
 from .host_runs import HostRunError, run_on_host
 from .integrity import fetch_drills, fetch_status, report_restore
-from .model import COMMITTING_RESTORE, PERSISTENT_HOLDS, Placement
-from .operations import VolumeContext
-from .postgres import fetch_unchanged_database, load_command, start_generation, write_seed
 from .repositories import fetch_policy, list_backups, live_destinations, load_keyring, ship_wal, stored_backup, with_archives
 from .restore_plan import (
     NEWEST,
@@ -44,7 +45,6 @@ from .restore_plan import (
     select_backup,
     selection_warnings,
 )
-from .transfer import check_matching_uids, pull_missing_images, run_volume_script
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

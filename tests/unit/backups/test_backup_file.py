@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.common.errors import InputError
-from fabfile.common.refusals import Refusal
-from fabfile.volumes.backup_file import (
+from fabfile.backups.backup_file import (
     check_backup_target,
     checksum_trailer,
     open_backup_for_reading,
     open_backup_for_writing,
     verify_backup,
 )
+from fabfile.common.errors import InputError
+from fabfile.common.refusals import Refusal
 from nexus_agents.protocol.backups import SnapshotKind
 from tests.support.refusals import refused
 

@@ -13,9 +13,10 @@ from typing import Any
 
 import pytest
 
+from fabfile.backups import commands, repositories, restore
 from fabfile.common.errors import HostError
 from fabfile.config.model.cluster import BackupDestination
-from fabfile.volumes import commands, operations, repositories, restore, transfer
+from fabfile.volumes import operations, transfer
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import Destination, Keyring, SnapshotKind
 from tests.integration.volumes import test_commands

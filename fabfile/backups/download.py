@@ -19,12 +19,13 @@ from nexus_agents.protocol.restores import StoredBackup
 from ..common.errors import HostError, RefusedError
 from ..config.model.cluster import Cluster
 from ..health.queries import fetch_services_health
+from ..volumes.operations import VolumeContext
+from ..volumes.transfer import TransferProgress
 from ..workspace.vault.backups import backup_master_key
 from .backup_file import BackupWriter, open_backup_for_writing
 from .host_runs import HostRunError, export_volume
 from .integrity import fetch_drills, fetch_status
 from .isolated_copy import plan_copy
-from .operations import VolumeContext
 from .repositories import (
     choose_reader,
     list_backups,
@@ -35,7 +36,6 @@ from .repositories import (
     with_archives,
 )
 from .restore_plan import NEWEST, Backup, BackupListing, describe_doubts, is_backup_id, select_backup, selection_warnings
-from .transfer import TransferProgress
 
 
 def download_backup(context: VolumeContext, name: str, file: str, *, at: str, destination: str) -> Backup:

@@ -1,0 +1,1 @@
+"""Back up, list, check, download and restore the volumes of services."""

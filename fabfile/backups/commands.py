@@ -1,0 +1,391 @@
+"""The volume.* commands that use backups."""
+
+from __future__ import annotations
+
+import shlex
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import Any
+
+from invoke.context import Context
+from invoke.exceptions import Exit
+
+from nexus_agents.protocol.applications import short_name
+from nexus_agents.protocol.backup_runs import ExportRequest
+from nexus_agents.protocol.backups import CONSUL, SnapshotKind
+
+from ..common.errors import InputError, NexusError
+from ..common.formatting import format_bytes, format_local_time, format_seconds
+from ..console.command import command
+from ..console.inputs import load_inventory
+from ..console.names import resolve_volume
+from ..console.output import confirm, print_errors, print_json, print_message, print_table, print_warnings
+from ..consul_client.ownership import read_ownership
+from ..state.operations import push_history
+from ..volumes.checks import find_only_copy, plan_backup, refuse_replicated
+from ..volumes.commands import NAME_HELP, affected_services, downtime_note, load_volume, open_context, wait_for_services
+from ..volumes.model import Placement
+from ..volumes.operations import VolumeContext
+from ..volumes.rename import prepare_rename, renaming
+from ..volumes.rename_plan import check_names
+from ..workspace.maintenance_history import record_backup
+from . import integrity
+from .backup import back_up_to_file, back_up_to_repositories, prepare_backup
+from .backup_file import STDIO, check_backup_target, open_backup_for_reading, open_backup_for_writing, verify_backup
+from .download import download_backup, restic_environment
+from .host_runs import HostRunError
+from .recovery_points import describe_gaps, list_periods
+from .rename import copy_backups, prepare_copies
+from .repositories import list_backups, load_keyring, with_archives
+from .restore import Restore, finish_restore, prepare_from_repository, prepare_restore, restore_volume
+from .restore_plan import Backup, describe_loss, has_current_data, missing_companions
+
+_LISTED_BACKUPS = 20
+_AT_HELP = (
+    "a local time ('2026-01-31 09:30:15'), an age (2h), latest, or a backup's ID. A database returns to that second, "
+    "and other volumes to their last backup before it (default: the newest backup)"
+)
+_FROM_HELP = "use only this entry of `backups` in hosts.yml (default: all)"
+
+
+@command(
+    positional=["name"],
+    help={
+        "name": NAME_HELP,
+        "file": "write to this file instead of the repositories; - for stdout",
+        "to": "use only this entry of `backups` in hosts.yml (default: those of the volume)",
+        "live": "do not stop the services during the backup",
+        "files": "back up the files even if the service has a `backup` command",
+    },
+)
+def backup(
+    c: Context,
+    name: str,
+    live: bool = False,
+    files: bool = False,
+    file: str = "",
+    to: str = "",
+    env: str = "",
+    inventory_: str = "",
+    yes: bool = False,
+    json: bool = False,
+    debug: bool = False,
+) -> None:
+    """Back up a volume to its repositories or a file. Uses the service's `backup` command, or else stops it briefly."""
+    if file:
+        _reject_with_file({"--to": to, "--json": json and file == STDIO}, file)
+        check_backup_target(file)
+    cluster, name = load_volume(inventory_, name, env)
+    with open_context(cluster, f"volume.backup {name}", name, read_only=live and bool(file)) as context:
+        if files:
+            refuse_replicated(context.survey, name, "be backed up as files", "omit --files to save a dump")
+        if file:
+            result = _back_up_to_file(context, name, file, live=live, files=files, yes=yes)
+        else:
+            result = _back_up_to_repositories(context, name, to, live=live, files=files, yes=yes)
+    if json:
+        print_json({"name": name, **result})
+    if result.get("errors"):
+        raise Exit(code=1)
+
+
+def _reject_with_file(options: dict[str, object], file: str) -> None:
+    if errors := [f"{option} cannot be combined with FILE ({file})" for option, value in options.items() if value]:
+        raise InputError(errors, "omit FILE to use the repositories")
+
+
+@contextmanager
+def _confirmed_stop(context: VolumeContext, placement: Placement, stops: bool, yes: bool) -> Iterator[None]:
+    """If the backup stops services, prompt before it and wait for them afterwards."""
+    services = context.survey.services(placement.name) if stops else ()
+    if services:
+        confirm(f"Back up {placement.name} on {placement.host}? {downtime_note(services)}.", yes)
+    yield
+    if services:
+        wait_for_services(context, placement.name, None)
+
+
+def _stop_note(seconds: float) -> str:
+    return f"; its services were down for {format_seconds(seconds)}" if seconds else ""
+
+
+def _back_up_to_file(context: VolumeContext, name: str, file: str, *, live: bool, files: bool, yes: bool) -> dict[str, Any]:
+    if not context.servers:
+        copy = find_only_copy(context.survey, name)
+        print_message(
+            f"warning: no manager can confirm the placement of {name} or that it is complete: "
+            f"saving the copy on {copy.host}, changed {format_local_time(copy.changed)}"
+        )
+    placement = plan_backup(context.survey, name)
+    service = None if files else context.services.dump_service(name)
+    owner = context.survey.group(name) or (service.name if service else "")
+    request = ExportRequest(service=owner, dump=tuple(service.backup)) if service else ExportRequest(live=live)
+    if not request.dump:
+        refuse_replicated(context.survey, name, "be backed up as files", "deploy it again to record its backup command")
+    with _confirmed_stop(context, placement, not (service or live), yes):
+        with open_backup_for_writing(file) as write:
+            size, result = back_up_to_file(context, placement, request, write)
+        record_backup(context.fleet.cluster.state, name)
+        push_history(context.fleet.cluster)
+        note = f" by the backup command of {owner}" if service else _stop_note(result.stopped_for)
+        print_message(f"{name}: {format_bytes(size)} saved{note}")
+    return {"file": file, "size": size, "downtime": result.stopped_for}
+
+
+def _back_up_to_repositories(
+    context: VolumeContext, name: str, destination: str, *, live: bool, files: bool, yes: bool
+) -> dict[str, Any]:
+    placement = plan_backup(context.survey, name)
+    request = prepare_backup(context, name, destination=destination, live=live, files=files)
+    records, errors = [], {}
+    with _confirmed_stop(context, placement, not (request.policy.dump or request.policy.live), yes):
+        for target, result in back_up_to_repositories(context, placement, request).items():
+            if result.failure:
+                error = HostRunError(placement.host, result.failure)
+                errors[target] = error.reason
+                print_errors(NexusError(f"the backup of {name} to {target} failed: {error.reason}", error.hint))
+            elif result.snapshot:
+                saved = Backup(target, result.snapshot)
+                records.append(
+                    {**saved.json(), "uploaded": result.added, "duration": result.duration, "downtime": result.stopped_for}
+                )
+                print_message(
+                    f"{name}: {format_bytes(saved.snapshot.size)} saved in {target} as {saved.short_id} "
+                    f"({format_bytes(result.added)} uploaded, {format_seconds(result.duration)})"
+                    f"{_stop_note(result.stopped_for)}"
+                )
+    return {"backups": records, "errors": errors}
+
+
+@command(positional=["name"], help={"name": NAME_HELP, "from_": _FROM_HELP, "all_": "also list the older backups"})
+def backups(
+    c: Context,
+    name: str,
+    from_: str = "",
+    all_: bool = False,
+    env: str = "",
+    inventory_: str = "",
+    json: bool = False,
+    debug: bool = False,
+) -> None:
+    """List a volume's backups, newest last, and the times that a database can return to. Also for a removed volume."""
+    cluster, name = load_volume(inventory_, name, env)
+    with open_context(cluster, f"volume.backups {name}", name, read_only=True) as context:
+        keyring = load_keyring(context.fleet.cluster)
+        listing = with_archives(context, keyring, name, list_backups(context, keyring, name, from_), from_)
+    shown, periods = listing.backups if all_ else listing.backups[-_LISTED_BACKUPS:], list_periods(listing.archives)
+    if json:
+        records = {"backups": [entry.json() for entry in listing.backups], "ranges": [period.json() for period in periods]}
+        print_json({"name": name, **records, "errors": listing.errors})
+    elif shown:
+        print_table(["id", "time", "destination", "kind", "size", "host"], [entry.row() for entry in shown])
+        if hidden := len(listing.backups) - len(shown):
+            print_message(f"{hidden} more, back to {format_local_time(listing.backups[0].snapshot.at)}: add --all")
+    elif not (listing.errors or periods):
+        print_message(f"found no backup of {name}")
+    if periods and not json:
+        print()
+        print_table(["destination", "any second from", "to"], [period.row(is_live=listing.is_live) for period in periods])
+        for gap in describe_gaps(listing.archives):
+            print_message(f"note: {gap}")
+    for destination, error in listing.errors.items():
+        print_message(f"error: cannot read {destination}: {error}")
+    if listing.errors:
+        raise Exit(code=1)
+
+
+@command(
+    positional=["name"],
+    help={
+        "name": NAME_HELP,
+        "file": "read this file, written by volume.backup, instead of the repositories; - for stdin",
+        "at": _AT_HELP,
+        "host": "the target host (default: the volume's host)",
+        "partial": "restore the intact files of a damaged backup",
+        "from_": _FROM_HELP,
+    },
+)
+def restore(
+    c: Context,
+    name: str,
+    file: str = "",
+    at: str = "",
+    host: str = "",
+    from_: str = "",
+    partial: bool = False,
+    env: str = "",
+    inventory_: str = "",
+    yes: bool = False,
+    json: bool = False,
+    debug: bool = False,
+) -> None:
+    """Restore a volume, retaining the old data. Its services stop only for the final switch. If interrupted, re-run it."""
+    if file:
+        _reject_with_file({"--at": at, "--from": from_, "--partial": partial}, file)
+        size, kind = verify_backup(file)
+    cluster, name = load_volume(inventory_, name, env)
+    with open_context(cluster, f"volume.restore {name}", name) as context:
+        if file:
+            with open_backup_for_reading(file) as content:
+                result = run_restore(context, prepare_restore(context, name, kind, host=host, size=size), yes, content)
+        else:
+            plan = prepare_from_repository(context, name, at=at, host=host, destination=from_, partial=partial)
+            result = run_restore(context, plan, yes)
+    if json:
+        print_json(result)
+
+
+def restore_from_repository(inventory: str, name: str, *, host: str = "", yes: bool = False) -> None:
+    """Run `volume.restore NAME` as a step of another command."""
+    with open_context(load_inventory(inventory), f"volume.restore {name}", name) as context:
+        run_restore(context, prepare_from_repository(context, name, host=host), yes)
+
+
+def run_restore(context: VolumeContext, plan: Restore, yes: bool, content: Iterable[bytes] = ()) -> dict[str, Any]:
+    """Prompt, restore and wait for the services. Return the record for `--json`."""
+    name, survey, stopped_at = plan.placement.name, context.survey, None
+    if plan.backup:
+        print_message(f"{name}: {plan.backup.describe(time.time())}")
+    if not plan.is_in_place:
+        print_message(describe_loss(survey, plan.placement, plan.backup))
+        print_warnings(plan.warnings)
+        is_serving = has_current_data(survey, name) and plan.placement.hold is None
+        downtime = f" {downtime_note(affected_services(survey, name))}." if is_serving else ""
+        confirm(f"Restore {name} on {plan.host}?{downtime}", yes)
+        held_at = restore_volume(context, plan, content)
+        stopped_at = held_at if is_serving else None
+    print_message(f"{name}: {'already ' * plan.is_in_place}restored on {plan.host}")
+    missing = missing_companions(survey, name, plan.host)
+    for other in missing:
+        print_message(f"its services also need {other}: inv volume.restore {other} --host {plan.host}")
+    if (apps := survey.applications_with_uploads(name)) and not read_ownership(context.servers).is_owner:
+        print_message(f"next: deploy {', '.join(apps)} if you have not yet, because backups contain no images or sources")
+    elif not missing:
+        wait_for_services(context, name, stopped_at)
+    finish_restore(context, name)
+    if plan.has_newer:
+        print_message(f"hint: run inv volume.backup {name}, because the newest backup still has the data that you replaced")
+    return {"name": name, "host": plan.host, "backup": plan.backup and plan.backup.json(), "waiting_for": missing}
+
+
+@command(
+    positional=["name"],
+    help={
+        "name": f"{NAME_HELP}, or _consul for the snapshots of the cluster state",
+        "repair": "remove damaged data, back up again, and mark the backups that remain incomplete",
+        "accept": "accept a shrunk or lost backup, a held prune or a failed drill, without reading the data",
+        "from_": _FROM_HELP,
+    },
+)
+def check(
+    c: Context,
+    name: str,
+    repair: bool = False,
+    accept: bool = False,
+    from_: str = "",
+    env: str = "",
+    inventory_: str = "",
+    yes: bool = False,
+    json: bool = False,
+    debug: bool = False,
+) -> None:
+    """Read all data of a volume's backups, and list the open findings. The primary also reads it in rotation."""
+    if repair and accept:
+        raise InputError(["--repair cannot be combined with --accept"], "repair first, then accept what remains")
+    cluster, name = (load_inventory(inventory_), name) if name == CONSUL else load_volume(inventory_, name, env)
+    with open_context(cluster, f"volume.check {name}", "" if name == CONSUL else name) as context:
+        repositories, destinations = integrity.maintained_repositories(context, name, from_)
+        reviews, errors = [], {}
+        for repository in repositories:
+            if accept:
+                integrity.accept(context, integrity.fetch_review(context, repository, destinations), yes=yes)
+            for destination in () if accept else destinations:
+                try:
+                    integrity.check(context, repository, destination, repair=repair, yes=yes)
+                except integrity.RequestError as error:
+                    print_errors(error)
+                    errors[destination] = error.message
+            reviews.append(integrity.fetch_review(context, repository, destinations))
+    lines = [line for review in reviews for line in review.lines]
+    if json:
+        print_json({**reviews[0].json(), **({"continuous": reviews[1].json()} if reviews[1:] else {}), "errors": errors})
+    elif lines or not errors:
+        print("\n".join(lines) or f"{name}: no findings in {', '.join(destinations)}")
+    if lines:
+        print_message("hint: see docs/runbook/backup-findings.md for --repair and --accept")
+    if lines or errors:
+        raise Exit(code=1)
+
+
+@command(
+    positional=["name", "file"],
+    help={"name": NAME_HELP, "file": "the file to create; - for stdout", "at": _AT_HELP, "from_": _FROM_HELP},
+)
+def download(
+    c: Context,
+    name: str,
+    file: str,
+    at: str = "",
+    from_: str = "",
+    env: str = "",
+    inventory_: str = "",
+    json: bool = False,
+    debug: bool = False,
+) -> None:
+    """Download a backup as a gzipped tar archive or dump. Only a database's state at a given time needs a worker."""
+    if json and file == STDIO:
+        raise InputError(["--json cannot be combined with FILE (-)"], "specify a file")
+    check_backup_target(file)
+    cluster, name = load_volume(inventory_, name, env)
+    with open_context(cluster, f"volume.download {name}", name, read_only=True) as context:
+        saved = download_backup(context, name, file, at=at, destination=from_)
+    if file != STDIO:
+        reader = "tar -tzf" if saved.snapshot.kind is SnapshotKind.FILES else "gzip -dc"
+        print_message(f"{name}: downloaded; to read it: {reader} {shlex.quote(file)}")
+    if json:
+        print_json({"name": name, "file": file, "backup": saved.json()})
+
+
+@command(
+    positional=["name"],
+    help={"name": NAME_HELP, "from_": "also print the location and any S3 key of this entry of `backups` in hosts.yml"},
+)
+def key(
+    c: Context, name: str, from_: str = "", env: str = "", inventory_: str = "", json: bool = False, debug: bool = False
+) -> None:
+    """Print the secret shell variables with which restic opens a volume's backups. Needs no running host."""
+    cluster, name = load_volume(inventory_, name, env)
+    variables = restic_environment(cluster, name, from_)
+    if json:
+        print_json(variables)
+    else:
+        print("\n".join(f"export {variable}={shlex.quote(value)}" for variable, value in variables.items()))
+
+
+@command(positional=["old", "new"], help={"old": "the volume's name in the cluster", "new": "its new name"})
+def rename(
+    c: Context, old: str, new: str, env: str = "", inventory_: str = "", yes: bool = False, debug: bool = False
+) -> None:
+    """Rename a volume, copy its backups and restart its services. Edit services.yml before or after. Safe to re-run."""
+    check_names(old, new)
+    cluster, old = load_volume(inventory_, old, env)
+    new = resolve_volume(cluster, new, env)
+    check_names(old, new)  # the application's prefix can make them equal, or too long
+    with open_context(cluster, f"volume.rename {old} {new}") as context:
+        if (plan := prepare_rename(context, old, new)) is None:
+            print_message(f"nothing to rename: {old} does not exist, and {new} is on {context.survey.placements[new].host}")
+            return
+        copies = prepare_copies(context, plan)
+        if copies.destinations:
+            print_message(f"its backups will be copied, which doubles their size in {', '.join(copies.destinations)}")
+        confirm(f"Rename {old} to {new} on {plan.source.host}? {downtime_note(plan.services)}.", yes)
+        with renaming(context, plan, lambda: copy_backups(context, plan, copies)) as stopped_at:
+            print_message(f"{old}: renamed to {new}")
+            wait_for_services(replace(context, survey=replace(context.survey, specs=plan.specs)), new, stopped_at)
+        if copies.destinations:
+            print_message(f"the backups of {old} remain until you delete them: docs/guides/volumes.md#rename-a-volume")
+        if app := next((service.app for service in context.services if old in service.pinned_volumes), None):
+            change = f"{short_name(app, old)} to {short_name(app, new)}"
+            print_message(f"hint: change {change} in services.yml before the next deploy")
