@@ -14,11 +14,11 @@ from ..console.inputs import load_inventory
 from ..console.options import check_environment
 from ..console.output import confirm_by_name, print_json, print_message, print_table
 from ..consul_client.published_services import fetch_published_services
-from ..deploy.data_risks import review_risks
 from ..health.queries import fetch_services_health, manager_remotes
 from ..ssh.fleet import Fleet
 from ..state.inventory import require_deployed_hosts
 from ..state.operations import require_state_present
+from ..volumes.risk_review import review_risks
 from . import operations
 from .model import COLUMNS, ApplicationSummary
 

@@ -27,18 +27,17 @@ from ..consul_client.kv import Delete, KvStore
 from ..consul_client.ownership import read_ownership
 from ..consul_client.published_services import fetch_published_services
 from ..deploy.application_flow import publish_stopped
-from ..deploy.data_risks import accept_risks, describe_accepted
 from ..deploy.operations import DeployRequest, prepare_deploy
 from ..deploy.outcome import check_application_works, is_failure
 from ..deploy.plan.model import ApplicationPlan
 from ..deploy.rollout.existing_backups import hold_empty_directories
-from ..deploy.views import show_risks
 from ..deploy.wait import wait_for_services
 from ..health.queries import manager_remotes
 from ..services.stops import resume_services, stop_for_recovery
 from ..ssh.fleet import Fleet
 from ..volumes.commands import open_context
 from ..volumes.model import named_volumes
+from ..volumes.risk_review import accept_risks, describe_accepted, show_risks
 from ..volumes.risks import DataRisk, RiskKind
 from ..workspace.state import StateDirectory
 from .recover_hosts import SECRETS_WARNING

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import sys
+import textwrap
 from collections.abc import Iterable, Sequence
 from itertools import chain, zip_longest
 
@@ -77,6 +78,21 @@ def print_warnings(*groups: Iterable[str]) -> None:
     """Print each line of each group to stderr as a warning."""
     for warning in chain(*groups):
         print_message(f"warning: {warning}")
+
+
+def print_colored(lines: Iterable[str], wrap: bool) -> None:
+    """Print the lines of a plan in the color of their sign. Only a terminal wraps them, so that a log can be searched."""
+    terminal = create_console()
+    if not terminal.is_terminal:
+        for line in lines:
+            print(line, flush=True)  # progress follows on stderr, often into the same log
+        return
+    wrapper = textwrap.TextWrapper(terminal.width, subsequent_indent=" " * 6, break_long_words=False, break_on_hyphens=False)
+    for line in lines:
+        sign = line.strip()[:1]
+        style = {"+": "green", "-": "red", "~": "yellow", "!": "bold yellow", ">": "cyan", "@": "dim"}.get(sign, "")
+        text = wrapper.fill(line) if wrap else line
+        terminal.print(Text(text, style=style if line.startswith("  ") else "bold"), soft_wrap=True)
 
 
 def print_json(value: object, one_line: bool = False) -> None:

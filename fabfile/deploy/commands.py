@@ -25,9 +25,10 @@ from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.queries import measure_clock_offset
 from ..state.cache import read_cached_state
 from ..state.inventory import find_undeployed_edits
+from ..volumes.risk_review import accept_risks, describe_accepted
 from . import plan_file
 from .agent_versions import find_outdated
-from .data_risks import accept_risks, describe_accepted, host_rollback_risks
+from .data_risks import host_rollback_risks
 from .operations import DeployRequest, apply_deploy, confirm_deploy, prepare_deploy, refuse_dropped_hosts, run_deploy
 from .plan.model import DeployPlan, Observation
 from .plan.observe import probe_when_unlocked

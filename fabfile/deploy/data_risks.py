@@ -1,29 +1,25 @@
-"""Read the data risks of a command from the cluster, and require the operator to accept each one by its ID."""
+"""Read the data risks of a command from the cluster, and refuse those that its plan did not show."""
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import redirect_stdout
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.spec import ServiceSpec
 
-from ..common.errors import InputError, RefusedError
-from ..common.formatting import pluralize, quote_value
+from ..common.errors import RefusedError
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
 from ..config.model.service import Services
-from ..console.options import parse_comma_list
-from ..console.output import prompt_for_name
 from ..consul_client.published_services import read_key_trees
 from ..facts import paths
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from ..state.cache import read_cached_state
 from ..state.inventory import find_undeployed_edits, require_deployed_hosts
+from ..volumes.risk_review import accept_risks, risk_refusal
 from ..volumes.risks import (
     STATE_PREFIXES,
     DataRisk,
@@ -38,7 +34,6 @@ from ..workspace.hosts_file import HOSTS_FILE
 from .checkouts import hosts_checkout_risks
 from .plan.diff import HostPlan
 from .plan.model import DeployPlan
-from .views import show_risks
 
 _BACKUP_FILES = (paths.BACKUP_SETTINGS_FILE, paths.BACKUP_SERVER_SETTINGS_FILE, paths.BACKUP_MANAGER_SECRETS_FILE)
 
@@ -75,7 +70,7 @@ def find_deploy_risks(plan: DeployPlan) -> tuple[DataRisk, ...]:
 def refuse_outdated_hosts(cluster: Cluster) -> None:
     """Raise RefusedError if a newer hosts.yml has been deployed. Call it before a command edits that file."""
     if risks := hosts_checkout_risks(cluster):
-        raise _refusal(risks, f"nothing was changed; {risks[0].hint}")
+        raise risk_refusal(risks, f"nothing was changed; {risks[0].hint}")
 
 
 def refuse_undeployed_edits(cluster: Cluster, except_host: str = "") -> None:
@@ -122,7 +117,7 @@ def refuse_unplanned_risks(servers: Iterable[Remote], plan: DeployPlan, values: 
     """
     risks = _deploy_risks(plan, _read_state(servers) if values is None else values)
     if unplanned := [risk for risk in risks if risk not in plan.data_risks]:
-        raise _refusal(unplanned, "the services and backup policies were not published; review them with inv plan")
+        raise risk_refusal(unplanned, "the services and backup policies were not published; review them with inv plan")
 
 
 def refuse_pending_risks(fleet: Fleet, leaving: str = "") -> None:
@@ -145,54 +140,3 @@ def host_rollback_risks(plans: Iterable[HostPlan]) -> Iterator[DataRisk]:
         if any(change.actual and change.path in _BACKUP_FILES for change in plan.files):
             message = f"{plan.host} returns to other backup settings or none, so backups may stop or use another repository"
             yield DataRisk(RiskKind.BACKUP_HOST, (plan.host,), message, "change hosts.yml and deploy instead")
-
-
-def may_not_occur(risk_id: str) -> bool:
-    """Return whether the ID may be accepted in advance. A scan can fail in one run and succeed in the next."""
-    return risk_id.startswith(f"{RiskKind.UNSCANNED.value}:")
-
-
-def accept_risks(risks: Sequence[DataRisk], named: Collection[str] | None, *, yes: bool) -> None:
-    """Return once the operator has named every risk, in `--accept-risk` or at a prompt.
-
-    Args:
-        named: The IDs in `--accept-risk`. None for a command that has another purpose, and therefore accepts no risk.
-        yes: The value of `--yes`, which disables the prompts and accepts nothing.
-
-    Raises:
-        InputError: An ID matches no risk, so a script cannot accept future ones. See `may_not_occur`.
-        RefusedError: A risk was not accepted.
-    """
-    ids = [risk.id for risk in risks]
-    if unknown := [name for name in named or () if name not in ids and not may_not_occur(name)]:
-        hint = f"its data risks are: {', '.join(ids)}" if ids else "it has no data risks; omit the option"
-        raise InputError([f"--accept-risk {quote_value(name)}: not a risk of this change" for name in unknown], hint)
-    if not (pending := [risk for risk in risks if risk.id not in (named or ())]):
-        return
-    if named is None:
-        raise _refusal(pending, "this command accepts no data risks; make that change with inv deploy, or undo it")
-    if yes or not sys.stdin.isatty():
-        raise _refusal(pending, f"nothing was changed; if this is intended, add --accept-risk {','.join(ids)}")
-    for risk in pending:
-        prompt_for_name("Accept this data risk?", risk.id, yes=False)
-
-
-def review_risks(
-    risks: Sequence[DataRisk], accept_risk: str, *, yes: bool, json: bool = False, dry_run: bool = False
-) -> str:
-    """Show the risks and call `accept_risks`, given a command's options. Returns the result of `describe_accepted`."""
-    with redirect_stdout(sys.stderr if json else sys.stdout):
-        show_risks(risks)
-    if not dry_run:
-        accept_risks(risks, parse_comma_list("--accept-risk", accept_risk), yes=yes)
-    return describe_accepted(risks)
-
-
-def describe_accepted(risks: Sequence[DataRisk]) -> str:
-    """Return a suffix for a confirmation question, through which the accepted risks reach the audit log."""
-    return f", accepting {', '.join(risk.id for risk in risks)}" if risks else ""
-
-
-def _refusal(risks: Sequence[DataRisk], hint: str) -> RefusedError:
-    lines = (f"{pluralize(len(risks), 'data risk')} not accepted", *(f"  {risk.id}: {risk.message}" for risk in risks))
-    return RefusedError(Refusal.DATA_AT_RISK, "\n".join(lines), hint)

@@ -30,6 +30,7 @@ from ..ssh.fleet import Fleet
 from ..state.cache import read_cached_state
 from ..state.inventory import check_hosts_listed
 from ..state.operations import push_inventory
+from ..volumes.risk_review import accept_risks, describe_accepted, may_not_occur, show_risks
 from ..volumes.risks import parse_data_state
 from ..workspace.state import REPLICATED_FILE
 from ..workspace.vault.service_secrets import require_secrets
@@ -39,7 +40,7 @@ from .application_flow import apply_application, prepare_application
 from .checkouts import application_checkout_risks
 from .cluster_flow import apply_cluster, prepare_cluster
 from .container_data import fetch_container_risks, replaced_specs
-from .data_risks import accept_risks, describe_accepted, find_deploy_risks, may_not_occur
+from .data_risks import find_deploy_risks
 from .outcome import check_application_works, is_failure
 from .plan.dns import diff_records
 from .plan.hosts import with_published_roles
@@ -51,7 +52,6 @@ from .plan.resolve import check_identity
 from .postgres import apply_moves, plan_moves, print_time_before_release
 from .progress_views import ConsoleProgress, JsonProgress, create_progress
 from .rollout.execute import refuse_unlisted_primary
-from .views import show_risks
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

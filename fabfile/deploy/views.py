@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-import textwrap
 from collections.abc import Iterable, Iterator, Sequence
-
-from rich.text import Text
 
 from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.timing import LAN
 
 from ..config.model.network import MESH_PORT
-from ..console.output import substitute_program_name
-from ..console.terminal import create_console
+from ..console.output import print_colored, substitute_program_name
 from ..console.verbosity import is_verbose
 from ..delivery.model import SourceUpload
 from ..network.timing import MOST_TOLERANT, describe_distances, describe_profile
-from ..volumes.risks import DataRisk
+from ..volumes.risk_review import show_risks
 from .plan.diff import HostPlan, describe_host_plan
 from .plan.model import ClusterPlan, DeployPlan
 from .plan.summary import count_additions, disruptions, group_hosts, host_summaries
@@ -171,7 +167,7 @@ def _file_lines(plan: DeployPlan) -> list[str]:
 
 def show_plan(plan: DeployPlan, diffs: bool = True) -> None:
     """Print a plan to stdout, colored like a diff if the terminal supports it."""
-    _print_colored(plan_lines(plan, diffs, is_verbose()), wrap=False)
+    print_colored(plan_lines(plan, diffs, is_verbose()), wrap=False)
     show_risks(plan.data_risks)
 
 
@@ -183,35 +179,8 @@ def show_summary(plan: DeployPlan, mention_diffs: bool) -> None:
         else []
     )
     if lines := list(summary_lines(plan)):
-        _print_colored([*lines, *hint, ""], wrap=True)
+        print_colored([*lines, *hint, ""], wrap=True)
     show_risks(plan.data_risks)
-
-
-def show_risks(risks: Sequence[DataRisk]) -> None:
-    """Print the data risks to stdout, if there are any. They end a plan, so that they stay on the screen."""
-    lines = []
-    for risk in risks:
-        lines += [f"  ! {risk.id}", f"      {risk.message}"]
-        if risk.hint:  # its command or setting gets a line of its own, so that it can be copied
-            advice, _, code = substitute_program_name(risk.hint).partition(": ")
-            lines += [f"      hint: {advice}:", f"        {code}"] if code else [f"      hint: {advice}"]
-    if lines:
-        _print_colored(["data risks (each must be accepted by its ID)", *lines, ""], wrap=True)
-
-
-def _print_colored(lines: Iterable[str], wrap: bool) -> None:
-    """Print lines in the color of their sign. They are wrapped only in a terminal, so that a log can be searched."""
-    terminal = create_console()
-    if not terminal.is_terminal:
-        for line in lines:
-            print(line, flush=True)  # progress follows on stderr, often into the same log
-        return
-    wrapper = textwrap.TextWrapper(terminal.width, subsequent_indent=" " * 6, break_long_words=False, break_on_hyphens=False)
-    for line in lines:
-        sign = line.strip()[:1]
-        style = {"+": "green", "-": "red", "~": "yellow", "!": "bold yellow", ">": "cyan", "@": "dim"}.get(sign, "")
-        text = wrapper.fill(line) if wrap else line
-        terminal.print(Text(text, style=style if line.startswith("  ") else "bold"), soft_wrap=True)
 
 
 def plan_json(plan: DeployPlan, diffs: bool = True) -> dict[str, object]:

@@ -32,7 +32,7 @@ from ..consul_client.application_lock import application_lock
 from ..consul_client.published_services import read_deployed_services
 from ..deploy.agent_versions import refuse_newer
 from ..deploy.container_data import fetch_container_risks, fetch_instance_risks, scales_down
-from ..deploy.data_risks import accept_risks, fetch_spec_risks, review_risks
+from ..deploy.data_risks import fetch_spec_risks
 from ..deploy.file_edits import revert_on_failure
 from ..deploy.operations import DeployRequest, run_deploy
 from ..deploy.plan.observe import probe_when_unlocked
@@ -55,6 +55,7 @@ from ..health.views import job_run_lines, placement_backoff_lines, print_instanc
 from ..placement.capacity import check_change_fits
 from ..ssh.fleet import Fleet
 from ..state.operations import require_state_present
+from ..volumes.risk_review import accept_risks, review_risks
 from ..workspace.services_file import SERVICES_FILE, load_services_file, set_replicas
 from . import changes, jobs, one_off, stops
 from .restart import fetch_restart_state, restart_service

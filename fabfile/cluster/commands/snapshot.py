@@ -34,11 +34,10 @@ from ...consul_client.snapshot_format import Snapshot, parse_snapshot
 from ...consul_client.snapshots import SavedSnapshot
 from ...delivery.plan import unavailable_warnings
 from ...deploy.agent_versions import refuse_newer
-from ...deploy.data_risks import accept_risks, describe_accepted, fetch_restore_risks, refuse_undeployed_edits
+from ...deploy.data_risks import fetch_restore_risks, refuse_undeployed_edits
 from ...deploy.plan.observe import fetch_published
 from ...deploy.progress_views import create_progress
 from ...deploy.supply import plan_published_supply, supply_hosts
-from ...deploy.views import show_risks
 from ...facts.paths import IDENTITY_FILE
 from ...health.ownership import owner_duties, ownership_problems
 from ...health.queries import fetch_services_health
@@ -47,6 +46,7 @@ from ...postgres.snapshots import with_present_layouts
 from ...ssh.fleet import Fleet, for_each_host
 from ...ssh.remote import Remote
 from ...state.operations import push_history, require_current_state
+from ...volumes.risk_review import accept_risks, describe_accepted, show_risks
 from ...workspace.state import StateDirectory
 from ...workspace.vault.store import Vault
 from ..repository_snapshots import download_repository_snapshot, list_repository_snapshots

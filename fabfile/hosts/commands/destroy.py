@@ -14,7 +14,7 @@ from ...console.command import command
 from ...console.inputs import load_inventory, require_hosts_file, select_hosts
 from ...console.output import confirm_by_name, print_errors, print_json, print_message
 from ...deploy.container_data import fetch_instance_risks
-from ...deploy.data_risks import review_risks, unlisted_host_risks
+from ...deploy.data_risks import unlisted_host_risks
 from ...deploy.plan.observe import probe_when_unlocked
 from ...deploy.postgres import require_spare_members
 from ...deploy.progress_views import create_progress
@@ -22,6 +22,7 @@ from ...facts.identity import read_identities, resolve_cluster_id
 from ...facts.managers import running_managers
 from ...health.queries import fetch_services_health
 from ...ssh.fleet import Fleet
+from ...volumes.risk_review import review_risks
 from ...workspace.state import StateDirectory, archive_state, has_state
 from .. import destroy as hosts_destroy
 from .. import views

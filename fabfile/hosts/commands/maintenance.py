@@ -20,7 +20,6 @@ from ...console.command import command
 from ...console.inputs import load_inventory, select_hosts
 from ...console.output import confirm, print_json, print_message
 from ...deploy.container_data import fetch_instance_risks
-from ...deploy.data_risks import review_risks
 from ...facts.diagnostics import HostDiagnostics
 from ...health.maintenance import DrainedHost
 from ...health.queries import fetch_services_health, manager_remotes
@@ -29,6 +28,7 @@ from ...lab.power import find_power_switch
 from ...placement.outages import Cause, describe_impacts, predict_drain
 from ...ssh.fleet import Fleet
 from ...ssh.remote import Remote
+from ...volumes.risk_review import review_risks
 from .. import drain as hosts_drain
 from ..checks import check_drainable
 from ..drain import evacuate, require_host

@@ -23,11 +23,12 @@ from ...console.options import parse_comma_list
 from ...console.output import confirm, print_errors, print_message
 from ...consul_client.published_services import read_deployed_services
 from ...deploy.container_data import fetch_instance_risks
-from ...deploy.data_risks import refuse_pending_risks, review_risks
+from ...deploy.data_risks import refuse_pending_risks
 from ...deploy.operations import DeployRequest, apply_deploy, confirm_deploy, prepare_deploy, run_deploy
 from ...deploy.postgres import require_spare_members
 from ...ssh.fleet import Fleet
 from ...state.discovery import find_entry_points
+from ...volumes.risk_review import review_risks
 from ...volumes.store import survey_volumes
 from ...workspace.hosts_file import remove_host
 from ...workspace.vault.service_secrets import require_secrets

@@ -11,9 +11,9 @@ import pytest
 from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.service import Services
-from fabfile.deploy.data_risks import accept_risks, host_rollback_risks, refuse_unplanned_risks
+from fabfile.deploy.data_risks import host_rollback_risks, refuse_unplanned_risks
 from fabfile.deploy.plan.diff import diff_host
-from fabfile.deploy.views import show_risks
+from fabfile.volumes.risk_review import accept_risks, show_risks
 from fabfile.volumes.risks import DataRisk, RiskKind
 from tests.support.refusals import refused
 from tests.support.samples.cluster import CLUSTER, desired_manifest, facts_for
