@@ -101,9 +101,9 @@ def with_count(label: str, count: int) -> str:
     return label if count == 1 else f"{label}({count})"
 
 
-def format_utc(timestamp: float) -> str:
+def format_utc(timestamp: float, pattern: str = "%Y-%m-%d %H:%M:%S UTC") -> str:
     """Format a Unix time as `2026-11-23 20:15:04 UTC`."""
-    return _format_timestamp(timestamp, "%Y-%m-%d %H:%M:%S UTC")
+    return _format_timestamp(timestamp, pattern)
 
 
 def format_file_timestamp(timestamp: float) -> str:
@@ -120,6 +120,18 @@ def format_exact_time(timestamp: float) -> str:
     """Format a Unix time as `--at` accepts it, with the zone and any milliseconds: `2026-11-23 21:15:04+01:00`."""
     with suppress(OverflowError, OSError, ValueError):
         return datetime.fromtimestamp(timestamp).astimezone().isoformat(" ", "milliseconds" if timestamp % 1 else "seconds")
+    return format_local_time(timestamp)
+
+
+def format_second(timestamp: float) -> str:
+    """Format a Unix time like `format_exact_time`, without its fraction of a second."""
+    return format_exact_time(timestamp // 1)
+
+
+def format_minute(timestamp: float) -> str:
+    """Format a Unix time like `format_exact_time`, without its seconds: `2026-11-23 21:15+01:00`."""
+    with suppress(OverflowError, OSError, ValueError):
+        return datetime.fromtimestamp(timestamp).astimezone().isoformat(" ", "minutes")
     return format_local_time(timestamp)
 
 

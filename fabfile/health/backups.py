@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import shlex
 from collections.abc import Iterable, Iterator
 from typing import Any, TypeVar
@@ -18,11 +19,13 @@ from nexus_agents.protocol.backup_health import (
 from nexus_agents.protocol.backups import Failure
 from nexus_agents.protocol.codec import to_data
 
+from ..common.formatting import format_second
 from ..consul_client.kv import KvEntry
 from .problems import Problem, ProblemKind
 
 T = TypeVar("T")
 BACKUP_COLUMNS = ("backup of", "to", "state", "last good backup", "last proven restore")
+_GAP_NOTE_PERIOD = 86400.0  # seconds
 
 
 def parse_backup_health(entries: Iterable[KvEntry], now: float) -> BackupHealth | None:
@@ -46,11 +49,15 @@ def backup_problems(health: BackupHealth) -> Iterator[Problem]:
     yield from (_problem(ProblemKind.SNAPSHOT_UPLOAD, r, health.at) for r in health.cluster_state if r.is_failing)
 
 
-def skipped_drills(health: BackupHealth) -> Iterator[Problem]:
-    """Yield a note for each default drill whose copy did not fit."""
+def backup_notes(health: BackupHealth) -> Iterator[Problem]:
+    """Yield a note for each default drill whose copy did not fit, and for each gap that ended within the last day."""
     for volume in health.volumes.values():
         if volume.drill.state is BackupState.SKIPPED:
             yield _problem(ProblemKind.DRILL_SKIPPED, volume.drill, health.at)
+    for archive in health.repositories:
+        if (gap := archive.past_gap) and health.at - gap.end < _GAP_NOTE_PERIOD:
+            times = {"start": format_second(gap.start), "end": format_second(math.ceil(gap.end))}
+            yield Problem(ProblemKind.RECOVERY_GAP, {"name": archive.volume, "subject": archive.subject, **times})
 
 
 def finding_problems(repository: RepositoryHealth) -> Iterator[Problem]:

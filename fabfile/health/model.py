@@ -24,7 +24,7 @@ from ..facts.identity import read_identities
 from ..facts.model import Facts, LeftoverFault, UnmanagedFirewall
 from ..facts.paths import DELIVERY_UNIT, backup_units, expected_units
 from ..network.timing import deployed_profile
-from .backups import backup_problems, backups_json, skipped_drills
+from .backups import backup_notes, backup_problems, backups_json
 from .delivery import gap_problems
 from .dns import dns_problems
 from .drift import detect_drift
@@ -164,7 +164,7 @@ class ClusterHealth:
             *(Problem(ProblemKind.SERVER_ERRORS, values) for values in errors),
             *database_notes(services),
             *_release_notes(self.consul),
-            *(skipped_drills(self.consul.backups) if self.consul.backups else ()),
+            *(backup_notes(self.consul.backups) if self.consul.backups else ()),
             *(Problem.plain(ProblemKind.OTHER, line) for line in maintenance_lines(services)),
             *(_rollout_problem(service) for service in services.services if service.rollout_note),
             *(_instance_problem(service.name, note) for service in services.services for note in service.restart_notes()),

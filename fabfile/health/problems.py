@@ -239,6 +239,13 @@ class ProblemKind(Enum):
         "{what}",
         "inv chaos.restore-volume {name}\ndocs/runbook/backup-errors.md",
     )
+    RECOVERY_GAP = ProblemSpec(
+        "recovery gap",
+        "no database has lost recovery points within the last day",
+        Severity.RISK,
+        "{subject} cannot restore the time between {start} and {end}",
+        "inv volume.backups {name}\ndocs/guides/point-in-time.md",
+    )
     DRILL_SKIPPED = ProblemSpec(
         "skipped drill",
         "a host has the memory and disk space for each database's default restore drill",

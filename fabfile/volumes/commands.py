@@ -19,7 +19,7 @@ from ..console.inputs import load_inventory
 from ..console.names import resolve_volume
 from ..console.output import confirm, confirm_by_name, print_json, print_message, print_table
 from ..consul_client.published_services import read_deployed_services
-from ..health.backups import BACKUP_COLUMNS, backup_problems, backup_rows, skipped_drills, volume_backups_json
+from ..health.backups import BACKUP_COLUMNS, backup_notes, backup_problems, backup_rows, volume_backups_json
 from ..health.queries import fetch_backup_health, fetch_services_health
 from ..health.wait import SERVICE_READY_TIMEOUT, wait_until_converged
 from ..placement.capacity import check_change_fits
@@ -116,7 +116,7 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
             for name, backups in scheduled.items():
                 if backups.downtime:
                     print_message(f"note: the last backup of {name} caused an outage of {backups.downtime:.1f} s")
-            for note in skipped_drills(health):
+            for note in backup_notes(health):
                 print_message(f"note: {note.line}")
             for problem in backup_problems(health):
                 print_message(problem.line)

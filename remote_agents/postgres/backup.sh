@@ -8,10 +8,12 @@
 #        backup.sh verify               log in as the owner, and print the numbers of tables and rows in all databases
 #        backup.sh position TAIL        print the state of the write-ahead log (WAL); see nexus_agents/backups/wal.py
 #        backup.sh wal TAIL SEGMENT...  print a tar archive of these segments, of which the last is TAIL
-#        backup.sh base                 print a base backup as a tar archive
+#        backup.sh boundary END SEGMENT...  describe a batch that ends at END, which is the end of one of these segments
+#        backup.sh base START           print a base backup that needs no WAL from before START, as a tar archive
 #        backup.sh extract FILE         read base.tar or wal.tar into a volume that no server is using
-#        backup.sh recover TIME TIMELINE  replay the extracted WAL up to a Unix time, and leave a stopped, plain database
+#        backup.sh recover TIME TIMELINE END  replay the extracted WAL up to a Unix time, and leave a stopped, plain database
 #
+# START and END are positions in the WAL, in bytes.
 # A drill limits `load` with NEXUS_PG_SPACE (bytes) and NEXUS_PG_WORK_MEMORY (KiB).
 set -euo pipefail
 shopt -s inherit_errexit
@@ -20,6 +22,7 @@ EXIT_DAMAGED=65 EXIT_NO_MEMORY=71 EXIT_NO_SPACE=73 EXIT_UNSUITABLE=78 # as in ne
 HEADER='-- Nexus Ops dump. Size of the databases in bytes: '
 ENTRY='^-- (Data for )?Name: .*; Type: ' # pg_dump's comment before each object
 FOOTER='^-- PostgreSQL database dump complete'
+TIME='[0-9]+-[0-9]+-[0-9]+ [0-9:.]+ UTC' # as pg_waldump prints it
 # A connection limit of -2 marks a database whose DROP was interrupted.
 DATABASES="pg_database WHERE datallowconn AND datconnlimit <> -2 AND datname !~ '^(template[01]|nexus_drill_[0-9a-f]{8})$'"
 owner=${POSTGRES_USER:-app}
@@ -322,6 +325,21 @@ FROM log
 SQL
 }
 
+as_lsn() { printf '%X/%X' $(($1 >> 32)) $(($1 & 0xFFFFFFFF)); }
+
+# Select the segments that `read_log` reads. Of two files for the same segment, the later one counts.
+# pg_waldump follows no failover, so each link has the name of the first timeline.
+link_segments() {
+  local file
+  links=${links:-$(mktemp -d)}
+  trap 'rm -r "$links"' EXIT
+  rm -f "$links"/*
+  for file; do [[ ! $file =~ /[0-9A-F]{24}$ ]] || ln -sf "$file" "$links/00000001${file: -16}"; done
+}
+
+# Print one line for each record: `rmgr: NAME len ..., tx: XID, lsn: POSITION, prev POSITION, desc: TYPE DETAILS`.
+read_log() { TZ=UTC pg_waldump --path="$links" "$@" 2>/dev/null; }
+
 # The last segment is padded with zeros, instead of whatever its file held before it was recycled.
 wal() {
   local segment length directory name
@@ -339,8 +357,34 @@ wal() {
   for name; do [ -e "$directory/$name" ] || fail "the segment $name was recycled during the upload"; done
 }
 
-# With the default of streaming its WAL, pg_basebackup could acknowledge commits as if it were a standby.
-base() { PGOPTIONS='' pg_basebackup --format=tar --pgdata=- --wal-method=fetch --checkpoint=fast; }
+# Print the `Boundary` of nexus_agents/backups/wal.py. The batch has every commit before the first one that it lacks.
+# The search starts one record earlier, because that record can cross the boundary.
+boundary() {
+  local end=$1 directory size segment checksum previous='' time=''
+  directory=$(query -c 'SHOW data_directory')/pg_wal
+  shift
+  size=$(stat --format=%s "$directory/$1")
+  segment=$(printf '%s\n' "$@" | grep "$(printf '%08X%08X$' $(((end - 1) >> 32)) $((((end - 1) & 0xFFFFFFFF) / size)))")
+  checksum=$(sha256sum <"$directory/$segment")
+  link_segments "${@/#/$directory/}"
+  previous=$(read_log --start="$(as_lsn "$end")" --limit=1 | sed -nE 's/.*, prev ([0-9A-F/]+),.*/\1/p') || true
+  time=$(read_log --start="$previous" --rmgr=Transaction --limit=1 | grep -oE "$TIME") || true
+  echo "{\"until\": $(date --date="${time:-@0}" +%s.%3N), \"tail\": \"$segment:$size:${checksum:0:16}\"}"
+}
+
+# The archive has the WAL, so the base contains none, and the server may write any amount meanwhile.
+# A standby's base starts at the last checkpoint that it has received, which can be older than the archive.
+base() {
+  local attempts=120 is_recent="SELECT redo_lsn - '0/0' >= $1 FROM pg_control_checkpoint()"
+  if [ "$(query -c 'SELECT pg_is_in_recovery()')" = t ]; then
+    (connect_to_leader && query -c CHECKPOINT)
+    until [ "$(query -c CHECKPOINT -c "$is_recent")" = t ]; do
+      ((--attempts)) || fail "this standby has not received the leader's checkpoint"
+      sleep 1
+    done
+  fi
+  PGOPTIONS='-c client_min_messages=warning' pg_basebackup --format=tar --pgdata=- --wal-method=none --checkpoint=fast
+}
 
 as_postgres() {
   if [ "$(id -u)" = 0 ]; then setpriv --reuid=postgres --regid=postgres --init-groups "$@"; else "$@"; fi
@@ -355,14 +399,73 @@ extract() {
   cat >/dev/null
 }
 
+# Print the settings that end a recovery right after the last commit before the Unix time $1. The WAL must reach position $2.
+#
+# With a time as its target, PostgreSQL continues up to the next commit. It would then replay statements that started later
+# but act before they commit, such as DROP DATABASE and setval(). That remains the fallback if pg_waldump cannot read the
+# WAL, because it fails unless the WAL has a later commit.
+recovery_target() {
+  local time start
+  time=$(date --utc --date="@$1" '+%F %T.%6N')
+  start=$(sed -nE 's/.*"End-LSN": "([0-9A-F/]+)".*/\1/p' backup_manifest | head -n 1)
+  { ! read_log --rmgr=Transaction --start="$start" --end="$(as_lsn "$2")" || echo complete; } |
+    awk -F ', ' -v time="$time" -v pattern="$TIME" '
+      $0 == "complete" { is_found = last != "" }
+      $5 ~ /^desc: COMMIT/ && match($5, pattern) {
+        if (substr($5, RSTART, RLENGTH) >= time) { is_found = 1; exit }
+        last = substr($3, length("lsn: ") + 1)
+      }
+      $5 ~ /^desc: (PREPARE|ABORT_PREPARED)/ && match($0, pattern) && substr($0, RSTART, RLENGTH) < time {
+        last = substr($3, length("lsn: ") + 1)
+      }
+      END {
+        if (!is_found) print "recovery_target_time=" time "+00\nrecovery_target_inclusive=off"
+        else if (last == "") print "recovery_target=immediate"
+        else print "recovery_target_lsn=" last "\nrecovery_target_inclusive=on"
+      }'
+}
+
+# Print `earlier` if the DROP of an invalid database had been interrupted before the end of the recovery. Otherwise it was
+# still running, so print the time of the first commit after it began, or `unknown`. $1 matches the database's catalog row.
+find_drop() {
+  local segments=("$links"/*) start end
+  start=$((16#${segments[0]: -16:8} << 32 | 16#${segments[0]: -8} * $(stat --dereference --format=%s "${segments[0]}")))
+  end=$(awk 'NF { position = $2 } END { print position }' "$(printf '%s\n' pg_wal/*.history | tail -n 1)")
+  { read_log --start="$(as_lsn $start)" --end="$end" || true; } |
+    awk -F ', ' -v row="desc: (INPLACE|DELETE) .*$1" -v pattern="$TIME" '
+      BEGIN { result = "earlier" }
+      $0 ~ row { transaction = $2; if ($5 ~ /^desc: INPLACE/) result = "unknown" }
+      result == "unknown" && $5 ~ /^desc: COMMIT/ && match($5, pattern) { result = substr($5, RSTART, RLENGTH) }
+      ($2 == transaction && $5 ~ /^desc: ABORT/) || $5 ~ /^desc: (CHECKPOINT_SHUTDOWN|END_OF_RECOVERY)/ { result = "earlier" }
+      END { print NR ? result : "unknown" }'
+}
+
+# Print `STATE NAME` for each invalid database. STATE is as in `find_drop`, with a Unix time. The arguments are for postgres.
+list_invalid_databases() {
+  local file=/tmp/invalid-databases relation block item name state
+  as_postgres postgres --single -D . "$@" --exit_on_error=on --search_path=pg_catalog template1 >"$log" 2>&1 <<SQL ||
+COPY (SELECT pg_relation_filenode(tableoid), (ctid::text::point)[0], (ctid::text::point)[1], datname FROM pg_database \
+  WHERE datconnlimit = -2) TO '$file'
+SQL
+    fail "cannot list the databases: $(grep -m 1 -E 'FATAL|PANIC' "$log")"
+  while IFS=$'\t' read -r relation block item name; do
+    state=$(find_drop "off:? ${item}[ ,;].*rel 1664/0/$relation blk $block( |$)")
+    [[ ! $state =~ $TIME ]] || state=$(date --date="$state" +%s.%3N)
+    echo "$state $name"
+  done <$file
+}
+
 # Without a target, PostgreSQL would accept WAL that ends early. The settings on the command line are not stored.
 recover() {
-  local found output variable name settings=() log=/tmp/recovery.log
+  local found output variable name target settings=() log=/tmp/recovery.log
   cd "$NEXUS_PG_VOLUME/pgdata"
   found="PostgreSQL $(cat PG_VERSION) with $(cat nexus-libc)"
   [ "$found" = "PostgreSQL $NEXUS_PG_VERSION with $(getconf GNU_LIBC_VERSION)" ] ||
     fail "the base backup needs $found" $EXIT_UNSUITABLE
   output=$(pg_verifybackup --quiet --no-parse-wal . 2>&1) || fail "${output%%$'\n'*}" $EXIT_DAMAGED
+  link_segments "$PWD"/pg_wal/* "$NEXUS_PG_VOLUME"/wal/*
+  mapfile -t target < <(recovery_target "$1" "$3")
+  ((${#target[@]})) || fail "cannot determine where the recovery ends"
   [ ! -e postgresql.base.conf ] || mv postgresql.base.conf postgresql.conf # Patroni's would wait for a standby
   rm -f backup_manifest standby.signal patroni.dynamic.json ./*.conf.backup nexus-history
   as_postgres touch recovery.signal
@@ -372,8 +475,7 @@ recover() {
   done
   settings+=(listen_addresses= port=5433 ssl=off hot_standby=off archive_mode=off autovacuum=off max_worker_processes=0)
   settings+=(logging_collector=off log_destination=stderr lc_messages=C fsync=off 'restore_command=cp ../wal/%f %p')
-  settings+=("recovery_target_time=$(date --utc --date="@$1" '+%F %T.%3N+00')" recovery_target_inclusive=off)
-  settings+=("recovery_target_timeline=$2" recovery_target_action=promote)
+  settings+=("${target[@]}" "recovery_target_timeline=$2" recovery_target_action=promote)
   as_postgres postgres -D . "${settings[@]/#/--}" >$log 2>&1 &
   until pg_isready --quiet --port=5433; do
     if ! kill -0 $! 2>/dev/null; then
@@ -383,17 +485,24 @@ recover() {
     sleep 0.2
   done
   as_postgres pg_ctl stop --silent --pgdata=. --mode=fast --timeout=86400
+  link_segments "$NEXUS_PG_VOLUME"/wal/* # the server has recycled its own
+  list_invalid_databases "${settings[@]/#/--}"
   rm -r ../wal backup_label.old
   # A restored database keeps its system ID, and can reuse the number of a timeline.
   date +%s%N | head -c 19 | as_postgres tee nexus-history >/dev/null
 }
 
+connect_to_leader() {
+  [[ -n ${NEXUS_PG_GENERATION:-} && -z ${NEXUS_ISOLATED:-} ]] || return 0
+  export PGHOST=$PGHOST,$NEXUS_PG_NAME-1,$NEXUS_PG_NAME-2,$NEXUS_PG_NAME-3 PGTARGETSESSIONATTRS=primary PGCONNECT_TIMEOUT=3
+}
+
 main() {
   export PGHOST=/run/postgresql PGUSER=nexus_admin PGPASSWORD=$NEXUS_PG_ADMIN_PASSWORD PGDATABASE=$database
-  if [[ $1 =~ ^(position|wal|base)$ ]]; then
+  if [[ $1 =~ ^(position|boundary|wal|base)$ ]]; then
     PGDATABASE=template1 # any member has the WAL, and it must be stored even if a database was dropped
-  elif [[ -n ${NEXUS_PG_GENERATION:-} && -z ${NEXUS_ISOLATED:-} ]]; then
-    export PGHOST=$PGHOST,$NEXUS_PG_NAME-1,$NEXUS_PG_NAME-2,$NEXUS_PG_NAME-3 PGTARGETSESSIONATTRS=primary PGCONNECT_TIMEOUT=3
+  else
+    connect_to_leader
   fi
   # These override stored settings.
   export PGOPTIONS="-c role=none -c default_transaction_read_only=off -c lc_messages=C
@@ -402,7 +511,7 @@ main() {
   # PostGIS's extensions need the default as the session's initial one.
   [ "$1" = load ] || PGOPTIONS+=' -c search_path=pg_catalog'
   PATH=/usr/lib/postgresql/$NEXUS_PG_VERSION/bin:$PATH # Debian's wrappers would start Perl for each query
-  case $1 in dump | load | verify | position | wal | base | extract | recover) "$@" ;; *) exit 64 ;; esac
+  case $1 in dump | load | verify | position | boundary | wal | base | extract | recover) "$@" ;; *) exit 64 ;; esac
 }
 
 main "$@"

@@ -11,10 +11,11 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from typing import TypeVar
 
 from ..common.consul import Consul, ConsulError
 from ..common.manager_client import ManagerError
-from ..common.runtime import sleep, wall_time
+from ..common.runtime import now, sleep, wall_time
 from ..protocol import keys
 from ..protocol.archive import (
     BASE_FILE,
@@ -23,7 +24,6 @@ from ..protocol.archive import (
     Batch,
     base_tags,
     stored_batches,
-    summarize,
 )
 from ..protocol.backups import (
     BackupPolicies,
@@ -42,11 +42,14 @@ from .key_client import fetch_credentials
 from .progress import Progress
 from .restic import CACHE_DIR, LIST_TIMEOUT, Restic
 from .source import Source
-from .wal import ServerLog, next_batch
+from .wal import Boundary, ServerLog, after_upload, backlog_cuts, next_batch, split_batch
 from .workspace import hold_lock
 
+T = TypeVar("T")
+
 _QUERY_TIMEOUT = 120.0  # seconds
-_COMMIT_INTERVAL = 1.5  # seconds in which a standby receives one of the leader's test commits
+_STANDBY_TIMEOUT = 3.0  # seconds in which a standby receives one of the leader's test commits
+_STANDBY_INTERVAL = 0.2  # seconds
 _KILLED = Failure(reason=FailureReason.INTERRUPTED, detail="the base backup was killed, or its host went down")
 
 
@@ -70,6 +73,7 @@ class Archiver:
         if not (policy := policies.volumes.get(source.volume)) or not policy.continuous:
             raise BackupError(FailureReason.OTHER, f"{source.volume} has no continuous backup")
         self._policy, self._report = policy, ArchiveReport()
+        self._report_key = keys.archive_report_key(settings.host, source.volume, destination)
 
     def ship_wal(self) -> ArchiveReport:
         """Upload the WAL that the archive lacks."""
@@ -107,31 +111,51 @@ class Archiver:
             before = self._ship(restic)
         self._progress.step(f"uploading a base backup to {self._destination}")
         tags = [*base_tags(label, before), f"arch={os.uname().machine}"]
+        argv = self._argv("base", str(before.end))
         restic.backup_command(
-            self._argv("base"), filename=BASE_FILE, host=self._settings.host, tags=tags, on_progress=self._progress.update
+            argv, filename=BASE_FILE, host=self._settings.host, tags=tags, on_progress=self._progress.update
         )
-        for confirmed in (label, ""):  # a range needs one commit after the confirmation
-            with self._locked_report():
-                sleep(_COMMIT_INTERVAL)
-                if self._ship(restic, confirmed).chain != before.chain:
-                    raise BackupError(FailureReason.INCOMPLETE, "the database wrote more WAL meanwhile than it retains")
+        with self._locked_report():
+            server = self._query(ServerLog, "position", "")
+            if (server.history, server.timeline) != (before.history, before.timeline):  # it may lack a part of the base
+                raise BackupError(FailureReason.INTERRUPTED, "the database has failed over or was restored meanwhile")
+            if self._ship(restic, label).chain != before.chain:
+                raise BackupError(FailureReason.INCOMPLETE, "the database deleted WAL meanwhile that was not yet uploaded")
+            self._ship(restic)  # a range needs one commit after the confirmation
 
-    def _ship(self, restic: Restic, base: str = "") -> Batch:
-        """Upload the next batch. The caller holds the lock."""
+    def _ship(self, restic: Restic, base: str = "", *, may_restart: bool = True) -> Batch:
+        """Upload the WAL up to the server's current position, oldest first, and return the last batch.
+
+        The caller holds the lock. `base` is the label of a base to confirm.
+        """
         self._progress.step(f"uploading the write-ahead log to {self._destination}")
         started, snapshots = wall_time(), restic.snapshots(timeout=LIST_TIMEOUT)
         last = next((stored.batch for stored in reversed(stored_batches(snapshots))), None)
-        server = self._query(last.tail if last else "")
+        server = self._query_server(last, started)
         if (batch := next_batch(last, server, base)) is None:
             raise BackupError(FailureReason.DUMP_FAILED, "this standby has received nothing new from the leader")
-        argv = self._argv("wal", batch.tail, *server.segment_names(batch.first))
-        upload = restic.backup_command(argv, filename=WAL_FILE, host=self._settings.host, tags=batch.tags())
-        added = SnapshotInfo(id=upload.snapshot_id, at=upload.at, kind=SnapshotKind.WAL, tags=tuple(batch.tags()))
-        base_at = max((each.base.at for each in summarize([*snapshots, added]).ranges if each.is_open), default=0)
-        self._report = replace(self._report, at=started, failure=None, retention=server.retention, base_at=base_at)
-        if base_at > self._report.base_attempted_at:  # another member may have succeeded since
-            self._report = replace(self._report, base_attempts=0, base_failure=None)
+        try:
+            for cut in backlog_cuts(batch, server):
+                boundary = self._query(Boundary, "boundary", str(cut), *server.segment_names(batch.first))
+                last, rest = split_batch(batch, server, cut, boundary, last or batch)
+                snapshots.append(self._upload_batch(restic, last, server))
+                self._store_report()
+                batch = rest
+            snapshots.append(self._upload_batch(restic, batch, server))
+        except BackupError as error:
+            is_source_error = may_restart and error.reason is FailureReason.DUMP_FAILED
+            if not is_source_error or self._query(ServerLog, "position", "").has_log_from(batch.first):
+                raise
+            # The server has recycled the rest. Waiting for the next attempt would only lengthen the gap.
+            return self._ship(restic, base, may_restart=False)
+        self._report = after_upload(replace(self._report, at=started, retention=server.retention), snapshots, batch)
         return batch
+
+    def _upload_batch(self, restic: Restic, batch: Batch, server: ServerLog) -> SnapshotInfo:
+        argv = self._argv("wal", batch.tail, *server.segment_names(batch.first, batch.end))
+        upload = restic.backup_command(argv, filename=WAL_FILE, host=self._settings.host, tags=batch.tags())
+        self._report = replace(self._report, shipped_until=batch.until, next_segment=server.segment_name(batch.end))
+        return SnapshotInfo(id=upload.snapshot_id, at=upload.at, kind=SnapshotKind.WAL, tags=tuple(batch.tags()))
 
     def _open(self) -> Restic:
         volume, host = self._source.volume, self._settings.host
@@ -154,24 +178,35 @@ class Archiver:
             return argv
         raise BackupError(FailureReason.DUMP_FAILED, f"{self._policy.service} is not running on {self._settings.host}")
 
-    def _query(self, tail: str) -> ServerLog:
+    def _query_server(self, last: Batch | None, started: float) -> ServerLog:
+        """Return the state of the WAL. A standby gets a moment to replay a commit after both `last` and `started`."""
+        deadline, awaited = now() + _STANDBY_TIMEOUT, max(started, last.until if last else 0)
+        while True:
+            server = self._query(ServerLog, "position", last.tail if last else "")
+            if not server.is_standby or server.until > awaited or now() > deadline:
+                return server
+            sleep(_STANDBY_INTERVAL)
+
+    def _query(self, result_type: type[T], *arguments: str) -> T:
         try:
-            result = subprocess.run(self._argv("position", tail), capture_output=True, check=False, timeout=_QUERY_TIMEOUT)
+            result = subprocess.run(self._argv(*arguments), capture_output=True, check=False, timeout=_QUERY_TIMEOUT)
             if result.returncode:
                 raise BackupError(FailureReason.DUMP_FAILED, result.stderr.decode(errors="replace").strip())
-            return decode(ServerLog, result.stdout)
+            return decode(result_type, result.stdout)
         except (OSError, subprocess.TimeoutExpired, ProtocolError) as error:
             raise BackupError(FailureReason.DUMP_FAILED, f"cannot query the database: {type(error).__name__}") from error
 
     @contextmanager
     def _locked_report(self) -> Iterator[None]:
         """Exclude other batches, load the report, and store it afterwards. The archive is valid without it."""
-        key = keys.archive_report_key(self._settings.host, self._source.volume, self._destination)
         with hold_lock(str(self._source.runtime_dir / f"{self._source.volume}:{self._destination}.wal-lock")):
             with suppress(ConsulError):
-                self._report = try_from_data(ArchiveReport, self._consul.read(key)[1]) or ArchiveReport()
+                self._report = try_from_data(ArchiveReport, self._consul.read(self._report_key)[1]) or ArchiveReport()
             try:
                 yield
             finally:
-                with suppress(ConsulError):
-                    self._consul.put(f"/v1/kv/{key}", to_data(self._report))
+                self._store_report()
+
+    def _store_report(self) -> None:
+        with suppress(ConsulError):
+            self._consul.put(f"/v1/kv/{self._report_key}", to_data(self._report))

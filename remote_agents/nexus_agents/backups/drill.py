@@ -49,8 +49,8 @@ def drill(volume: str, request: bytes, progress: Progress) -> DrillResult:
 def replay(volume: str, request: bytes, progress: Progress) -> ExportResult:
     """Run the verb `replay`: write a dump of a database's recovery point to stdout. Raises BackupError."""
     result = run_drill(volume, decode(DrillRequest, request), progress, export=True)
-    if result.failure:
-        raise BackupError(result.failure.reason, result.failure.detail)
+    if failure := result.failure:
+        raise BackupError(failure.reason, failure.detail, restorable_at=failure.restorable_at)
     sys.stdout.buffer.flush()
     return ExportResult()
 

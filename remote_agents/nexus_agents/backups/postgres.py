@@ -68,3 +68,17 @@ def parse_contents(output: str) -> DatabaseContents:
     if not (match := re.fullmatch(r"(\d{1,15}) (\d{1,15})\n", output)):
         raise BackupError(FailureReason.CHECK_FAILED, "cannot count the restored rows")
     return DatabaseContents(tables=int(match[1]), rows=int(match[2]))
+
+
+def check_invalid_databases(output: str) -> list[str]:
+    """Evaluate the output of `backup.sh recover`. Return a warning for each database that was already invalid at that time.
+
+    Raises:
+        BackupError: A DROP DATABASE had started and not committed. The database still existed, but cannot be opened.
+    """
+    states = {name: state for state, _, name in (line.partition(" ") for line in output.splitlines())}
+    if dropping := {name: state for name, state in states.items() if state != "earlier"}:
+        last = min(float(state) if re.fullmatch(r"\d{1,12}\.\d{3}", state) else 0 for state in dropping.values())
+        detail = f"at that time, DROP DATABASE had already started to remove {', '.join(dropping)}"
+        raise BackupError(FailureReason.DURING_DROP, detail, restorable_at=last)
+    return [f"the database {name} is invalid, as it was at that time, because its DROP was interrupted" for name in states]

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from ..protocol.archive import ArchiveReport
+from ..protocol.archive import WAL_INTERVAL, ArchiveReport
 from ..protocol.backups import CLOCK_TOLERANCE, BackupPolicy, BackupReport, BackupResult, Failure, FailureReason
 from ..protocol.volumes import VolumePlacement
 
 MIN_RETRY_DELAY, MAX_RETRY_DELAY = 60.0, 3600.0  # seconds
 MIN_STOP_RETRY_DELAY = 900.0  # after a failed attempt that stopped services
-WAL_INTERVAL, WAL_RETRY_DELAY = 300.0, 30.0
+WAL_RETRY_DELAY = 30.0
 BASE_INTERVAL, MAX_BASE_RETRY_DELAY = 86400.0, 6 * 3600.0
-_MIN_WAL_BATCH = 32 << 20  # bytes; the unfinished segment always counts in full
+_EXTRA_BASE_INTERVAL = 3600.0
+_MIN_WAL_FOR_EXTRA_BASE = 10**9  # bytes
+_MIN_WAL_BATCH = 16 << 20  # bytes; the unfinished segment always counts in full
 
 
 def holds_volume(placement: VolumePlacement | None, host: str) -> bool:
@@ -41,17 +43,23 @@ def _is_due(policy: BackupPolicy, last: BackupResult | None, now: float) -> bool
     return now >= last.at + min(policy.every, last.duration + min(delay, MAX_RETRY_DELAY))
 
 
-def is_wal_due(report: ArchiveReport, written: int, now: float) -> bool:
-    """Return whether to ship WAL. `written` is the size in bytes of the segments that have changed since the report."""
-    is_recent = -CLOCK_TOLERANCE <= now - report.at < (WAL_RETRY_DELAY if report.failure else WAL_INTERVAL)
-    return not is_recent or (not report.failure and written > max(report.retention // 4, _MIN_WAL_BATCH))
+def has_backlog(report: ArchiveReport, written: int) -> bool:
+    """Return whether WAL must be shipped at once. `written` is the bytes in the segments that changed since the report."""
+    return bool(report.retention) and not report.failure and written > max(report.retention // 4, _MIN_WAL_BATCH)
+
+
+def is_wal_due(report: ArchiveReport, now: float) -> bool:
+    """Return whether the regular upload of WAL, or the retry of a failed one, is due."""
+    return not -CLOCK_TOLERANCE <= now - report.at < (WAL_RETRY_DELAY if report.failure else WAL_INTERVAL)
 
 
 def is_base_due(report: ArchiveReport, now: float) -> bool:
-    """Return whether to take a base backup. One is useless unless WAL is being shipped."""
-    is_shipping = not report.failure and report.at > max(report.stopped_at, now - 2 * WAL_INTERVAL)
-    if not is_shipping or 0 <= now - report.base_at + CLOCK_TOLERANCE < BASE_INTERVAL:
+    """Return whether to take a base backup: daily, or earlier if a restore would need more WAL than that is worth."""
+    if report.failure or report.at <= max(report.stopped_at, now - 2 * WAL_INTERVAL):  # a base is useless without its WAL
         return False
+    if 0 <= now - report.base_at + CLOCK_TOLERANCE < BASE_INTERVAL:
+        is_outgrown = report.wal_since_base > max(report.base_size, _MIN_WAL_FOR_EXTRA_BASE)
+        return is_outgrown and now - max(report.base_at, report.base_attempted_at) >= _EXTRA_BASE_INTERVAL
     delay = min(MIN_RETRY_DELAY * 2 ** min(report.base_attempts - 1, 10), MAX_BASE_RETRY_DELAY)
     return not report.base_attempts or not 0 <= now - report.base_attempted_at < delay
 

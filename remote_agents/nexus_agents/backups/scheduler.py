@@ -6,6 +6,7 @@ it catches up after downtime and follows a volume to another host.
 
 from __future__ import annotations
 
+import os
 import subprocess
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
@@ -15,7 +16,7 @@ from ..common.consul import Consul, ConsulError, KvSnapshot
 from ..common.notify import log, notify, ping_watchdog
 from ..common.runtime import Thread, now, sleep, wall_time
 from ..protocol import keys
-from ..protocol.archive import ArchiveReport
+from ..protocol.archive import ArchiveReport, LostSegment
 from ..protocol.backups import (
     BackupPolicies,
     BackupPolicy,
@@ -25,15 +26,17 @@ from ..protocol.backups import (
     DrillResult,
     RepositoryStatus,
 )
-from ..protocol.codec import ProtocolError
+from ..protocol.codec import ProtocolError, to_data
 from ..protocol.volumes import VolumePlacement
 from ..worker.health.checks import read_passing
 from ..worker.units.service import AGENTS_COMMAND
-from .schedule import due_destinations, holds_volume, is_base_due, is_wal_due, with_result
+from .schedule import due_destinations, has_backlog, holds_volume, is_base_due, is_wal_due, with_result
 from .settings import RUN_LIMITS
 from .source import Source
+from .wal import is_deleted
 
 POLL_INTERVAL = 5.0  # seconds
+BACKLOG_INTERVAL = 1.0  # seconds; a bulk update can write all the WAL that its server retains within one poll
 MAX_BACKUPS = 2  # at a time; each needs about 150 MB, but one slow volume must not delay all others
 START_INTERVAL = 20.0  # seconds between attempts to start the same run
 READY_TIMEOUT = 300.0  # seconds that a due backup waits for its services to become healthy
@@ -118,22 +121,41 @@ class ArchiveScheduler:
 
     def runs_to_start(self, values: KvSnapshot, now: float, unix_now: float) -> list[tuple[str, str, str]]:
         """Return the verb, the volume and the destination of each run. `now` is monotonic."""
-        policies = (values.get(BackupPolicies, keys.BACKUP_POLICIES) or BackupPolicies()).volumes
         self._started_at = {run: at for run, at in self._started_at.items() if now - at < START_INTERVAL}
         runs = [
             (verb, volume, destination)
-            for volume, policy in policies.items()
-            if policy.continuous and values.ownership().is_owner
-            if holds_volume(values.get(VolumePlacement, keys.volume_key(volume)), self._host)
-            for destination in policy.destinations
-            for verb in self._due_verbs(values, volume, destination, unix_now)
+            for volume, destination, report in self._archives(values)
+            for verb in self._due_verbs(values, volume, destination, report, unix_now)
         ]
         runs = [run for run in runs if run not in self._started_at]
         self._started_at |= dict.fromkeys(runs, now)
         return runs
 
-    def _due_verbs(self, values: KvSnapshot, volume: str, destination: str, unix_now: float) -> Iterator[str]:
-        report = values.get(ArchiveReport, keys.archive_report_key(self._host, volume, destination)) or ArchiveReport()
+    def has_backlog(self, values: KvSnapshot) -> bool:
+        """Return whether any database has written so much that its WAL must be shipped at once."""
+        return any(self._has_backlog(volume, report) for volume, _, report in self._archives(values))
+
+    def lost_segments(self, values: KvSnapshot) -> Iterator[tuple[str, LostSegment]]:
+        """Yield the key and the message for each archive that has newly lost the segment with which it would continue."""
+        for volume, destination, report in self._archives(values):
+            key, lost = keys.lost_segment_key(self._host, volume, destination), LostSegment(name=report.next_segment)
+            if lost.name and values.get(LostSegment, key) != lost and is_deleted(lost.name, self._segments(volume)):
+                yield key, lost
+
+    def _archives(self, values: KvSnapshot) -> Iterator[tuple[str, str, ArchiveReport]]:
+        """Yield the volume, the destination and the report of each archive that this host writes."""
+        if not values.ownership().is_owner:
+            return
+        for volume, policy in (values.get(BackupPolicies, keys.BACKUP_POLICIES) or BackupPolicies()).volumes.items():
+            if policy.continuous and holds_volume(values.get(VolumePlacement, keys.volume_key(volume)), self._host):
+                for destination in policy.destinations:
+                    report = values.get(ArchiveReport, keys.archive_report_key(self._host, volume, destination))
+                    yield volume, destination, report or ArchiveReport()
+
+    def _due_verbs(
+        self, values: KvSnapshot, volume: str, destination: str, report: ArchiveReport, unix_now: float
+    ) -> Iterator[str]:
+        is_urgent = self._has_backlog(volume, report)
         # After a restore, a move or a start, the next batch shows whether a new base is needed.
         passing = read_passing(self._source(volume).runtime_dir / "checks.json")
         with suppress(ProtocolError):
@@ -141,41 +163,50 @@ class ArchiveScheduler:
                 state = ready, values.index(keys.volume_key(volume))
                 if self._seen.get((volume, destination)) != state:
                     self._seen[volume, destination] = state
-                    self._started_at.pop(("wal", volume, destination), None)
-                    report = ArchiveReport()
-        if is_wal_due(report, self._wal_written(volume, report.at) if report.retention else 0, unix_now):
+                    is_urgent, report = True, ArchiveReport()
+        if is_urgent:
+            self._started_at.pop(("wal", volume, destination), None)
+        if is_urgent or is_wal_due(report, unix_now):
             yield "wal"
         if is_base_due(report, unix_now):
             yield "base"
 
-    def _wal_written(self, volume: str, since: float) -> int:
-        """Measure in a thread, because a disk that hangs must not stop the other volumes' backups."""
+    def _has_backlog(self, volume: str, report: ArchiveReport) -> bool:
+        return has_backlog(report, sum(s.st_size for s in self._segments(volume).values() if s.st_mtime > report.at))
+
+    def _segments(self, volume: str) -> dict[str, os.stat_result]:
+        """List the WAL in a thread, because a disk that hangs must not stop the other volumes' backups."""
         if volume in self._readers and self._readers[volume].is_alive():
-            return 0
-        sizes = [0]
-        reader = Thread(target=lambda: sizes.append(self._source(volume).wal_written(since)), daemon=True)
+            return {}
+        results: list[dict[str, os.stat_result]] = [{}]
+        reader = Thread(target=lambda: results.append(self._source(volume).wal_segments()), daemon=True)
         self._readers[volume] = reader
         reader.start()
         reader.join(1)
-        return sizes[-1]
+        return results[-1]
 
 
 def main(settings: Mapping[str, Any], token: str) -> int:
     """Run the agent until it is stopped."""
     host, consul, values = settings["host"], Consul(token), KvSnapshot()
-    schedulers = Scheduler(host), ArchiveScheduler(host)
+    backups, archives = Scheduler(host), ArchiveScheduler(host)
     own = keys.backup_reports_prefix(host), keys.drill_assignments_prefix(host)
     prefixes = keys.OWNERSHIP, keys.BACKUP_POLICIES, keys.VOLUMES, keys.REPOSITORY_STATUS, *own
     notify("READY=1")
     while True:
         try:
             values = KvSnapshot([e for prefix in prefixes for e in consul.get(f"/v1/kv/{prefix}?recurse")[1] or ()], values)
-            for scheduler in schedulers:
+            for scheduler in (archives, backups):
                 for run in scheduler.runs_to_start(values, now(), wall_time()):
                     start_unit(*run)
+            for key, lost in archives.lost_segments(values):
+                consul.put(f"/v1/kv/{key}", to_data(lost))
         except ConsulError:
             pass  # the status below reports it
         except (OSError, subprocess.TimeoutExpired) as error:
             log(f"cannot start a backup: {error}")
         ping_watchdog(consul.connection_status.status())
-        sleep(POLL_INTERVAL)
+        for _ in range(round(POLL_INTERVAL / BACKLOG_INTERVAL)):
+            sleep(BACKLOG_INTERVAL)
+            if archives.has_backlog(values):
+                break

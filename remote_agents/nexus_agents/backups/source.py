@@ -19,6 +19,7 @@ from .errors import BackupError
 
 STORE = ".nexus-ops"  # where volume.sh puts the copies of a volume that is a mount point
 _WAL_FILES = ("pg_wal/0*", "*/pg_wal/0*", "*/docker/pg_wal/0*")  # see find_data in server.sh
+_SEGMENT_NAME_LENGTH = 24
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,12 +61,17 @@ class Source:
             raise BackupError(FailureReason.OTHER, f"{path} is no longer mounted")
         return path.resolve()
 
-    def wal_written(self, since: float) -> int:
-        """Return the bytes in PostgreSQL's WAL segments that have changed after a Unix time. It blocks if a mount hangs."""
-        with suppress(OSError):  # the server renames segments at any time
-            files = (file for pattern in _WAL_FILES for file in (self.volumes_dir / self.volume).glob(pattern))
-            return sum(info.st_size for info in map(os.lstat, files) if info.st_mtime > since)
-        return 0
+    def wal_segments(self) -> dict[str, os.stat_result]:
+        """Return PostgreSQL's WAL segments by name, or none if it has no data. It blocks if a mount hangs."""
+        by_directory: dict[Path, dict[str, os.stat_result]] = {}
+        with suppress(OSError):
+            for file in (file for pattern in _WAL_FILES for file in (self.volumes_dir / self.volume).glob(pattern)):
+                with suppress(FileNotFoundError):  # the server renames segments at any time
+                    if len(file.name) == _SEGMENT_NAME_LENGTH:
+                        info = file.lstat()
+                        by_directory.setdefault(file.parent, {})[file.name] = info
+        # A member can also have a data directory that it has set aside.
+        return max(by_directory.values(), key=lambda files: max(info.st_mtime for info in files.values()), default={})
 
     def instances(self) -> list[ServiceSpec]:
         """Return the assigned instances that mount the volume. Raises ProtocolError if the worker's file is corrupt."""

@@ -35,7 +35,7 @@ from ..worker.volumes.mounts import VOLUMES_DIR
 from .errors import BackupError
 from .file_owners import adopt_files
 from .isolated import IsolatedCopy
-from .postgres import LOAD_EXIT_REASONS, with_current_script
+from .postgres import LOAD_EXIT_REASONS, check_invalid_databases, with_current_script
 from .progress import Progress
 from .restic import CACHE_DIR, Restic
 from .workspace import Workspace, open_workspace
@@ -78,7 +78,7 @@ def stage(volume: str, request: bytes, progress: Progress) -> StageResult:
         elif staged.source and staged.kind is SnapshotKind.BASE:
             copy = IsolatedCopy(workspace, spec, host_name())
             copy.prepare()
-            recover_database(workspace, copy, staged.source, progress)
+            warnings = recover_database(workspace, copy, staged.source, progress)
             progress.step("checking the restored database")
             copy.start()
             if problem := copy.wait_until_healthy():
@@ -222,11 +222,13 @@ def load_dump(
     return warnings
 
 
-def recover_database(workspace: Workspace, copy: IsolatedCopy, source: StoredBackup, progress: Progress) -> None:
-    """Fill the empty volume with a database as it was at a recovery point. PostgreSQL's own programs do that in the copy.
+def recover_database(workspace: Workspace, copy: IsolatedCopy, source: StoredBackup, progress: Progress) -> list[str]:
+    """Fill the empty volume with a database as it was at a recovery point, and return the warnings.
+
+    PostgreSQL's own programs do the work, in the copy.
 
     Raises:
-        BackupError: The archive is incomplete or damaged, or does not suit the image.
+        BackupError: The archive is incomplete or damaged, does not suit the image, or leaves a database invalid.
     """
     point = source.snapshot
     if (written_on := tag_value(point.tags, "arch")) != os.uname().machine:
@@ -252,9 +254,10 @@ def recover_database(workspace: Workspace, copy: IsolatedCopy, source: StoredBac
             )
             done += snapshot.size
     progress.step("replaying the write-ahead log")
-    command = with_current_script((*SERVER, "recover", f"{point.at:.3f}", str(recovery.timeline)))
-    copy.read_output(command, LOAD_EXIT_REASONS)
+    command = with_current_script((*SERVER, "recover", f"{point.at:.3f}", str(recovery.timeline), str(recovery.end)))
+    invalid = copy.read_output(command, LOAD_EXIT_REASONS)
     copy.stop()
+    return check_invalid_databases(invalid)
 
 
 def _write_dump(source: StoredBackup | None, output: int) -> None:

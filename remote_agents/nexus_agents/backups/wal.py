@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, replace
 
-from ..protocol.archive import Batch
+from ..protocol.archive import ArchiveReport, Batch, summarize
+from ..protocol.backups import SnapshotInfo, tag_value
+
+_MAX_PART = 256 << 20  # bytes of a backlog in one batch
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -13,6 +17,14 @@ class Fork:
 
     timeline: int
     end: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Boundary:
+    """The output of `backup.sh boundary`. The fields are as in `Batch`, but `until` is 0 if it is unknown."""
+
+    until: float
+    tail: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,13 +43,19 @@ class ServerLog:
     segments: tuple[str, ...]  # the names in pg_wal
     retention: int  # bytes
 
-    def segment_names(self, start: int) -> list[str]:
-        """Return the files that have the WAL from `start`. A timeline begins with a copy of the segment of its fork."""
-        size, names = self.segment_size, []
-        for number in range(start // size, (self.end - 1) // size + 1):
-            timeline = next((fork.timeline for fork in self.forks if number < fork.end // size), self.timeline)
-            names.append("{:08X}{:08X}{:08X}".format(timeline, *divmod(number, (1 << 32) // size)))
-        return names
+    def timeline_of(self, position: int) -> int:
+        """Return the timeline of the file with this position. A timeline begins with a copy of the segment of its fork."""
+        size = self.segment_size
+        return next((fork.timeline for fork in self.forks if position // size < fork.end // size), self.timeline)
+
+    def segment_name(self, position: int) -> str:
+        """Return the file that has this position."""
+        return f"{self.timeline_of(position):08X}{position >> 32:08X}{position % (1 << 32) // self.segment_size:08X}"
+
+    def segment_names(self, start: int, end: int | None = None) -> list[str]:
+        """Return the files that have the WAL from `start` to `end`, which defaults to the server's position."""
+        size = self.segment_size
+        return [self.segment_name(position) for position in range(start - start % size, end or self.end, size)]
 
     def has_log_from(self, start: int) -> bool:
         is_near = self.end - start <= len(self.segments) * self.segment_size
@@ -69,8 +87,46 @@ def next_batch(last: Batch | None, server: ServerLog, base: str = "") -> Batch |
     )
 
 
+def backlog_cuts(batch: Batch, server: ServerLog) -> list[int]:
+    """Return the positions at which to split a large batch, in order.
+
+    A batch fails as a whole if the server recycles one of its segments, and the oldest is recycled first. The first part is
+    therefore small. The later ones double, because each upload has a fixed cost of about a second.
+    """
+    size, cuts, position = server.segment_size, [], batch.first
+    length = max(size, min(server.retention // 16, _MAX_PART) // size * size)
+    while (position := position + length) + size < batch.end:
+        cuts.append(position)
+        length = max(size, min(2 * length, _MAX_PART))
+    return cuts
+
+
+def split_batch(batch: Batch, server: ServerLog, cut: int, boundary: Boundary, last: Batch) -> tuple[Batch, Batch]:
+    """Return the part of a batch before one of its `backlog_cuts`, and the rest. `last` precedes it in the archive."""
+    until = min(max(boundary.until, last.until), batch.until)
+    part = replace(batch, timeline=server.timeline_of(cut - 1), end=cut, until=until, tail=boundary.tail, base="")
+    return part, replace(batch, first=cut, start=cut)
+
+
+def is_deleted(segment: str, existing: Collection[str]) -> bool:
+    """Return whether all existing segments are later ones. The timeline, in the first 8 digits, does not matter."""
+    return bool(existing) and segment[8:] < min(name[8:] for name in existing)
+
+
 def _common_end(last: Batch, server: ServerLog) -> int | None:
     """Return the position up to which the archive has the server's WAL, or None if they have diverged."""
     if last.timeline == server.timeline:  # restored files continue an earlier state on the same timeline
         return last.end if server.previous_tail in ("", last.tail) else None
     return next((min(fork.end, last.end) for fork in server.forks if fork.timeline == last.timeline), None)
+
+
+def after_upload(report: ArchiveReport, snapshots: Sequence[SnapshotInfo], newest: Batch) -> ArchiveReport:
+    """Return the report after a successful upload, given the archive's complete listing and its `newest` batch."""
+    contents = summarize(snapshots)
+    report = replace(report, failure=None, gap=contents.last_gap(), base_at=0, base_size=0, wal_since_base=0)
+    if base := max((each.base for each in contents.ranges if each.is_open), key=lambda base: base.at, default=None):
+        written = newest.end - int(tag_value(base.tags, "start"))
+        report = replace(report, base_at=base.at, base_size=base.size, wal_since_base=written)
+    if report.base_at > report.base_attempted_at:  # another member may have succeeded since
+        report = replace(report, base_attempts=0, base_failure=None)
+    return report

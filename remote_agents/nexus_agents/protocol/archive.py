@@ -1,8 +1,7 @@
 """Define a PostgreSQL database's continuous archive, and find the times to which it can restore. This module does no I/O.
 
 The archive is a restic repository with base backups and batches of the write-ahead log (WAL). Their tags describe them, so
-nothing parses the WAL, and the repository alone is enough for a recovery. Positions are log sequence numbers, in bytes.
-Times are Unix seconds.
+the repository alone is enough for a recovery. Positions are log sequence numbers, in bytes. Times are Unix seconds.
 
 A *chain* is WAL without a gap, which can cross failovers. A gap or a restore starts the next one. A base counts from the
 batch that confirms it, which is the first one after its end.
@@ -19,6 +18,7 @@ from .codec import OPTIONAL, TIMESTAMP, try_from_data
 
 BASE_FILE, WAL_FILE = "base.tar", "wal.tar"  # the only file in a snapshot of each kind
 RESOLUTION = 0.001  # seconds, of the times of commits
+WAL_INTERVAL = 300.0  # seconds; the most between two uploads
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,7 +31,7 @@ class Batch:
     first: int  # the start of its first segment, which replaces any earlier copy
     start: int  # the end of its predecessor or, after a failover, the part of that which the new leader has
     end: int
-    until: float = field(metadata=TIMESTAMP)  # it contains a commit at or after this time
+    until: float = field(metadata=TIMESTAMP)  # its chain has every commit before this time
     tail: str  # `SEGMENT:LENGTH:CHECKSUM` of its last segment
     base: str = ""  # the label of the base that it confirms
 
@@ -60,6 +60,14 @@ class Range:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Gap:
+    """A period without recovery points, because WAL was lost."""
+
+    start: float = field(metadata=TIMESTAMP)
+    end: float = field(default=0, metadata=TIMESTAMP)  # 0 until a new base has ended it
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ArchiveContents:
     """A summary of an archive, and the result of the verb `ranges`."""
 
@@ -71,6 +79,14 @@ class ArchiveContents:
         """Return the newest recovery point that is not dated in the future."""
         points = (each.point(each.end) for each in reversed(self.ranges) if each.end <= now + CLOCK_TOLERANCE)
         return max(points, key=lambda point: point.at, default=None)
+
+    def last_gap(self) -> Gap | None:
+        """Return the gap after the last range that has ended, unless a restore has ended that range."""
+        start = max((each.end for each in self.ranges if not each.is_open), default=0)
+        end = min((each.start for each in self.ranges if each.is_open), default=0)
+        if not start or 0 < end <= start or any(restored >= start for restored in self.restores):
+            return None
+        return Gap(start=start, end=end)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,6 +108,21 @@ class ArchiveReport:
     base_attempts: int = 0  # since the last success, including one that is running
     base_attempted_at: float = field(default=0, metadata=TIMESTAMP)  # when the last one started or, later, failed
     base_failure: Failure | None = field(default=None, metadata=OPTIONAL)
+    base_size: int = field(default=0, metadata=OPTIONAL)  # bytes, of the base at `base_at`
+    wal_since_base: int = field(default=0, metadata=OPTIONAL)  # bytes
+    shipped_until: float = field(default=0, metadata=OPTIONAL)  # `until` of the last batch that this host has uploaded
+    next_segment: str = field(default="", metadata=OPTIONAL)  # the file with which the batch after that must start
+    gap: Gap | None = field(default=None, metadata=OPTIONAL)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LostSegment:
+    """The server has deleted an `ArchiveReport.next_segment`. It counts only while the report names that segment.
+
+    The scheduler writes it to `keys.lost_segment_key`, because an upload can wait for its destination for minutes.
+    """
+
+    name: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,11 +135,12 @@ class StoredBatch:
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """What to extract, in order, and the timeline to follow."""
+    """What to extract, in order, the timeline to follow, and the position at which that WAL ends."""
 
     base: SnapshotInfo
     batches: tuple[SnapshotInfo, ...]
     timeline: int
+    end: int
 
 
 def stored_batches(snapshots: Iterable[SnapshotInfo]) -> list[StoredBatch]:
@@ -139,15 +171,19 @@ def base_tags(label: str, after: Batch) -> list[str]:
 def _replayable(snapshots: Sequence[SnapshotInfo], batches: Sequence[StoredBatch]) -> Iterator[tuple[SnapshotInfo, range]]:
     """Yield each confirmed base, and the indexes of the batches that can be replayed on it, from its confirmation."""
     bases = {tag_value(s.tags, "base"): s for s in snapshots if s.kind is SnapshotKind.BASE and not s.is_incomplete}
+    pairs = enumerate(pairwise(stored.batch for stored in batches), start=1)
+    changes = [
+        (n, before, after)
+        for n, (before, after) in pairs
+        if after.timeline != before.timeline or not _follows(before, after)
+    ]
     for index, marker in enumerate(stored.batch for stored in batches):
         if marker.base and (base := bases.get(marker.base)) and _first_needed(base, batches, index) is not None:
-            end = index + 1
             # A new leader may lack the end of its predecessor's WAL. A base that contains that part cannot follow it.
-            while end < len(batches) and _follows(before := batches[end - 1].batch, after := batches[end].batch):
-                if after.timeline != before.timeline and after.start < marker.end:
-                    break
-                end += 1
-            yield base, range(index, end)
+            ends = (
+                n for n, before, after in changes if n > index and (after.start < marker.end or not _follows(before, after))
+            )
+            yield base, range(index, next(ends, len(batches)))
 
 
 def _follows(before: Batch, after: Batch) -> bool:
@@ -194,5 +230,6 @@ def plan_recovery(snapshots: Sequence[SnapshotInfo], point: SnapshotInfo) -> Rec
             needed = batches[_first_needed(base, batches, indexes[0]) : last + 1]
             # A quiet database sends the same segment many times.
             distinct = [this for this, following in pairwise(needed) if following.batch.first > this.batch.first]
-            return Recovery(base, tuple(s.snapshot for s in (*distinct, needed[-1])), needed[-1].batch.timeline)
+            final = needed[-1].batch
+            return Recovery(base, tuple(s.snapshot for s in (*distinct, needed[-1])), final.timeline, final.end)
     return None

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol, TypeVar
 
 from . import keys
-from .archive import ArchiveReport
+from .archive import ArchiveReport, Gap, LostSegment
 from .backups import (
     CONSUL,
     BackupPolicies,
@@ -85,6 +85,9 @@ class RepositoryHealth:
     findings: tuple[Finding, ...] = ()
     downtime: float = 0  # seconds for which the last run stopped the services, as reported by their host
     is_archive: bool = False  # `newest` is then its newest recovery point
+    is_following: bool = False  # an archive's last upload succeeded, and it has lost nothing since
+    awaits_base: bool = False  # an archive has no base for the database's current data
+    past_gap: Gap | None = None  # an archive's last gap, once a new base has ended it
 
     @property
     def label(self) -> str:
@@ -100,7 +103,7 @@ class RepositoryHealth:
     def state(self) -> BackupState:
         if self.findings:
             return BackupState.FAILED
-        return _state(self.failure, self.is_overdue, has_succeeded=self.newest is not None)
+        return _state(self.failure, self.is_overdue, has_succeeded=self.newest is not None and not self.awaits_base)
 
     @property
     def is_failing(self) -> bool:
@@ -272,21 +275,38 @@ def _volume_backups(read: MessageReader, volume: str, policy: BackupPolicy, now:
 def _archive_health(
     read: MessageReader, volume: str, policy: BackupPolicy, placement: VolumePlacement | None, destination: str, now: float
 ) -> RepositoryHealth:
-    """WAL is sent again after a failure, and a failover can interrupt one base, so only a lasting failure counts."""
+    """Only a gap or a lasting failure counts, because WAL is sent again, and a failover can interrupt one base."""
     status, host = _status(read, archive_name(volume), destination), placement.host if placement else ""
     report = (read(ArchiveReport, keys.archive_report_key(host, volume, destination)) if host else None) or ArchiveReport()
     is_overdue = placement is not None and now - max(status.shipped_at, report.stopped_at, policy.since) > _MAX_WAL_WAIT
     failure = (report.failure if is_overdue else None) or (report.base_failure if report.base_attempts > 2 else None)
     is_lasting = status.failure is not None and (is_overdue or now - (status.failing_since or 0) > _MAX_WAL_WAIT)
+    failure = failure or (status.failure if is_lasting else None)
+    is_current = bool(report.shipped_until) and report.shipped_until >= status.shipped_at  # no other member has taken over
+    lost = read(LostSegment, keys.lost_segment_key(host, volume, destination)) if host else None
+    has_open_gap = (lost and lost.name == report.next_segment) or (report.gap and not report.gap.end)
+    if is_current and has_open_gap:
+        failure = _gap_failure(failure or report.failure or report.base_failure)
     return RepositoryHealth(
         volume=volume,
         destination=destination,
         newest=status.last_good,
-        failure=failure or (status.failure if is_lasting else None),
+        failure=failure,
         findings=status.findings,
         is_overdue=is_overdue,
         is_archive=True,
+        is_following=not (failure or report.failure),
+        awaits_base=is_current and not report.base_at,
+        past_gap=report.gap if report.gap and report.gap.end else None,
     )
+
+
+def _gap_failure(cause: Failure | None) -> Failure:
+    """Describe a gap that has not ended. A cause that has its own remedy keeps its reason."""
+    if cause and cause.reason in (FailureReason.FULL, FailureReason.NOT_OWNER):
+        return cause
+    detail = "a part of the write-ahead log is lost, so no later time can be restored until a new base backup has finished"
+    return Failure(reason=FailureReason.GAP, detail=f"{detail}; {_describe_cause(cause)}" if cause else detail)
 
 
 def _drill_health(read: MessageReader, volume: str, policy: BackupPolicy, now: float, *, has_backup: bool) -> DrillHealth:
@@ -356,5 +376,8 @@ def _describe_problem(subject: str, last_success: str, failure: Failure | None) 
         return f"{subject} is overdue ({last_success})"
     if failure.reason is FailureReason.NOT_OWNER:
         return f"{subject} does not run: {failure.detail}"
-    cause = ": ".join(filter(None, (_REASONS.get(failure.reason), failure.detail))) or failure.reason.value
-    return f"{subject} failed ({last_success}): {cause}"
+    return f"{subject} failed ({last_success}): {_describe_cause(failure)}"
+
+
+def _describe_cause(failure: Failure) -> str:
+    return ": ".join(filter(None, (_REASONS.get(failure.reason), failure.detail))) or failure.reason.value

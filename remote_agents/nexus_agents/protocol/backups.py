@@ -281,6 +281,7 @@ class FailureReason(StrEnum):
     LOCKED = "locked"
     DAMAGED = "damaged"
     LOST = "lost"  # snapshots have disappeared from the repository
+    GAP = "gap"  # an archive lacks WAL that no longer exists, and needs a new base
     NO_KEY = "no-key"  # no manager granted the credentials
     NOT_OWNER = "not-owner"  # see `ownership`
     DUMP_FAILED = "dump-failed"
@@ -289,6 +290,7 @@ class FailureReason(StrEnum):
     LOAD_FAILED = "load-failed"
     CHECK_FAILED = "check-failed"
     UNSUITABLE = "unsuitable"  # a base backup is from another architecture, major version or C library
+    DURING_DROP = "during-drop"  # the requested time is between the start and the commit of a DROP DATABASE
     NO_SPACE = "no-space"  # on the host that restores
     NO_MEMORY = "no-memory"  # for the isolated copy of a drill
     CANCELLED = "cancelled"  # a drill gave way to a deploy or a restore
@@ -306,6 +308,7 @@ class Failure:
 
     reason: FailureReason = field(default=FailureReason.OTHER, metadata=LENIENT)
     detail: str = field(default="", metadata=_TEXT)
+    restorable_at: float = field(default=0, metadata=OPTIONAL)  # for DURING_DROP, the last time before it; 0 if unknown
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -61,7 +61,7 @@ SILENCES = "nexus/alerts/silence/"  # alerts.Silence
 
 BACKUPS = "nexus/backups/"
 BACKUP_POLICIES = "nexus/backups/policies"  # backups.BackupPolicies
-BACKUP_REPORTS = "nexus/backups/reports/"  # backups.BackupReport and DrillResult, and archive.ArchiveReport
+BACKUP_REPORTS = "nexus/backups/reports/"  # backups.BackupReport and DrillResult, and the messages of `archive`
 REPOSITORY_STATUS = "nexus/backups/status/"  # backups.RepositoryStatus
 DRILL_ASSIGNMENTS = "nexus/backups/assigned/"  # backups.DrillAssignment
 DRILL_RECORDS = "nexus/backups/drills/"  # backups.DrillRecord
@@ -80,6 +80,7 @@ APPLICATIONS = "nexus/applications/"  # the last deploy of each application; see
 APPLICATION_LOCKS = "nexus/application-locks/"  # the command that is changing each application
 AUDIT = "nexus/audit/"
 ROLLING_OPERATIONS = "nexus/rolling-operations/"
+UNDONE_RELEASES = "nexus/undone-releases/"  # restores.UndoneRelease, by service
 
 # Written by the operator, and read by the file service.
 SERVICE_FILES = "nexus-files/"  # encrypted secrets and files; outside ROOT, which the agents on managers can read
@@ -224,6 +225,11 @@ def backup_report_key(host: str, volume: str) -> str:
 def archive_report_key(host: str, volume: str, destination: str) -> str:
     """Return the key of a worker's `ArchiveReport`."""
     return f"{BACKUP_REPORTS}{host}/{volume}/archive/{destination}"
+
+
+def lost_segment_key(host: str, volume: str, destination: str) -> str:
+    """Return the key of a worker's `LostSegment`."""
+    return f"{BACKUP_REPORTS}{host}/{volume}/lost-segment/{destination}"
 
 
 def drill_report_key(host: str, volume: str) -> str:

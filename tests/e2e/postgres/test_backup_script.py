@@ -133,3 +133,77 @@ def test_scripts_of_extensions_see_the_default_search_path(shell: Shell) -> None
         isolated_copy; server load <dump; sql -c 'TABLE seen'
     """)
     assert output.splitlines() == ['"$user", public'] * 2
+
+
+# `archive` copies the WAL, `recover TIME [END]` replays it in a second directory, and `restored SQL` queries the result.
+RECOVERY = """
+backup() { bash /programs/backup.sh "$@"; }
+field() { grep -oP '"'"$1"'" ?: "?\\K[^",}]*'; }
+now() { sleep 0.01; date +%s.%3N; sleep 0.01; }
+segments() { sql -c "SELECT name FROM pg_ls_waldir() WHERE name <= pg_walfile_name('0/0'::pg_lsn + $1) ORDER BY 1"; }
+archive() {
+  backup position '' >position
+  backup wal "$(field tail <position)" $(segments "$(field end <position)") >wal.tar
+}
+recover() (
+  export NEXUS_PG_VOLUME=/tmp/copy
+  rm -rf /tmp/copy; backup extract base.tar <base.tar; backup extract wal.tar <wal.tar
+  backup recover "$1" 1 "${2:-$(field end <position)}"
+)
+restored() {
+  echo "$1" | setpriv --reuid=postgres postgres --single -D /tmp/copy/pgdata app 2>&1 |
+    grep -oP '(?<== ")[^"]*(?="\\s)|FATAL.*'
+}
+serve; sql -c 'CREATE TABLE t (n serial)' -c 'CREATE DATABASE "old one"'; backup base 0 >base.tar
+"""
+
+
+def test_recovery_replays_no_statement_that_started_after_its_time(shell: Shell) -> None:
+    output = shell(f"""{RECOVERY}
+        sql -c 'INSERT INTO t SELECT FROM generate_series(1, 100)'; time=$(now)
+        sql -c "BEGIN; SELECT setval('t_n_seq', 1); ROLLBACK" >&2; sql -d postgres -c 'DROP DATABASE app'
+        archive; recover "$time"; restored "SELECT count(*) || ' ' || (nextval('t_n_seq') > 100) FROM t"
+    """)  # noqa: S608
+    assert output.split() == ["100", "true"]
+
+
+def test_recovery_keeps_a_transaction_that_was_prepared_before_its_time(shell: Shell) -> None:
+    output = shell(f"""{RECOVERY}
+        sql -c 'ALTER SYSTEM SET max_prepared_transactions = 1'
+        setpriv --reuid=postgres pg_ctl restart --silent --pgdata="$(sql -c 'SHOW data_directory')" --log=/tmp/restart.log
+        backup base 0 >base.tar
+        sql -c "BEGIN; INSERT INTO t DEFAULT VALUES; PREPARE TRANSACTION 'a, b'"; time=$(now)
+        sql -c "COMMIT PREPARED 'a, b'"
+        archive; recover "$time"; restored 'SELECT gid FROM pg_prepared_xacts'
+    """)  # noqa: S608
+    assert output.strip() == "a, b"
+
+
+def test_recovery_tells_a_running_drop_from_an_interrupted_one(shell: Shell) -> None:
+    during, after, expected = shell(f"""{RECOVERY}
+        checkpointer=$(sql -c "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")
+        before=$(now); kill -STOP "$checkpointer"; sql -c 'DROP DATABASE "old one"' 2>/dev/null &
+        until [ -n "$(sql -c 'SELECT 1 FROM pg_database WHERE datconnlimit = -2')" ]; do sleep 0.1; done
+        sql -c 'INSERT INTO t DEFAULT VALUES'; during=$(now)
+        sql -c "SELECT pg_terminate_backend(pid, 9000) FROM pg_stat_activity WHERE query LIKE 'DROP%'" >&2
+        kill -CONT "$checkpointer"; sql -c 'INSERT INTO t DEFAULT VALUES'; after=$(now)
+        archive; recover "$during" | tee found; recover "$after"; echo "$before $during"
+        [ -z "$(recover "$(cut -d ' ' -f 1 found)")" ]
+    """).splitlines()  # noqa: S608
+    (time, name), (earliest, latest) = during.split(" ", 1), map(float, expected.split())
+    assert (name, earliest < float(time) < latest, after) == ("old one", True, "earlier old one")
+
+
+def test_oldest_part_of_a_backlog_restores_the_time_before_a_bulk_write(shell: Shell) -> None:
+    output = shell(f"""{RECOVERY}
+        sql -c 'INSERT INTO t SELECT FROM generate_series(1, 1234)'; time=$(now)
+        end=$(sql -c "SELECT ((pg_current_wal_lsn() - '0/0')::bigint >> 24) + 2 << 24")
+        sql -c 'INSERT INTO t SELECT FROM generate_series(1, 900000)'
+        backup boundary "$end" $(segments $((end + (1 << 30)))) >boundary
+        [[ $(field until <boundary) > $time ]]
+        backup wal "$(field tail <boundary)" $(segments $((end - 1))) >wal.tar
+        [ "$(backup position "$(field tail <boundary)" | field previous_tail)" = "$(field tail <boundary)" ]
+        recover "$(field until <boundary)" "$end"; restored 'SELECT count(*) FROM t'
+        recover "$time" $((end + (1 << 24))) || echo "$?"  # the last segment is missing
+    """)  # noqa: S608
+    assert output.split() == ["1234", "65"]

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import hashlib
 from dataclasses import replace
 from typing import Any
 
-from nexus_agents.backups.wal import Fork, ServerLog, next_batch
+from nexus_agents.backups.wal import Boundary, Fork, ServerLog, backlog_cuts, next_batch, split_batch
 from nexus_agents.protocol.archive import Batch, base_tags, stored_batches, summarize
 from nexus_agents.protocol.backups import SnapshotInfo, SnapshotKind
 
@@ -57,6 +58,19 @@ class Archive:
             self._add(SnapshotKind.WAL, batch.tags())
         return batch
 
+    def ship_backlog(self, written: int, parts: int | None = None) -> list[Batch]:
+        """Like `ship`, but split the batch, and stop after some parts. Each part ends a second after its predecessor."""
+        last, rest = stored_batches(self.snapshots)[-1].batch, self.ship(written)
+        assert rest
+        self.snapshots.pop()
+        batches = []
+        for cut in backlog_cuts(rest, self.server):
+            last, rest = split_batch(rest, self.server, cut, Boundary(until=last.until + 1, tail="tail"), last)
+            batches.append(last)
+        for batch in (shipped := [*batches, rest][:parts]):
+            self._add(SnapshotKind.WAL, batch.tags())
+        return shipped
+
     def take_base(self, seconds: float = 300) -> SnapshotInfo:
         before, label = self.ship(seconds=seconds), f"{self.now:.0f}"
         assert before
@@ -66,6 +80,6 @@ class Archive:
         return base
 
     def _add(self, kind: SnapshotKind, tags: list[str]) -> SnapshotInfo:
-        name = f"{self.now:.0f}{kind.value}".encode().hex()[-20:]
+        name = hashlib.sha256(f"{self.now} {tags}".encode()).hexdigest()
         self.snapshots.append(SnapshotInfo(id=name, at=self.now, kind=kind, size=1, tags=tuple(tags)))
         return self.snapshots[-1]

@@ -319,7 +319,7 @@ class ArchiveCheck(RepositoryCheck):
         return bool(report.base_attempts and not report.base_failure)
 
     def _is_prune_overdue(self) -> bool:
-        return self._clock() - self._ledger.pruned_at > 2 * DAY  # one is due after each daily base
+        return self._clock() - self._ledger.pruned_at > 2 * DAY  # one is due at least after each daily base
 
 
 def _lasting_failure(ledger: Ledger, backups: Sequence[SnapshotInfo], now: float) -> Failure | None:

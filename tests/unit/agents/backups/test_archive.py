@@ -2,20 +2,37 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from fabfile.health.backups import backup_notes
+from nexus_agents.backups.errors import BackupError
 from nexus_agents.backups.manager import retention
-from nexus_agents.backups.schedule import is_base_due, is_wal_due
+from nexus_agents.backups.postgres import check_invalid_databases
+from nexus_agents.backups.schedule import has_backlog, is_base_due, is_wal_due
+from nexus_agents.backups.scheduler import ArchiveScheduler
 from nexus_agents.backups.server import Quota, Upload
+from nexus_agents.backups.source import Source
+from nexus_agents.backups.wal import after_upload
+from nexus_agents.common.consul import KvSnapshot
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.archive import ArchiveReport, plan_recovery, summarize
-from nexus_agents.protocol.backups import Failure, RepositoryStatus, archive_name
+from nexus_agents.protocol.archive import ArchiveReport, Gap, LostSegment, plan_recovery, summarize
+from nexus_agents.protocol.backups import Failure, FailureReason, RepositoryStatus, archive_name
 from tests.support.samples.archive import SEGMENT, START, Archive
-from tests.support.samples.backup_health import DAY, LOAD_FAILED, backup_health, backup_values, unloadable_dump_values
+from tests.support.samples.backup_health import (
+    DAY,
+    LOAD_FAILED,
+    backup_health,
+    backup_values,
+    kv_entries,
+    unloadable_dump_values,
+)
+
+GB = 10**9
 
 
 @pytest.fixture
@@ -121,8 +138,49 @@ def test_forged_bases_displace_nothing_within_the_period(archive: Archive) -> No
 
 def test_wal_is_due_after_five_minutes_or_a_quarter_of_the_retention() -> None:
     report = ArchiveReport(at=START, retention=1 << 30)
-    assert [is_wal_due(report, size << 20, START + age) for size, age in ((16, 299), (16, 300), (300, 5))] == [0, 1, 1]
-    assert not is_wal_due(replace(report, failure=Failure()), 1 << 30, START + 5)
+    assert [is_wal_due(report, START + age) for age in (299, 300)] == [False, True]
+    assert [has_backlog(report, size << 20) for size in (256, 272)] == [False, True]
+    assert [has_backlog(replace(report, retention=32 << 20), size << 20) for size in (16, 32)] == [False, True]
+    assert not has_backlog(replace(report, failure=Failure()), 1 << 30)
+
+
+def test_backlog_is_split_into_growing_batches(archive: Archive) -> None:
+    archive.change(retention=64 * SEGMENT)
+    batches = archive.ship_backlog(40 * SEGMENT)
+    assert [len(archive.server.segment_names(batch.first, batch.end)) for batch in batches] == [4, 8, 16, 13]
+    [whole] = summarize(archive.snapshots).ranges
+    recovery = plan_recovery(archive.snapshots, whole.point(archive.now))
+    assert recovery
+    assert (recovery.batches, recovery.end) == (tuple(archive.snapshots[-4:]), archive.server.end)
+
+
+def test_overtaken_upload_keeps_the_oldest_part_of_the_backlog(archive: Archive) -> None:
+    archive.ship_backlog(6 * SEGMENT, parts=1)
+    archive.ship(20 * SEGMENT)
+    contents = summarize(archive.snapshots)
+    assert (archive.spans, contents.last_gap()) == ([(600, 901)], Gap(start=START + 901))
+    archive.take_base()
+    assert summarize(archive.snapshots).last_gap() == Gap(start=START + 901, end=archive.now - 300 + 0.001)
+    archive.change(history="restored")
+    archive.ship()
+    assert summarize(archive.snapshots).last_gap() is None
+
+
+@pytest.mark.parametrize("parts", [1, 2, 3])
+def test_backlog_crosses_a_failover(archive: Archive, parts: int) -> None:
+    archive.change(end=archive.server.end + 2 * SEGMENT)
+    archive.fail_over()
+    assert [batch.timeline for batch in archive.ship_backlog(4 * SEGMENT, parts)] == [1, 2, 2][:parts]
+    archive.ship()
+    assert (archive.spans, summarize(archive.snapshots).last_gap()) == ([(600, 1500)], None)
+
+
+def test_report_counts_the_wal_since_the_newest_base(archive: Archive) -> None:
+    base = archive.take_base()
+    newest = archive.ship(3 * SEGMENT)
+    assert newest
+    report = after_upload(ArchiveReport(), archive.snapshots, newest)
+    assert (report.base_at, report.base_size, report.wal_since_base) == (base.at, 1, 3 * SEGMENT + 2000)
 
 
 @pytest.mark.parametrize(
@@ -131,6 +189,11 @@ def test_wal_is_due_after_five_minutes_or_a_quarter_of_the_retention() -> None:
         ({}, True),
         ({"base_at": START - 3600}, False),
         ({"base_at": START - DAY}, True),
+        ({"base_at": START - 3600, "base_size": GB // 2, "wal_since_base": GB}, False),
+        ({"base_at": START - 3600, "base_size": 5 * GB, "wal_since_base": 4 * GB}, False),
+        ({"base_at": START - 3600, "base_size": 5 * GB, "wal_since_base": 6 * GB}, True),
+        ({"base_at": START - 3000, "base_size": 5 * GB, "wal_since_base": 6 * GB}, False),
+        ({"base_at": START - 9000, "wal_since_base": 6 * GB, "base_attempted_at": START - 3000}, False),
         ({"failure": Failure()}, False),
         ({"stopped_at": START}, False),
         ({"base_attempts": 1, "base_attempted_at": START - 100}, True),
@@ -164,6 +227,63 @@ def continuous_values(waited: float, report: ArchiveReport) -> dict[str, Any]:
 )
 def test_only_a_lasting_failure_is_a_problem(waited: float, report: ArchiveReport, is_problem: bool) -> None:
     assert backup_health(continuous_values(waited, report), START).volumes["data"].has_problem == is_problem
+
+
+SEGMENTS = [f"0000000200000000000000{number:02X}" for number in range(9, 13)]
+SHIPPED = ArchiveReport(at=START - 10, shipped_until=START - 10, next_segment=SEGMENTS[0], base_at=1, retention=4 * SEGMENT)
+
+
+@pytest.mark.parametrize(
+    ("report", "lost", "is_reported"),
+    [
+        (SHIPPED, SEGMENTS[0], True),
+        (replace(SHIPPED, next_segment=SEGMENTS[1]), SEGMENTS[0], False),  # it had been uploaded
+        (replace(SHIPPED, shipped_until=START - 500), SEGMENTS[0], False),  # another member has uploaded it
+        (replace(SHIPPED, gap=Gap(start=START - 60)), "", True),
+    ],
+)
+def test_lost_recovery_points_are_a_problem_at_once(report: ArchiveReport, lost: str, is_reported: bool) -> None:
+    values = continuous_values(10, report) | {keys.lost_segment_key("w1", "data", "nearby"): LostSegment(name=lost)}
+    failure = backup_health(values, START).volumes["data"].repositories[-1].failure
+    assert (failure and failure.reason) == (FailureReason.GAP if is_reported else None)
+
+
+def test_gap_that_has_ended_is_a_note_for_a_day() -> None:
+    for age, notes in ((60, 1), (2 * DAY, 0)):
+        health = backup_health(continuous_values(10, replace(SHIPPED, gap=Gap(start=1, end=START - age))), START)
+        assert (health.volumes["data"].has_problem, len(list(backup_notes(health)))) == (False, notes)
+
+
+def test_scheduler_notices_a_backlog_and_a_deleted_segment(tmp_path: Path) -> None:
+    scheduler = ArchiveScheduler("w1", lambda volume: Source(volume, tmp_path, tmp_path, tmp_path / "none"))
+    values, directory = KvSnapshot(kv_entries(continuous_values(10, SHIPPED))), tmp_path / "data/pgdata/pg_wal"
+    directory.mkdir(parents=True)
+    (directory / "00000002.history").touch()
+
+    def write(name: str, at: float) -> None:
+        with open(directory / name, "wb") as file:
+            file.truncate(SEGMENT)
+        os.utime(directory / name, (at, at))
+
+    write(SEGMENTS[0], START)
+    assert (scheduler.has_backlog(values), scheduler.runs_to_start(values, 0, START)[:1]) == (
+        False,
+        [("base", "data", "nearby")],
+    )
+    write(SEGMENTS[1], START)
+    assert scheduler.has_backlog(values)
+    assert [scheduler.runs_to_start(values, now, START) for now in (1, 2)] == [[("wal", "data", "nearby")]] * 2
+    assert not list(scheduler.lost_segments(values))
+    (directory / SEGMENTS[0]).rename(directory / SEGMENTS[3])
+    assert [lost for _, lost in scheduler.lost_segments(values)] == [LostSegment(name=SEGMENTS[0])]
+
+
+def test_database_that_was_being_dropped_fails_the_recovery() -> None:
+    assert len(check_invalid_databases("earlier old one\n")) == 1
+    for output, last in (("1800000007.250 a\n1800000005.125 b\nearlier c\n", START + 5.125), ("unknown a\n", 0)):
+        with pytest.raises(BackupError) as error:
+            check_invalid_databases(output)
+        assert (error.value.reason, error.value.failure.restorable_at) == (FailureReason.DURING_DROP, last)
 
 
 def test_dump_that_does_not_load_is_only_a_risk_once_the_archive_is_proven() -> None:

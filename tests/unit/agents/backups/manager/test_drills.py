@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from fabfile.config.model.backups import backup_policies
-from fabfile.health.backups import skipped_drills
+from fabfile.health.backups import backup_notes
 from nexus_agents.backups.manager.agent import obsolete_keys
 from nexus_agents.backups.manager.drills import CANCEL_INTERVAL, FIRST_DRILL_DELAY, RETRY_INTERVAL, plan_drills
 from nexus_agents.backups.manager.key_service import granted_destinations
@@ -194,7 +194,7 @@ def test_database_is_drilled_daily_unless_it_opts_out() -> None:
 def test_only_a_default_drill_is_skipped_if_its_copy_does_not_fit(reason: FailureReason) -> None:
     cluster = DatabaseCluster()
     assert {cluster.drill(wait, reason) for wait in (FIRST_DRILL_DELAY, *[RETRY_INTERVAL] * 48)} == {BackupState.SKIPPED}
-    assert (len(list(skipped_drills(cluster.health))), cluster.state.drill_record("data").passed) == (1, None)
+    assert (len(list(backup_notes(cluster.health))), cluster.state.drill_record("data").passed) == (1, None)
     assert cluster.drill(RETRY_INTERVAL) is BackupState.OK
     assert DatabaseCluster(drill="1d").drill(0, reason) is BackupState.FAILED
 
