@@ -157,6 +157,7 @@ class ServiceHealth:
         has_drained_hosts: Whether any host of the cluster is drained.
         is_stop_applied: Whether the primary treats it as stopped.
         is_release_deferred: Whether it is stopped, and the release command of its version has yet to succeed.
+        is_release_repeating: Whether a deploy has requested its release command again, which has yet to succeed.
         deferred_by: The stopped service that its new version waits for, or empty.
         server_errors: Its recent responses, if most of them had a 5xx status.
         has_disposable_volume: Whether one of its volumes has `backup: false`.
@@ -186,6 +187,7 @@ class ServiceHealth:
     overrides: tuple[Override, ...] = ()
     is_stop_applied: bool = False
     is_release_deferred: bool = False
+    is_release_repeating: bool = False
     deferred_by: str = ""
     server_errors: ResponseCount | None = None
     has_disposable_volume: bool = False
@@ -250,7 +252,7 @@ class ServiceHealth:
     def is_converged(self) -> bool:
         """Whether it has exactly the expected instances, all passing and current except those on paused hosts."""
         surplus = len(self.instances) - self.expected  # with `replicas: all`, those on dead hosts
-        if self.awaits or surplus < 0 or (surplus and self.desired is not None):
+        if self.awaits or self.is_release_repeating or surplus < 0 or (surplus and self.desired is not None):
             return False
         return all(i.paused or (i.passing and i.current) for i in self.instances)
 

@@ -155,6 +155,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
                 overrides=tuple(override for override in overrides if override.service in (name, spec and spec.member_of)),
                 is_stop_applied=name in applied.stopped,
                 is_release_deferred=name in stops and not update.rollout and _needs_release(spec, release),
+                is_release_repeating=not (name in stops or deferral) and _is_repeating(spec, release),
                 deferred_by=sanitize_line(deferral.stopped) if deferral else "",
                 server_errors=None if any(override.service == name for override in overrides) else failing.get(name),
                 preferred_hosts=network.preferred_hosts.get(name, frozenset()),
@@ -227,7 +228,15 @@ def _hosts_by_service(
     return hosts
 
 
+def _is_repeating(spec: ServiceSpec | None, release: ReleaseRecord | None) -> bool:
+    """Return whether the primary is about to repeat the release command. Without replicas, it waits for a scale-up."""
+    is_enabled = spec is not None and (spec.is_job or not spec.replicas.is_zero)
+    return bool(is_enabled and spec and release and release.awaits_repeat(spec))
+
+
 def _needs_release(spec: ServiceSpec | None, release: ReleaseRecord | None) -> bool:
+    if _is_repeating(spec, release):
+        return True
     if spec is None or not spec.release or spec.rolled_back_from:
         return False
     return release is None or (release.revision, release.state) != (spec.revision, ReleaseState.DONE)

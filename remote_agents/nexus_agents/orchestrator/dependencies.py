@@ -20,7 +20,7 @@ from ..protocol.spec import ServiceSpec
 from .assignments import Specs
 from .placement.model import ObservedState
 from .placement.replicas import is_up
-from .release_commands import MAX_REASON_LENGTH, IndexedReleases, is_assigned, is_ready
+from .release_commands import MAX_REASON_LENGTH, IndexedReleases, awaits_repeat, is_assigned, is_ready
 
 ApprovedVersions = Mapping[str, ServiceSpec | None]  # by service; None if the stored value is invalid
 _FAILED_STATES = {InstanceState.CRASH_LOOP: "keeps crashing", InstanceState.PULL_FAILED: "cannot pull its image"}
@@ -98,12 +98,15 @@ class Dependencies:
         # A job has no instance from which to take its old version when it first has to wait.
         # Neither has an exclusive service during a move.
         exclusive = {name for name, spec in (*self.specs.items(), *self.approved.items()) if spec and spec.exclusive}
-        ordered = {n: spec for n, spec in self.specs.items() if spec.waits_for_others or spec.is_job or n in exclusive}
+        # A version whose release command is repeated must still return after a stop or a move, even if the command fails.
+        repeating = {name for name, spec in self.specs.items() if awaits_repeat(spec, self.releases.get(name))}
+        needed = exclusive | repeating
+        ordered = {n: spec for n, spec in self.specs.items() if spec.waits_for_others or spec.is_job or n in needed}
         changes: dict[str, ServiceSpec | None] = {
             name: spec
             for name, spec in ordered.items()
             if self.approved.get(name) != spec and name not in holds.services
-            if is_ready(spec, self.releases.get(name), self.observed)
+            if is_ready(spec, self.releases.get(name), self.observed) or is_assigned(spec, self.observed)
         }
         return changes | dict.fromkeys(sorted(self.approved.keys() - ordered.keys() - self.observed.unreadable))
 
@@ -117,6 +120,10 @@ class Dependencies:
         }
 
     def _has_started(self, spec: ServiceSpec) -> bool:
+        """Return whether a version has ended its wait. It waits again for a release command that a restore has undone."""
+        owners = (self.specs[name] for name in (spec.name, *spec.awaited_releases) if name in self.specs)
+        if spec.rolled_back_from is None and any(awaits_repeat(owner, self.releases.get(owner.name)) for owner in owners):
+            return False
         approved = self.approved.get(spec.name)
         is_approved = approved is not None and approved.revision == spec.revision
         return is_approved or spec.rolled_back_from is not None or is_assigned(spec, self.observed)

@@ -21,7 +21,7 @@ from ..protocol.spec import Replicas, ServiceSpec
 from .assignments import MAX_TRANSACTION_BYTES, Specs, value_bytes
 from .placement.memory import MemoryBudget
 from .placement.model import DesiredService, Instance, ObservedState
-from .placement.planner import plan_one_off
+from .placement.planner import OneOffPlan, plan_one_off
 from .placement.replicas import is_up
 from .volume_store import placement_operations
 
@@ -53,6 +53,10 @@ class IndexedRelease:
         if self.record.spec is None:
             return {"run_id": self.record.run_id, "spec": self.unreadable_spec}
         return to_data(AssignedRelease(run_id=self.record.run_id, spec=self.record.spec))
+
+    def is_request_for_other_than(self, revision: str) -> bool:
+        """Return whether a deploy has requested the command of another revision, which it publishes after a route's move."""
+        return self.record.is_repeat and self.record.state is ReleaseState.WAITING and self.record.revision != revision
 
     def has_ended(self, state: ReleaseState, revision: str) -> bool:
         return self.record.state is state and self.record.revision == revision
@@ -87,11 +91,18 @@ def is_ready(spec: ServiceSpec, release: IndexedRelease | None, observed: Observ
     """Return whether this version may have instances.
 
     A version that is already assigned, or that a rollback restored, has run its release command, even if the record
-    is gone.
+    is gone. After a restore, a deploy can request the command again.
     """
+    if awaits_repeat(spec, release):
+        return False
     if not spec.release or spec.rolled_back_from or (release and release.has_ended(ReleaseState.DONE, spec.revision)):
         return True
     return is_assigned(spec, observed)
+
+
+def awaits_repeat(spec: ServiceSpec, release: IndexedRelease | None) -> bool:
+    """Return whether a deploy has requested this version's release command again, and it has not yet succeeded."""
+    return release is not None and release.record.awaits_repeat(spec)
 
 
 def is_assigned(spec: ServiceSpec, observed: ObservedState) -> bool:
@@ -188,6 +199,12 @@ def next_release_step(
         elif pending and release and release.has_ended(ReleaseState.FAILED, pending.revision):
             reason = f"{release.record.host}: {release.record.reason}"
             step, wait_reason = None, f"is waiting: its release command failed on {reason}; the next deploy retries it"
+        elif pending and release and release.is_request_for_other_than(pending.revision):
+            # The request has replaced this version's record, so its command could be one that has already failed.
+            step, wait_reason = (
+                None,
+                "is waiting for a deploy to publish another version; if it was interrupted, run it again",
+            )
         elif pending and may_start:
             step, wait_reason = planner.start(pending, release)
         else:
@@ -229,7 +246,7 @@ class _ReleasePlanner:
         host = release.record.host
         state, reason = self._reported(name)
         if state in (ReleaseState.DONE, ReleaseState.FAILED):
-            record = replace(release.record, state=state, reason=reason, spec=None)
+            record = replace(release.record, state=state, reason=reason, ended_at=round(self.at, 3), spec=None)
             outcome = "succeeded" if state is ReleaseState.DONE else f"failed: {reason}"
             text = f"the release command of {name} on {host} {outcome}"
             return self._step(name, release, record, {host}, text), ""
@@ -239,11 +256,11 @@ class _ReleasePlanner:
             pending is None or pending.revision != release.record.revision or release.record.spec is None
         )
         if is_worker_gone or obsolete:
-            return self.start(pending, release) if pending and may_start else (self.forget(name, release), "")
+            return self.start(pending, release) if pending and may_start else (self.forget(name, release, pending), "")
         if state in _BLOCKED and worker and worker.drained:  # or the drain would wait for it forever
-            step = plan_one_off(self.desired[name], self.observed, self.desired).step
+            step = self._plan_host(name).step
             if step is None or step.host != host:
-                return self.forget(name, release), ""
+                return self.forget(name, release, pending), ""
         return None, f"is waiting: its release command on {host} {reason}" if state in _BLOCKED else ""
 
     def start(self, spec: ServiceSpec, previous: IndexedRelease | None) -> tuple[ReleaseStep | None, str]:
@@ -252,7 +269,7 @@ class _ReleasePlanner:
         The step also places the service's volumes, because the command may be the first to write to them.
         """
         name = spec.name
-        plan = plan_one_off(self.desired[name], self.observed, self.desired)
+        plan = self._plan_host(name)
         if plan.shortage and not plan.shortage.temporary:
             return None, f"is waiting: {plan.shortage.describe()}"
         if (first := plan.step) is None or self._must_queue(name, first.host):
@@ -264,6 +281,7 @@ class _ReleasePlanner:
             state=ReleaseState.RUNNING,
             epoch=self.epoch,
             at=round(self.at, 3),
+            is_repeat=awaits_repeat(spec, previous),
             spec=spec,
         )
         hosts = {first.host, *([previous.record.host] if previous and previous.is_running else [])}
@@ -273,6 +291,13 @@ class _ReleasePlanner:
             return None, "is waiting: it is too large for a release command; move long env values and arguments into files"
         volume_operations = placement_operations([first], self.desired, self.observed.volume_placements)
         return ReleaseStep((*step.operations, *volume_operations), step.event, started=(record,)), ""
+
+    def _plan_host(self, name: str) -> OneOffPlan:
+        """Plan the version's first instance. One that already runs is planned like its own successor."""
+        service, release = self.desired[name], self.releases.get(name)
+        if release and release.record.is_open_repeat(service.revision):
+            service = replace(service, revision=f"{service.revision}.repeat")
+        return plan_one_off(service, self.observed, {**self.desired, name: service})
 
     def _must_queue(self, name: str, host: str) -> bool:
         """Return whether the command must wait for another one, because the worker lacks the memory for it.
@@ -290,9 +315,11 @@ class _ReleasePlanner:
         report = self.reports.get(record.host, {}).get(name)
         return (report.state, report.reason) if report and report.run_id == record.run_id else (ReleaseState.UNKNOWN, "")
 
-    def forget(self, name: str, release: IndexedRelease) -> ReleaseStep:
+    def forget(self, name: str, release: IndexedRelease, pending: ServiceSpec | None = None) -> ReleaseStep:
+        """Withdraw the command and delete its record. A request to repeat it remains while `pending` needs it."""
         hosts = {release.record.host} if release.is_running else set[str]()
-        return self._step(name, release, None, hosts, f"the release command of {name} is no longer needed")
+        record = assignments.repeat_request(pending.revision) if pending and awaits_repeat(pending, release) else None
+        return self._step(name, release, record, hosts, f"the release command of {name} is no longer needed")
 
     def _step(
         self,

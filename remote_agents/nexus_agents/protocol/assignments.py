@@ -39,7 +39,7 @@ RELEASE_TIMEOUT_REASON = "exceeded its release_timeout"  # stored and compared, 
 
 
 class ReleaseState(StrEnum):
-    """The state of a release command. Only workers report PULLING, PULL_FAILED and WAITING."""
+    """The state of a release command. Only workers report PULLING and PULL_FAILED."""
 
     PULLING = "pulling"
     PULL_FAILED = "pull-failed"
@@ -77,7 +77,23 @@ class ReleaseRecord:
     reason: str = field(default="", metadata=LENIENT)
     epoch: int = field(default=0, metadata=LENIENT)
     at: float = field(default=0.0, metadata=LENIENT_TIMESTAMP)  # Unix seconds
+    ended_at: float = field(default=0.0, metadata=wire(omit=True, lenient=True))
+    # A deploy has requested this run after a restore. Until it succeeds, even an assigned version counts as not released.
+    is_repeat: bool = field(default=False, metadata=wire(omit=True, lenient=True))
     spec: ServiceSpec | None = field(default=None, metadata=wire(omit=True, lenient=True))  # while it runs
+
+    def is_open_repeat(self, revision: str) -> bool:
+        """Return whether the command of this revision must run again, and has not succeeded since that was requested."""
+        return self.is_repeat and self.revision == revision and self.state is not ReleaseState.DONE
+
+    def awaits_repeat(self, spec: ServiceSpec) -> bool:
+        """Return whether a version waits for this repeat. A rollback waits for no release command."""
+        return bool(spec.release) and not spec.rolled_back_from and self.is_open_repeat(spec.revision)
+
+
+def repeat_request(revision: str) -> ReleaseRecord:
+    """Return the record that makes the primary run a revision's release command, even if that has succeeded before."""
+    return ReleaseRecord(revision=revision, state=ReleaseState.WAITING, is_repeat=True)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

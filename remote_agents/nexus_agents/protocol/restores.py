@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from .assignments import ReleaseRecord, ReleaseState
 from .backups import Credentials, SnapshotInfo, SnapshotKind
 from .codec import OPTIONAL
 from .spec import ServiceSpec
@@ -65,3 +66,14 @@ class PendingRestore:
     snapshot: SnapshotInfo
     had_data: bool  # the volume's data was available when the restore began
     committed: bool = False  # the target's directory has been replaced
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UndoneRelease:
+    """A restore may have undone a service's release command. Only operators use it, under `keys.UNDONE_RELEASES`."""
+
+    started_at: float = 0  # the `at` of that run's record, or 0 if there was none
+
+    def is_repaired_by(self, record: ReleaseRecord | None) -> bool:
+        """Return whether a later run has succeeded."""
+        return record is not None and record.state is ReleaseState.DONE and record.at > self.started_at

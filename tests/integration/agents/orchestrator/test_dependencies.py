@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
+
+import pytest
 
 from fabfile.config.model.versions import build_rollback_spec
 from fabfile.health.services import ServiceHealth
 from fabfile.health.services_parser import parse_services_health
 from fabfile.volumes.rename_plan import renamed_records
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.assignments import ReleaseState
-from nexus_agents.protocol.codec import encode
+from nexus_agents.protocol.assignments import ReleaseState, repeat_request
+from nexus_agents.protocol.codec import encode, from_data
 from nexus_agents.protocol.reports import InstanceState, ReleaseReport, WorkerReport
+from nexus_agents.protocol.rollouts import Rollout
 from nexus_agents.protocol.spec import Replicas, ServiceSpec, VolumeMount
 from nexus_agents.protocol.volumes import RENAMING, VolumeHold, VolumePlacement
 from tests.integration.agents.orchestrator import test_network
@@ -214,3 +218,79 @@ def test_approved_version_does_not_return_to_the_old_name_of_its_volume(primary:
     primary.consul.transact([{"Verb": "delete", "Key": keys.volume_key("old")}])
     primary.run()
     assert [volume for spec in primary.assigned().values() for volume in spec.pinned_volumes] == ["new"]
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [{}, {"replicas": Replicas(all=True)}, {"in_place": True, "volumes": (VolumeMount(source="data", target="/data"),)}],
+    ids=["stateless", "all", "volume"],
+)
+def test_release_command_of_a_running_version_repeats_on_request(primary: Primary, fields: dict[str, Any]) -> None:
+    start(primary, replace(WEB, **fields), WORKER)
+    running = primary.assigned()
+    for result in (ReleaseState.FAILED, ReleaseState.DONE):
+        primary.put(keys.release_key("web"), repeat_request("r1"))
+        assert not health(primary, "web").is_converged
+        report(primary)
+        assert running_releases(primary) == ["web"]
+        report(primary, web=result)
+        assert (running_releases(primary), primary.assigned()) == ([], running)
+        assert health(primary, "web").is_converged is (result is ReleaseState.DONE)
+
+
+def test_retried_version_and_its_workers_wait_for_the_repeated_command(primary: Primary) -> None:
+    web, worker = (replace(spec, source_sha256="code1") for spec in (WEB, WORKER))
+    start(primary, web, worker)
+    primary.deploy(*(replace(spec, source_sha256="code2") for spec in updated(web, worker)))
+    report(primary, web=ReleaseState.DONE)
+    report(primary, crashing="web:r2")
+    report(primary)
+    assert versions(primary) == {"web:r1", "worker:r1"}
+    primary.put(keys.release_key("web"), repeat_request("r2"))
+    for name in ("web", "worker"):
+        primary.put(keys.rollout_key(name), from_data(Rollout, primary.get(keys.rollout_key(name))).retried())
+    report(primary)
+    report(primary)
+    assert (versions(primary), running_releases(primary)) == ({"web:r1", "worker:r1"}, ["web"])
+    report(primary, web=ReleaseState.DONE)
+    assert {"web:r2", "worker:r2"} <= versions(primary)
+
+
+def test_request_that_precedes_its_version_does_not_retry_the_failed_one(primary: Primary) -> None:
+    start(primary, WEB)
+    primary.deploy(*updated(WEB))
+    report(primary, web=ReleaseState.FAILED)
+    primary.put(keys.release_key("web"), repeat_request("r3"))
+    report(primary)
+    assert (running_releases(primary), versions(primary)) == ([], {"web:r1"})
+    primary.deploy(replace(WEB, revision="r3"))
+    assert primary.get(keys.release_key("web"))["spec"]["revision"] == "r3"
+
+
+def fail_repeat(primary: Primary) -> None:
+    primary.put(keys.release_key("web"), repeat_request("r1"))
+    report(primary)
+    report(primary, web=ReleaseState.FAILED)
+
+
+def test_version_whose_repeated_command_failed_returns_after_a_stop(primary: Primary) -> None:
+    start(primary, replace(WEB, depends_on=()))
+    fail_repeat(primary)
+    primary.put(keys.STOPS + "web", {"at": 1, "by": "test"})
+    report(primary)
+    assert not versions(primary)
+    primary.consul.transact([{"Verb": "delete", "Key": keys.STOPS + "web"}])
+    report(primary)
+    assert versions(primary) == {"web:r1"}
+
+
+def test_rollback_ignores_a_repeated_command_that_failed(primary: Primary) -> None:
+    first = replace(WEB, source_sha256="a")
+    second = replace(first, revision="r2", release=(), source_sha256="b")
+    start(primary, first)
+    fail_repeat(primary)
+    for spec in (second, build_rollback_spec(second, first)):
+        primary.deploy(spec)
+        for _ in range(3):
+            report(primary)
+        assert versions(primary) == {f"web:{spec.revision}"}
