@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import shlex
-import time
+import sys
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, redirect_stdout
 from dataclasses import replace
 from typing import Any
 
@@ -17,7 +17,7 @@ from nexus_agents.protocol.backup_runs import ExportRequest
 from nexus_agents.protocol.backups import CONSUL, SnapshotKind
 
 from ..common.errors import InputError, NexusError
-from ..common.formatting import format_bytes, format_local_time, format_seconds
+from ..common.formatting import format_bytes, format_second, format_seconds
 from ..console.command import command
 from ..console.inputs import load_inventory
 from ..console.names import resolve_volume
@@ -30,22 +30,27 @@ from ..volumes.model import Placement
 from ..volumes.operations import VolumeContext
 from ..volumes.rename import prepare_rename, renaming
 from ..volumes.rename_plan import check_names
+from ..volumes.risk_review import review_risks
 from ..workspace.maintenance_history import record_backup
 from . import integrity
 from .backup import back_up_to_file, back_up_to_repositories, prepare_backup
 from .backup_file import STDIO, check_backup_target, open_backup_for_reading, open_backup_for_writing, verify_backup
-from .download import download_backup, restic_environment
+from .download import download_backup, plan_download, restic_environment
 from .host_runs import HostRunError
+from .model import Backup
 from .recovery_points import describe_gaps, list_periods
+from .releases import describe_undone_releases, list_undone_releases
 from .rename import copy_backups, prepare_copies
-from .repositories import list_backups, load_keyring, with_archives
-from .restore import Restore, finish_restore, prepare_from_repository, prepare_restore, restore_volume
-from .restore_plan import Backup, describe_loss, has_current_data, missing_companions
+from .repositories import list_backups, load_keyring
+from .restore import Restore, finish_restore, plan_restore, prepare_plan, prepare_restore, restore_volume
+from .restore_plan import RestoreOptions, describe_loss, has_current_data, missing_companions
+from .target import parse_target
 
 _LISTED_BACKUPS = 20
 _AT_HELP = (
-    "a local time ('2026-01-31 09:30:15'), an age (2h), latest, or a backup's ID. A database returns to that second, "
-    "and other volumes to their last backup before it (default: the newest backup)"
+    "a time ('2027-01-31 09:30:15', local unless it has a zone), an age (2h), latest, or a backup's ID. A database with "
+    "continuous backups returns to exactly that time, and other volumes to their last backup before it "
+    "(default: the newest backup; a restore of a running database needs this option)"
 )
 _FROM_HELP = "use only this entry of `backups` in hosts.yml (default: all)"
 
@@ -116,7 +121,7 @@ def _back_up_to_file(context: VolumeContext, name: str, file: str, *, live: bool
         copy = find_only_copy(context.survey, name)
         print_message(
             f"warning: no manager can confirm the placement of {name} or that it is complete: "
-            f"saving the copy on {copy.host}, changed {format_local_time(copy.changed)}"
+            f"saving the copy on {copy.host}, changed {format_second(copy.changed)}"
         )
     placement = plan_backup(context.survey, name)
     service = None if files else context.services.dump_service(name)
@@ -173,26 +178,25 @@ def backups(
     """List a volume's backups, newest last, and the times that a database can return to. Also for a removed volume."""
     cluster, name = load_volume(inventory_, name, env)
     with open_context(cluster, f"volume.backups {name}", name, read_only=True) as context:
-        keyring = load_keyring(context.fleet.cluster)
-        listing = with_archives(context, keyring, name, list_backups(context, keyring, name, from_), from_)
+        listing = list_backups(context, load_keyring(context.fleet.cluster), name, from_, archives=True)
     shown, periods = listing.backups if all_ else listing.backups[-_LISTED_BACKUPS:], list_periods(listing.archives)
     if json:
-        records = {"backups": [entry.json() for entry in listing.backups], "ranges": [period.json() for period in periods]}
-        print_json({"name": name, **records, "errors": listing.errors})
+        records = {"backups": [entry.json() for entry in listing.backups], "ranges": [p.json(listing) for p in periods]}
+        print_json({"name": name, **records, "errors": {each.label: each.error for each in listing.unreadable}})
     elif shown:
         print_table(["id", "time", "destination", "kind", "size", "host"], [entry.row() for entry in shown])
         if hidden := len(listing.backups) - len(shown):
-            print_message(f"{hidden} more, back to {format_local_time(listing.backups[0].snapshot.at)}: add --all")
-    elif not (listing.errors or periods):
+            print_message(f"{hidden} more, back to {format_second(listing.backups[0].at)}: add --all")
+    elif not (listing.unreadable or periods):
         print_message(f"found no backup of {name}")
     if periods and not json:
         print()
-        print_table(["destination", "any second from", "to"], [period.row(is_live=listing.is_live) for period in periods])
+        print_table(["destination", "any second from", "to"], [period.row(listing) for period in periods])
         for gap in describe_gaps(listing.archives):
             print_message(f"note: {gap}")
-    for destination, error in listing.errors.items():
-        print_message(f"error: cannot read {destination}: {error}")
-    if listing.errors:
+    for each in listing.unreadable:
+        print_message(f"error: {each.text}")
+    if listing.unreadable:
         raise Exit(code=1)
 
 
@@ -200,7 +204,7 @@ def backups(
     positional=["name"],
     help={
         "name": NAME_HELP,
-        "file": "read this file, written by volume.backup, instead of the repositories; - for stdin",
+        "file": "read this file, written by volume.backup or volume.download, instead of the repositories; - for stdin",
         "at": _AT_HELP,
         "host": "the target host (default: the volume's host)",
         "partial": "restore the intact files of a damaged backup",
@@ -218,12 +222,14 @@ def restore(
     env: str = "",
     inventory_: str = "",
     yes: bool = False,
+    accept_risk: str = "",
     json: bool = False,
     debug: bool = False,
 ) -> None:
     """Restore a volume, retaining the old data. Its services stop only for the final switch. If interrupted, re-run it."""
+    options = RestoreOptions(target=parse_target(at), at=at, host=host, destination=from_, partial=partial)
     if file:
-        _reject_with_file({"--at": at, "--from": from_, "--partial": partial}, file)
+        _reject_with_file({"--at": at, "--from": from_, "--partial": partial, "--accept-risk": accept_risk}, file)
         size, kind = verify_backup(file)
     cluster, name = load_volume(inventory_, name, env)
     with open_context(cluster, f"volume.restore {name}", name) as context:
@@ -231,43 +237,54 @@ def restore(
             with open_backup_for_reading(file) as content:
                 result = run_restore(context, prepare_restore(context, name, kind, host=host, size=size), yes, content)
         else:
-            plan = prepare_from_repository(context, name, at=at, host=host, destination=from_, partial=partial)
-            result = run_restore(context, plan, yes)
+            prepared = prepare_plan(context, plan_restore(context, name, options))
+            result = run_restore(context, prepared, yes, accept_risk=accept_risk)
     if json:
         print_json(result)
 
 
-def restore_from_repository(inventory: str, name: str, *, host: str = "", yes: bool = False) -> None:
-    """Run `volume.restore NAME` as a step of another command."""
-    with open_context(load_inventory(inventory), f"volume.restore {name}", name) as context:
-        run_restore(context, prepare_from_repository(context, name, host=host), yes)
+def run_restore(
+    context: VolumeContext, prepared: Restore, yes: bool, content: Iterable[bytes] = (), *, accept_risk: str = ""
+) -> dict[str, Any]:
+    """Show a restore, prompt, and call `apply_restore`. `yes` and `accept_risk` are the command's options."""
+    name, plan, survey = prepared.placement.name, prepared.plan, context.survey
+    if plan:
+        print_message(plan.describe())
+    if not (plan and plan.is_in_place):
+        print_message(describe_loss(survey, prepared.placement, plan.source if plan else None))
+        undone = plan.undone_releases if plan else list_undone_releases(context, name, None)
+        print_warnings(plan.warnings if plan else (), prepared.warnings, describe_undone_releases(undone))
+        with redirect_stdout(sys.stderr):
+            accepted = review_risks(plan.risks if plan else (), accept_risk, yes=yes)
+        downtime = f" {downtime_note(affected_services(survey, name))}." if _is_serving(context, prepared) else ""
+        confirm(f"Restore {name} on {prepared.host}{accepted}?{downtime}", yes)
+    return apply_restore(context, prepared, content)
 
 
-def run_restore(context: VolumeContext, plan: Restore, yes: bool, content: Iterable[bytes] = ()) -> dict[str, Any]:
-    """Prompt, restore and wait for the services. Return the record for `--json`."""
-    name, survey, stopped_at = plan.placement.name, context.survey, None
-    if plan.backup:
-        print_message(f"{name}: {plan.backup.describe(time.time())}")
-    if not plan.is_in_place:
-        print_message(describe_loss(survey, plan.placement, plan.backup))
-        print_warnings(plan.warnings)
-        is_serving = has_current_data(survey, name) and plan.placement.hold is None
-        downtime = f" {downtime_note(affected_services(survey, name))}." if is_serving else ""
-        confirm(f"Restore {name} on {plan.host}?{downtime}", yes)
-        held_at = restore_volume(context, plan, content)
-        stopped_at = held_at if is_serving else None
-    print_message(f"{name}: {'already ' * plan.is_in_place}restored on {plan.host}")
-    missing = missing_companions(survey, name, plan.host)
+def apply_restore(context: VolumeContext, prepared: Restore, content: Iterable[bytes] = ()) -> dict[str, Any]:
+    """Apply a confirmed restore, and wait for the services. Return the record for `--json`."""
+    name, plan, survey, stopped_at = prepared.placement.name, prepared.plan, context.survey, None
+    if plan and plan.is_in_place:
+        print_message(f"{name}: already restored on {prepared.host}")
+    else:
+        held_at = restore_volume(context, prepared, content)
+        stopped_at = held_at if _is_serving(context, prepared) else None
+        print_message(f"{name}: restored on {prepared.host}")
+    missing = missing_companions(survey, name, prepared.host)
     for other in missing:
-        print_message(f"its services also need {other}: inv volume.restore {other} --host {plan.host}")
+        print_message(f"its services also need {other}: inv volume.restore {other} --host {prepared.host}")
     if (apps := survey.applications_with_uploads(name)) and not read_ownership(context.servers).is_owner:
         print_message(f"next: deploy {', '.join(apps)} if you have not yet, because backups contain no images or sources")
     elif not missing:
         wait_for_services(context, name, stopped_at)
     finish_restore(context, name)
-    if plan.has_newer:
+    if plan and plan.has_newer:
         print_message(f"hint: run inv volume.backup {name}, because the newest backup still has the data that you replaced")
-    return {"name": name, "host": plan.host, "backup": plan.backup and plan.backup.json(), "waiting_for": missing}
+    return {"name": name, "host": prepared.host, "backup": plan and plan.source.json(), "waiting_for": missing}
+
+
+def _is_serving(context: VolumeContext, prepared: Restore) -> bool:
+    return has_current_data(context.survey, prepared.placement.name) and prepared.placement.hold is None
 
 
 @command(
@@ -331,21 +348,26 @@ def download(
     from_: str = "",
     env: str = "",
     inventory_: str = "",
+    accept_risk: str = "",
     json: bool = False,
     debug: bool = False,
 ) -> None:
     """Download a backup as a gzipped tar archive or dump. Only a database's state at a given time needs a worker."""
     if json and file == STDIO:
         raise InputError(["--json cannot be combined with FILE (-)"], "specify a file")
+    target = parse_target(at)
     check_backup_target(file)
     cluster, name = load_volume(inventory_, name, env)
     with open_context(cluster, f"volume.download {name}", name, read_only=True) as context:
-        saved = download_backup(context, name, file, at=at, destination=from_)
+        selection = plan_download(context, name, target, from_)
+        with redirect_stdout(sys.stderr):  # the backup may go to stdout
+            review_risks(selection.risks, accept_risk, yes=False)
+        download_backup(context, name, selection.source, file)
     if file != STDIO:
-        reader = "tar -tzf" if saved.snapshot.kind is SnapshotKind.FILES else "gzip -dc"
+        reader = "tar -tzf" if selection.source.snapshot.kind is SnapshotKind.FILES else "gzip -dc"
         print_message(f"{name}: downloaded; to read it: {reader} {shlex.quote(file)}")
     if json:
-        print_json({"name": name, "file": file, "backup": saved.json()})
+        print_json({"name": name, "file": file, "backup": selection.source.json()})
 
 
 @command(

@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
-from contextlib import suppress
 
 from nexus_agents.protocol.backups import (
-    DrillRecord,
     FailureReason,
-    RepositoryStatus,
     SnapshotKind,
     repository_name,
     repository_password,
 )
 from nexus_agents.protocol.restores import StoredBackup
 
-from ..common.errors import HostError, RefusedError
+from ..common.errors import RefusedError
 from ..config.model.cluster import Cluster
 from ..health.queries import fetch_services_health
 from ..volumes.operations import VolumeContext
@@ -24,8 +20,8 @@ from ..volumes.transfer import TransferProgress
 from ..workspace.vault.backups import backup_master_key
 from .backup_file import BackupWriter, open_backup_for_writing
 from .host_runs import HostRunError, export_volume
-from .integrity import fetch_drills, fetch_status
 from .isolated_copy import plan_copy
+from .model import RecoveryPoint, Source
 from .repositories import (
     choose_reader,
     list_backups,
@@ -33,45 +29,54 @@ from .repositories import (
     load_secrets,
     select_destinations,
     stored_backup,
-    with_archives,
 )
-from .restore_plan import NEWEST, Backup, BackupListing, describe_doubts, is_backup_id, select_backup, selection_warnings
+from .selection import Selection, select_source
+from .target import BackupId, Newest, Target
 
 
-def download_backup(context: VolumeContext, name: str, file: str, *, at: str, destination: str) -> Backup:
-    """Write a backup in the format of `volume.backup NAME FILE`, and return which one it was.
+def plan_download(context: VolumeContext, name: str, target: Target, destination: str) -> Selection:
+    """Select what to download, and report it. Without `--at`, that is a stored backup, which needs no worker.
 
     Raises:
-        RefusedError: There is no such backup, or the file exists.
-        HostError: The backup cannot be read. No file was created.
+        RefusedError: There is no such backup.
+        InputError: The destination is unknown.
     """
-    keyring, now = load_keyring(context.fleet.cluster), time.time()
-    listing = list_backups(context, keyring, name, destination)
-    if at and not is_backup_id(at):
-        listing = with_archives(context, keyring, name, listing, destination, ship=True)
-    backup = select_backup(name, listing, at, now)
-    for warning in selection_warnings(listing, backup, at, now):
+    archives = target != Newest() and not isinstance(target, BackupId)
+    listing = list_backups(context, load_keyring(context.fleet.cluster), name, destination, archives=archives, upload=True)
+    selection = select_source(name, listing, target)
+    # A download replaces nothing, so it continues where a restore would refuse.
+    for warning in (*selection.warnings, *selection.doubts):
         context.report(f"warning: {warning}")
-    if at in NEWEST and not backup.is_point:
-        _warn_about_newest(context, name, listing, now)
-    context.report(f"{name}: {backup.describe(now)}")
-    if backup.snapshot.is_incomplete:
+    if selection.doubts:
+        context.report(f"hint: --at ID selects another; inv volume.backups {name} lists all")
+    context.report(f"{name}: {selection.source.describe(listing.now)}")
+    if selection.source.snapshot.is_incomplete:
         context.report("warning: this backup is incomplete: since a repair, some files are missing or lack parts")
+    return selection
+
+
+def download_backup(context: VolumeContext, name: str, source: Source, file: str) -> None:
+    """Write a source in the format of `volume.backup NAME FILE`.
+
+    Raises:
+        RefusedError: The file exists, or no worker can recover a database.
+        HostError: The source cannot be read. No file was created.
+    """
+    keyring = load_keyring(context.fleet.cluster)
     try:
         with open_backup_for_writing(file) as write:
-            if backup.is_point:
-                _write_point(context, name, stored_backup(keyring, name, backup), write)
+            if isinstance(source, RecoveryPoint):
+                _write_point(context, name, stored_backup(keyring, name, source), write)
             else:
-                source = stored_backup(keyring, name, backup, admin=True)
-                BackupWriter(write, TransferProgress(backup.snapshot.size, context.report)).write(
-                    backup.snapshot.kind or SnapshotKind.FILES,
-                    lambda on_chunk: export_volume(choose_reader(context), name, source, on_chunk, verb="download"),
+                stored = stored_backup(keyring, name, source, admin=True)
+                BackupWriter(write, TransferProgress(source.snapshot.size, context.report)).write(
+                    source.snapshot.kind or SnapshotKind.FILES,
+                    lambda on_chunk: export_volume(choose_reader(context), name, stored, on_chunk, verb="download"),
                 )
     except HostRunError as error:
         if error.failure.reason is FailureReason.DAMAGED:
             error.hint = "try another with --at or --from, or see docs/runbook/backup-findings.md"
         raise
-    return backup
 
 
 def _write_point(context: VolumeContext, name: str, source: StoredBackup, write: Callable[[bytes], object]) -> None:
@@ -85,18 +90,6 @@ def _write_point(context: VolumeContext, name: str, source: StoredBackup, write:
     BackupWriter(write, TransferProgress(0, context.report)).write(
         SnapshotKind.DUMP, lambda on_chunk: export_volume(context.fleet[host], name, request, on_chunk, verb="replay")
     )
-
-
-def _warn_about_newest(context: VolumeContext, name: str, listing: BackupListing, now: float) -> None:
-    """Report what would make a restore refuse. A download replaces nothing, so it continues."""
-    statuses, drills = {backup.destination: RepositoryStatus() for backup in listing.backups}, DrillRecord()
-    with suppress(HostError):  # without a quorum, the listing still shows shrunk and incomplete backups
-        statuses = {destination: fetch_status(context, name, destination) for destination in statuses}
-        drills = fetch_drills(context, name)
-    if doubts := describe_doubts(name, listing, statuses, drills, now):
-        for line in doubts:
-            context.report(f"warning: {line}")
-        context.report(f"hint: --at ID selects another; inv volume.backups {name} lists all")
 
 
 def restic_environment(cluster: Cluster, name: str, destination: str) -> dict[str, str]:

@@ -15,7 +15,7 @@ from nexus_agents.protocol.codec import encode, from_data, try_decode
 from nexus_agents.protocol.restores import DrillRequest, StoredBackup
 
 from ..common.errors import HostError, parsing_host_data
-from ..common.formatting import format_bytes, sanitize_line
+from ..common.formatting import format_bytes, format_exact_time, sanitize_line
 from ..facts.paths import AGENT_ZIPAPP
 from ..ssh.errors import command_error
 from ..ssh.execute import CommandLimits, CommandResult
@@ -39,7 +39,13 @@ class HostRunError(HostError):
     """A run reported a `failure`."""
 
     def __init__(self, host: str, failure: Failure) -> None:
-        hint = "run the same command again" if failure.reason is FailureReason.INTERRUPTED else BACKUP_RUNBOOK
+        hint = BACKUP_RUNBOOK
+        if failure.reason is FailureReason.INTERRUPTED:
+            hint = "run the same command again"
+        elif failure.restorable_at:
+            hint = f"the last time before that is --at '{format_exact_time(failure.restorable_at)}'"
+        elif failure.reason is FailureReason.DURING_DROP:
+            hint = "choose a time before the statement started"
         super().__init__(host, describe_failure(failure), hint)
         self.failure = failure
 

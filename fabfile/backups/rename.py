@@ -17,8 +17,8 @@ from ..consul_client.ownership import read_ownership
 from ..volumes.operations import VolumeContext
 from ..volumes.rename_plan import Rename, RenameStage
 from .host_runs import run_on_host
-from .repositories import choose_reader, list_backups, load_keyring, with_archives
-from .restore_plan import BackupListing
+from .model import BackupListing
+from .repositories import choose_reader, list_backups, load_keyring
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,11 +34,10 @@ def prepare_copies(context: VolumeContext, rename: Rename) -> BackupCopies:
     if rename.stage is not RenameStage.NOT_STARTED or not context.fleet.cluster.backups:
         return BackupCopies()
     keyring, old, new = load_keyring(context.fleet.cluster), rename.source.name, rename.new
-    own, existing = (list_backups(context, keyring, name) for name in (old, new))
+    own, existing = (list_backups(context, keyring, name, archives=True) for name in (old, new))
     if own.backups and not (ownership := read_ownership(context.servers)).is_owner:
         problem = f"cannot copy the backups of {old}, because the repositories are read-only: {ownership.describe()}"
         raise RefusedError(Refusal.NOT_OWNER, problem, "if these hosts are to replace production: inv takeover")
-    own, existing = with_archives(context, keyring, old, own), with_archives(context, keyring, new, existing)
     return BackupCopies(plan_backup_copies(new, own, existing), tuple(own.archives))
 
 
@@ -50,8 +49,7 @@ def plan_backup_copies(new: str, own: BackupListing, existing: BackupListing) ->
     Raises:
         RefusedError: A destination is unreadable, or has another volume's backups under the new name.
     """
-    if errors := {**existing.errors, **own.errors}:
-        lines = [f"cannot read the backups in {destination}: {error}" for destination, error in errors.items()]
+    if lines := list({each.label: each.text for each in (*existing.unreadable, *own.unreadable)}.values()):
         raise RefusedError(Refusal.VOLUME_TRANSFER_BLOCKED, "\n".join(lines), "see docs/runbook/backup-errors.md")
     history = {backup_identity(backup.snapshot) for backup in own.backups}
     for destination, newest in {backup.destination: backup.snapshot for backup in existing.backups}.items():

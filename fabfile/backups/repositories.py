@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -14,31 +15,37 @@ from nexus_agents.protocol.backups import (
     CONSUL,
     BackupPolicies,
     BackupPolicy,
+    DrillRecord,
     FailureReason,
     Keyring,
+    RepositoryStatus,
     SnapshotKind,
     archive_name,
     repository_name,
     repository_of,
 )
+from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.restores import StoredBackup
 
-from ..common.errors import HostError, InputError, RefusedError
-from ..common.formatting import quote_value
+from ..common.concurrency import collect_within
+from ..common.errors import HostError, InputError, RefusedError, parsing_host_data
+from ..common.formatting import Reporter, quote_value
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
 from ..config.model.secrets import Secrets
-from ..consul_client.kv import KvStore
+from ..consul_client.kv import KvStore, values_by_key
 from ..consul_client.ownership import read_ownership
+from ..health.backups import parse_backup_health
 from ..health.queries import fetch_services_health
 from ..ssh.remote import Remote
 from ..volumes.operations import VolumeContext
 from ..workspace.vault import backups as vault_backups
 from ..workspace.vault.store import Vault
 from .host_runs import HostRunError, run_on_host
-from .restore_plan import Backup, BackupListing
+from .model import Archives, Backup, BackupListing, Source, Unreadable
 
 _MAX_PARALLEL_READS = 3  # each restic needs about 100 MB on the manager
+_UPLOAD_TIMEOUT = 3600.0  # seconds, for a backlog on a slow link; a destination that is down fails much earlier
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,47 +97,105 @@ def select_destinations(known: Sequence[str], only: str, option: str) -> tuple[s
     return (only,) if only else tuple(known)
 
 
-def list_backups(context: VolumeContext, keyring: Keyring, name: str, only: str = "") -> BackupListing:
-    """List the volume's backups in one destination, or in all, including those that its policy no longer names.
+def list_backups(
+    context: VolumeContext, keyring: Keyring, name: str, only: str = "", *, archives: bool = False, upload: bool = False
+) -> BackupListing:
+    """List a volume's backups. A manager reads the repositories, so that no worker gets the key. It needs no quorum.
 
-    A manager reads the repositories, so that no worker gets the key.
+    Args:
+        only: The destination to read. By default all, including those that the volume's policy no longer names.
+        archives: Also list the archives, if the volume can be a database's.
+        upload: First extend the archives of a running database to the present.
+
+    Raises:
+        InputError: The destination is unknown.
+        RefusedError: No manager is reachable.
     """
-    survey, configured = context.survey, context.fleet.cluster.backups
-    manager = choose_reader(context)
+    survey, configured, manager = context.survey, context.fleet.cluster.backups, choose_reader(context)
     hosts = {to: configured[to].host for to in select_destinations(list(configured), only, "--from")}
     # Do not wait for restic's timeout.
-    errors = {to: f"{host} is down" for to, host in hosts.items() if host in survey.dead and host in survey.unreachable}
-    reachable = replace(keyring, destinations={to: keyring.destinations[to] for to in hosts if to not in errors})
+    down = [
+        Unreadable(to, f"{host} is down") for to, host in hosts.items() if host in survey.dead and host in survey.unreachable
+    ]
+    skipped = {each.destination for each in down}
+    reachable = replace(keyring, destinations={to: keyring.destinations[to] for to in hosts if to not in skipped})
+    now, records = _read_clock(manager), _fetch_records(context, name)
     contents = read_repositories(manager, reachable, [name])[name]
-    errors |= {to: error.first_line for to, error in contents.errors.items()}
-    return BackupListing(tuple(contents.backups), dict(sorted(errors.items())))
-
-
-def with_archives(
-    context: VolumeContext, keyring: Keyring, name: str, listing: BackupListing, only: str = "", *, ship: bool = False
-) -> BackupListing:
-    """Add a database's archives to the result of `list_backups`. With `ship`, first bring them up to date."""
-    users = [spec for spec in context.survey.specs if name in spec.pinned_volumes]
-    if users and not any(spec.engine for spec in users):
+    failed = [Unreadable(to, error.first_line) for to, error in sorted(contents.errors.items())]
+    listing = replace(records or BackupListing(), now=now, backups=tuple(contents.backups), unreadable=(*down, *failed))
+    users = [spec for spec in survey.specs if name in spec.pinned_volumes]
+    if not archives or (users and not any(spec.engine for spec in users)):
         return listing
-    manager, errors, live = choose_reader(context), dict(listing.errors), live_destinations(context, name)
+    live = live_destinations(context, name)
+    if upload and (due := [to for to in live if to in reachable.destinations]):
+        upload_wal(context.fleet[survey.placements[name].host], name, due, context.report)
+    found, errors = read_archives(manager, reachable, name)
+    if listing.policy:
+        is_continuous = bool(listing.policy.continuous)
+    elif records and users:  # it has no schedule
+        is_continuous = False
+    else:  # Consul has no quorum, or the volume was removed
+        has_dumps = any(backup.snapshot.kind is SnapshotKind.DUMP for backup in listing.backups)
+        is_continuous = bool(users or found or (has_dumps and (errors or down)))
+    return replace(
+        listing,
+        archives=found,
+        unreadable=(*listing.unreadable, *errors),
+        is_continuous=is_continuous,
+        is_live=bool(live),
+        following=listing.following & {*live},
+    )
 
-    def read(destination: str) -> ArchiveContents | None:
-        if ship and destination in live:
-            ship_wal(context, name, destination)
+
+def _read_clock(manager: Remote) -> float:
+    """Return the manager's time in Unix seconds. Raises HostError."""
+    with parsing_host_data(manager.host.name, "its time"):
+        return int(manager.run(["date", "+%s%3N"], repeat=True).stdout[:14]) / 1000
+
+
+def _fetch_records(context: VolumeContext, name: str) -> BackupListing | None:
+    """Return a listing with only what Consul knows about the volume's backups, or None if it does not respond."""
+    if not context.servers:
+        return None
+    try:
+        entries = context.kv_store.get_prefixes((*keys.BACKUP_HEALTH_INPUTS, keys.volume_key(name)))
+    except HostError:
+        return None
+    values, names = values_by_key(entries), (name, archive_name(name))
+    policies, health = (
+        try_decode(BackupPolicies, values.get(keys.BACKUP_POLICIES)),
+        parse_backup_health(entries, time.time()),
+    )
+    repositories = health.volumes[name].repositories if health and name in health.volumes else ()
+    pairs = ((each, destination) for each in names for destination in context.fleet.cluster.backups)
+    statuses = {pair: try_decode(RepositoryStatus, values.get(keys.repository_status_key(*pair))) for pair in pairs}
+    return BackupListing(
+        policy=policies.volumes.get(name) if policies else None,
+        following=frozenset(repository.destination for repository in repositories if repository.is_following),
+        statuses={pair: status for pair, status in statuses.items() if status},
+        drills={each: try_decode(DrillRecord, values.get(keys.drill_record_key(each))) or DrillRecord() for each in names},
+    )
+
+
+def read_archives(manager: Remote, keyring: Keyring, name: str) -> tuple[Archives, list[Unreadable]]:
+    """Summarize a database's archive in all destinations of the keyring. One that does not exist is in neither result."""
+
+    def read(destination: str) -> ArchiveContents | Unreadable | None:
         credentials = keyring.credentials(destination, archive_name(name), admin=True)
         try:
             return run_on_host(manager, "ranges", name, credentials, ArchiveContents)
         except HostError as error:
-            if not (isinstance(error, HostRunError) and error.failure.reason is FailureReason.MISSING):
-                errors[f"the continuous backup in {destination}"] = error.first_line
-            return None
+            if isinstance(error, HostRunError) and error.failure.reason is FailureReason.MISSING:
+                return None
+            return Unreadable(destination, error.first_line, is_archive=True)
 
-    names = [to for to in keyring.destinations if only in ("", to) and to not in errors]
-    names.sort(key=lambda to: not keyring.destinations[to].s3)  # one in the cluster costs no egress
+    names = sorted(
+        keyring.destinations, key=lambda to: not keyring.destinations[to].s3
+    )  # one in the cluster costs no egress
     with ThreadPoolExecutor(_MAX_PARALLEL_READS) as pool:
-        archives = {to: found for to, found in zip(names, pool.map(read, names), strict=True) if found is not None}
-    return replace(listing, errors=errors, archives=archives, is_live=bool(live))
+        results = dict(zip(names, pool.map(read, names), strict=True))
+    archives = {destination: result for destination, result in results.items() if isinstance(result, ArchiveContents)}
+    return archives, [result for result in results.values() if isinstance(result, Unreadable)]
 
 
 def live_destinations(context: VolumeContext, name: str) -> tuple[str, ...]:
@@ -144,21 +209,33 @@ def live_destinations(context: VolumeContext, name: str) -> tuple[str, ...]:
     return ()
 
 
-def ship_wal(context: VolumeContext, name: str, destination: str) -> None:
-    """Extend a database's archive to the present. A failure is only reported."""
-    host = context.survey.placements[name].host
-    try:
-        report = run_on_host(context.fleet[host], "wal", name, ArchiveRequest(destination=destination), ArchiveReport)
-        if report.failure:
-            raise HostRunError(host, report.failure)
-    except HostError as error:
-        context.report(f"warning: cannot upload the newest write-ahead log to {destination}: {error.first_line}")
+def upload_wal(
+    host: Remote, name: str, destinations: Sequence[str], report: Reporter, timeout: float = _UPLOAD_TIMEOUT
+) -> None:
+    """Extend a database's archives to the present, all at once. A failure is only reported, as a warning.
+
+    Args:
+        host: The volume's host.
+        timeout: The most seconds to wait. An unfinished upload continues in the background.
+    """
+
+    def upload(destination: str) -> str:
+        try:
+            failure = run_on_host(host, "wal", name, ArchiveRequest(destination=destination), ArchiveReport).failure
+        except HostError as error:
+            return error.first_line
+        return HostRunError(host.host.name, failure).first_line if failure else ""
+
+    errors = collect_within(destinations, upload, timeout)
+    for destination in destinations:
+        if error := errors.get(destination, f"it has not finished within {timeout:.0f} s"):
+            report(f"warning: cannot upload the newest write-ahead log of {name} to {destination}: {error}")
 
 
-def stored_backup(keyring: Keyring, name: str, backup: Backup, *, admin: bool = False) -> StoredBackup:
-    """Return a backup with the credentials of its repository. Only a manager may get those of an `admin`."""
-    credentials = keyring.credentials(backup.destination, repository_of(name, backup.snapshot), admin=admin)
-    return StoredBackup(credentials=credentials, snapshot=backup.snapshot)
+def stored_backup(keyring: Keyring, name: str, source: Source, *, admin: bool = False) -> StoredBackup:
+    """Return a source with the credentials of its repository. Only a manager may get those of an `admin`."""
+    credentials = keyring.credentials(source.destination, repository_of(name, source.snapshot), admin=admin)
+    return StoredBackup(credentials=credentials, snapshot=source.snapshot)
 
 
 def read_repositories(manager: Remote, keyring: Keyring, names: Sequence[str]) -> dict[str, RepositoryContents]:

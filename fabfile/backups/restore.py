@@ -10,11 +10,11 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.backups import FailureReason, FindingKind, SnapshotKind, repository_of, tag_value
+from nexus_agents.protocol.backups import FailureReason, SnapshotKind, tag_value
 from nexus_agents.protocol.restores import PendingRestore, StageRequest, StageResult
 
 from ..common.errors import InputError, RefusedError
-from ..common.formatting import format_local_time, sanitize_line
+from ..common.formatting import sanitize_line
 from ..common.refusals import Refusal
 from ..config.model.postgres import UPDATE_COMMAND, recipe_of
 from ..consul_client.lock_holders import LockHolder
@@ -28,54 +28,49 @@ from ..volumes.postgres import fetch_unchanged_database, load_command, start_gen
 from ..volumes.transfer import check_matching_uids, pull_missing_images, run_volume_script
 from .backup_file import BackupReader
 from .host_runs import HostRunError, run_on_host
-from .integrity import fetch_drills, fetch_status, report_restore
-from .repositories import fetch_policy, list_backups, live_destinations, load_keyring, ship_wal, stored_backup, with_archives
+from .integrity import report_restore
+from .model import RecoveryPoint, source_from_message
+from .releases import list_undone_releases, record_undone_releases
+from .repositories import fetch_policy, list_backups, live_destinations, load_keyring, stored_backup, upload_wal
 from .restore_plan import (
-    NEWEST,
-    Backup,
-    BackupListing,
+    RestoreOptions,
+    RestorePlan,
     absent_member_warnings,
     can_resume,
-    check_partial,
     has_current_data,
-    is_backup_id,
     is_in_place,
-    plan_restore,
-    require_good_default,
-    select_backup,
-    selection_warnings,
+    is_usable,
+    plan_host,
+    plan_source,
 )
+from .selection import describe_mismatch
+from .target import BackupId, Newest
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Restore:
-    """A restore that has passed its checks.
+    """A restore that has passed the checks of its host.
 
     Attributes:
         host: The target.
         request: What the target stages. Its `copy_id` is set later.
+        plan: None for a file.
         pending: The record with which the same command resumes. None for a file.
-        is_in_place: An interrupted command has already committed it.
-        has_newer: The backup's destination has a newer one, which a later restore would select.
+        warnings: Those about the host and the services. The plan has its own.
     """
 
     placement: Placement
     host: str
     request: StageRequest
+    plan: RestorePlan | None = None
     pending: PendingRestore | None = None
-    is_in_place: bool = False
-    has_newer: bool = False
     warnings: tuple[str, ...] = ()
-
-    @property
-    def backup(self) -> Backup | None:
-        return Backup(self.pending.destination, self.pending.snapshot) if self.pending else None
 
 
 def prepare_restore(context: VolumeContext, name: str, kind: SnapshotKind, *, host: str = "", size: int = 0) -> Restore:
     """Check that a backup of `size` bytes can be restored. Changes nothing. Raises RefusedError or InputError."""
     survey, workload = context.survey, fetch_services_health(context.servers).workload
-    placement, host = plan_restore(survey, context.fleet.cluster, workload, name, host=host, size=size)
+    placement, host = plan_host(survey, context.fleet.cluster, workload, name, host=host, size=size)
     request, warnings = StageRequest(copy_id="", kind=kind), [fence_warning(survey, placement)]
     warnings += absent_member_warnings(survey, name)
     if kind is not SnapshotKind.FILES:
@@ -95,88 +90,98 @@ def prepare_restore(context: VolumeContext, name: str, kind: SnapshotKind, *, ho
     return Restore(placement=placement, host=host, request=request, warnings=tuple(filter(None, warnings)))
 
 
-def prepare_from_repository(
-    context: VolumeContext, name: str, *, at: str = "", host: str = "", destination: str = "", partial: bool = False
-) -> Restore:
-    """Select a backup, and check it like `prepare_restore`. The arguments are the options of `volume.restore`.
+def plan_restore(context: VolumeContext, name: str, options: RestoreOptions) -> RestorePlan:
+    """Select what a volume is restored from. Changes nothing, except that a running database uploads its newest WAL.
 
-    After an interruption, the same options select the same backup. A newer one would contain the data to be replaced.
+    After an interruption, the same options select the same source. A newer one would contain the data to be replaced.
+
+    Raises:
+        RefusedError: There is no such source, or the operator must choose one.
+        InputError: The destination is unknown.
     """
-    require_single_host(context.survey, name)
-    keyring, options, now = load_keyring(context.fleet.cluster), (at, host, destination), time.time()
-    pending, resumed = context.kv_store.read(keys.pending_restore_key(name), PendingRestore), None
-    if pending and can_resume(pending, options, context.survey, name, now):
-        other = "now" if at == "latest" else "latest"
+    keyring, resumed, target = load_keyring(context.fleet.cluster), None, options.target
+    if pending := _fetch_resumable(context, name, options):
+        other = "now" if options.at == "latest" else "latest"
         context.report(f"{name}: resuming an interrupted restore; to select a backup again, use --at {other} or --at ID")
+        source = source_from_message(pending.destination, pending.snapshot)
         if is_in_place(pending, context.survey, name):
-            placement, request = context.survey.placements[name], StageRequest(copy_id="", kind=SnapshotKind.FILES)
-            return Restore(placement=placement, host=pending.host, request=request, pending=pending, is_in_place=True)
+            return RestorePlan(volume=name, options=options, source=source, now=time.time(), is_in_place=True)
         # Without data to replace, a newer backup is better: its host or its repository has been back in the meantime.
-        if pending.had_data or at not in NEWEST:
-            at, resumed = pending.snapshot.id, Backup(pending.destination, pending.snapshot)
-    if not at and live_destinations(context, name):
-        problem = f"the database of {name} is running, so its newest backup would include any mistake"
-        hint = f"name the last good moment, as in --at '{format_local_time(now - 600)}'; see docs/guides/point-in-time.md"
-        raise RefusedError(Refusal.OPTION_REQUIRED, problem, hint)
-    listing = list_backups(context, keyring, name, destination)
-    if not is_backup_id(at):
-        listing = with_archives(context, keyring, name, listing, destination, ship=True)
-    backup = resumed if resumed and resumed.is_point else select_backup(name, listing, at, now)
-    if not at:
-        _require_good_default(context, name, listing, backup, keyring.destinations)
-    warnings = [*selection_warnings(listing, backup, at, now), *check_partial(backup, partial=partial)]
-    restore = _prepare_backup(context, name, backup, host)
-    if backup.is_point and (mismatch := _architecture_warnings(context, backup, restore.host)):
-        if at not in NEWEST:
-            raise RefusedError(Refusal.ARCHITECTURE_MISMATCH, mismatch[0], f"choose a dump: inv volume.backups {name}")
-        backup = select_backup(name, replace(listing, archives={}), at, now)
-        restore, warnings = _prepare_backup(context, name, backup, host), [*warnings, f"{mismatch[0]}, so this uses a dump"]
-    snapshot = backup.snapshot
+        if pending.had_data or not isinstance(target, Newest):
+            resumed = source
+    archives = not (resumed or isinstance(target, BackupId))
+    listing = list_backups(context, keyring, name, options.destination, archives=archives, upload=target != Newest())
+    machine = _expected_machine(context, name, options.host) if listing.archives else ""
+    plan = plan_source(name, listing, options, machine=machine, resumed=resumed)
+    undone = list_undone_releases(context, name, plan.source.at)
+    return replace(plan, undone_releases=undone, was_usable=is_usable(context.survey, name))
+
+
+def _fetch_resumable(context: VolumeContext, name: str, options: RestoreOptions) -> PendingRestore | None:
+    pending = context.kv_store.read(keys.pending_restore_key(name), PendingRestore)
+    return pending if pending and can_resume(pending, options.typed, context.survey, name, time.time()) else None
+
+
+def _expected_machine(context: VolumeContext, name: str, host: str) -> str:
+    """Return the architecture of the host that would restore the volume now, or an empty string if none could."""
+    try:
+        workload = fetch_services_health(context.servers).workload
+        return _read_machine(context, plan_host(context.survey, context.fleet.cluster, workload, name, host=host)[1])
+    except RefusedError:  # `prepare_plan` reports it, unless the command first deploys or replaces a host
+        return ""
+
+
+def _read_machine(context: VolumeContext, host: str) -> str:
+    return context.fleet[host].run(["uname", "-m"], repeat=True).stdout.decode("utf-8", "replace").strip()
+
+
+def prepare_plan(context: VolumeContext, plan: RestorePlan) -> Restore:
+    """Check the host of a plan, like `prepare_restore`. The source never changes: if it does not suit, this refuses."""
+    name, source, snapshot = plan.volume, plan.source, plan.source.snapshot
+    require_single_host(context.survey, name)
+    pending = _fetch_resumable(context, name, plan.options)
+    if plan.is_in_place:
+        if pending is None or not is_in_place(pending, context.survey, name):
+            problem = f"{name}: another process has changed its placement"
+            raise RefusedError(Refusal.CONCURRENT_CHANGE, problem, "run the same command again")
+        request = StageRequest(copy_id="", kind=SnapshotKind.FILES)
+        return Restore(placement=context.survey.placements[name], host=pending.host, request=request, plan=plan)
+    # The size of files includes their holes, so it must not prevent a restore. The host aborts before its disk is full.
+    kind = snapshot.kind or SnapshotKind.FILES
+    restore = prepare_restore(
+        context, name, kind, host=plan.options.host, size=0 if kind is SnapshotKind.FILES else snapshot.size
+    )
     shortages = free_space_errors(context.survey.free_space(name, restore.host), restore.host, snapshot.size)
-    warnings += [f"{shortage}; the restore will fail unless the files are sparse" for shortage in shortages]
-    source = replace(stored_backup(keyring, name, backup), partial=partial)
+    warnings = [f"{shortage}; the restore will fail unless the files are sparse" for shortage in shortages]
+    stored = replace(stored_backup(load_keyring(context.fleet.cluster), name, source), partial=plan.options.partial)
     return replace(
         restore,
-        request=replace(restore.request, source=source),
-        has_newer=any(b.destination == backup.destination and b.snapshot.at > snapshot.at for b in listing.backups),
-        warnings=(*warnings, *_architecture_warnings(context, backup, restore.host), *restore.warnings),
+        request=replace(restore.request, source=stored),
+        plan=plan,
+        warnings=(*warnings, *_check_architecture(context, plan, restore.host), *restore.warnings),
         pending=PendingRestore(
-            options=options,
-            at=now,
+            options=plan.options.typed,
+            at=time.time(),
             host=restore.host,
-            destination=backup.destination,
+            destination=source.destination,
             snapshot=snapshot,
             had_data=has_current_data(context.survey, name),
         ),
     )
 
 
-def _prepare_backup(context: VolumeContext, name: str, backup: Backup, host: str) -> Restore:
-    # The size of files includes their holes, so it must not prevent a restore. The host aborts before its disk is full.
-    kind = backup.snapshot.kind or SnapshotKind.FILES
-    return prepare_restore(context, name, kind, host=host, size=0 if kind is SnapshotKind.FILES else backup.snapshot.size)
-
-
-def _require_good_default(
-    context: VolumeContext, name: str, listing: BackupListing, backup: Backup, destinations: Iterable[str]
-) -> None:
-    """A recovery point has its own damage and drills, but also contains whatever has made the dumps shrink."""
-    statuses = {to: fetch_status(context, name, to) for to in destinations}
-    repository = repository_of(name, backup.snapshot)
-    if backup.is_point:
-        listing, own = replace(listing, backups=(*listing.backups, backup)), statuses[backup.destination]
-        findings = (own.finding(FindingKind.SHRUNK), *fetch_status(context, repository, backup.destination).findings)
-        statuses[backup.destination] = replace(own, findings=tuple(filter(None, findings)))
-    require_good_default(name, listing, statuses, fetch_drills(context, repository), time.time())
-
-
-def _architecture_warnings(context: VolumeContext, backup: Backup, host: str) -> list[str]:
-    written_on = tag_value(backup.snapshot.tags, "arch")
-    if backup.snapshot.kind is SnapshotKind.DUMP or not written_on:
+def _check_architecture(context: VolumeContext, plan: RestorePlan, host: str) -> list[str]:
+    """Return a warning if files are from another architecture. Raises RefusedError if a recovery point is."""
+    written_on = tag_value(plan.source.snapshot.tags, "arch")
+    if plan.source.snapshot.kind is SnapshotKind.DUMP or not written_on:
         return []
-    machine = context.fleet[host].run(["uname", "-m"], repeat=True).stdout.decode("utf-8", "replace").strip()
+    if (machine := _read_machine(context, host)) == written_on:
+        return []
+    if isinstance(plan.source, RecoveryPoint):
+        hint = f"restore a dump: inv volume.restore {plan.volume} --at ID; inv volume.backups {plan.volume} lists them"
+        raise RefusedError(Refusal.ARCHITECTURE_MISMATCH, f"{host}: {describe_mismatch(plan.source, machine)}", hint)
     warning = f"the files were written on {written_on}, but {host} is {machine}; a database's files may not be portable"
-    return [] if machine == written_on else [sanitize_line(warning)]
+    return [sanitize_line(warning)]
 
 
 def restore_volume(context: VolumeContext, restore: Restore, content: Iterable[bytes] = ()) -> float:
@@ -205,8 +210,8 @@ def restore_volume(context: VolumeContext, restore: Restore, content: Iterable[b
             pull_missing_images(context.survey, name, target, context.report)
         with operations.staging_area(target, name):
             _stage(context, restore, holder.id, content)
-            for destination in live_destinations(context, name):  # so that another restore can undo this one
-                ship_wal(context, name, destination)
+            if live := live_destinations(context, name):  # so that another restore can undo this one
+                upload_wal(context.fleet[context.survey.placements[name].host], name, live, context.report)
             stopped_at = time.monotonic()
             _commit(context, restore, holder)
         _retire_old_copy(context, restore)
@@ -226,6 +231,8 @@ def _stage(context: VolumeContext, restore: Restore, copy_id: str, content: Iter
             finish_restore(context, name)
             can_omit = request.kind is SnapshotKind.FILES and request.source and not request.source.partial
             error.hint = "--partial restores the intact files" if can_omit else f"inv volume.check {name} --repair"
+        if error.failure.reason is FailureReason.DURING_DROP:
+            finish_restore(context, name)
         if error.failure.reason is FailureReason.UNSUITABLE:
             finish_restore(context, name)
             error.hint = "restore a dump, or deploy the earlier image"
@@ -252,6 +259,7 @@ def _commit(context: VolumeContext, restore: Restore, holder: LockHolder) -> Non
             operations.wait_until_unused(target, name, context.users(name), context.report)
         elif current.hold not in PERSISTENT_HOLDS:  # a rerun would replace what the services write after a failure
             current = context.placements.write(current, current.host, COMMITTING_RESTORE)
+        record_undone_releases(context, name, restore.plan.source.at if restore.plan else None)
         for line in run_volume_script(target, "commit", name, holder.id, operations.old_copy_suffix("replaced")):
             copy = line.removeprefix("saved ")
             context.report(f"the previous data is saved as {copy}; inv volume.remove {copy} deletes it")

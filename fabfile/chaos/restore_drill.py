@@ -21,9 +21,11 @@ from nexus_agents.protocol.timing import format_duration
 
 from ..backups.host_runs import describe_failure, run_on_host
 from ..backups.isolated_copy import plan_copy, require_scheduled
+from ..backups.model import RecoveryPoint, Source, source_from_message
 from ..backups.recovery_points import newest_points
-from ..backups.repositories import fetch_policy, list_backups, load_keyring, stored_backup, with_archives
-from ..backups.restore_plan import Backup, select_backup
+from ..backups.repositories import fetch_policy, list_backups, load_keyring, stored_backup
+from ..backups.selection import select_source
+from ..backups.target import Newest
 from ..common.errors import HostError, RefusedError
 from ..common.formatting import format_seconds, sanitize_line
 from ..common.refusals import Refusal
@@ -47,8 +49,8 @@ class RestoreDrill:
     request: DrillRequest
 
     @property
-    def backup(self) -> Backup:
-        return Backup(self.request.source.credentials.destination, self.request.source.snapshot)
+    def backup(self) -> Source:
+        return source_from_message(self.request.source.credentials.destination, self.request.source.snapshot)
 
     def limits(self) -> Iterator[str]:
         """Yield the ways in which the drill differs from a real restore."""
@@ -103,20 +105,17 @@ def prepare(context: VolumeContext, volume: str, *, host: str = "", destination:
     """
     if host:
         require_host(context.fleet.cluster, host)
-    keyring, now = load_keyring(context.fleet.cluster), time.time()
+    keyring = load_keyring(context.fleet.cluster)
     require_placement(context.survey, volume)
     health = fetch_services_health(context.servers)
     if health.drill_hold:
         raise RefusedError(Refusal.DRILLS_ON_HOLD, health.drill_hold, "inv chaos.unhold")
     policy, _ = require_scheduled(volume, fetch_policy(context.servers, volume), health.workload)
-    listing = list_backups(context, keyring, volume, destination)
-    selected = [select_backup(volume, listing, "", now)]
-    if policy.continuous:
-        listing = with_archives(context, keyring, volume, listing, destination, ship=True)
-        points = sorted(newest_points(listing.archives, now), key=lambda point: point[1].at)
-        selected[:0] = [Backup(*point) for point in points[-1:]]
-    for other, error in listing.errors.items():
-        context.report(f"warning: cannot read {other}, which may have a newer backup: {error}")
+    listing = list_backups(context, keyring, volume, destination, archives=bool(policy.continuous), upload=True)
+    backup = select_source(volume, replace(listing, archives={}), Newest()).source
+    selected = [*newest_points(listing.archives, listing.now)[-1:], backup]
+    for each in listing.unreadable:
+        context.report(f"warning: cannot read {each.label}, which may have a newer backup: {each.error}")
     sources = (stored_backup(keyring, volume, backup) for backup in selected)
     return [RestoreDrill(volume, *plan_copy(context, health.workload, volume, source, host)) for source in sources]
 
@@ -162,7 +161,7 @@ def to_record(plan: RestoreDrill, result: DrillResult, cluster: str) -> DrillRec
         message = f"{plan.volume} on {plan.host}: {describe_failure(result.failure)}"
     else:
         age = format_duration(_data_age(plan, result))
-        how = "restored from its continuous backup" if plan.backup.is_point else "restored"
+        how = "restored from its continuous backup" if isinstance(plan.backup, RecoveryPoint) else "restored"
         message = f"{plan.volume} was {how} on {plan.host} in {format_seconds(result.duration)}; the data was {age} old"
         message += f" ({result.contents.describe()})" if result.contents else ""
     return DrillRecord(

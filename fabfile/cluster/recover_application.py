@@ -7,17 +7,17 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from invoke.exceptions import Exit
 
 from nexus_agents.protocol import keys
 
-from ..backups.repositories import list_backups, load_keyring, with_archives
-from ..backups.restore import allow_empty_start, finish_restore, prepare_from_repository, restore_volume
-from ..backups.restore_plan import Backup, has_current_data, select_backup
+from ..backups.model import RecoveryPoint
+from ..backups.restore import allow_empty_start, finish_restore, plan_restore, prepare_plan, restore_volume
+from ..backups.restore_plan import RestoreOptions, RestorePlan, has_current_data
 from ..common.errors import RefusedError
-from ..common.formatting import format_local_time
+from ..common.formatting import format_second
 from ..common.refusals import Refusal
 from ..config.model.application import application_in
 from ..config.model.cluster import Cluster
@@ -37,6 +37,7 @@ from ..services.stops import resume_services, stop_for_recovery
 from ..ssh.fleet import Fleet
 from ..volumes.commands import open_context
 from ..volumes.model import named_volumes
+from ..volumes.operations import VolumeContext
 from ..volumes.risk_review import accept_risks, describe_accepted, show_risks
 from ..volumes.risks import DataRisk, RiskKind
 from ..workspace.state import StateDirectory
@@ -47,30 +48,40 @@ _COMMAND = "recover"
 
 @dataclass(frozen=True, slots=True)
 class VolumeRecovery:
-    """What a volume starts from: the data that its host already has, a backup, or nothing."""
+    """What a volume starts from: the data that its host already has, a restore, or nothing.
+
+    Attributes:
+        refusal: Why the operator must choose its backup. That is raised after the deploy, because a restore needs the image.
+    """
 
     name: str
     has_data: bool = False
-    backup: Backup | None = None
+    plan: RestorePlan | None = None
+    refusal: RefusedError | None = None
 
     @property
     def is_lost(self) -> bool:
-        return not (self.has_data or self.backup)
+        return not (self.has_data or self.plan or self.refusal)
 
     @property
-    def risk(self) -> DataRisk:
-        hint = f"if you have a copy of its data: inv volume.restore {self.name} FILE"
-        return DataRisk(RiskKind.EMPTY, (self.name,), f"{self.name} has no backup, so it starts empty", hint)
+    def risks(self) -> tuple[DataRisk, ...]:
+        if self.is_lost:
+            hint = f"if you have a copy of its data: inv volume.restore {self.name} FILE"
+            return (DataRisk(RiskKind.EMPTY, (self.name,), f"{self.name} has no backup, so it starts empty", hint),)
+        return self.plan.risks if self.plan else ()
 
     def row(self) -> list[str]:
-        if self.backup:
-            kind = "continuous backup" if self.backup.is_point else str(self.backup.snapshot.kind)
-            return [self.name, format_local_time(self.backup.snapshot.at), f"{kind} in {self.backup.destination}"]
+        if self.plan:
+            source = self.plan.source
+            kind = "continuous backup" if isinstance(source, RecoveryPoint) else f"{source.snapshot.kind} {source.short_id}"
+            return [self.name, format_second(source.at), f"{kind} in {source.destination}"]
+        if self.refusal:
+            return [self.name, "-", "you must choose a backup after the deploy"]
         return [self.name, "-", "its host already has the data" if self.has_data else "no backup"]
 
     def json(self) -> dict[str, object]:
         """Return the record for `--json`. Scripts rely on these keys."""
-        return {"name": self.name, "kept": self.has_data, "backup": self.backup and self.backup.json()}
+        return {"name": self.name, "kept": self.has_data, "backup": self.plan and self.plan.source.json()}
 
 
 def recover_application(cluster: Cluster, services: Services, accepted: Collection[str], yes: bool) -> list[VolumeRecovery]:
@@ -96,7 +107,8 @@ def recover_application(cluster: Cluster, services: Services, accepted: Collecti
         _confirm(deploy.application, volumes, deploy.data_risks, accepted, yes)
         stop_for_recovery(servers, [service.name for service in deploy.application.new_services])
         plan = publish_stopped(fleet, deploy, deploy.application, _COMMAND, request.progress)
-        volumes = [_recover_volume(cluster, volume) for volume in volumes]
+        for volume in sorted(volumes, key=lambda volume: volume.refusal is not None):
+            _recover_volume(cluster, volume)
         _start(fleet, plan)
     return volumes
 
@@ -110,18 +122,18 @@ def _fetch_recovery_stops(fleet: Fleet, app: str) -> list[str]:
 def _forget_versions(fleet: Fleet, services: Collection[str]) -> None:
     """The earlier versions' images were lost with the hosts, and the data may predate the last release command."""
     for name in services:
-        history = (keys.previous_version_key(name), keys.approved_version_key(name), keys.release_key(name))
-        KvStore(manager_remotes(fleet)).transact(tuple(map(Delete, history)))
+        versions = (keys.previous_version_key(name), keys.approved_version_key(name))
+        releases = (keys.release_key(name), keys.UNDONE_RELEASES + name)
+        KvStore(manager_remotes(fleet)).transact(tuple(map(Delete, (*versions, *releases))))
 
 
 def _plan_volumes(fleet: Fleet, plan: ApplicationPlan) -> list[VolumeRecovery]:
-    """Find each volume's newest point. Raises RefusedError if an unreadable repository may have the only one."""
+    """Plan each volume's restore. Raises RefusedError if an unreadable repository may have its only backup."""
     specs, servers, found = plan.after.specs.values(), manager_remotes(fleet), []
     names = sorted({name for spec in specs for name in (*spec.pinned_volumes, *named_volumes(spec, "per-host"))})
     stops = fetch_published_services(servers).stops
     in_use = {name for spec in plan.before.specs.values() if spec.name not in stops for name in spec.pinned_volumes}
     hold_empty_directories(servers, fleet.select(fleet.cluster.hosts_with_role("worker")), set(names) - in_use)
-    keyring = load_keyring(fleet.cluster)
     with open_context(fleet.cluster, _COMMAND, read_only=True) as context:
         survey = context.survey
         for name in names:
@@ -129,11 +141,20 @@ def _plan_volumes(fleet: Fleet, plan: ApplicationPlan) -> list[VolumeRecovery]:
             exists = has_current_data(survey, name) if placement else any(d.name == name for d in survey.directories)
             if exists and not (placement and placement.hold is not None):
                 found.append(VolumeRecovery(name, has_data=True))
-                continue
-            listing = with_archives(context, keyring, name, list_backups(context, keyring, name))
-            is_empty = not (listing.backups or listing.errors or any(a.ranges for a in listing.archives.values()))
-            found.append(VolumeRecovery(name, backup=None if is_empty else select_backup(name, listing, "", time.time())))
+            else:
+                found.append(_plan_volume(context, name))
     return found
+
+
+def _plan_volume(context: VolumeContext, name: str) -> VolumeRecovery:
+    try:
+        return VolumeRecovery(name, plan=plan_restore(context, name, RestoreOptions()))
+    except RefusedError as error:
+        if error.reason is Refusal.VOLUME_NEVER_BACKED_UP:
+            return VolumeRecovery(name)
+        if error.reason is Refusal.VOLUME_BACKUP_SUSPECT:
+            return VolumeRecovery(name, refusal=error)
+        raise
 
 
 def _confirm(
@@ -145,32 +166,35 @@ def _confirm(
 ) -> None:
     if volumes:
         print_table(["volume", "newest point", "source"], [volume.row() for volume in volumes])
+    for volume in volumes:
+        print_warnings(f"{volume.name}: {warning}" for warning in (volume.plan.warnings if volume.plan else ()))
+        print_warnings([volume.refusal.first_line] if volume.refusal else [])
     old, new = (app.record and app.record.commit for app in (plan.before, plan.after))
     if old and new and old.id != new.id:
         print_message(f"warning: the cluster ran commit {old.label}, and this checkout is at {new.label}")
-    risks = [*(volume.risk for volume in volumes if volume.is_lost), *deploy_risks]
+    risks = [*(risk for volume in volumes for risk in volume.risks), *deploy_risks]
     show_risks(risks)
     accept_risks(risks, {risk.id for risk in risks} & {*accepted}, yes=yes)
     print_message(f"warning: {SECRETS_WARNING}")
     confirm(f"Restore and start the application {plan.after.name}{describe_accepted(risks)}?", yes)
 
 
-def _recover_volume(cluster: Cluster, volume: VolumeRecovery) -> VolumeRecovery:
-    """Return the volume with the backup that was restored. On another architecture, that is a dump."""
+def _recover_volume(cluster: Cluster, volume: VolumeRecovery) -> None:
+    """Give a volume exactly what was confirmed."""
     name = volume.name
+    if volume.refusal:
+        volume.refusal.hint += "\nthen run inv recover again"
+        raise volume.refusal
     with open_context(cluster, f"volume.restore {name}", name) as context:
         if volume.is_lost:
             allow_empty_start(context, name)
-        elif volume.backup:
-            restore = prepare_from_repository(context, name)
+        elif plan := volume.plan:
+            restore = prepare_plan(context, plan)
             print_warnings(restore.warnings)
-            if not restore.is_in_place:
+            if not plan.is_in_place:
                 restore_volume(context, restore)
-            backup = restore.backup or volume.backup
-            print_message(f"{name}: restored {backup.describe(time.time())}")
-            volume = replace(volume, backup=backup)
+            print_message(f"{name}: restored {plan.source.describe(plan.now)}")
         finish_restore(context, name)
-    return volume
 
 
 def _start(fleet: Fleet, plan: ApplicationPlan) -> None:

@@ -7,7 +7,7 @@ applications remain to be recovered.
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -16,7 +16,7 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.ownership import OwnershipState
 
 from ..backups.repositories import load_secrets
-from ..common.errors import HostError, MultipleErrors, OutdatedPlanError, RefusedError
+from ..common.errors import HostError, MultipleErrors, OutdatedPlanError, RefusedError, after_changes
 from ..common.paths import display_path
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
@@ -38,12 +38,15 @@ from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
 from ..state.cache import read_cached_state
 from ..state.copies import read_copy
+from ..volumes.risk_review import accept_risks, show_risks
+from ..volumes.risks import DataRisk
 from ..workspace.state import StateDirectory, has_state
 from ..workspace.vault.export import import_files
 from .repository_snapshots import download_repository_snapshot
 from .restore import complete_restore, restore_snapshot
 
 SECRETS_WARNING = "services and jobs will run with production's secrets, so they can send mail and change other systems"
+HOSTS_ARE_SET_UP = "the hosts are set up; the same command continues the recovery"
 
 
 def trust_new_hosts(cluster: Cluster, *, yes: bool) -> None:
@@ -116,18 +119,26 @@ def _is_production(fleet: Fleet) -> bool:
     return True
 
 
-def restore_cluster(cluster: Cluster, services: Services) -> None:
-    """Deploy the hosts and restore the newest snapshot, or finish an interrupted attempt. Raises NexusError."""
+def restore_cluster(cluster: Cluster, services: Services, accepted: Collection[str], *, yes: bool) -> None:
+    """Deploy the hosts and restore the newest snapshot, or finish an interrupted attempt. Raises NexusError.
+
+    `accepted` has the IDs in `--accept-risk`.
+    """
+
+    def review(risks: Sequence[DataRisk]) -> None:
+        show_risks(risks)
+        accept_risks(risks, {risk.id for risk in risks} & {*accepted}, yes=yes)
+
     with Fleet(cluster) as fleet:
         managers, cached = manager_remotes(fleet), read_cached_state(cluster.state)
         is_restored = bool(cached and cached.inventory) and keys.DESIRED_SERVICES in read_service_keys(managers)
         if not is_restored:
             _deploy_hosts(fleet, services)
-        with lock.cluster_lock(managers, "recover", print_message, wait=lock.Wait.ALWAYS):
+        with after_changes(HOSTS_ARE_SET_UP), lock.cluster_lock(managers, "recover", print_message, wait=lock.Wait.ALWAYS):
             if is_restored:
                 complete_restore(fleet, managers, load_secrets(cluster), print_message)
             else:
-                _restore_stopped(fleet, managers)
+                _restore_stopped(fleet, managers, review)
 
 
 def _deploy_hosts(fleet: Fleet, services: Services) -> None:
@@ -146,10 +157,10 @@ def _deploy_hosts(fleet: Fleet, services: Services) -> None:
             raise
 
 
-def _restore_stopped(fleet: Fleet, managers: Sequence[Remote]) -> None:
+def _restore_stopped(fleet: Fleet, managers: Sequence[Remote], review: Callable[[Sequence[DataRisk]], None]) -> None:
     require_no_orphaned_workers(read_service_keys(managers), fleet.select(fleet.cluster.hosts_with_role("worker")))
     print_message("the hosts are ready; restoring the cluster's state, with every service stopped")
-    snapshot = parse_snapshot(download_repository_snapshot(managers, LATEST_SNAPSHOT, print_message))
+    snapshot = parse_snapshot(download_repository_snapshot(managers, LATEST_SNAPSHOT, print_message, review))
     saved = parse_published(snapshot.values)
     stop_for_recovery(managers, saved.services.keys() - saved.stops.keys())
     restore_snapshot(fleet, managers, snapshot, load_secrets(fleet.cluster), print_message)

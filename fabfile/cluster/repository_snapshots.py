@@ -8,26 +8,44 @@ from nexus_agents.protocol.backup_runs import ConsulSnapshotRequest
 from nexus_agents.protocol.backups import CONSUL, repository_name
 
 from ..backups.host_runs import export_volume
-from ..backups.repositories import load_keyring, read_repositories
-from ..backups.restore_plan import Backup
+from ..backups.model import Backup, Unreadable
+from ..backups.repositories import RepositoryContents, load_keyring, read_repositories
+from ..backups.selection import unreadable_risk
 from ..common.errors import NexusError, RefusedError
 from ..common.formatting import format_file_timestamp, quote_value
 from ..common.refusals import Refusal
 from ..consul_client.snapshots import LATEST_SNAPSHOT, REPOSITORY_SUFFIX
 from ..ssh.remote import Remote
+from ..volumes.risks import DataRisk
 
 
 def list_repository_snapshots(manager: Remote, log: Callable[[str], None]) -> dict[str, Backup]:
     """Return the snapshots by name, oldest first. An unreadable repository is logged as a warning."""
+    return _by_name(_read(manager, log))
+
+
+def _read(manager: Remote, log: Callable[[str], None]) -> RepositoryContents:
     contents = read_repositories(manager, load_keyring(manager.cluster), [CONSUL])[CONSUL]
     for name, error in contents.errors.items():
         log(f"warning: cannot read {name}: {error.first_line}")
+    return contents
+
+
+def _by_name(contents: RepositoryContents) -> dict[str, Backup]:
     complete = (b for b in contents.backups if not b.snapshot.is_incomplete)
     return {f"{format_file_timestamp(b.snapshot.at)}-{b.destination}{REPOSITORY_SUFFIX}": b for b in complete}
 
 
-def download_repository_snapshot(managers: Sequence[Remote], name: str, log: Callable[[str], None]) -> bytes:
+def download_repository_snapshot(
+    managers: Sequence[Remote],
+    name: str,
+    log: Callable[[str], None],
+    review: Callable[[Sequence[DataRisk]], None] = lambda _: None,
+) -> bytes:
     """Return the unencrypted snapshot with this name, or the newest for LATEST_SNAPSHOT.
+
+    Args:
+        review: Called with a risk for each unreadable repository, before the newest of the others' snapshots is used.
 
     Raises:
         NexusError: No manager is reachable, no readable repository has the snapshot, or the download failed.
@@ -35,10 +53,13 @@ def download_repository_snapshot(managers: Sequence[Remote], name: str, log: Cal
     if not managers:
         raise NexusError("no manager is reachable to read the repositories", "see docs/runbook/whole-cluster-lost.md")
     manager = managers[0]
-    listed = list_repository_snapshots(manager, log)
+    contents = _read(manager, log)
+    listed = _by_name(contents)
     if name == LATEST_SNAPSHOT and listed:
         name = list(listed)[-1]
         log(f"the latest snapshot in the repositories is {name}")
+        unreadable = (Unreadable(destination, error.first_line) for destination, error in contents.errors.items())
+        review([unreadable_risk("cluster-state", each, listed[name]) for each in unreadable])
     if name not in listed:
         raise RefusedError(
             Refusal.SNAPSHOT_MISSING, f"{quote_value(name)}: not found in any repository", "inv snapshot.list"

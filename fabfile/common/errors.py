@@ -175,3 +175,19 @@ def parsing_host_data(host: str, subject: str, hint: str = "inv status") -> Iter
     except (LookupError, TypeError, ValueError, AttributeError, ArithmeticError, RecursionError) as error:
         reason = sanitize_line(f"{type(error).__name__}: {error}")[:_MAX_REASON_LENGTH]
         raise HostError(host, f"{subject} cannot be read ({reason})", hint) from error
+
+
+@contextmanager
+def after_changes(done: str) -> Iterator[None]:
+    """Run a later step of a command that has already changed something, and say so in the errors of the block.
+
+    Most steps also run alone, so their errors say `nothing was changed`. `done` describes the earlier changes.
+    """
+    try:
+        yield
+    except NexusError as error:
+        for each in (error, *(error.errors if isinstance(error, MultipleErrors) else ())):
+            each.message = each.message.replace("nothing was changed", "this step changed nothing")
+            each.hint = each.hint.replace("nothing was changed", "this step changed nothing")
+            each.hint = "\n".join(filter(None, (each.hint, done)))
+        raise

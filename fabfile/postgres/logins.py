@@ -70,7 +70,9 @@ def with_password_changes(fleet: Fleet, changes: DatabaseChanges, services: Serv
         if not (old and old.service.engine) or old.specs[-1].secrets_digest == new.specs[-1].secrets_digest:
             continue
         (owner, admin), stays_replicated = _logins(new, changes.secrets), bool(old.members and new.members)
-        if stays_replicated and plan.name in changes.published.stops:
+        if (stop := changes.published.stops.get(plan.name)) and stop.for_recovery:
+            continue  # a restored database gets the current secrets when it first starts
+        if stays_replicated and stop:
             message = f"the secrets of {plan.name} cannot change while it is stopped"
             raise RefusedError(Refusal.SERVICE_INELIGIBLE, message, f"inv service.start {plan.name}")
         try:

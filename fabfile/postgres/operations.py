@@ -94,8 +94,9 @@ def plan_databases(
 def _require_restartable(servers: Sequence[Remote], plan: DatabasePlan, published: Published) -> None:
     """Raise RefusedError unless the primary will stop the old generation and start the new one."""
     problem, requests = f"the members of {plan.name} cannot change while", KvStore(servers).list_keys(keys.HOST_REQUESTS)
-    if plan.name in published.stops:
-        raise RefusedError(Refusal.SERVICE_INELIGIBLE, f"{problem} it is stopped", f"inv service.start {plan.name}")
+    if stop := published.stops.get(plan.name):
+        hint = "first recover it with the `replicas` that it had" if stop.for_recovery else f"inv service.start {plan.name}"
+        raise RefusedError(Refusal.SERVICE_INELIGIBLE, f"{problem} it is stopped", hint)
     if any(keys.pause_key(host) in requests for host in (keys.ALL_HOSTS, *plan.state.copies, *plan.joining)):
         raise RefusedError(Refusal.PLACEMENT_PAUSED, f"{problem} placement is paused", "inv resume")
     if keys.drain_key(plan.source) in requests:

@@ -10,7 +10,7 @@ from invoke.context import Context
 from invoke.exceptions import Exit
 
 from ..common.errors import InputError
-from ..common.formatting import format_bytes, format_local_time, format_seconds
+from ..common.formatting import format_bytes, format_minute, format_seconds, format_utc
 from ..config.model.application import with_undeployed
 from ..config.model.cluster import Cluster
 from ..config.model.service import Services
@@ -97,13 +97,13 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
         print_json([{**state.json(), "backup": records.get(state.name)} for state in states])
     else:
         print_table(
-            ["volume", "host", "size", "changed", "services", "state"],
+            ["volume", "host", "size", "changed (UTC)", "services", "state"],
             [
                 [
                     s.name,
                     s.host or "all",
                     "-" if s.size is None else format_bytes(s.size),
-                    format_local_time(s.changed, "%Y-%m-%d %H:%M") if s.changed else "-",
+                    format_utc(s.changed, "%Y-%m-%d %H:%M") if s.changed else "-",
                     " ".join(s.services) or "-",
                     s.state,
                 ]
@@ -159,9 +159,7 @@ def move(
 
 def _confirm_and_adopt(context: VolumeContext, placement: Placement, host: str, yes: bool) -> Placement:
     directory = context.survey.directory(placement.name, host)
-    changed = (
-        f", last changed {format_local_time(directory.changed, '%Y-%m-%d %H:%M')}" if directory and directory.changed else ""
-    )
+    changed = f", last changed {format_minute(directory.changed)}" if directory and directory.changed else ""
     status = f"is {placement.host}, which is not in {context.fleet.cluster.source.name}" if placement.host else "is unknown"
     print_message(
         f"the host of {placement.name} {status}; "
@@ -194,7 +192,7 @@ def remove(
     require_deployed_hosts(cluster)
     with open_context(cluster, f"volume.remove {name}", name) as context:
         directory, placement = plan_removal(context.survey, name, host)
-        changed = f", last changed {format_local_time(directory.changed, '%Y-%m-%d %H:%M')}" if directory.changed else ""
+        changed = f", last changed {format_minute(directory.changed)}" if directory.changed else ""
         question = (
             f"{name} on {directory.host} ({format_bytes(directory.size)}{changed}; no service uses it) "
             "will be permanently deleted."

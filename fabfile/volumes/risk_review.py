@@ -27,8 +27,8 @@ def show_risks(risks: Sequence[DataRisk]) -> None:
 
 
 def may_not_occur(risk_id: str) -> bool:
-    """Return whether the ID may be accepted in advance. A scan can fail in one run and succeed in the next."""
-    return risk_id.startswith(f"{RiskKind.UNSCANNED.value}:")
+    """Return whether the ID may be accepted in advance. A scan or a listing can fail once and then succeed."""
+    return risk_id.partition(":")[0] in (RiskKind.UNSCANNED.value, RiskKind.UNREADABLE.value)
 
 
 def accept_risks(risks: Sequence[DataRisk], named: Collection[str] | None, *, yes: bool) -> None:

@@ -39,6 +39,7 @@ class RiskKind(StrEnum):
     UNSCANNED = "unscanned"  # the search for such a database has failed
     STALE_COPY = "stale-copy"  # a database continues from a copy that may lack commits
     EMPTY = "empty"  # a recovery starts a volume without its data
+    UNREADABLE = "unreadable"  # the newest backup is selected without a destination that may have a newer one
     SHRINK = "shrink"  # a database goes from three copies to one
     ARCHITECTURES = "architectures"  # a database's members differ in architecture
     BACKUP_OFF = "backup-off"

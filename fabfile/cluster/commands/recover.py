@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import redirect_stdout
+from collections.abc import Collection
+from contextlib import nullcontext, redirect_stdout
 from pathlib import Path
 
 from invoke.context import Context
 
-from ...common.errors import InputError, RefusedError
+from ...common.errors import InputError, RefusedError, after_changes
 from ...common.refusals import Refusal
 from ...config.model.application import ApplicationState, list_applications
 from ...config.model.cluster import Cluster
@@ -27,7 +28,7 @@ from ...state.recovery import load_newest_state
 from ...workspace.services_file import load_project
 from ...workspace.state import archive_state
 from ..recover_application import recover_application
-from ..recover_hosts import adopt_hosts, restore_cluster, trust_new_hosts
+from ..recover_hosts import HOSTS_ARE_SET_UP, adopt_hosts, restore_cluster, trust_new_hosts
 from .secrets import PASSPHRASE_HELP, read_passphrase
 
 
@@ -54,20 +55,23 @@ def recover(
     accepted = parse_comma_list("--accept-risk", accept_risk)
     with redirect_stdout(sys.stderr if json else sys.stdout):
         if file:
-            _recover_cluster(Path(file), passphrase_file, inventory_, env, yes=yes)
+            _recover_cluster(Path(file), passphrase_file, inventory_, env, accepted=accepted, yes=yes)
         elif entry_points := find_entry_points(inventory_, os.environ, Path.cwd()):
             _switch_checkout(entry_points, yes=yes)
-        cluster, services = load_with_services(inventory_, env)
-        if not (file or (_is_deployed(cluster) and services.source)):
-            raise InputError(["FILE is required to recover the cluster"], "inv recover prod.key")
-        volumes = recover_application(cluster, services, accepted, yes) if services.source else []
+        with after_changes(HOSTS_ARE_SET_UP) if file else nullcontext():
+            cluster, services = load_with_services(inventory_, env)
+            if not (file or (_is_deployed(cluster) and services.source)):
+                raise InputError(["FILE is required to recover the cluster"], "inv recover prod.key")
+            volumes = recover_application(cluster, services, accepted, yes) if services.source else []
         remaining = _report_next_steps(cluster)
     if json:
         waiting = [{"name": app.name, "commit": _commit_of(app) or None} for app in remaining]
         print_json({"volumes": [volume.json() for volume in volumes], "remaining": waiting})
 
 
-def _recover_cluster(file: Path, passphrase_file: str, inventory: str, environment: str, *, yes: bool) -> None:
+def _recover_cluster(
+    file: Path, passphrase_file: str, inventory: str, environment: str, *, accepted: Collection[str], yes: bool
+) -> None:
     require_hosts_file(inventory)
     # Without a pull, which would cache the state of an old manager that is still listed.
     cluster, _, services = load_project(inventory, os.environ, Path.cwd(), environment)
@@ -79,7 +83,7 @@ def _recover_cluster(file: Path, passphrase_file: str, inventory: str, environme
     print_warnings(warnings)
     trust_new_hosts(cluster, yes=yes)
     adopt_hosts(cluster, files, file, yes=yes)
-    restore_cluster(load_inventory(inventory, warn=False), services)
+    restore_cluster(load_inventory(inventory, warn=False), services, accepted, yes=yes)
 
 
 def _switch_checkout(entry_points: Cluster, *, yes: bool) -> None:

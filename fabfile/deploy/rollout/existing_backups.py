@@ -16,7 +16,7 @@ from nexus_agents.protocol.volumes import members_by_host
 from ...backups.host_runs import HostRunError
 from ...backups.repositories import RepositoryContents, read_repositories
 from ...common.errors import HostError, RefusedError
-from ...common.formatting import format_local_time
+from ...common.formatting import format_second
 from ...common.refusals import Refusal
 from ...config.model.secrets import Secrets
 from ...config.model.service import VOLUMES_DIRECTORY
@@ -93,7 +93,7 @@ def check_no_earlier_cluster(state: RepositoryContents, *, has_run_before: bool)
         raise RefusedError(
             Refusal.BACKUPS_EXIST,
             f"the managers are new, but {newest.destination} has this cluster's state of "
-            f"{format_local_time(newest.snapshot.at)}: no service was started",
+            f"{format_second(newest.snapshot.at)}: no service was started",
             f"inv snapshot.restore latest (see {_RUNBOOK}); {_START_OVER}",
         )
     for name, error in state.errors.items():

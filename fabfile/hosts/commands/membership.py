@@ -11,8 +11,7 @@ from pathlib import Path
 from invoke.context import Context
 from invoke.exceptions import Exit
 
-from ...backups.commands import restore_from_repository
-from ...common.errors import HostError, InputError, RefusedError
+from ...common.errors import HostError, InputError, RefusedError, after_changes
 from ...common.formatting import quote_value
 from ...common.refusals import Refusal
 from ...config.model.cluster import ROLES, Cluster
@@ -46,6 +45,7 @@ from ..checks import (
 from ..drain import require_host
 from ..lost_volumes import backed_up_volumes, plan_restores, unrestored_volumes
 from ..remove import fetch_membership, plan_removal, purge_host, remove_from_cluster, show_removal
+from ..restores import apply_host_restores, plan_host_restores, show_host_restores
 from ..trust import trust_host
 
 _ADD_HELP = {
@@ -199,14 +199,18 @@ def remove(
             check_no_downtime(removal)
         remove_host(cluster.source, name, write=False)  # fail before the drain if hosts.yml cannot be edited
         refuse_pending_risks(fleet, leaving=name)
+        restores = plan_host_restores(cluster, removal.restores)
         show_removal(removal)
+        show_host_restores(restores)
         risks = () if removal.dead else fetch_instance_risks(fleet, removal.workload, hosts=[name])
-        accepted = review_risks(risks, accept_risk, yes=yes, dry_run=dry_run)
+        accepted = review_risks(
+            [*risks, *(risk for plan in restores for risk in plan.risks)], accept_risk, yes=yes, dry_run=dry_run
+        )
         if dry_run:
             return
         confirm(f"Permanently remove {name} from {cluster.name}{accepted}?", yes)
-        if removal.restores:
-            _restore_volumes(inventory_, removal.restores, yes)
+        if restores:
+            apply_host_restores(cluster, restores)
             removal = plan_removal(fleet, host, dead, leave_volumes)
             check_removal(removal)  # the host may have returned in the meantime
         remove_from_cluster(fleet, removal, allow_downtime)
@@ -218,12 +222,6 @@ def remove(
 def _with_restores(removal: Removal, services: Services, *, restore: bool, yes: bool, is_replaced: bool) -> Removal:
     backed_up, can_prompt = backed_up_volumes(removal, services), not yes and sys.stdin.isatty()
     return plan_restores(removal, backed_up, requested=restore, can_prompt=can_prompt, is_replaced=is_replaced)
-
-
-def _restore_volumes(inventory: str, restores: Mapping[str, str], yes: bool) -> None:
-    """Restore each volume on its host. Unless `yes` is set, each prompt shows the age of the backup."""
-    for volume, host in restores.items():
-        restore_from_repository(inventory, volume, host=host, yes=yes)
 
 
 def _load_for_removal(inventory: str) -> Cluster:
@@ -319,23 +317,29 @@ def replace(
     command = " ".join(filter(None, ("host.replace", name, address)))
     with Fleet(cluster) as fleet:
         old, services = plan_removal(fleet, host, dead, leave_volumes, command), _deployed_services(fleet, name)
-        removal, restores = _plan_replacement(fleet, services, old, new.ssh, restore=restore, yes=yes)
+        removal, targets = _plan_replacement(fleet, services, old, new.ssh, restore=restore, yes=yes)
         if removal:
             check_removal(removal)
             require_spare_members(fleet, removal.databases, () if removal.dead else [name])
             check_drainable(removal.workload, () if removal.dead or allow_downtime else [name])
             refuse_pending_risks(fleet, leaving=name)
+        restores = plan_host_restores(cluster, targets, lost_host=name if removal else "")
+        risks = [risk for restore_plan in restores for risk in restore_plan.risks]
+        if removal:
             hosts_replace.show_replacement(removal, new, edits)
-            risks = () if removal.dead else fetch_instance_risks(fleet, removal.workload, hosts=[name])
-            accepted = review_risks(risks, accept_risk, yes=yes, dry_run=dry_run)
+            risks += () if removal.dead else fetch_instance_risks(fleet, removal.workload, hosts=[name])
         else:
             print_message(f"{new.ssh} is already {name}; running the remaining steps")
+        show_host_restores(restores)
+        accepted = review_risks(risks, accept_risk, yes=yes, dry_run=dry_run) if removal or restores else ""
         if dry_run:
             return
         if removal:
             hosts_replace.validate_new_machine(removal, services, new, fingerprint, yes)
             confirm(f"Replace {name} with {new.ssh}{accepted}?", yes)
             hosts_replace.retire_old_machine(fleet, removal, new, edits, allow_downtime)
+        elif restores:
+            confirm(f"Restore {', '.join(targets)} on {name}{accepted}?", yes)
     cluster = load_inventory(inventory_)
     request = DeployRequest(command=command, hosts=cluster.hosts, required_hosts=(cluster.host(name),), yes=True)
     with Fleet(cluster) as fleet:
@@ -346,7 +350,8 @@ def replace(
         apply_deploy(fleet, plan, request)
     hosts_replace.finish_replacement(cluster, services, old)
     print_message(f"{name} is now {new.ssh} and in service")
-    _restore_volumes(inventory_, restores, yes)
+    with after_changes(f"{name} is replaced; the same command plans the remaining restores again"):
+        apply_host_restores(load_inventory(inventory_, warn=False), restores)
 
 
 def _plan_replacement(

@@ -192,7 +192,8 @@ def test_runbook_can_be_rehearsed_and_recovers_the_cluster(fresh_lab: Lab, tmp_p
             f"nexus recover {tmp_path}/prod.key"
         )
 
-        assert "--accept-risk empty:cache" in shell.refusal(recover)
+        refusal = shell.refusal(recover)  # after the hosts are set up
+        assert ("--accept-risk empty:cache" in refusal, "nothing was changed" in refusal) == (True, False)
         assert lab.run(worker, f"cd {VOLUMES} && find *").split() == [UPLOADS, f"{UPLOADS}/lost+found"]
         output = shell.run_ok(f"{recover} --accept-risk empty:cache")
         assert shop.git("rev-parse", "--short=12", "HEAD") in output

@@ -9,20 +9,18 @@ import re
 import subprocess
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass
 from pathlib import Path
-from secrets import token_hex
 
 import pytest
-import yaml
 
 from fabfile.lab.compose import container_name
 from nexus_agents.backups.restic import BINARY
+from nexus_agents.protocol.backups import tag_value
 from tests.e2e.postgres.test_backups import report
-from tests.e2e.support.lab import ROOT, eventually, remove_volumes
+from tests.e2e.support.lab import ROOT, eventually
 from tests.e2e.support.postgres import SECONDS, Postgres, Writer, lab_docker
 from tests.e2e.support.postgres_shell import make_shell
-from tests.e2e.support.recovery_points import as_option, next_second, ranges, wait_for_open_range
+from tests.e2e.support.recovery_points import Single, as_option, next_second, ranges, single_server, wait_for_open_range
 
 # PostgreSQL accepts both, but cannot load their dump.
 WITHOUT_A_DUMP = """CREATE EXTENSION unaccent;
@@ -31,65 +29,11 @@ CREATE TABLE people (n text, p text GENERATED ALWAYS AS (plain(n)) STORED); INSE
 CREATE TABLE bookings (at timestamptz CHECK (at > now())); INSERT INTO bookings VALUES (now() + '1 ms')"""
 
 
-@dataclass(frozen=True)
-class Single:
-    """A single server that retains little WAL, and has the table `notes` and the schemas `WITHOUT_A_DUMP`."""
-
-    database: Postgres
-    name: str
-
-    @property
-    def volume(self) -> str:
-        return f"{self.name}-data"
-
-    @property
-    def repository_host(self) -> str:
-        return str(yaml.safe_load(self.database.lab.inventory.read_text())["backups"]["local"]["host"])
-
-    def sql(self, text: str) -> str:
-        psql = "bash /usr/local/lib/nexus-postgres/server.sh admin -XqAt -v ON_ERROR_STOP=1"
-        return self.database.lab.run("w1", f"docker exec -i nexus-svc-{self.name} {psql}", stdin=text).strip()
-
-    def note(self, value: str) -> int:
-        """Add a row, and return a second after it."""
-        self.sql(f"INSERT INTO notes VALUES ('{value}')")  # noqa: S608
-        return next_second()
-
-    def restore_arguments(self, moment: int) -> tuple[str, ...]:
-        return "volume.restore", self.volume, "--at", as_option(moment), "--yes"
-
-    def restore(self, moment: int) -> list[str]:
-        """Restore it, wait for its new base, and return the notes."""
-        started = time.time()
-        print(self.database.lab.inv_ok(*self.restore_arguments(moment), timeout=SECONDS))
-        eventually(lambda: any(each["start"] > started for each in ranges(self.database, self.volume)), SECONDS)
-        return self.sql("TABLE notes").split()
-
-    def restic(self, arguments: str) -> str:
-        variables = self.database.lab.inv("volume.key", self.volume, "--from", "local").stdout.replace("/volume-", "/wal-")
-        return self.database.lab.run(self.repository_host, "sh", stdin=f"{variables}{BINARY} --no-cache {arguments}")
-
-    def switch_segments(self, count: int) -> None:
-        self.sql("SELECT pg_logical_emit_message(true, 'test', ''); SELECT pg_switch_wal(); CHECKPOINT;" * count)
-
-    def ship(self) -> None:
-        self.database.lab.inv_ok("chaos.restore-volume", self.volume, "--dry-run")
-
-
 @pytest.fixture(scope="module")
 def single(postgres_cluster: Postgres) -> Iterator[Single]:
-    server = Single(postgres_cluster, f"pg{token_hex(3)}")
-    parameters = {"wal_keep_size": "64MB", "min_wal_size": "32MB", "max_wal_size": "32MB"}
-    postgres_cluster.deploy(
-        **{server.name: {"postgres": {"version": 17, "parameters": parameters}, "labels": {"host": "w1"}}}
-    )
-    server.sql(f"CREATE TABLE notes (value text); {WITHOUT_A_DUMP}")
-    wait_for_open_range(postgres_cluster, server.volume)
-    yield server
-    postgres_cluster.configure()
-    postgres_cluster.lab.deploy_accepting_risks()
-    copies = postgres_cluster.lab.run("w1", "ls /var/lib/nexus-volumes").split()
-    remove_volumes(postgres_cluster.lab, *sorted((name for name in copies if name.startswith(server.name)), reverse=True))
+    with single_server(postgres_cluster) as server:
+        server.sql(WITHOUT_A_DUMP)
+        yield server
 
 
 def test_each_time_means_the_history_that_was_live_then(single: Single) -> None:
@@ -142,12 +86,13 @@ def test_guide_recovers_with_only_restic_and_postgres(single: Single, tmp_path: 
 
 
 def test_lost_segment_fails_and_changes_nothing(single: Single) -> None:
-    lost = ""
     for _ in range(3):
         single.switch_segments(1)
         single.ship()
-        lost = lost or json.loads(single.restic("snapshots --json --tag kind=wal"))[-1]["id"]
-    single.restic(f"forget {lost}")
+    # Several batches can start with the same segment, and only the last of them has all of it.
+    snapshots = json.loads(single.restic("snapshots --json --tag kind=wal"))
+    last_by_segment = {tag_value(each["tags"], "first"): each["id"] for each in snapshots}
+    single.restic(f"forget {list(last_by_segment.values())[-2]}")
     moment = single.note("after-the-loss")
     single.note("latest")
     result = single.database.lab.inv(*single.restore_arguments(moment), timeout=SECONDS)
@@ -165,12 +110,17 @@ def test_blocked_destination_leaves_a_gap_and_fills_no_disk(single: Single, tmp_
         single.switch_segments(20)
         moment = single.note("in-the-gap")
         assert int(single.sql("SELECT count(*) FROM pg_ls_waldir()")) < 12
+        eventually(lambda: single.continuous_health()["reason"] == "gap", 60)  # long before the backup is overdue
+        status = lab.inv("status")
+        assert (status.returncode, "a part of the write-ahead log is lost" in " ".join(status.stdout.split())) == (1, True)
     finally:
         lab.run(host, "systemctl start nexus-backup-server")
     wait_for_open_range(single.database, single.volume, after=moment)
     assert len(ranges(single.database, single.volume)) == before + 1
-    result = lab.inv("volume.download", single.volume, str(tmp_path / "old.gz"), "--at", as_option(moment), "--json")
-    assert (json.loads(result.stdout)["backup"]["kind"], "outside the ranges" in result.stderr) == ("dump", True)
+    assert "cannot restore the time between" in " ".join(lab.inv("volume.list").stderr.split())
+    result = lab.inv("volume.download", single.volume, str(tmp_path / "old.gz"), "--at", as_option(moment))
+    dump = report(single.database, "volume.backups", single.volume)["backups"][-1]["id"][:8]
+    assert (result.returncode, f"--at {dump}" in result.stderr, "nearest later" in result.stderr) == (1, True, True)
 
 
 def test_one_range_covers_the_loss_of_each_host(database: Postgres, tmp_path: Path) -> None:

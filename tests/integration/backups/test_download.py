@@ -131,7 +131,7 @@ def test_download_warns_if_the_newest_backup_shrank(
     assert not warns("full")
     back_up("")
     assert warns("empty")
-    monkeypatch.setattr(KvStore, "read", fail)
+    monkeypatch.setattr(KvStore, "get_prefixes", fail)
     assert warns("without-quorum")
 
 

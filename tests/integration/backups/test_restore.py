@@ -6,6 +6,7 @@ import json
 import shutil
 import socket
 import subprocess
+import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -14,8 +15,9 @@ from typing import Any
 import pytest
 
 from fabfile.backups import commands, repositories, restore
-from fabfile.common.errors import HostError
+from fabfile.common.errors import HostError, RefusedError
 from fabfile.config.model.cluster import BackupDestination
+from fabfile.hosts.restores import apply_host_restores, plan_host_restores
 from fabfile.volumes import operations, transfer
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backups import Destination, Keyring, SnapshotKind
@@ -66,7 +68,7 @@ def back_up(hosts: VolumeHosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
             server.kill()
 
 
-def test_unreachable_repository_is_reported_and_skipped(hosts: VolumeHosts, back_up: BackUp, run_cli: RunCli) -> None:
+def test_unreachable_repository_is_a_data_risk(hosts: VolumeHosts, back_up: BackUp, run_cli: RunCli) -> None:
     back_up("saved")
     code, out, _ = run_cli("volume.backups", "data", "--json")
     (listed,) = json.loads(out)["backups"]
@@ -74,8 +76,11 @@ def test_unreachable_repository_is_reported_and_skipped(hosts: VolumeHosts, back
     assert listed["id"][:8] in run_cli("volume.backups", "data", "--from", "nearby")[1]
     assert run_cli("volume.backups", "other", "--from", "nearby")[:2] == (0, "")
     assert "found no backup" not in run_cli("volume.backups", "data", "--from", "down")[2]
-    code, out, err = run_cli("volume.restore", "data", "--host", "w2", "--yes", "--json")
-    assert (code, "warning: cannot read down" in err) == (0, True), err
+    restore_on_w2 = ("volume.restore", "data", "--host", "w2", "--yes", "--json")
+    code, _, err = run_cli(*restore_on_w2)
+    assert (code, "--accept-risk unreadable:data:down" in err, hosts.names("w2")) == (1, True, []), err
+    code, out, err = run_cli(*restore_on_w2, "--accept-risk", "unreadable:data:down")
+    assert code == 0, err
     assert json.loads(out) == {"name": "data", "host": "w2", "backup": listed, "waiting_for": []}
     assert hosts.volume_dir("w2", "data/note").read_text() == "saved"
     assert [name.partition("-")[0] for name in hosts.names("w1")] == ["data.moved"]
@@ -168,3 +173,34 @@ def test_abandoned_restore_of_lost_data_does_not_hide_newer_backups(
     data.rename(away)
     assert run_cli(*arguments)[0] == 0
     assert hosts.volume_dir("w2", "data/note").read_text() == "before the second outage"
+
+
+def test_confirmed_backup_is_restored_although_a_newer_one_has_appeared(hosts: VolumeHosts, back_up: BackUp) -> None:
+    """`host.remove`, `host.replace` and `recover` take other steps between the confirmation and the restore."""
+    back_up("confirmed")
+    [plan] = plan_host_restores(hosts.fleet.cluster, {"data": "w2"})
+    assert [risk.id for risk in plan.risks] == ["unreadable:data:down"]
+    back_up("newer")
+    apply_host_restores(hosts.fleet.cluster, [plan])
+    assert hosts.volume_dir("w2", "data/note").read_text() == "confirmed"
+
+
+def test_confirmed_backup_never_replaces_data_that_has_returned(hosts: VolumeHosts, back_up: BackUp) -> None:
+    back_up("old")
+    data, away = hosts.volume_dir("w1", "data"), hosts.volume_dir("w1", "away")
+    data.rename(away)
+    [plan] = plan_host_restores(hosts.fleet.cluster, {"data": "w2"})
+    away.rename(data)
+    with pytest.raises(RefusedError, match="has data again"):
+        apply_host_restores(hosts.fleet.cluster, [plan])
+
+
+def test_slow_clock_of_the_operator_hides_no_backup(
+    hosts: VolumeHosts, back_up: BackUp, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    back_up("saved")
+    real_time = time.time
+    monkeypatch.setattr(time, "time", lambda: real_time() - 3600)
+    for at in ("latest", "0s"):
+        code, _, err = run_cli("volume.restore", "data", "--from", "nearby", "--at", at, "--yes")
+        assert code == 0, err

@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
 import pytest
 
+from fabfile.backups.model import Backup, BackupListing, RecoveryPoint, Source, Unreadable
 from fabfile.backups.recovery_points import describe_gaps, list_periods
 from fabfile.backups.rename import plan_backup_copies
-from fabfile.backups.restore_plan import Backup, BackupListing, select_backup, selection_warnings
+from fabfile.backups.selection import Selection, select_source
+from fabfile.backups.target import Age, Moment, Newest, parse_target
+from fabfile.common.errors import RefusedError
 from fabfile.common.formatting import format_exact_time
 from fabfile.common.refusals import Refusal
+from fabfile.deploy.recovery_time import describe_time_before
 from nexus_agents.protocol.archive import summarize
-from nexus_agents.protocol.backups import SnapshotInfo, SnapshotKind
+from nexus_agents.protocol.backups import BackupPolicy, SnapshotInfo, SnapshotKind
 from tests.support.refusals import refused
 from tests.support.samples.archive import SEGMENT, START, Archive
 
 DUMP = Backup("local", SnapshotInfo(id="d" * 64, at=START, kind=SnapshotKind.DUMP))
+UNREADABLE = Unreadable("local", "status 500", is_archive=True)
 
 
 @pytest.fixture
@@ -30,13 +36,23 @@ def archive() -> Archive:
     return archive
 
 
-def listing_of(archive: Archive, *, is_live: bool = False) -> BackupListing:
-    return BackupListing((DUMP,), archives={"local": summarize(archive.snapshots)}, is_live=is_live)
+def listing_of(archive: Archive, later: float = 0, **fields: Any) -> BackupListing:
+    archives = {"local": summarize(archive.snapshots)}
+    return replace(BackupListing(now=archive.now + later, backups=(DUMP,), archives=archives, is_continuous=True), **fields)
 
 
-def select(archive: Archive, second: int | None, *, is_live: bool = False, later: float = 0) -> Backup:
-    at = "latest" if second is None else format_exact_time(START + second)
-    return select_backup("db-data", listing_of(archive, is_live=is_live), at, archive.now + later)
+def select(archive: Archive, second: int | None, later: float = 0, **fields: Any) -> Source:
+    target = Newest(is_explicit=True) if second is None else Moment(START + second)
+    return select_source("db-data", listing_of(archive, later, **fields), target).source
+
+
+def alternatives(archive: Archive, second: int, later: float = 0, **fields: Any) -> list[float]:
+    """Assert a refusal, and return the second that each `--at` of its hint selects."""
+    with pytest.raises(RefusedError) as error:
+        select(archive, second, later, **fields)
+    listing = listing_of(archive, later, **fields)
+    values = (line.partition("--at ")[2].strip("'") for line in error.value.hint.splitlines() if "--at " in line)
+    return [select_source("db-data", listing, parse_target(value)).source.at - START for value in values]
 
 
 def test_ranges_of_several_bases_are_merged(archive: Archive) -> None:
@@ -47,19 +63,69 @@ def test_ranges_of_several_bases_are_merged(archive: Archive) -> None:
 
 @pytest.mark.parametrize(("second", "base"), [(601, 300), (900, 300), (2400, 1200), (2401, 2100)])
 def test_time_in_a_range_is_exact_and_uses_the_closest_base(archive: Archive, second: int, base: int) -> None:
-    point = select(archive, second).snapshot
-    assert (point.at, next(s.at for s in archive.snapshots if s.id == point.id)) == (START + second, START + base)
+    point = select(archive, second)
+    assert isinstance(point, RecoveryPoint)
+    assert (point.at, point.base.at) == (START + second, START + base)
 
 
-def test_time_in_a_gap_names_the_dump_and_the_closer_point(archive: Archive) -> None:
-    assert select(archive, 1000, is_live=True) == DUMP
-    assert len(selection_warnings(listing_of(archive), DUMP, format_exact_time(START + 1000), archive.now)) == 2
+def test_time_outside_the_ranges_is_refused_with_the_nearest_times_and_the_dump(archive: Archive) -> None:
+    assert alternatives(archive, 1000) == [900, pytest.approx(1500.001), 0]
+    assert alternatives(archive, 100) == [pytest.approx(600.001), 0]
+    assert alternatives(archive, 2702, later=2, is_live=True) == [2700, 0]
 
 
-def test_running_database_never_falls_back_to_a_dump_for_a_recent_time(archive: Archive) -> None:
-    assert select(archive, 2702, is_live=True, later=2).snapshot.at == archive.now
-    with refused(Refusal.VOLUME_BACKUP_NOT_FOUND):
-        select(archive, 3000, is_live=True, later=600)
+@pytest.mark.parametrize("unreadable", [(), (UNREADABLE,)], ids=["missing", "unreadable"])
+def test_time_is_never_replaced_by_a_dump(archive: Archive, unreadable: tuple[Unreadable, ...]) -> None:
+    assert alternatives(archive, 700, archives={}, unreadable=unreadable) == [0]
+
+
+def test_database_without_continuous_backups_gets_its_last_dump(archive: Archive) -> None:
+    assert select(archive, 1000, is_continuous=False) == DUMP
+    assert select(archive, 700, is_continuous=False).at == START + 700  # an earlier archive still counts
+
+
+def test_age_and_latest_use_the_clusters_clock(archive: Archive) -> None:
+    assert select_source("db-data", listing_of(archive), Age(100)).source.at == archive.now - 100
+    assert select(archive, None).at == archive.now
+
+
+def latest(archive: Archive, later: float = 60, machine: str = "", **fields: Any) -> Selection:
+    return select_source("db-data", listing_of(archive, later, **fields), Newest(is_explicit=True), machine)
+
+
+def test_latest_without_a_repository_that_may_be_newer_is_a_risk(archive: Archive) -> None:
+    def risks(*arguments: Any, **fields: Any) -> list[str]:
+        return [risk.id for risk in latest(archive, *arguments, **fields).risks]
+
+    offsite = (Unreadable("offsite", "timeout"), Unreadable("offsite", "timeout", is_archive=True))
+    policy = BackupPolicy(service="db", every=3600, keep=86400, destinations=("local",), continuous=3600)
+    assert risks(archives={}, unreadable=(UNREADABLE,), policy=policy) == ["unreadable:db-data:local"]
+    assert risks(unreadable=offsite) == ["unreadable:db-data:offsite"]
+    assert risks(unreadable=offsite, policy=replace(policy, since=archive.now + 1)) == ["unreadable:db-data:offsite"]
+    assert risks(unreadable=offsite, policy=policy) == []  # nothing is written there
+    assert risks(0, unreadable=offsite) == []  # nothing is newer than the present
+
+
+def test_other_architecture_gets_a_dump_only_as_the_newest(archive: Archive) -> None:
+    selection = latest(archive, machine="aarch64")
+    assert (selection.source, len(selection.warnings)) == (DUMP, 1)
+    with refused(Refusal.ARCHITECTURE_MISMATCH):
+        select_source("db-data", listing_of(archive), Moment(START + 700), "aarch64")
+
+
+@pytest.mark.parametrize(("later", "following", "expected"), [(300, True, True), (400, True, False), (10, False, False)])
+def test_range_reaches_the_present_only_after_a_recent_upload(
+    archive: Archive, later: int, following: bool, expected: bool
+) -> None:
+    listing = listing_of(archive, later, following=frozenset({"local"} if following else ()))
+    assert [period.json(listing)["current"] for period in list_periods(listing.archives)] == [False, expected]
+
+
+@pytest.mark.parametrize(("second", "printed"), [(700, 700), (1000, 900), (100, None)])
+def test_failed_deploy_prints_only_a_time_that_works(archive: Archive, second: int, printed: int | None) -> None:
+    lines = describe_time_before("db-data", listing_of(archive).archives, (), START + second)
+    times = [line.split("'")[1] for line in lines if "--at" in line]
+    assert times == ([format_exact_time(START + printed)] if printed else [])
 
 
 def test_time_after_a_lost_batch_is_refused(archive: Archive) -> None:
@@ -74,9 +140,12 @@ def test_later_time_never_undoes_a_restore(archive: Archive) -> None:
     assert select(archive, None).snapshot.at == archive.now
     archive.change(history="restored")
     archive.ship()
-    for second in (None, 3001):
-        with refused(Refusal.VOLUME_BACKUP_SUSPECT):
-            select(archive, second)
+    with refused(Refusal.VOLUME_BACKUP_SUSPECT):
+        select(archive, None)
+    with refused(Refusal.VOLUME_BACKUP_NOT_FOUND):
+        select(archive, 3001)
+    with refused(Refusal.VOLUME_BACKUP_SUSPECT):
+        select(archive, 3001, is_continuous=False)
     archive.take_base()
     assert select(archive, None).snapshot.at == archive.now
 

@@ -8,19 +8,18 @@ from typing import Any
 
 import pytest
 
+from fabfile.backups.model import Backup, BackupListing, RecoveryPoint, Unreadable
 from fabfile.backups.restore_plan import (
-    Backup,
-    BackupListing,
+    RestoreOptions,
+    RestorePlan,
     can_resume,
     check_partial,
     is_in_place,
     missing_companions,
-    plan_restore,
-    require_good_default,
-    select_backup,
+    plan_host,
+    plan_source,
 )
-from fabfile.common.errors import InputError
-from fabfile.common.formatting import format_local_time
+from fabfile.backups.target import parse_target
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import BackupDestination, Cluster, Host
 from fabfile.placement.capacity import Workload
@@ -44,7 +43,9 @@ from tests.support.refusals import refused
 
 NOW, GB = 1_800_000_000, 10**9  # 2027-01-15 08:00 UTC
 AGES = {"1": 7200, "b": 3599.5, "c": 60, "f": -86400}
-LISTING = BackupListing(tuple(Backup("nearby", SnapshotInfo(id=digit * 64, at=NOW - age)) for digit, age in AGES.items()))
+LISTING = BackupListing(
+    now=NOW, backups=tuple(Backup("nearby", SnapshotInfo(id=digit * 64, at=NOW - age)) for digit, age in AGES.items())
+)
 HOSTS = tuple(Host(name, "192.0.2.1", ("worker",)) for name in ("w1", "w2", "w3"))
 CLUSTER = Cluster("c", HOSTS, Path("hosts.yml"), Path("state"), "c")
 DB = ServiceSpec(name="db", revision="r1", volumes=tuple(VolumeMount(source=v, target=f"/{v}") for v in ("data", "wal")))
@@ -61,6 +62,10 @@ PENDING = PendingRestore(
 )
 
 
+def plan(listing: BackupListing, at: str = "", **arguments: Any) -> RestorePlan:
+    return plan_source("data", listing, RestoreOptions(target=parse_target(at), at=at), **arguments)
+
+
 @pytest.mark.parametrize(
     ("at", "expected"),
     [
@@ -75,26 +80,38 @@ PENDING = PendingRestore(
     ],
 )
 def test_selects_the_last_backup_up_to_a_time_or_by_id(at: str, expected: str) -> None:
-    assert select_backup("data", LISTING, at, NOW).short_id == expected * 8
+    assert plan(LISTING, at).source.snapshot.id == expected * 64
 
 
 def test_a_listed_time_selects_its_backup() -> None:
     for backup in LISTING.backups:
-        assert select_backup("data", LISTING, format_local_time(backup.snapshot.at), NOW) == backup
+        assert plan(LISTING, backup.row()[1]).source == backup
 
 
 def test_no_other_backup_is_substituted() -> None:
     for at in ("3h", "abcdef12"):
         with refused(Refusal.VOLUME_BACKUP_NOT_FOUND, naming="oldest"):
-            select_backup("data", LISTING, at, NOW)
+            plan(LISTING, at)
     with refused(Refusal.VOLUME_BACKUP_NOT_FOUND, naming=("offsite", "timeout")):
-        select_backup("data", BackupListing(errors={"offsite": "timeout"}), "", NOW)
-    with pytest.raises(InputError, match="--at"):
-        select_backup("data", LISTING, "yesterday", NOW)
+        plan(BackupListing(unreadable=(Unreadable("offsite", "timeout"),)))
+    with refused(Refusal.VOLUME_NEVER_BACKED_UP):
+        plan(BackupListing())
+
+
+def test_running_database_needs_a_time() -> None:
+    with refused(Refusal.OPTION_REQUIRED):
+        plan(replace(LISTING, is_live=True))
+
+
+def test_interrupted_restore_keeps_its_source() -> None:
+    point = RecoveryPoint("nearby", SnapshotInfo(id="e" * 64, at=NOW - 9000, kind=SnapshotKind.BASE), NOW - 8000)
+    for source in (point, LISTING.backups[0]):
+        resumed = plan(replace(LISTING, is_live=True), resumed=source)
+        assert (resumed.source, resumed.has_newer) == (source, True)
 
 
 def target(survey: VolumeSurvey, host: str = "", cluster: Cluster = CLUSTER, **workload: Any) -> str:
-    return plan_restore(survey, cluster, Workload(**workload), "data", host=host, size=GB)[1]
+    return plan_host(survey, cluster, Workload(**workload), "data", host=host, size=GB)[1]
 
 
 def test_target_is_the_requested_host_or_the_recorded_one() -> None:
@@ -172,7 +189,8 @@ def test_restore_is_in_place_only_when_its_hold_is_released() -> None:
 def test_a_doubtful_backup_is_not_restored_by_default(doubt: str) -> None:
     backup = Backup("near", SnapshotInfo(id="a" * 64, at=NOW, kind=SnapshotKind.FILES))
     status, drills = RepositoryStatus(), DrillRecord()
-    require_good_default("data", BackupListing((backup,)), {"near": status}, drills, NOW)
+    listing = BackupListing(now=NOW, backups=(Backup("near", replace(backup.snapshot, at=NOW - 60)), backup))
+    assert plan(listing).warnings == ()
     if doubt == "drill":
         failure = Failure(reason=FailureReason.CHECK_FAILED)
         drills = drills.with_result(DrillResult(host="w2", at=NOW, destination="near", failure=failure))
@@ -182,5 +200,9 @@ def test_a_doubtful_backup_is_not_restored_by_default(doubt: str) -> None:
             check_partial(backup, partial=False)
     else:
         status = RepositoryStatus(findings=(Finding(kind=FindingKind(doubt), at=NOW),))
+    listing = replace(
+        listing, backups=(listing.backups[0], backup), statuses={("data", "near"): status}, drills={"data": drills}
+    )
     with refused(Refusal.VOLUME_BACKUP_SUSPECT):
-        require_good_default("data", BackupListing((backup,)), {"near": status}, drills, NOW)
+        plan(listing)
+    assert "may be bad" in plan(listing, "latest").warnings[0]

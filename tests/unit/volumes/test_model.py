@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from fabfile.backups.restore_plan import plan_restore
+from fabfile.backups.restore_plan import plan_host
 from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.cluster import Cluster, Host
@@ -241,7 +241,7 @@ def test_corrupt_placement_is_treated_as_unknown_host(value: Any) -> None:
     assert {s.name: s.ok for s in list_volume_states(surveyed) if s.host == "?"} == {"data": False}
     assert volumes_checks.plan_move(surveyed, CLUSTER, "data", "w1") == [placement]
     assert surveyed.can_adopt(placement, "w1")
-    assert plan_restore(surveyed, CLUSTER, Workload(), "data", host="w2")[0] == Placement("data", "w2", index=7)
+    assert plan_host(surveyed, CLUSTER, Workload(), "data", host="w2")[0] == Placement("data", "w2", index=7)
     assert volumes_checks.plan_removal(replace(surveyed, specs=()), "data", "") == (DATA_ON_W1, placement)
     with refused(Refusal.VOLUME_TRANSFER_BLOCKED, naming=("data", "unknown")):
         volumes_checks.plan_move(surveyed, CLUSTER, "data", "w2")

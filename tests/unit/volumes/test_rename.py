@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from fabfile.backups.model import Backup, BackupListing, Unreadable
 from fabfile.backups.rename import plan_backup_copies
-from fabfile.backups.restore_plan import Backup, BackupListing
 from fabfile.common.errors import InputError
 from fabfile.common.refusals import Refusal
 from fabfile.config.model.service import Service, Services, desired_services
@@ -144,10 +144,10 @@ def test_rename_neither_reopens_nor_hides_findings(status: RepositoryStatus, inh
 
 def test_histories_of_two_volumes_are_never_mixed() -> None:
     def listing(*times: int) -> BackupListing:
-        return BackupListing(tuple(Backup("nearby", SnapshotInfo(id="", at=at)) for at in times))
+        return BackupListing(backups=tuple(Backup("nearby", SnapshotInfo(id="", at=at)) for at in times))
 
     assert plan_backup_copies("notes", listing(2, 4), listing(1, 2)) == ("nearby",)
     with refused(Refusal.VOLUME_NAME_TAKEN):
         plan_backup_copies("notes", listing(2, 4), listing(2, 3))
     with refused(Refusal.VOLUME_TRANSFER_BLOCKED):
-        plan_backup_copies("notes", BackupListing(errors={"nearby": "down"}), listing())
+        plan_backup_copies("notes", BackupListing(unreadable=(Unreadable("nearby", "down"),)), listing())

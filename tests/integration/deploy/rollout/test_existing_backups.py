@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from fabfile.backups.host_runs import HostRunError
+from fabfile.backups.model import Backup
 from fabfile.backups.repositories import RepositoryContents
-from fabfile.backups.restore_plan import Backup
 from fabfile.common.refusals import Refusal
 from fabfile.consul_client.kv import KvStore
 from fabfile.deploy.rollout.existing_backups import (

@@ -1,0 +1,90 @@
+"""Find and record the release commands that a restore undoes, so that the next deploy runs them again.
+
+The restore only writes an `UndoneRelease`, which no agent reads. Deleting the release's record instead would let the primary
+start the command at once, on a database whose operator may first want to fix the cause.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Mapping
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.applications import short_name
+from nexus_agents.protocol.assignments import ReleaseRecord, ReleaseState
+from nexus_agents.protocol.restores import UndoneRelease
+from nexus_agents.protocol.spec import ServiceSpec
+
+from ..volumes.operations import VolumeContext
+
+
+def dependent_services(volume: str, specs: Collection[ServiceSpec]) -> set[str]:
+    """Return the services that mount a volume, and those that use one of these, directly or through others."""
+    found = {(spec.app, name) for spec in specs if volume in spec.pinned_volumes for name in (spec.name, spec.entry_name)}
+    while more := {(spec.app, spec.name) for spec in specs if _uses(spec, found)} - found:
+        found |= more
+    return {name for _, name in found}
+
+
+def _uses(spec: ServiceSpec, services: Collection[tuple[str, str]]) -> bool:
+    """Return whether a service depends on one of these, or names it in its settings, as in a hand-written URL.
+
+    `services` has pairs of an application and a service. Another application's `db` is not the one that a URL names.
+    """
+    settings = (*spec.release, *spec.env.values(), *(part for parts in spec.secret_env.values() for part in parts))
+    words = set(re.findall(r"[\w-]+", " ".join(settings)))
+    return any(name in spec.depends_on or short_name(app, name) in words for app, name in services if app == spec.app)
+
+
+def _possible_clients(volume: str, specs: Collection[ServiceSpec]) -> set[str]:
+    """Return the services of the volume's application that name no database, but can have its address in a secret."""
+    apps = {spec.app for spec in specs if volume in spec.pinned_volumes}
+    stateful = {(spec.app, spec.entry_name) for spec in specs if spec.pinned_volumes}
+    candidates = (spec for spec in specs if spec.app in apps and (spec.secret_env or spec.files))
+    return {spec.name for spec in candidates if not _uses(spec, stateful - {(spec.app, spec.entry_name)})}
+
+
+def find_undone_releases(
+    volume: str, specs: Collection[ServiceSpec], records: Mapping[str, ReleaseRecord], at: float | None
+) -> dict[str, UndoneRelease]:
+    """Return the dependent services whose latest release command may not have ended before the restored data's time.
+
+    Args:
+        records: By service.
+        at: The time of the restored data in Unix seconds, or None if it is unknown, as for a file.
+    """
+    dependents, undone = dependent_services(volume, specs) | _possible_clients(volume, specs), {}
+    for spec in (spec for spec in specs if spec.name in dependents):
+        if record := records.get(spec.name):
+            # 0.6.0 did not record the end. Running a command once more is better than skipping it.
+            ended_at = record.ended_at or record.at + spec.release_timeout
+            if at is None or ended_at >= at or record.state is ReleaseState.RUNNING:
+                undone[spec.name] = UndoneRelease(started_at=record.at)
+        elif spec.release:  # its record can have been replaced by that of a version which never started
+            undone[spec.name] = UndoneRelease()
+    return undone
+
+
+def fetch_undone_releases(context: VolumeContext, volume: str, at: float | None) -> dict[str, UndoneRelease]:
+    """Call `find_undone_releases` with the cluster's records. Raises HostError."""
+    entries = context.kv_store.get_prefix(keys.RELEASES)
+    records = {e.key.removeprefix(keys.RELEASES): record for e in entries if (record := e.try_decode(ReleaseRecord))}
+    return find_undone_releases(volume, context.survey.specs, records, at)
+
+
+def list_undone_releases(context: VolumeContext, volume: str, at: float | None) -> tuple[str, ...]:
+    """Return the sorted services to name in a confirmation: those of `fetch_undone_releases` whose command has run."""
+    return tuple(sorted(name for name, undone in fetch_undone_releases(context, volume, at).items() if undone.started_at))
+
+
+def record_undone_releases(context: VolumeContext, volume: str, at: float | None) -> None:
+    """Store the result of `fetch_undone_releases`. Call it while the volume is held, before the switch. Raises HostError."""
+    for name, undone in fetch_undone_releases(context, volume, at).items():
+        context.kv_store.put(keys.UNDONE_RELEASES + name, undone)
+
+
+def describe_undone_releases(services: Collection[str]) -> list[str]:
+    """Return the warning for a confirmation, or none if `services` is empty."""
+    if not services:
+        return []
+    return [f"the restored data may lack the last release command of {', '.join(services)}; the next deploy runs it again"]
