@@ -56,11 +56,18 @@ from .host_paths import check_host_paths
 from .plan.application import application_warnings, check_application, plan_application, with_completed_release
 from .plan.model import ApplicationPlan, DeployPlan, Supply
 from .plan.observe import read_under_lock
-from .postgres import print_time_before_release, reconnect_previous_versions
+from .postgres import reconnect_previous_versions
 from .previous_versions import HISTORY_PREFIXES, retry_rollouts, save_previous_versions
 from .progress_views import ConsoleProgress
 from .publish import ApplicationChange, is_same_deploy, publish_application
-from .release_commands import find_failed_releases, retry_failed_releases
+from .recovery_time import print_time_before_release, upload_before_release
+from .release_commands import (
+    fetch_undone_releases,
+    find_failed_releases,
+    forget_repaired_releases,
+    plan_repeats,
+    retry_failed_releases,
+)
 from .rollout.existing_backups import guard_existing_backups
 from .rollout.new_managers import require_no_orphaned_workers
 from .supply import plan_docker_installs, supply_hosts
@@ -95,12 +102,14 @@ def prepare_application(
     record, ancestry = describe_checkout(release.services, published.records.get(services.app, ApplicationRecord()))
     plan = plan_application(cluster, release, expanded, facts=facts, record=record, supply=supply)
     active = [service for service in services if service.name not in published.stops]
-    failed = find_failed_releases(fleet.select(running_managers(cluster, facts)), active)
+    servers = fleet.select(running_managers(cluster, facts))
+    failed, undone = find_failed_releases(servers, active), fetch_undone_releases(servers, release.services, published)
     print_warnings(application_warnings(cluster, plan, expanded.published, time.time()))
     recovering = {name for name, stop in published.stops.items() if stop.for_recovery}  # their earlier versions are lost
     unavailable = [e for e in supply.artifacts.unavailable if e.need.is_current or e.need.service not in recovering]
     print_warnings(unavailable_warnings(unavailable), hidden_file_warnings(services))
-    return replace(plan, ancestry=ancestry, failed_releases=tuple(f.service for f in failed), absent_paths=absent_paths)
+    plan = replace(plan, ancestry=ancestry, failed_releases=tuple(f.service for f in failed), absent_paths=absent_paths)
+    return plan.with_undone_releases(undone)
 
 
 def apply_application(
@@ -139,9 +148,11 @@ def apply_application(
             _wait(fleet, delivered, awaited)
         except Exit:  # a failed version leaves files behind too
             print_time_before_release(fleet, delivered)
+            forget_repaired_releases(servers, plan.undone_releases)
             reconnect_previous_versions(fleet, servers, delivered, lock)
             _prune(fleet, deploy, delivered, lock, progress)
             raise
+        forget_repaired_releases(servers, plan.undone_releases)
         _report_forced_stops(fleet, delivered, time.monotonic() - published_at)
         retire_former_members(fleet, plan.databases.plans, print_message)
         _prune(fleet, deploy, delivered, lock, progress)
@@ -223,7 +234,9 @@ def _publish(
     servers = _servers(fleet, plan)
     state = read_under_lock(servers, lock, HISTORY_PREFIXES)  # again, because the delivery can take long
     store_service_files(servers, plan.supply.files, plan.secrets)
+    notice = partial(progress.notice, "services")
     if not plan.publishes:
+        upload_before_release(fleet, servers, plan.before, plan.releasing_services, notice)  # for a retry
         return
     workers = fleet.select(host for host in fleet.cluster.hosts_with_role("worker") if host.name in plan.facts)
     refuse_unplanned_risks(servers, deploy, state.values)
@@ -237,11 +250,13 @@ def _publish(
     first = plan.handover.interim or plan.after
     apply_setups(fleet, plan.databases.setups)
     save_previous_versions(servers, first.specs, state.entries)
+    upload_before_release(fleet, servers, plan.before, plan.releasing_services, notice)
     with guarded_by(lock.check):
-        writes = prepare_volumes(
+        volume_writes = prepare_volumes(
             fleet, servers, plan.databases.plans, plan.after.specs, state.published, partial(progress.notice, "databases")
         )
-        apply_password_changes(fleet, plan.databases.password_changes)  # last, because it locks out the running clients
+        apply_password_changes(fleet, plan.databases.password_changes)  # late, because it locks out the running clients
+    writes = (*volume_writes, *plan_repeats(servers, [plan.after.specs[name] for name in plan.undone_releases], notice))
     change = ApplicationChange(before=plan.before, after=first, services=plan.services, hosts=hosts, writes=writes)
     publish_application(fleet, servers, change, lock, state.entries)
 
@@ -262,7 +277,8 @@ def _retry_failures(servers: Sequence[Remote], plan: ApplicationPlan, lock: Appl
     if plan.retries:
         print_message(f"{', '.join(plan.retries)}: retrying the version that failed")
         retry_rollouts(servers, plan.retries)
-    unchanged = [name for name in plan.failed_releases if name not in plan.updated_services or name in plan.rollouts]
+    unchanged = {name for name in plan.failed_releases if name not in plan.updated_services or name in plan.rollouts}
+    unchanged -= {*plan.undone_releases}  # already requested
     retry_failed_releases(servers, [service for service in plan.services if service.name in unchanged])
 
 

@@ -49,8 +49,9 @@ from .plan.observe import fetch_adoptions, fetch_workload, observe_cluster
 from .plan.placement import check_placement, fit_handover
 from .plan.planner import published_after
 from .plan.resolve import check_identity
-from .postgres import apply_moves, plan_moves, print_time_before_release
+from .postgres import apply_moves, plan_moves
 from .progress_views import ConsoleProgress, JsonProgress, create_progress
+from .recovery_time import print_time_before_release
 from .rollout.execute import refuse_unlisted_primary
 
 

@@ -8,13 +8,10 @@ from dataclasses import replace
 
 from invoke.exceptions import Exit
 
-from nexus_agents.protocol import keys
-from nexus_agents.protocol.assignments import ReleaseRecord
 from nexus_agents.protocol.capacity import can_run_on, request_mb
 from nexus_agents.protocol.versions import with_current_settings
 
-from ..common.errors import HostError, OutdatedPlanError
-from ..common.formatting import format_exact_time
+from ..common.errors import OutdatedPlanError
 from ..common.polling import Attempts
 from ..config.model.application import application_in, with_application
 from ..config.model.postgres import MEMBERS, Database, find_databases
@@ -24,10 +21,9 @@ from ..config.model.versions import find_rollback_blocker
 from ..console.activity import Activity
 from ..console.output import print_message
 from ..consul_client.application_lock import ApplicationLock, application_lock
-from ..consul_client.kv import KvStore
 from ..facts.managers import running_managers
 from ..health.postgres.members import query_members
-from ..health.queries import fetch_services_health, manager_remotes
+from ..health.queries import fetch_services_health
 from ..postgres.operations import fetch_workers, with_disks
 from ..postgres.plan import DatabasePlan, DatabaseState, check_members_can_leave, fill_vacancies
 from ..ssh.fleet import Fleet
@@ -131,20 +127,3 @@ def reconnect_previous_versions(
         publish_application(fleet, servers, change, lock)
         with suppress(Exit):  # the deploy has already failed
             wait_for_services(fleet, plan.services, set(specs), updated=specs)
-
-
-def print_time_before_release(fleet: Fleet, plan: ApplicationPlan) -> None:
-    """After a failed deploy, print the last second before its release commands. No revert undoes a migration."""
-    volumes = [volume for volume, policy in plan.after.policies.items() if policy.continuous]
-    names = {*plan.updated_services, *plan.failed_releases, *(service.name for service in plan.new_services)}
-    if not (volumes and any(plan.after.specs[name].release for name in names)):
-        return
-    with suppress(HostError):
-        store = KvStore(manager_remotes(fleet))
-        records = ((store.read(keys.release_key(name), ReleaseRecord), plan.after.specs[name]) for name in names)
-        if times := [record.at for record, spec in records if record and record.revision == spec.revision]:
-            before = format_exact_time(int(min(times)) - 1)  # the database has another host's clock
-            print_message(f"note: the release command may have changed {', '.join(volumes)}, and nothing has undone that")
-            if plan.failed_releases or plan.retries:
-                print_message("note: this was a retry; the first attempt has printed an earlier time")
-            print_message(f"hint: the time before it is --at '{before}'; see docs/guides/point-in-time.md")

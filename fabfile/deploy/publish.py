@@ -155,6 +155,9 @@ def plan_writes(
     record = Put(record_key, application.record) if application.record else Delete(record_key)
     removed = change.before.service_names - application.service_names
     writes = (*change.writes, *(Delete(keys.STOPS + name) for name in published.stops if name in removed))
+    writes += tuple(
+        Delete(keys.UNDONE_RELEASES + n) for n, spec in change.before.specs.items() if n in removed and spec.release
+    )
     joining = (spec for name, spec in application.specs.items() if spec.is_member and name not in published.stops)
     writes += tuple(Put(keys.STOPS + spec.name, stop) for spec in joining if (stop := published.stops.get(spec.member_of)))
     return (*(Put(key, value, index=indexes.get(key, 0)) for key, value in values.items()), record, *writes)

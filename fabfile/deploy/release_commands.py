@@ -1,21 +1,27 @@
-"""Find, report and retry the release commands (`release` in services.yml) that failed."""
+"""Find the release commands (`release` in services.yml) that failed or that a restore has undone, and run them again."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.assignments import RELEASE_TIMEOUT_REASON, ReleaseRecord, ReleaseState
+from nexus_agents.protocol.assignments import RELEASE_TIMEOUT_REASON, ReleaseRecord, ReleaseState, repeat_request
+from nexus_agents.protocol.restores import UndoneRelease
+from nexus_agents.protocol.spec import ServiceSpec
 
 from ..common.errors import HostError
+from ..common.formatting import Reporter
 from ..config.model.service import Published, Service
 from ..console.output import print_message
-from ..consul_client.kv import KvEntry, KvStore
+from ..consul_client.kv import Delete, KvEntry, KvStore, Put
 from ..consul_client.published_services import read_published_services
+from ..health.agent_releases import fetch_releases
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from .failure_log import print_failure_log
+
+_FIRST_RELEASE_WITH_REPEATS = (0, 7)  # an older primary skips the command of a version that has instances
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +38,20 @@ class FailedReleaseCommand:
     reason: str
     revision: str
     index: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Undone:
+    """What a restore has recorded about a service, and its current release record, each with its ModifyIndex."""
+
+    marker: UndoneRelease
+    marker_index: int
+    record: ReleaseRecord | None
+    record_index: int
+
+    @property
+    def is_repaired(self) -> bool:
+        return self.marker.is_repaired_by(self.record)
 
 
 def fetch_failed_release_commands(servers: Sequence[Remote]) -> tuple[FailedReleaseCommand, ...]:
@@ -83,3 +103,63 @@ def find_failed_releases(servers: Sequence[Remote], services: Iterable[Service])
         return tuple(failure for failure in fetch_failed_release_commands(servers) if failure.service in names)
     except HostError:  # a first deploy, or the managers are unreachable, which is reported elsewhere
         return ()
+
+
+def fetch_undone_releases(servers: Sequence[Remote], services: Iterable[Service], published: Published) -> tuple[str, ...]:
+    """Return the services whose release command must run because of a restore, or none if Consul cannot be queried."""
+    names = [service.name for service in services if service.release]
+    # `recover` runs every release command anyway.
+    if not (names := [name for name in names if not ((stop := published.stops.get(name)) and stop.for_recovery)]):
+        return ()
+    try:
+        undone = _read_undone(KvStore(servers), names)
+    except HostError:  # a first deploy, or the managers are unreachable, which is reported elsewhere
+        return ()
+    return tuple(name for name, each in undone.items() if not each.is_repaired)
+
+
+def plan_repeats(servers: Sequence[Remote], specs: Sequence[ServiceSpec], report: Reporter) -> list[Put | Delete]:
+    """Return the writes that make the primary run these versions' release commands, unless one has succeeded meanwhile.
+
+    They belong in the transaction that publishes the versions, so that the primary never sees one without the other.
+
+    Raises:
+        HostError: No server responds.
+    """
+    if not specs:
+        return []
+    undone, writes = _read_undone(KvStore(servers), [spec.name for spec in specs]), list[Put | Delete]()
+    is_supported = all(release >= _FIRST_RELEASE_WITH_REPEATS for release in fetch_releases(servers).values())
+    for spec in (spec for spec in specs if spec.name in undone and not undone[spec.name].is_repaired):
+        key, each = keys.release_key(spec.name), undone[spec.name]
+        if each.record and each.record.state is ReleaseState.RUNNING:  # replacing its record would lose its result
+            if each.record.at <= each.marker.started_at:
+                report(f"warning: the release command of {spec.name} is still running; deploy again once it has ended")
+        elif is_supported:
+            writes.append(Put(key, repeat_request(spec.revision), index=each.record_index))
+        else:
+            writes += [Delete(key)] if each.record and each.record.revision == spec.revision else []
+            report(f"warning: if {spec.name} already runs this version, its release command needs: inv deploy --hosts all")
+    return writes
+
+
+def forget_repaired_releases(servers: Sequence[Remote], names: Collection[str]) -> None:
+    """Delete the restores' records of these services, if their release command has succeeded since. Raises HostError."""
+    store = KvStore(servers)
+    for name, each in _read_undone(store, names).items() if names else ():
+        if each.is_repaired:
+            store.delete(keys.UNDONE_RELEASES + name, index=each.marker_index)
+
+
+def _read_undone(store: KvStore, names: Collection[str]) -> dict[str, _Undone]:
+    entries, found = {entry.key: entry for entry in store.get_prefixes((keys.UNDONE_RELEASES, keys.RELEASES))}, {}
+    for name in names:
+        if marker := entries.get(keys.UNDONE_RELEASES + name):
+            record = entries.get(keys.release_key(name))
+            found[name] = _Undone(
+                marker=marker.try_decode(UndoneRelease) or UndoneRelease(),
+                marker_index=marker.index,
+                record=record.try_decode(ReleaseRecord) if record else None,
+                record_index=record.index if record else 0,
+            )
+    return found

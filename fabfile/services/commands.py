@@ -37,6 +37,7 @@ from ..deploy.file_edits import revert_on_failure
 from ..deploy.operations import DeployRequest, run_deploy
 from ..deploy.plan.observe import probe_when_unlocked
 from ..deploy.previous_versions import plan_service_rollback, supply_rollback
+from ..deploy.recovery_time import upload_before_release
 from ..deploy.wait import wait_for_services
 from ..facts.managers import reachable_managers
 from ..facts.paths import AGENT_ZIPAPP
@@ -263,6 +264,8 @@ def _resume(fleet: Fleet, service: ServiceHealth, *, detach: bool) -> None:
     names = changes.whole_service(application, name, "start")
     if service.is_stopped or service.is_stop_applied:
         record_change_start(f"resume {name}")
+        deferred = [name] if service.is_release_deferred else []
+        upload_before_release(fleet, manager_remotes(fleet), application, deferred, print_message)
         stops.resume_services(fleet, application, names, f"service.start {name}")
         print_message(f"{name} is resumed" + "; it runs at its next scheduled time" * bool(service.job))
     elif service.desired != 0:

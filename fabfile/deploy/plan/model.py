@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
@@ -163,6 +163,7 @@ class ApplicationPlan:
         backup_changes: Likewise for the backup policies.
         rollouts: The unfinished and failed rollouts of the desired versions, by service.
         failed_releases: The services whose release command has failed, and runs again.
+        undone_releases: The services whose release command runs again, because a restore may have undone it.
         ancestry: How the checkout relates to the deployed commit.
         handover: The routes that move to another service.
         absent_paths: The host paths that the deploy unmounts, and that no worker has.
@@ -178,6 +179,7 @@ class ApplicationPlan:
     supply: Supply = field(default_factory=Supply)
     rollouts: Mapping[str, Rollout] = field(default_factory=dict)
     failed_releases: tuple[str, ...] = ()
+    undone_releases: tuple[str, ...] = ()
     ancestry: Ancestry = Ancestry.CURRENT
     handover: Handover = field(default_factory=Handover)
     absent_paths: frozenset[str] = frozenset()
@@ -228,6 +230,17 @@ class ApplicationPlan:
         )
         resumed = (name for name, record in self.rollouts.items() if record.state is not RolloutState.MONITORING)
         return frozenset((*changed, *resumed))
+
+    @property
+    def releasing_services(self) -> frozenset[str]:
+        """The services whose release command this deploy may start."""
+        names = {*self.updated_services, *self.failed_releases, *self.undone_releases, *(s.name for s in self.new_services)}
+        return frozenset(name for name in names if self.after.specs[name].release)
+
+    def with_undone_releases(self, names: tuple[str, ...]) -> ApplicationPlan:
+        """Return the plan that also repeats the release commands of these services."""
+        lines = (f"~ {name} (its release command runs again, because of a restore)" for name in names)
+        return replace(self, undone_releases=names, changes=(*self.changes, *lines))
 
     def with_members(self, names: Collection[str]) -> set[str]:
         """Return these services, and the members of the databases among them."""

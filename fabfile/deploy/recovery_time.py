@@ -1,0 +1,105 @@
+"""Keep the time before a release command restorable, and print it after a failed deploy. No revert undoes a migration."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.assignments import ReleaseRecord
+from nexus_agents.protocol.codec import try_decode
+from nexus_agents.protocol.ownership import ORIGINAL, Ownership
+from nexus_agents.protocol.timing import format_duration
+from nexus_agents.protocol.volumes import VolumePlacement
+
+from ..backups.model import Archives, Unreadable
+from ..backups.recovery_points import last_restore_between, nearest_times
+from ..backups.releases import dependent_services
+from ..backups.repositories import load_keyring, read_archives, upload_wal
+from ..common.concurrency import collect_within
+from ..common.errors import NexusError
+from ..common.formatting import Reporter, format_exact_time
+from ..config.model.application import ApplicationState
+from ..console.output import print_message
+from ..consul_client.kv import KvStore, values_by_key
+from ..health.queries import manager_remotes
+from ..ssh.fleet import Fleet
+from ..ssh.remote import Remote
+from .plan.model import ApplicationPlan
+
+UPLOAD_TIMEOUT = 30.0  # seconds; a destination that is down must not block a deploy
+_GUIDE = "docs/guides/point-in-time.md"
+
+
+def upload_before_release(
+    fleet: Fleet, servers: Sequence[Remote], application: ApplicationState, services: Collection[str], report: Reporter
+) -> None:
+    """Upload the WAL of the application's databases, if the release command of any of `services` is about to start.
+
+    A migration can write more WAL than its server retains, and so displace the WAL from before it. A failed upload is
+    only reported.
+
+    Raises:
+        HostError: No server responds.
+    """
+    policies = {volume: policy for volume, policy in application.policies.items() if policy.continuous}
+    if not (services and policies):
+        return
+    values = values_by_key(KvStore(servers).get_prefixes((keys.OWNERSHIP, keys.VOLUMES)))
+    if not (try_decode(Ownership, values.get(keys.OWNERSHIP)) or ORIGINAL).is_owner:
+        return
+
+    def upload(volume: str) -> None:
+        placement = try_decode(VolumePlacement, values.get(keys.volume_key(volume)))
+        if placement and placement.host in fleet.remotes:
+            upload_wal(fleet[placement.host], volume, policies[volume].destinations, report, UPLOAD_TIMEOUT)
+
+    collect_within(policies, upload, UPLOAD_TIMEOUT + 1)
+
+
+def print_time_before_release(fleet: Fleet, plan: ApplicationPlan) -> None:
+    """After a failed deploy, print the last time before its release commands to which each database can be restored."""
+    volumes = [volume for volume, policy in plan.after.policies.items() if policy.continuous]
+    if not (volumes and plan.releasing_services):
+        return
+    # A command can also reach a database without declaring it, for example through a secret.
+    volumes = [v for v in volumes if dependent_services(v, plan.after.specs.values()) & plan.releasing_services] or volumes
+    servers = manager_remotes(fleet)
+    with suppress(NexusError):  # the deploy's own error matters more
+        store = KvStore(servers)
+        records = ((store.read(keys.release_key(n), ReleaseRecord), plan.after.specs[n]) for n in plan.releasing_services)
+        if not (times := [r.at for r, spec in records if r and r.at and r.revision == spec.revision]):
+            return
+        print_message(f"note: the release command may have changed {', '.join(volumes)}, and nothing has undone that")
+        if plan.failed_releases or (plan.retries and not plan.undone_releases):
+            print_message("note: this was a retry; the first attempt has printed an earlier time")
+        before = int(min(times)) - 1  # the database has another host's clock
+        for volume in volumes:
+            archives, unreadable = _read_archives(fleet, plan, volume)
+            if nearest_times(archives, before)[0] != before and not unreadable:  # it started a while after the upload
+                upload_before_release(fleet, servers, plan.after, plan.releasing_services, print_message)
+                archives, unreadable = _read_archives(fleet, plan, volume)
+            for line in describe_time_before(volume, archives, unreadable, before):
+                print_message(line)
+
+
+def _read_archives(fleet: Fleet, plan: ApplicationPlan, volume: str) -> tuple[Archives, list[Unreadable]]:
+    keyring, used = load_keyring(fleet.cluster), plan.after.policies[volume].destinations
+    manager = min(manager_remotes(fleet), key=lambda remote: remote.host.name not in plan.facts or remote.is_disconnected)
+    destinations = {name: destination for name, destination in keyring.destinations.items() if name in used}
+    return read_archives(manager, replace(keyring, destinations=destinations), volume)
+
+
+def describe_time_before(volume: str, archives: Archives, unreadable: Sequence[Unreadable], at: float) -> list[str]:
+    """Return the lines that name the last restorable time up to `at`, or say that there is none."""
+    nearest, _ = nearest_times(archives, at)
+    lines = [] if nearest == at else [f"warning: {each.text}" for each in unreadable]
+    if nearest is None or last_restore_between(archives, nearest, at):
+        problem = f"found no time before it to which {volume} can be restored; it started after {format_exact_time(at)}"
+        return [*lines, f"warning: {problem}", f"hint: inv volume.backups {volume} lists the dumps"]
+    if nearest != at:
+        missing = format_duration(math.ceil(at - nearest))
+        lines.append(f"warning: the continuous backup of {volume} lacks about {missing} of the time before it")
+    return [*lines, f"hint: {volume} can be restored to before it with --at '{format_exact_time(nearest)}'; see {_GUIDE}"]
