@@ -50,7 +50,7 @@ def test_killed_recovery_continues_and_returns_to_the_last_upload(fresh_lab: Lab
         database.sql("CREATE TABLE migrations (id serial)")
         database.deploy(uploader=UPLOADER | {"release": MIGRATION})
         (tmp_path / "password").write_text("set-but-never-deployed")
-        lab.inv_ok("secrets.set", "DB_PASSWORD", "--file", str(tmp_path / "password"))
+        lab.inv_ok("secrets.set", "DB_PASSWORD", "--file", str(tmp_path / "password"), "--yes")
         lab.inv_ok("secrets.export", *export)
         lab.run("w1", f"echo photo >{VOLUMES}/uploads/photo")
         lab.inv_ok("volume.backup", "uploads", "--yes")
