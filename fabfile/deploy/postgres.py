@@ -9,7 +9,8 @@ from dataclasses import replace
 from invoke.exceptions import Exit
 
 from nexus_agents.protocol.capacity import can_run_on, request_mb
-from nexus_agents.protocol.versions import with_current_settings
+from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.versions import ServiceVersions, with_current_settings
 
 from ..common.errors import OutdatedPlanError
 from ..common.polling import Attempts
@@ -114,12 +115,10 @@ def reconnect_previous_versions(
     if not plan.databases.password_changes:
         return
     specs, states = {}, fetch_services_health(servers).services
+    versions = read_under_lock(servers, lock).published.versions or ServiceVersions()
     for name in (s.name for s in states if s.is_reverted or s.postponed_reason or not s.is_converged):
-        old, new = plan.before.specs.get(name), plan.after.specs.get(name)
-        if old and new and not (new.engine or find_rollback_blocker(new, old)):
-            spec = with_current_settings(old, new)
-            if spec.revision not in (old.revision, new.revision):
-                specs[name] = spec
+        if (new := plan.after.specs.get(name)) and (spec := with_new_secrets(new, versions)):
+            specs[name] = spec
     if specs:
         print_message(f"{', '.join(specs)}: restarting the previous version with the database's new password")
         current = fetch_application(servers, plan.after.name)
@@ -127,3 +126,18 @@ def reconnect_previous_versions(
         publish_application(fleet, servers, change, lock)
         with suppress(Exit):  # the deploy has already failed
             wait_for_services(fleet, plan.services, set(specs), updated=specs)
+
+
+def with_new_secrets(failed: ServiceSpec, versions: ServiceVersions) -> ServiceSpec | None:
+    """Return the version that runs in place of a failed one, with the secrets of the failed one. None if that cannot help.
+
+    That is not always the version that was published before, which may have failed too. The result has no release
+    command, because the failed version may have migrated the schema beyond what the older code knows.
+    """
+    running = versions.running_instead_of(failed)
+    if running is None or failed.engine or find_rollback_blocker(failed, running):
+        return None
+    spec = with_current_settings(running, failed)
+    if spec.revision == running.revision:  # its secrets are unchanged, or it uses other ones
+        return None
+    return replace(spec, release=(), awaited_releases=())

@@ -29,6 +29,7 @@ class ServiceVersions:
 
     Attributes:
         active: Those that the primary may start: the desired, assigned and approved ones, and the targets of reverts.
+        started: Those of `active` that have ended their wait: the assigned instances, and then the approved versions.
         previous: The targets of `service.rollback`.
         rollouts: The primary's records, by service. A record may belong to a revision that is no longer desired.
     """
@@ -36,11 +37,20 @@ class ServiceVersions:
     active: tuple[ServiceSpec, ...] = ()
     previous: tuple[ServiceSpec, ...] = ()
     rollouts: Mapping[str, Rollout] = field(default_factory=dict)
+    started: tuple[ServiceSpec, ...] = ()
 
     @property
     def specs(self) -> tuple[ServiceSpec, ...]:
         """One spec per version."""
         return tuple({(s.name, s.revision, s.static_sha256): s for s in (*self.previous, *self.active)}.values())
+
+    def running_instead_of(self, desired: ServiceSpec) -> ServiceSpec | None:
+        """Return the last version that worked, if the desired one has failed or has not started. None if there is none."""
+        record = self.rollouts.get(desired.name)
+        if record and record.revision == desired.revision:
+            return record.previous
+        others = (s for s in self.started if s.name == desired.name and s.revision != desired.revision)
+        return next((spec.unassigned() for spec in others if not (spec.unverified or spec.is_job_run)), None)
 
 
 def parse_service_versions(values: Mapping[str, bytes]) -> ServiceVersions | None:
@@ -54,13 +64,11 @@ def parse_service_versions(values: Mapping[str, bytes]) -> ServiceVersions | Non
         desired = decode(DesiredServices, values[keys.DESIRED_SERVICES])
         desired.require_complete()
         rollouts = records(Rollout, keys.ROLLOUTS)
-        active = (
-            *records(ServiceSpec, keys.APPROVED_VERSIONS).values(),
-            *(record.previous for record in rollouts.values()),
-            *_assigned_specs(values),
-            *desired.services.values(),
-        )
-        return ServiceVersions(active, tuple(records(ServiceSpec, keys.PREVIOUS_VERSIONS).values()), rollouts)
+        approved, assigned = records(ServiceSpec, keys.APPROVED_VERSIONS).values(), tuple(_assigned_specs(values))
+        reverts = (record.previous for record in rollouts.values())
+        active = (*approved, *reverts, *assigned, *_release_specs(values), *desired.services.values())
+        previous = tuple(records(ServiceSpec, keys.PREVIOUS_VERSIONS).values())
+        return ServiceVersions(active, previous, rollouts, started=(*assigned, *approved))
     except (KeyError, ValueError):
         return None
 
@@ -72,7 +80,11 @@ def _assigned_specs(values: Mapping[str, bytes]) -> Iterator[ServiceSpec]:
             assignment = decode(Assignment, value)
             assignment.require_complete()
             yield from assignment.services.values()
-        elif key == keys.release_assignment_key(host):
+
+
+def _release_specs(values: Mapping[str, bytes]) -> Iterator[ServiceSpec]:
+    for key, value in values.items():
+        if key == keys.release_assignment_key(key.removeprefix(keys.ASSIGNMENTS).partition("/")[0]):
             commands = decode(ReleaseAssignment, value)
             commands.require_complete()
             yield from (release.spec for release in commands.releases.values())
