@@ -24,7 +24,7 @@ from ..config.inventory.registries import has_local_image
 from ..config.model.cluster import Host
 from ..config.model.image import LocalImage, docker_arch, host_arch
 from ..config.model.service import Published, Service, Services
-from ..config.model.versions import version_digest
+from ..config.model.versions import differs_only_in_digest, version_digest
 from ..facts.model import Facts
 
 _SOURCE_DIRECTORIES = {"source": "/var/lib/nexus-releases", "static": "/var/lib/nexus-static"}
@@ -81,20 +81,24 @@ def with_rolled_back_versions(services: Services, published: Published) -> Servi
 
     def apply_rollback(service: Service) -> Service:
         spec = published.services.get(service.name)
-        reverted = spec.rolled_back_from if spec else None
-        return (
-            replace(service, rollback_spec=spec)
-            if reverted and reverted.version == version_digest(service.spec())
-            else service
-        )
+        if not (spec and spec.rolled_back_from):
+            return service
+        described = version_digest(spec) if _keeps_digest(service, spec) else spec.rolled_back_from.version
+        return replace(service, rollback_spec=spec) if described == version_digest(service.spec()) else service
 
     return replace(services, entries=tuple(apply_rollback(service) for service in services))
+
+
+def _keeps_digest(service: Service, rolled_back: ServiceSpec) -> bool:
+    """Return whether a rollback has only restored the digest of the service's tag, which then lasts until `--pull`."""
+    rejected = rolled_back.rolled_back_from
+    return service.pull != "always" and rejected is not None and differs_only_in_digest(rolled_back, rejected)
 
 
 def rollback_warnings(services: Services) -> Iterator[str]:
     """Yield a warning for each service that a rollback keeps at an older version than services.yml specifies."""
     for service in services:
-        if service.rollback_spec is not None:
+        if service.rollback_spec is not None and not _keeps_digest(service, service.rollback_spec):
             yield (
                 f"{service.name} stays at its previous version because services.yml still specifies the rolled-back one; "
                 f"change it, or undo the rollback: inv service.rollback {service.name}"

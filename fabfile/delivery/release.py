@@ -24,7 +24,7 @@ from .model import eligible_hosts, with_rolled_back_versions
 from .registry_images import with_registry_architectures
 from .resolve_images import resolve_service_images
 from .source_variants import build_source_variants
-from .tags import pin_tags
+from .tags import pin_tags, without_rejected_digests
 from .variants import Variants, images_of
 
 _SERVER_SCRIPTS = {"server.sh": "nexus-postgres-{}.sh", "backup.sh": "nexus-postgres-backup-{}.sh"}  # with the recipe
@@ -65,8 +65,9 @@ def build_release(
     """
     packed = build_and_pack_sources(fleet.cluster, services, report)
     with_sources = build_source_variants(fleet.cluster, packed, facts, published, report)
-    with_images, images = resolve_service_images(fleet, with_sources, facts, published, report)
-    with_scripts = with_server_scripts(with_images, published)
+    accepted = without_rejected_digests(published)
+    with_images, images = resolve_service_images(fleet, with_sources, facts, accepted, report)
+    with_scripts = with_server_scripts(with_images, accepted)
     final = with_rolled_back_versions(with_secret_digests(_with_shared_builds(with_scripts), secrets), published)
     release = Release(final, images, _find_unresolved_tags(fleet, final, facts, published))
     specs = (spec for spec in (*(published.needed or ()), *published.services.values()) if not spec.unverified)

@@ -11,12 +11,14 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
+from nexus_agents.protocol.rollouts import running_spec
 from nexus_agents.protocol.spec import RolledBackVersion, ServiceSpec
 
 from ..common.errors import NexusError, parsing_host_data
 from ..common.formatting import Reporter, join_truncated
 from ..config.inventory.registries import has_local_image
 from ..config.model.service import Published, Service, Services, is_skipped_by_pull
+from ..config.model.versions import as_rolled_back, differs_only_in_digest, is_same_tag, without_rollback_marker
 from ..console.verbosity import is_verbose
 from ..facts.model import Facts
 from ..ssh.fleet import Fleet, for_each_host
@@ -96,6 +98,23 @@ def pin_tags(
         report(f"--pull skips services with a writable volume: {', '.join(skipped)}")
         report("hint: a tag can move to a new major version; to update them, change the tag or set pull: always")
     return replace(services, entries=tuple(entries)), tuple(summary)
+
+
+def without_rejected_digests(published: Published) -> Published:
+    """Return the published state as if each rejected move of a tag had never been deployed.
+
+    services.yml does not name a digest, so the operator cannot take such a change back there. A reverted database keeps its
+    image whatever else has changed, because `--pull` also updates its programs, and each retry would stop it.
+    """
+
+    def restore(spec: ServiceSpec) -> ServiceSpec:
+        if spec.rolled_back_from and differs_only_in_digest(spec, spec.rolled_back_from):
+            return without_rollback_marker(spec)
+        running = running_spec(spec, published.versions.rollouts.get(spec.name) if published.versions else None)
+        is_database_update = bool(spec.engine) and running.image != spec.image and is_same_tag(running.image, spec.image)
+        return running if is_database_update or differs_only_in_digest(running, as_rolled_back(spec)) else spec
+
+    return replace(published, services={name: restore(spec) for name, spec in published.services.items()})
 
 
 def _has_tag(service: Service) -> bool:

@@ -41,13 +41,26 @@ def version_digest(spec: ServiceSpec) -> str:
 
 def build_rollback_spec(current: ServiceSpec, before: ServiceSpec) -> ServiceSpec:
     """Return the spec that replaces the current version with the previous one. Repeating this changes nothing."""
-    marker = current.rolled_back_from or RolledBackVersion(
-        version=version_digest(current),
-        image=current.image,
-        image_ids=current.image_ids,
-    )
+    marker = current.rolled_back_from or as_rolled_back(current)
     spec = with_current_settings(before, current)
     return spec if version_digest(spec) == marker.version else replace(spec, rolled_back_from=marker)
+
+
+def differs_only_in_digest(spec: ServiceSpec, other: RolledBackVersion) -> bool:
+    """Return whether the other version is the same, except that its registry tag stood for another image."""
+    if not is_same_tag(spec.image, other.image) or (spec.image, spec.image_ids) == (other.image, other.image_ids):
+        return False
+    return version_digest(replace(spec, image=other.image, image_ids=other.image_ids)) == other.version
+
+
+def is_same_tag(image: str | None, other: str | None) -> bool:
+    """Return whether two pinned images have the same tag. The tag of a built image is its digest, so it never moves."""
+    return bool(image and other and image.partition("@")[0] == other.partition("@")[0])
+
+
+def as_rolled_back(spec: ServiceSpec) -> RolledBackVersion:
+    """Return the record that identifies a rejected version."""
+    return RolledBackVersion(version=version_digest(spec), image=spec.image, image_ids=spec.image_ids)
 
 
 def without_rollback_marker(spec: ServiceSpec) -> ServiceSpec:

@@ -32,7 +32,9 @@ from fabfile.deploy.plan.model import Supply
 from fabfile.deploy.progress_views import ConsoleProgress
 from fabfile.ssh.fleet import Fleet
 from fabfile.workspace.vault.service_secrets import require_secrets, set_secret
+from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.versions import ServiceVersions
 from tests.support.hosts.fake_programs import script_with_fakes
 from tests.support.hosts.loopback_sshd import make_remote, sshd
 from tests.support.messages import make_spec
@@ -321,6 +323,38 @@ def test_rolled_back_tag_keeps_its_digest(dockers: DockerPair, monkeypatch: pyte
     answer_lookups(monkeypatch, OLD, NEW)
     good, bad = deploy(dockers, "image: 'app:1'"), deploy(dockers, "image: 'app:2'")
     assert deploy(dockers, "image: 'app:2'", build_rollback_spec(bad, good)) == bad
+
+
+def release(dockers: DockerPair, fields: str, published: Published, *, pull: bool = False) -> ServiceSpec:
+    services = parser.parse_services(f"services: {{web: {{{fields}}}}}", dockers.local / "services.yml")
+    facts = {"m1": bare_facts(docker="ready")}
+    built = build_release(dockers.fleet, replace(services, pulled_at=int(pull)), facts, published, SECRETS, print)
+    return built.services.service("web").spec()
+
+
+def reverted(bad: ServiceSpec, good: ServiceSpec) -> Published:
+    record = Rollout(revision=bad.revision, state=RolloutState.REVERTED, previous=good)
+    return Published(services={"web": bad}, versions=ServiceVersions(rollouts={"web": record}))
+
+
+@pytest.mark.parametrize("is_rollback", [True, False])
+def test_rejected_digest_returns_only_with_pull(
+    dockers: DockerPair, monkeypatch: pytest.MonkeyPatch, is_rollback: bool
+) -> None:
+    answer_lookups(monkeypatch, OLD, NEW, NEW)
+    good = release(dockers, "image: app", Published())
+    bad = release(dockers, "image: app", Published(services={"web": good}), pull=True)
+    rejected = Published(services={"web": build_rollback_spec(bad, good)}) if is_rollback else reverted(bad, good)
+    assert release(dockers, "image: app", rejected) == (rejected.services["web"] if is_rollback else good)
+    assert release(dockers, "image: app, env: {A: b}", rejected).image == f"app@{OLD}"
+    assert release(dockers, "image: app", rejected, pull=True) == bad
+
+
+def test_reverted_version_with_other_changes_is_retried(dockers: DockerPair, monkeypatch: pytest.MonkeyPatch) -> None:
+    answer_lookups(monkeypatch, OLD, NEW)
+    good = release(dockers, "image: app", Published())
+    bad = release(dockers, "image: app, env: {A: b}", Published(services={"web": good}), pull=True)
+    assert release(dockers, "image: app, env: {A: b}", reverted(bad, good)) == bad
 
 
 def test_image_without_a_registry_is_pinned_on_each_worker(dockers: DockerPair, monkeypatch: pytest.MonkeyPatch) -> None:
