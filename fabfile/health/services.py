@@ -135,6 +135,21 @@ class HeldVolume:
 
 
 @dataclass(frozen=True, slots=True)
+class RunningRelease:
+    """A release command that is running. Times are Unix seconds.
+
+    Attributes:
+        times_out_at: Its earliest timeout, or 0 if that is unknown. The timeout does not include an image pull.
+        is_current: Whether it is the command of the desired version.
+    """
+
+    host: str
+    started_at: float
+    times_out_at: float
+    is_current: bool
+
+
+@dataclass(frozen=True, slots=True)
 class ServiceHealth:
     """The health of one service.
 
@@ -143,6 +158,7 @@ class ServiceHealth:
         backoff_hosts: (host, reason) for each worker where it failed. Placement avoids these for a few minutes.
         waiting_reason: Why it cannot run yet, such as the host of its volume being down. Otherwise empty.
         release_command_host: The host that is running the release command of its new version, or empty.
+        running_release: The release command that its new version waits for, which can be an earlier version's.
         job: Set if the service has a schedule. A job has runs instead of instances.
         is_static: Whether it is a static site, which the load balancers serve without instances.
         shortfall: How many desired instances cannot be placed while hosts are drained.
@@ -188,6 +204,7 @@ class ServiceHealth:
     is_stop_applied: bool = False
     is_release_deferred: bool = False
     is_release_repeating: bool = False
+    running_release: RunningRelease | None = None
     deferred_by: str = ""
     server_errors: ResponseCount | None = None
     has_disposable_volume: bool = False

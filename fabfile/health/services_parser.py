@@ -35,7 +35,7 @@ from ..placement.capacity import Workload
 from .jobs import parse_jobs
 from .maintenance import parse_drained_hosts, parse_drill_hold, parse_pauses
 from .network import parse_network_health
-from .services import HeldVolume, InstanceHealth, RecentRestarts, ServiceHealth, ServicesHealth
+from .services import HeldVolume, InstanceHealth, RecentRestarts, RunningRelease, ServiceHealth, ServicesHealth
 from .updates import Update, parse_updates
 
 T = TypeVar("T")
@@ -140,6 +140,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
                 waiting_reason="" if update.is_postponed else reason,
                 postponed_reason=reason if update.is_postponed else "",
                 release_command_host=_release_command_host(spec, release),
+                running_release=_running_release(spec, release),
                 job=jobs.get(name),
                 is_static=spec is not None and spec.is_static_site and bool(spec.static_sha256),
                 shortfall=min(as_count(requests.missing_replicas.get(name)), count or 0),
@@ -294,6 +295,13 @@ def _release_command_host(spec: ServiceSpec | None, release: ReleaseRecord | Non
     if spec and release and release.state is ReleaseState.RUNNING and release.revision == spec.revision:
         return sanitize_line(release.host)
     return ""
+
+
+def _running_release(spec: ServiceSpec | None, release: ReleaseRecord | None) -> RunningRelease | None:
+    if not (spec and release and release.state is ReleaseState.RUNNING and _needs_release(spec, release)):
+        return None
+    times_out_at = release.at + release.spec.release_timeout if release.spec else 0
+    return RunningRelease(sanitize_line(release.host), release.at, times_out_at, release.revision == spec.revision)
 
 
 def _backoff_hosts(all_failures: object, service: str) -> tuple[tuple[str, str], ...]:

@@ -11,6 +11,7 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.network import TableVersion
 from nexus_agents.protocol.reports import InstanceState, WaitReason
 from nexus_agents.protocol.rollouts import RolloutState
+from nexus_agents.protocol.timing import format_duration
 
 from ..common.errors import HostError
 from ..common.formatting import join_truncated
@@ -34,6 +35,7 @@ _FETCH_GRACE = 60.0  # seconds after a fetch in which a host tries another origi
 _ROUTING_NOTICE_DELAY = 3.0  # seconds before that wait is reported
 _CHECK_NOTICE_DELAY = 5.0  # seconds before a failing check is reported; it fails briefly during every start
 _CHECK_NOTICE_INTERVAL = 15.0  # seconds between such reports, because the output may differ each time
+_OWN_RELEASE_AGE = 30.0  # seconds; a release command that is older when it is first seen is another deploy's
 _MAX_LISTED_SERVICES = 4  # about as many as fit in 80 columns
 
 
@@ -74,6 +76,27 @@ class _CheckNotices:
                 self._due[name] = now + _CHECK_NOTICE_INTERVAL
                 self._shown.add(line)
                 yield line
+
+
+class _EarlierReleases:
+    """Reports each release command that another deploy has started. It may be migrating, so it is never ended unasked."""
+
+    def __init__(self) -> None:
+        self._seen: set[tuple[str, float]] = set()  # (service, its start)
+
+    def update(self, services: list[ServiceHealth], now: float) -> Iterator[str]:
+        """Yield the new lines. `now` is the Unix time in seconds."""
+        for service in services:
+            if not (release := service.running_release) or (service.name, release.started_at) in self._seen:
+                continue
+            self._seen.add((service.name, release.started_at))
+            if release.is_current and now - release.started_at < _OWN_RELEASE_AGE:
+                continue
+            left = format_duration(max(1.0, release.times_out_at - now))
+            limit = f", which times out in about {left}" if release.times_out_at else ""
+            yield f"{service.name} is waiting for an earlier release command on {release.host}{limit}"
+            stop = f"systemctl stop {keys.release_unit(service.name)}"
+            yield f"if it is safe to interrupt, to end it now: inv host.exec {release.host} -- {stop}"
 
 
 class _Fetches:
@@ -177,7 +200,7 @@ def wait_until_converged(
     attempts: set[tuple[str, bool, int]] = set()
     converged: tuple[float, TableVersion] | None = None  # since when, and with which table; jobs keep changing it
     readings, notices, fetches = poll_services(fleet), _CheckNotices(), _Fetches(report)
-    members = _WaitingMembers()
+    members, releases = _WaitingMembers(), _EarlierReleases()
     while True:
         health = next(readings)
         observe(health)
@@ -195,6 +218,8 @@ def wait_until_converged(
         # An unready member explains why its proxy fails its check.
         explained = {spec.member_of for s in services if not s.passing and (spec := health.workload.specs.get(s.name))}
         for line in notices.update([s for s in services if s.name not in explained], time.monotonic()):
+            report(line)
+        for line in releases.update(services, time.time()):
             report(line)
         if converged:
             if not pending:
@@ -226,7 +251,7 @@ def wait_until_converged(
 
 def _is_preparing(service: ServiceHealth) -> bool:
     """Return whether a start waits for a release command, an image pull or a backup."""
-    return bool(service.release_command_host) or any(
+    return bool(service.release_command_host or service.running_release) or any(
         i.state == InstanceState.PULLING or i.wait_reason is WaitReason.BACKUP for i in service.instances
     )
 
@@ -268,6 +293,8 @@ def _describe_progress(service: ServiceHealth) -> str:
         counts = f"{service.name} {min(total, sum(i.passing and i.current for i in service.instances))}/{total} updated"
     if service.release_command_host:
         return f"{counts} (release command running on {service.release_command_host})"
+    if service.running_release:
+        return f"{counts} (earlier release command running on {service.running_release.host})"
     if service.shortage:
         return f"{counts} (waiting for capacity)"
     if service.awaits and not service.waiting_reason:

@@ -98,6 +98,7 @@ ALL_HOSTS = "all"  # in place of a host name in `pause_key`; no host can have th
 ORCHESTRATOR_SERVICE = "nexus-orchestrator"
 ORCHESTRATOR_CHECK = f"service:{ORCHESTRATOR_SERVICE}"
 CATALOG_NODE = "nexus.instances"  # an external node that lists the instances; no host can have this name
+RELEASE_UNIT_PREFIX = "nexus-release-"
 SERVICES_SLICE = "nexus.slice"  # the systemd slice of all instances
 INSTANCE_PREFIX = "nexus-svc-"
 
@@ -306,6 +307,11 @@ def slot_of(instance: str) -> int:
     """Return the slot in an instance's name, or 1 if it has none."""
     suffix = instance.partition(".")[2]
     return int(suffix) if suffix.isdecimal() else 1
+
+
+def release_unit(service: str) -> str:
+    """Return the name of the systemd unit that runs a service's release command."""
+    return f"{RELEASE_UNIT_PREFIX}{service}.service"
 
 
 def instance_id(instance: str) -> str:

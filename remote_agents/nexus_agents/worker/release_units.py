@@ -13,13 +13,13 @@ from pathlib import Path
 
 from ..common.atomic_files import write_atomically
 from ..protocol.assignments import RELEASE_TIMEOUT_REASON, ReleaseState
+from ..protocol.keys import RELEASE_UNIT_PREFIX, release_unit
 from ..protocol.spec import ServiceSpec
 from .health.failure_reason import explain, read_log
 from .systemd import allow_new_volumes, systemctl
 from .units.one_off import clean_up_one_off, prepare_one_off, render_one_off_unit
 from .units.service import UNIT_DIR
 
-UNIT_PREFIX = "nexus-release-"
 RUN_KEY = "X-Nexus-Run="
 NOT_STARTED_REASON = "did not start or was stopped"
 _PROPERTIES = "Id,ActiveState,Result,ExecMainStatus,Job"
@@ -39,11 +39,6 @@ class ReleaseRun:
     state: ReleaseState
     reason: str = ""
     not_started: bool = False
-
-
-def release_unit(service: str) -> str:
-    """Return the name of the unit that runs a service's release command."""
-    return f"{UNIT_PREFIX}{service}.service"
 
 
 def one_off_name(service: str) -> str:
@@ -89,7 +84,7 @@ def list_runs() -> dict[str, ReleaseRun]:
     for block in systemctl("show", "--property", _PROPERTIES, *ids).split("\n\n"):
         properties = dict(line.partition("=")[::2] for line in block.splitlines())
         if (unit := properties.get("Id", "")) in ids:
-            runs[unit.removeprefix(UNIT_PREFIX).removesuffix(".service")] = parse_run(ids[unit], properties)
+            runs[unit.removeprefix(RELEASE_UNIT_PREFIX).removesuffix(".service")] = parse_run(ids[unit], properties)
     return runs
 
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.e2e.support.lab import eventually, service_host
 from tests.e2e.support.postgres import CLIENT, SECONDS, Postgres
 from tests.e2e.support.recovery_points import Single, single_server
 from tests.e2e.support.workloads import set_secret
@@ -38,3 +39,19 @@ def test_running_version_gets_the_new_password_without_its_migration(single: Sin
     result = lab.inv("service.deploy", "--yes", timeout=SECONDS)
     assert (result.returncode, "restarting the previous version" in result.stderr) == (1, True), result.stderr
     assert lab.inv_ok("service.exec", "app", "--", "sh", "-c", PSQL, "SELECT count(*) FROM second").split()[0] == "0"
+
+
+def test_fix_names_the_hung_migration_and_how_to_end_it(single: Single) -> None:
+    lab, hung = single.database.lab, "SELECT count(*) FROM pg_stat_activity WHERE query = 'SELECT pg_sleep(3600)'"
+    configure(single, "SELECT pg_sleep(3600)")
+    with lab.start_inv("service.deploy", "--yes") as deploy:
+        eventually(lambda: single.sql(hung) == "1", SECONDS)
+        deploy.terminate()
+
+    configure(single, "SELECT 'fixed'")
+    messages = lab.kill_at("to end it now", "service.deploy", "--yes")
+    assert "waiting for an earlier release command" in messages
+    assert single.sql(hung) == "1"
+    lab.inv_ok(*messages.partition("to end it now: inv ")[2].splitlines()[0].split())
+    lab.inv_ok("service.deploy", "--yes", timeout=SECONDS)
+    assert service_host(lab, "app")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
@@ -16,7 +17,7 @@ from fabfile.deploy.wait import wait_for_services
 from fabfile.health import wait as health_wait
 from fabfile.health.model import ClusterHealth, ConsulStatus
 from fabfile.health.problems import ProblemKind
-from fabfile.health.services import InstanceHealth, RecentRestarts, ServiceHealth, ServicesHealth
+from fabfile.health.services import InstanceHealth, RecentRestarts, RunningRelease, ServiceHealth, ServicesHealth
 from fabfile.health.services_parser import parse_services_health
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.reports import InstanceState, WaitReason
@@ -291,3 +292,17 @@ def test_release_timeout_of_a_container_names_the_entrypoint(
     monkeypatch.setattr(release_commands, "fetch_failed_release_commands", lambda _: (failure,))
     release_commands.show_failed_release_commands(Mock(remotes={}), list(services))
     assert ("ENTRYPOINT" in capsys.readouterr().err) == (kind == "image" and "timeout" in reason)
+
+
+def test_wait_explains_an_earlier_release_command_once(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    earlier = RunningRelease("w2", time.time() - 60, time.time() + 250, is_current=False)
+    blocked = ServicesHealth((ServiceHealth("web", 1, (web(current=False),), running_release=earlier),))
+    readings = [blocked] * 3 + [ServicesHealth((ServiceHealth("web", 1, (web(),)),))]
+    monkeypatch.setattr(health_wait, "fetch_services_health", Mock(side_effect=readings))
+    monkeypatch.setattr(health_wait, "POLL_INTERVAL", 0)
+    wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), SERVICES, {"web"})
+    messages = capsys.readouterr().err
+    assert messages.count("web is waiting for an earlier release command on w2, which times out in about 4 min") == 1
+    assert "inv host.exec w2 -- systemctl stop nexus-release-web.service" in messages
