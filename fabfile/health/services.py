@@ -94,7 +94,7 @@ class InstanceHealth:
 
     @property
     def stuck(self) -> bool:
-        """Whether it needs an operator. Waiting for its network or for a volume handover does not count."""
+        """Whether it needs an operator. Waiting for its network, a dependency or a volume handover does not count."""
         if not self.current and (self.state is InstanceState.CRASH_LOOP or (self.restarts and self.restarts.crash_loop)):
             return False  # the rollout replaces it in its turn
         blocked = self.state in (InstanceState.CRASH_LOOP, InstanceState.PULL_FAILED, InstanceState.WAITING)
@@ -102,6 +102,7 @@ class InstanceHealth:
             WaitReason.VOLUME_IN_USE,
             WaitReason.NETWORK_NOT_READY,
             WaitReason.BACKUP,
+            WaitReason.DEPENDENCY_STARTING,
         )
 
 

@@ -250,9 +250,10 @@ def wait_until_converged(
 
 
 def _is_preparing(service: ServiceHealth) -> bool:
-    """Return whether a start waits for a release command, an image pull or a backup."""
+    """Return whether a start waits for a release command, an image pull, a backup or a dependency on its host."""
     return bool(service.release_command_host or service.running_release) or any(
-        i.state == InstanceState.PULLING or i.wait_reason is WaitReason.BACKUP for i in service.instances
+        i.state == InstanceState.PULLING or i.wait_reason in (WaitReason.BACKUP, WaitReason.DEPENDENCY_STARTING)
+        for i in service.instances
     )
 
 

@@ -352,5 +352,6 @@ def observed_instances(reports: InstanceReports, workers: Mapping[str, Worker]) 
                 busy=report.check_timed_out,
                 lacks_version=report.wait_reason is WaitReason.MISSING_VERSION,
                 awaits_route=report.awaits_route,
+                awaits_dependency=report.wait_reason is WaitReason.DEPENDENCY_STARTING,
             )
     return instances

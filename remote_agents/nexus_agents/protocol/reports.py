@@ -45,6 +45,7 @@ class WaitReason(StrEnum):
     ASSIGNMENT_UNCONFIRMED = "assignment-unconfirmed"  # a job run known only from the worker's disk
     STATE_NOT_WRITABLE = "state-not-writable"  # the start of a job run cannot be recorded
     NETWORK_NOT_READY = "network-not-ready"  # its address is not routed yet, or a stopping instance still has it
+    DEPENDENCY_STARTING = "dependency-starting"  # on the same host, after a boot or the move of a volume
     UNREADABLE_SPEC = "unreadable-spec"  # the worker cannot decode the spec, and leaves the instance unchanged
 
 

@@ -25,6 +25,7 @@ from ..protocol.reports import InstanceReport, InstanceState, WaitReason, Worker
 from ..protocol.spec import ServiceSpec
 from ..protocol.timing import configured_profile
 from . import network, systemd
+from .dependency_waits import DependencyWaits
 from .drain import Drains
 from .files import assets, staging
 from .health.checks import HealthChecks
@@ -98,6 +99,8 @@ class WorkerAgent:
         self._restarts = RestartTracker(self._runtime_dir / "restarts.json")
         self._drain_time = configured_profile(settings).drain_time
         self._drains = Drains(self._runtime_dir / "drains.json", settings["address"], self._drain_time)
+        self._dependency_waits = DependencyWaits(self._assignments.services if self._assignments else (), self._drain_time)
+        self._evaluations: dict[str, Evaluation] = {}
         self._is_launching = False
         self._leaving: set[str] = set()  # instances whose units are removed once they have stopped
         self._address_holders: dict[str, str] = {}  # address -> the instance that uses it
@@ -268,6 +271,7 @@ class WorkerAgent:
         self._address_holders = {unit.address: name for name, unit in units.items() if unit.address and not unit.is_stopped}
         self._reasons.reset_budget()
         self._restarts.update(specs, units, now())
+        self._dependency_waits.update(specs, units, self._evaluations, now())
         unreachable = self._checks.behind_network_fault(now())
         evaluations = {}
         for name in sorted(units.keys() | specs.keys() | unreadable.keys()):
@@ -283,6 +287,9 @@ class WorkerAgent:
                 evaluations[name] = stop_for_backup(name, unit, history, now(), drain=self._drain(name, unit), note=note)
                 self._restarts.observe(name, evaluations[name])
             else:
+                blocker = None
+                if spec and _needs_start(spec, unit):
+                    blocker = self._start_blocker(spec) or self._dependency_waits.start_blocker(spec, now())
                 evaluation = evaluate(
                     name,
                     spec,
@@ -291,7 +298,7 @@ class WorkerAgent:
                     history=history,
                     now=now(),
                     pull=pulls.get(name),
-                    blocker=self._start_blocker(spec) if spec and _needs_start(spec, unit) else None,
+                    blocker=blocker,
                     drain=self._drain(name, unit),
                     restart=name in restart_requests,
                 )
@@ -299,6 +306,7 @@ class WorkerAgent:
                 evaluations[name] = self._reasons.annotate(
                     evaluation, name, history.failures, self._checks.output(name), now()
                 )
+        self._evaluations = evaluations
         self._histories = {name: evaluation.history for name, evaluation in evaluations.items()}
         self._restarts.save()
         self._drains.update(specs, units, self._histories)

@@ -112,6 +112,8 @@ class BackoffTracker:
                         continue
                     if instance and instance.awaits_route:  # the version is the cause, and a move would interrupt it
                         continue
+                    if instance and instance.awaits_dependency:  # the worker limits that time too
+                        continue
                     key = (name, host, service.revision, state in (PULLING, PULL_FAILED))
                     if state != PULLING:
                         down_since[key] = self._down_since.get(key, now)

@@ -90,6 +90,7 @@ class Instance:
         busy: Its check has timed out, so it may still be working on requests.
         lacks_version: Its source, its local image, a secret or a file is not on the host.
         awaits_route: Only the route check fails, so it may be serving other pages.
+        awaits_dependency: It has not started, because a dependency is starting on its host.
     """
 
     revision: str
@@ -100,6 +101,7 @@ class Instance:
     busy: bool = False
     lacks_version: bool = False
     awaits_route: bool = False
+    awaits_dependency: bool = False
 
 
 @dataclass(frozen=True, slots=True)
