@@ -87,14 +87,13 @@ class CommandRunner:
         # The unit's main process exits when this process does, even if it is killed.
         placeholder = ["/usr/bin/tail", f"--pid={os.getpid()}", "-f", "/dev/null"]
         is_container = self._spec.image is not None
-        unit_text = render_one_off_unit(
-            self._spec, name, command if is_container else placeholder, self._host, ["Type=exec"]
-        )
         one_off = one_off_spec(self._spec, name, command)
         if is_container:
             _check_volumes(self._spec)
         try:
             prepare_one_off(self._spec, name, self._host)
+            program = command if is_container else placeholder
+            unit_text = render_one_off_unit(self._spec, name, program, self._host, ["Type=exec"])
             if is_container:
                 systemctl("start", "docker.service", SERVICES_SLICE)  # they may not have been started since boot
                 _pull_image(one_off)

@@ -15,6 +15,7 @@ from ..common.atomic_files import write_atomically
 from ..protocol.assignments import RELEASE_TIMEOUT_REASON, ReleaseState
 from ..protocol.keys import RELEASE_UNIT_PREFIX, release_unit
 from ..protocol.spec import ServiceSpec
+from .files import temporary
 from .health.failure_reason import explain, read_log
 from .systemd import allow_new_volumes, systemctl
 from .units.one_off import clean_up_one_off, prepare_one_off, render_one_off_unit
@@ -49,7 +50,9 @@ def one_off_name(service: str) -> str:
 def render_release_unit(spec: ServiceSpec, run_id: str, host: str) -> str:
     """Render the unit that runs the spec's release command once."""
     limit = f"TimeoutStartSec={spec.release_timeout:g}"
-    settings = (f"{RUN_KEY}{run_id}", "Type=oneshot", "RemainAfterExit=yes", limit)
+    settings = [f"{RUN_KEY}{run_id}", "Type=oneshot", "RemainAfterExit=yes", limit]
+    if temporary.is_needed(spec):  # `remove_release` does not wait for ExecStopPost=
+        settings.append(f"ExecStartPost={temporary.EMPTY_COMMAND}")
     return render_one_off_unit(spec, one_off_name(spec.name), spec.release, host, settings)
 
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from ..common.atomic_files import write_atomically
 from ..protocol.keys import unit_name
 from ..protocol.spec import ServiceSpec
-from .files import staging
+from .files import staging, temporary
 from .images import anonymous_volumes
 from .images.pulls import (
     UNIT_PREFIX,
@@ -212,6 +212,7 @@ def _write_instance(spec: ServiceSpec, host: str) -> None:
     files = staging.collect(spec, RUNTIME_DIR)
     write_atomically(_start_marker(name), "", 0o600)
     staging.install(files, name, RUNTIME_DIR)
+    temporary.create(spec, name)
     write_atomically(env_path(name), render_env(spec, host, files.environment), 0o600)
     if (volumes := render_volumes_unit(spec)) is not None:
         write_atomically(f"{UNIT_DIR}/{volumes_unit(name)}", volumes, 0o644)
@@ -239,6 +240,7 @@ def remove(names: Collection[str]) -> None:
     """Remove the units and files of stopped instances."""
     for name in names:
         staging.remove(name, RUNTIME_DIR)
+        temporary.remove(name)
         _unlink(env_path(name), _start_marker(name), anonymous_volumes.inspect_path(name, RUNTIME_DIR))
         _unlink(f"{UNIT_DIR}/{volumes_unit(name)}", f"{UNIT_DIR}/{unit_name(name)}")  # last, so an interruption is repaired
     if names:

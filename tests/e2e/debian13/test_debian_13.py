@@ -91,6 +91,16 @@ def test_debian_13_worker_runs_a_command_and_a_container(mixed_lab: Lab) -> None
         assert "Directory listing" in run_in_network(mixed_lab, source, "curl -sf -m 5 on12:8090")
 
 
+@pytest.mark.parametrize("command", ["service.exec", "service.run"])
+def test_tmp_of_a_command_is_on_disk(mixed_lab: Lab, command: str) -> None:
+    """With a dynamic user, systemd 257 would otherwise use a tmpfs."""
+    script = (
+        "echo spooled >/tmp/upload && stat --file-system --format=%T /tmp && grep -c nexus-worker/tmp/ /proc/self/mountinfo"
+    )
+    file_system, mounts = mixed_lab.inv(command, "on13", "--", "sh", "-c", script).stdout.split()
+    assert (file_system != "tmpfs", mounts) == (True, "2")
+
+
 @pytest.mark.parametrize("service", ["boxed13", "on13"])
 def test_kill_service_drill_passes_on_debian_13(mixed_lab: Lab, service: str) -> None:
     lab = mixed_lab

@@ -17,7 +17,7 @@ from ...common.atomic_files import write_atomically
 from ...protocol.keys import instance_id
 from ...protocol.spec import CheckKind, NetworkMode, ServiceSpec
 from .. import network
-from ..files import staging
+from ..files import staging, temporary
 from ..images import anonymous_volumes
 from ..volumes.mounts import persistent_user, volumes_unit
 from ..volumes.setup_unit import render_volumes_unit
@@ -79,6 +79,7 @@ def prepare_one_off(spec: ServiceSpec, name: str, host: str) -> None:
     os.makedirs(RUNTIME_DIR, mode=0o700, exist_ok=True)
     files = staging.collect(spec, RUNTIME_DIR)
     staging.install(files, name, RUNTIME_DIR)
+    temporary.create(spec, name)
     write_atomically(env_path(name), render_env(spec, host, files.environment, name), 0o600)
     if spec.network is NetworkMode.CLUSTER:
         write_atomically(network.lease_request_path(name), network.render_lease_request(spec), 0o600)
@@ -98,3 +99,4 @@ def clean_up_one_off(name: str, *extra_paths: str) -> None:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(path)
     staging.remove(name, RUNTIME_DIR)
+    temporary.remove(name)

@@ -11,6 +11,7 @@ from ...protocol.applications import DEFAULT_APP, short_name
 from ...protocol.keys import SERVICES_SLICE, instance_id, service_of
 from ...protocol.spec import DEFAULT_JOB_TIMEOUT, NetworkMode, ServiceSpec
 from .. import network
+from ..files import temporary
 from ..files.staging import SECRETS_MOUNT, mounts
 from ..health.process_check import check_argv
 from ..volumes.mounts import bind_settings, docker_mount_flags, service_user, unit_dependencies
@@ -177,6 +178,7 @@ def _process_settings(spec: ServiceSpec) -> list[str]:
         *network.service_lines(spec, _mount_targets(spec)),
         *(f"BindReadOnlyPaths={source}:{_staged_target(target)}" for source, target in mounts(spec, RUNTIME_DIR)),
         *_secret_copy_settings(spec),
+        *temporary.unit_lines(spec),
         *_stop_settings(spec),
         f"OOMScoreAdjust={_oom_score(spec)}",
     ]
