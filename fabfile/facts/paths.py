@@ -165,7 +165,9 @@ BACKUP_MANAGER_TOKEN_FILE = "/etc/nexus/secret-backup-manager-token"
 BACKUP_SNAPSHOT_TOKEN_FILE = "/etc/nexus/secret-backup-snapshot-token"
 BACKUP_SETTINGS_FILE = "/etc/nexus/backup.json"
 BACKUP_TOKEN_FILE = "/etc/nexus/secret-backup-token"
+BACKUPS_SLICE_FILE = SYSTEMD_DIRECTORY + keys.BACKUPS_SLICE
 BACKUP_PATHS = (
+    BACKUPS_SLICE_FILE,
     RESTIC_BINARY,
     REST_SERVER_BINARY,
     BACKUP_SERVER_SETTINGS_FILE,

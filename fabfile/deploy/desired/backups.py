@@ -18,6 +18,7 @@ from nexus_agents.protocol.backups import (
     server_key,
 )
 from nexus_agents.protocol.codec import to_data
+from nexus_agents.protocol.keys import BACKUPS_SLICE
 
 from ...artifacts.model import AgentProgram, Artifact, Program
 from ...common.templates import render_template
@@ -62,6 +63,8 @@ def backup_ports(cluster: Cluster, host: Host) -> tuple[int, ...]:
 def backup_manifests(context: BackupContext, binaries: Mapping[Program, Artifact]) -> Iterator[Manifest]:
     """Yield a manifest for each part that the host has in backups."""
     units = paths.backup_units(context.cluster, context.host)
+    if units:  # systemd starts a slice with its first unit
+        yield Manifest(files=(_unit_file(context, BACKUPS_SLICE),))
     if paths.BACKUP_SERVER_UNIT in units:
         yield _server_manifest(context, binaries["rest-server"])
     if {paths.BACKUP_MANAGER_UNIT, paths.BACKUP_SCHEDULER_UNIT} & set(units):

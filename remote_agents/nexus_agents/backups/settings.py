@@ -9,10 +9,11 @@ import sys
 from ..common.notify import read_token
 from ..protocol.backups import FailureReason, WorkerSettings
 from ..protocol.codec import from_data
+from ..protocol.keys import BACKUPS_SLICE
 from .errors import BackupError
 
 SETTINGS_FILE = "/etc/nexus/backup.json"
-RUN_LIMITS = ("CPUWeight=20", "IOWeight=20", "MemoryMax=50%")  # for systemd; the default weight is 100
+RUN_LIMITS = (f"Slice={BACKUPS_SLICE}", "MemoryMax=50%")  # for systemd
 
 
 def load_settings() -> tuple[WorkerSettings, str]:

@@ -100,6 +100,7 @@ ORCHESTRATOR_CHECK = f"service:{ORCHESTRATOR_SERVICE}"
 CATALOG_NODE = "nexus.instances"  # an external node that lists the instances; no host can have this name
 RELEASE_UNIT_PREFIX = "nexus-release-"
 SERVICES_SLICE = "nexus.slice"  # the systemd slice of all instances
+BACKUPS_SLICE = "nexus_backups.slice"  # with a hyphen, it would be inside that one, and share its memory limit
 INSTANCE_PREFIX = "nexus-svc-"
 
 

@@ -34,7 +34,9 @@ stop_units() {
     for unit; do rm -f "$root/run/systemd/system/$unit"; done
     say "step stop $*"
   fi
-  if is_managed_unit nexus.slice; then live systemctl stop nexus.slice 2>/dev/null || :; fi
+  for unit in nexus.slice nexus_backups.slice; do
+    if is_managed_unit "$unit"; then live systemctl stop "$unit" 2>/dev/null || :; fi
+  done
   disable_units nexus-dns.service nexus-router.service consul.service caddy.service nexus-upstreams.service
 }
 

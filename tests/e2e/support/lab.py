@@ -318,7 +318,7 @@ rm -rf /var/lib/nexus /var/lib/consul /var/lib/caddy /var/log/caddy /etc/consul.
 rm -f /usr/local/bin/consul /usr/local/bin/caddy /etc/needrestart/conf.d/nexus.conf
 rm -rf /var/lib/nexus-* /var/cache/nexus-* /var/lib/private/nexus-svc-*
 rm -rf /run/nexus-* /run/systemd/system/nexus-svc-* /run/systemd/system/nexus-pull-* /run/systemd/system/nexus-release-*
-cd /etc/systemd/system && rm -rf consul.service* caddy.service* nexus-*.service nexus-*.timer nexus.slice nftables.service.d
+cd /etc/systemd/system && rm -rf consul.service* caddy.service* nexus-*.service nexus-*.timer nexus*.slice nftables.service.d
 rm -rf netfilter-persistent.service.d iptables.service.d
 systemctl daemon-reload
 systemctl reset-failed

@@ -7,13 +7,13 @@ from dataclasses import replace
 import pytest
 
 from nexus_agents.protocol.reports import InstanceState
-from nexus_agents.protocol.spec import HealthCheck, ServiceSpec, VolumeMount
+from nexus_agents.protocol.spec import CheckKind, HealthCheck, ServiceSpec, VolumeMount
 from nexus_agents.worker.dependency_waits import DependencyWaits
 from nexus_agents.worker.lifecycle import Evaluation, InstanceHistory, Unit
 from tests.support.messages import make_spec
 
 DB = make_spec("db")
-WEB = make_spec("web", depends_on=("db", "elsewhere"), check=HealthCheck(start_period=20))
+WEB = make_spec("web", depends_on=("db", "elsewhere"), check=HealthCheck(kind=CheckKind.TTL, start_period=20))
 WITH_VOLUME = replace(WEB, volumes=(VolumeMount(source="uploads", target="/data"),))
 
 
