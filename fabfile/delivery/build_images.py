@@ -4,7 +4,7 @@ A build on a worker runs during the rollout, because planning changes no host an
 ID is therefore a digest of its inputs, whereas the ID of an image in the operator's Docker is a digest of its content.
 
 Layers contain timestamps, so a build without Docker's cache has new content. The application's record therefore has the
-inputs of each build, and a published build with the same inputs takes the place of a new one.
+inputs of each build, and a published build with the same inputs is kept without building again.
 
 `--pull` adds the digests of the base images to the ID of a build on a worker. Later deploys of the same files keep that ID.
 """
@@ -118,32 +118,38 @@ class ImageBuilder:
 
     def _build_all(self, jobs: Sequence[_Job]) -> dict[str, dict[str, str]]:
         """Return the results of `_build` by service. Builds of one context run in order, so that they share layers."""
-        built, is_parallel = {}, self._are_independent([job for job in jobs if not job.build.recipe])
+        own = [job for job in jobs if not job.build.recipe]
+        built, bases = {}, self._find_bases(own)
+        is_parallel = not bases and _have_own_tags(own)
 
         def run(job: _Job) -> None:
-            built[job.service.name] = self._build(*job)
+            built[job.service.name] = self._build(*job, is_base=_repository(job.service) in bases)
 
         with Activity("building images"):
             run_concurrently(jobs, run, key=lambda job: is_parallel and Path(job.build.context), limit=_MAX_PARALLEL_BUILDS)
         return built
 
-    def _are_independent(self, jobs: Sequence[_Job]) -> bool:
-        """Return False if one image may be the base of another, or if a build may move a tag that another one uses."""
-        repositories = {model.image_repository(_reference(job.service)) for job in jobs}
-        if len(repositories) < max(len(jobs), 2) or len({arch for job in jobs for arch in job.architectures}) > 1:
-            return False
+    def _find_bases(self, jobs: Sequence[_Job]) -> set[str]:
+        """Return the repositories of the jobs whose image may be the base of one of them."""
+        repositories, used = {_repository(job.service) for job in jobs}, set[str]()
         for _, build, _ in jobs:
             try:
                 dockerfile = ProjectPaths(self.directory).read(posixpath.join(build.context, build.dockerfile))
             except OSError:  # the build reports it
-                return False
-            bases = base_images(dockerfile.decode(errors="replace"), build.args)
-            if any("$" in name or model.image_repository(name) in repositories for name in bases):
-                return False
-        return True
+                return repositories
+            names = base_images(dockerfile.decode(errors="replace"), build.args)
+            if any("$" in name for name in names):
+                return repositories
+            used.update(map(model.image_repository, names))
+        return repositories & used
 
-    def _build(self, service: Service, build: ImageBuild, architectures: Collection[str]) -> dict[str, str]:
-        """Return the ID of the build for each architecture, or for this machine's if there is none."""
+    def _build(
+        self, service: Service, build: ImageBuild, architectures: Collection[str], *, is_base: bool
+    ) -> dict[str, str]:
+        """Return the ID of the build for each architecture, or for this machine's if there is none.
+
+        `is_base` means that another build may need the image in this machine's Docker.
+        """
         reference = service.image or ""
         if build.recipe:
             return self._run_builds(service, build, REMOTE_DIR / build.context, architectures, None)
@@ -152,17 +158,31 @@ class ImageBuilder:
         directory, context = self._contexts[key], None
         with suppress(NexusError):  # the build reports the error, if it needs that file
             context = read_context(build, directory)
-        builds = self._run_builds(service, build, directory, architectures, context)
+        builds = self._run_builds(service, build, directory, architectures, context, is_base=is_base)
         is_unedited = cache(lambda: read_context(build, directory) == context)  # during the build
         for arch, built in builds.items():
             is_pulled = built in self.deferred and PULL_SUFFIX in built  # this machine's base images are irrelevant
             if is_pulled or not (context and (inputs := self._read_inputs(reference, build, context, arch))):
                 continue
             if known := self._find_equivalent(service, inputs, arch, built):
+                if known != built:
+                    self.report(f"{service.name}: keeping the deployed image for {arch}, whose inputs are the same")
                 builds[arch] = known
                 self.inputs[known] = replace(self.inputs[known], pulled=inputs.pulled)
             elif is_unedited():
                 self.inputs[built] = inputs
+        return builds
+
+    def _find_unchanged(
+        self, service: Service, build: ImageBuild, context: BuildContext, architectures: Collection[str]
+    ) -> dict[str, str]:
+        """Return a known build with the same inputs for each architecture, or nothing unless all have one."""
+        builds = {}
+        for arch in architectures:
+            inputs = self._read_inputs(service.image or "", build, context, arch) if self.inputs else None
+            if not (inputs and (known := self._find_equivalent(service, inputs, arch))):
+                return {}
+            builds[arch] = known
         return builds
 
     def _read_inputs(self, reference: str, build: ImageBuild, context: BuildContext, arch: str) -> BuildInputs | None:
@@ -183,16 +203,13 @@ class ImageBuilder:
             return None
         return BuildInputs(digest, digests, tuple(sorted(pulled | fresh)))
 
-    def _find_equivalent(self, service: Service, inputs: BuildInputs, arch: str, built: str) -> str | None:
+    def _find_equivalent(self, service: Service, inputs: BuildInputs, arch: str, built: str = "") -> str | None:
         """Return the ID of a known build with these inputs that workers can get. Desired versions come first."""
         for name, builds in self.variants.items():
             known = builds.get(arch, "")
-            if known in self.inputs and self.inputs[known].covers(inputs):
-                if known == built:
-                    return known
-                if not self.is_lost(service, name, arch):
-                    self.report(f"{service.name}: keeping the deployed image for {arch}, whose inputs are the same")
-                    return known
+            is_equivalent = known in self.inputs and self.inputs[known].covers(inputs)
+            if is_equivalent and (known == built or not self.is_lost(service, name, arch)):
+                return known
         return None
 
     def _run_builds(
@@ -202,6 +219,8 @@ class ImageBuilder:
         directory: Path,
         architectures: Collection[str],
         known: BuildContext | None,
+        *,
+        is_base: bool = False,
     ) -> dict[str, str]:
         reference = service.image or ""
         context = cache(lambda: known or read_context(build, directory))
@@ -243,6 +262,10 @@ class ImageBuilder:
         pending = set(architectures) - builds.keys()
         if builds and not pending:
             return builds
+        may_skip = not (is_base or self.puller)  # `--pull` first has to fetch the base images
+        if known and may_skip and (unchanged := self._find_unchanged(service, build, known, pending)):
+            self.report(f"{service.name}: keeping the deployed image, whose inputs are the same")
+            return builds | unchanged
         try:
             native = docker.local_arch()
             if buildkit:
@@ -344,3 +367,13 @@ def _base_names(build: ImageBuild, context: BuildContext, arch: str) -> set[str]
 
 def _reference(service: Service) -> str:
     return (service.image or "").removesuffix(":latest")
+
+
+def _repository(service: Service) -> str:
+    return model.image_repository(_reference(service))
+
+
+def _have_own_tags(jobs: Sequence[_Job]) -> bool:
+    """Return whether there are several builds, and none can move a tag that another one uses."""
+    repositories, architectures = {_repository(job.service) for job in jobs}, {a for job in jobs for a in job.architectures}
+    return len(repositories) >= max(len(jobs), 2) and len(architectures) <= 1

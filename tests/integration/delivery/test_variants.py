@@ -334,6 +334,25 @@ def test_pull_rebuilds_on_a_worker_only_if_the_base_image_has_moved(
     assert project.deploy("a2")[0] == rolled_back
 
 
+@pytest.mark.parametrize(
+    ("services", "pull", "count"),
+    [
+        ("web: {build: .}", False, 0),
+        ("web: {build: .}", True, 1),
+        ("web: {build: .}, base: {build: b, image: 'base:1'}", False, 1),
+    ],
+    ids=["unchanged", "--pull", "only the base of another build"],
+)
+def test_unchanged_build_is_skipped(project: Project, services: str, pull: bool, count: int) -> None:
+    (project.directory / "b").mkdir()
+    base = base_image("1").replace("{", '{"Id": "1", ', 1)
+    project.write(**{"Dockerfile": "FROM base:1\nCOPY code /", "b/Dockerfile": "FROM scratch"}, base=base, registry=base)
+    first, _ = project.deploy("x1", services=services)
+    project.write(builds="amd64\n")
+    assert project.deploy("x1", services=services, pull=pull)[0] == first
+    assert (project.directory / "builds").read_text().count("\n") - 1 == count
+
+
 def test_triggers_of_a_base_image_may_copy_any_file(project: Project) -> None:
     project.write(Dockerfile="FROM base:1\nCOPY Dockerfile /", base=base_image("1", OnBuild=["COPY code /"]))
     first, _ = project.deploy("x1")
