@@ -12,7 +12,7 @@ import tarfile
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
-from functools import cache
+from functools import partial
 from io import BytesIO
 from pathlib import Path
 
@@ -23,12 +23,14 @@ from ..common.paths import display_path, file_sha256
 from ..common.secret_detection import secret_reason
 from ..config.model.image import ImageBuild
 from ..config.yaml.file_reader import PathRefusedError
+from .binaries import cache_dir
 from .dockerignore import PathPatterns, is_excluded
+from .file_index import FileIndex, Finding
 from .project_paths import ProjectPaths, scan_file
+from .source_store import SourceStore
 
 _HINT = "see build in services.yml"
 _EMPTY_SHA256 = hashlib.sha256().hexdigest()
-_TIMESTAMP_RESOLUTION = 2.0  # seconds, on FAT; a younger file can change without getting a new timestamp
 _BUILDKIT_SYNTAX = re.compile(
     r"(ONBUILD\s+)?(RUN\s+--|(COPY|ADD)\s+(--\S+\s+)*--(?!from=|chown=)|(RUN|COPY|ADD)\s.*<<-?\s*[\"'\\]?[a-z_])"
     r"|FROM\s.*\$\{?(TARGET|BUILD)(PLATFORM|OS|ARCH|VARIANT)\b|FROM\s+--platform=\S*\$"
@@ -87,7 +89,9 @@ def read_context(build: ImageBuild, directory: Path) -> BuildContext:
         ignore = next((file.read_text(encoding="utf-8-sig", errors="replace") for file in candidates if file.is_file()), "")
         names = sorted(_list_files(directory, "", PathPatterns(ignore.splitlines())))
         names = _copied_names(directory, names, _copied_patterns(dockerfile))
-        files = [(name, *_fingerprint(f"{directory}/{name}")) for name in names]
+        index = _open_index("digests", directory, build.dockerfile)
+        files = [(name, *_fingerprint(directory, name, index)) for name in names]
+        index.save()
     except (OSError, re.error) as error:
         raise NexusError(f"cannot read the build context {build.context}: {sanitize_line(str(error))}", _HINT) from error
     inputs = json.dumps([dockerfile.hex(), sorted(build.args.items()), build.target, sorted(build.secrets.items()), files])
@@ -160,22 +164,18 @@ def _copied_names(directory: Path, names: list[str], patterns: list[str]) -> lis
     return [name for name in names if copied.matches(name)]
 
 
-def _fingerprint(path: str) -> tuple[int, str]:
-    status = os.lstat(path)
+def _open_index(purpose: str, directory: Path, dockerfile: str) -> FileIndex:
+    return FileIndex(SourceStore(cache_dir(os.environ)), f"{purpose} {directory} {dockerfile}", time.time())
+
+
+def _fingerprint(directory: Path, name: str, index: FileIndex) -> tuple[int, str]:
+    status = os.lstat(f"{directory}/{name}")
     if stat.S_ISLNK(status.st_mode):
-        return stat.S_IFLNK, str(Path(path).readlink())
+        return stat.S_IFLNK, str((directory / name).readlink())
     digest = _EMPTY_SHA256
     if stat.S_ISREG(status.st_mode):
-        is_settled = time.time() - max(status.st_mtime, status.st_ctime) > _TIMESTAMP_RESOLUTION
-        version = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
-        digest = _cached_sha256(path, version) if is_settled else file_sha256(Path(path))
+        digest = index.find(name, status, lambda: Finding(sha256=file_sha256(directory / name))).sha256
     return status.st_mode & ~stat.S_IWGRP, digest  # the usual umasks, 002 and 022, differ in this bit
-
-
-@cache
-def _cached_sha256(path: str, _version: tuple[int, ...]) -> str:
-    """A deploy reads a context before and after the build of each of its images."""
-    return file_sha256(Path(path))
 
 
 def check_context(build: ImageBuild, directory: Path, state: Path, tag: str, report: Reporter) -> Path:
@@ -210,7 +210,7 @@ def _scan_context(paths: ProjectPaths, context: Path, dockerfile: str, tag: str)
         file: file.read_text(encoding="utf-8-sig", errors="replace") if file.is_file() else ""
         for file in (context / ".dockerignore", *([dockerfile_ignore] if dockerfile_ignore.exists() else []))
     }
-    pending = [(context, "")]
+    pending, index = [(context, "")], _open_index("secrets", context, dockerfile)
     while pending:
         parent, prefix = pending.pop()
         for entry in sorted(os.scandir(parent), key=lambda entry: entry.name):
@@ -226,10 +226,15 @@ def _scan_context(paths: ProjectPaths, context: Path, dockerfile: str, tag: str)
                     pending.append((path, f"{name}/"))
                 elif entry.is_file():
                     paths.check_inode(name, entry.stat())
-                    if scan_file(name, path):
+                    if index.find(name, entry.stat(), partial(_scan_for_secrets, name, path)).is_suspect:
                         yield name
             except PathRefusedError as error:
                 raise NexusError(
                     f"cannot build the image {tag}: in its build context, {sanitize_line(str(error))}",
                     f"add the line {sanitize_line(name)} at the end of {display_path(including[0])}",
                 ) from None
+    index.save()
+
+
+def _scan_for_secrets(name: str, path: Path) -> Finding:
+    return Finding(is_suspect=scan_file(name, path))

@@ -1,8 +1,7 @@
 """Scan a service's source, and record it as a version in the source store.
 
 The source is a directory or a tar file, and `source_entries` defines what is included. A file is read only if its status
-differs from that of the last scan. The status includes the inode and the change time, which a program cannot set, so tools
-that preserve sizes and modification times do not hide a change.
+differs from that in the `FileIndex` of the last scan.
 
 An invalid source raises a ValueError that names the offending path. OSErrors propagate unchanged.
 """
@@ -10,7 +9,6 @@ An invalid source raises a ValueError that names the offending path. OSErrors pr
 from __future__ import annotations
 
 import hashlib
-import json
 import os
 import posixpath
 import shutil
@@ -35,10 +33,9 @@ from nexus_agents.protocol.source_manifest import (
     split_records,
 )
 
-from ..common.atomic_write import write_atomically
 from ..common.paths import canonical_path
-from ..common.version import VERSION
 from ..config.yaml import variables
+from .file_index import FileIndex, Finding, signature_of
 from .project_paths import ProjectPaths, scan_chunks
 from .source_entries import (
     IGNORE_FILE,
@@ -51,12 +48,8 @@ from .source_entries import (
 )
 from .source_store import CHUNK_SIZE, SourceStore
 
-# A second write within one timestamp tick leaves the status unchanged, so a younger file is read again by the next scan.
-SETTLE_TIME = 3.0  # seconds; the coarsest file systems have ticks of 2
 _TAR_FILE = "."  # the index key of a tar file itself; its checksum is that of the manifest
 _Opener = Callable[[], IO[bytes]]
-_Finding = tuple[str, str, bool]  # a file's status ("" if not reliable), its SHA-256, and whether it looks like a secret
-_UNKNOWN: _Finding = ("", "", False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,14 +92,8 @@ class _Scan:
 
     def __init__(self, source: Path, store: SourceStore, served: bool, now: float) -> None:
         self._source, self._store, self._served = source, store, served
-        self._settled_before = now - SETTLE_TIME
         self._objects = set(os.listdir(store.objects))
-        # Another release may detect other secrets, so it has its own index.
-        self._index = store.indexes / hashlib.sha256(os.fsencode(f"{VERSION} {served} {source}")).hexdigest()
-        self._previous: dict[str, _Finding] = {}
-        self._found: dict[str, _Finding] = {}
-        with suppress(FileNotFoundError, ValueError, TypeError):
-            self._previous = {path: (a, b, c) for path, (a, b, c) in dict(json.loads(self._index.read_bytes())).items()}
+        self._index = FileIndex(store, f"{served} {source}", now)
 
     def directory(self, paths: ProjectPaths) -> SourceVersion:
         entries = []
@@ -125,35 +112,35 @@ class _Scan:
             else:
                 raise ValueError(f"{path} is a socket, pipe or device; exclude it in {IGNORE_FILE}")
         version = self._save_version(entries)
-        self._save_index()
+        self._index.save()
         return version
 
     def _file_entry(self, path: str, status: os.stat_result, paths: ProjectPaths) -> Entry:
         if status.st_nlink > 1:
             paths.check_inode(path, status)
-        finding = self._previous.get(path, _UNKNOWN)
-        if finding[0] != _signature(status) or finding[1] not in self._objects:
+        finding = self._index.previous.get(path, Finding())
+        if finding.signature != signature_of(status) or finding.sha256 not in self._objects:
             location = f"{self._source}/{path}"
             sha256, is_suspect = self._read(path, status.st_size, partial(_open_file, location))
-            finding = self._settled_signature(location, status, path), sha256, is_suspect
-        self._found[path] = finding
-        return Entry(path, _file_kind(status.st_mode), status.st_size, finding[1])
+            finding = Finding(self._settled_signature(location, status, path), sha256, is_suspect)
+        self._index.found[path] = finding
+        return Entry(path, _file_kind(status.st_mode), status.st_size, finding.sha256)
 
     def tar_file(self) -> SourceVersion:
         status = self._source.stat()
-        signature, sha256, _ = self._previous.get(_TAR_FILE, _UNKNOWN)
-        if signature == _signature(status):
+        signature, sha256, _ = self._index.previous.get(_TAR_FILE, Finding())
+        if signature == signature_of(status):
             entries = list(map(parse_record, split_records(self._store.manifest(sha256))))
             if entries and all(entry.sha256 in self._objects for entry in entries if entry.sha256):
-                self._found = self._previous
+                self._index.found = self._index.previous
                 return self._save_version(entries)
         with tempfile.TemporaryFile(dir=self._store.directory) as uncompressed:  # compression prevents random access
             _decompress(self._source, uncompressed)
             signature = self._settled_signature(str(self._source), status, self._source.name)
             with tarfile.open(fileobj=uncompressed, mode="r:") as tar:
                 version = self._save_version(list(self._read_members(tar)))
-        self._found[_TAR_FILE] = signature, version.sha256, False
-        self._save_index()
+        self._index.found[_TAR_FILE] = Finding(signature, version.sha256)
+        self._index.save()
         return version
 
     def _read_members(self, tar: tarfile.TarFile) -> Iterator[Entry]:
@@ -163,18 +150,18 @@ class _Scan:
             sha256 = ""
             if entry.kind in (FILE, EXECUTABLE):
                 sha256, is_suspect = self._read(entry.path, entry.size, cast(_Opener, partial(tar.extractfile, member)))
-                self._found[entry.path] = "", sha256, is_suspect
+                self._index.found[entry.path] = Finding("", sha256, is_suspect)
             yield entry._replace(sha256=sha256)
 
     def _settled_signature(self, location: str, status: os.stat_result, name: str) -> str:
         """Return the signature to record for a file that had `status` before it was read."""
-        if _signature(os.lstat(location)) != _signature(status):
+        if signature_of(os.lstat(location)) != signature_of(status):
             raise ValueError(f"{name} changed while it was being read")
-        return _signature(status) if max(status.st_mtime, status.st_ctime) < self._settled_before else ""
+        return self._index.settled_signature(status)
 
     def _read(self, path: str, size: int, opener: _Opener) -> tuple[str, bool]:
         """Store a file's content. Returns its SHA-256 and whether it looks like a secret."""
-        _, known, is_suspect = self._previous.get(path, _UNKNOWN)
+        _, known, is_suspect = self._index.previous.get(path, Finding())
         if known in self._objects:  # builds rewrite files with the same content, and hashing is much faster than the rest
             sha256 = hashlib.sha256()
             for chunk in _chunks(path, size, opener):
@@ -209,16 +196,8 @@ class _Scan:
             raise ValueError("contains no files")
         if self._served:
             entries = [entry._replace(mtime=mtime_from_digest(entry.sha256)) if entry.sha256 else entry for entry in entries]
-        suspects = sorted(path for path, (_, _, is_suspect) in self._found.items() if is_suspect)
+        suspects = sorted(path for path, (_, _, is_suspect) in self._index.found.items() if is_suspect)
         return SourceVersion(self._store.save_manifest(encode_manifest(entries)), tuple(entries), tuple(suspects))
-
-    def _save_index(self) -> None:
-        if self._found != self._previous:
-            write_atomically(self._index, json.dumps(self._found).encode())
-
-
-def _signature(status: os.stat_result) -> str:
-    return f"{status.st_dev} {status.st_ino} {status.st_size} {status.st_mtime_ns} {status.st_ctime_ns}"
 
 
 def _file_kind(mode: int) -> str:

@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 import tarfile
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from fabfile.artifacts import build_context, file_index
 from fabfile.artifacts.build_context import BuildContext, check_isolation, needs_buildkit, read_context
 from fabfile.common.errors import NexusError
 from fabfile.config.model.image import ImageBuild
@@ -128,3 +130,24 @@ def test_isolated_steps_are_accepted() -> None:
         ADD --checksum=sha256:$SUM https://a.test/x /x
         ADD --checksum=sha256:00 https://a.test/x /x"""
     check_isolation(steps, "web")
+
+
+def test_only_changed_files_are_read_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    monkeypatch.setattr(file_index, "SETTLE_TIME", -60)
+    (project := tmp_path / "project").mkdir()
+    for name, text in {"Dockerfile": "FROM scratch\nCOPY . /", "code": "one", ".env": "TOKEN=1"}.items():
+        (project / name).write_text(text)
+    readers = {name: Mock(wraps=getattr(build_context, name)) for name in ("scan_file", "file_sha256")}
+    for name, reader in readers.items():
+        monkeypatch.setattr(build_context, name, reader)
+
+    def scan() -> tuple[str, list[str]]:
+        build, warnings = ImageBuild(context="."), list[str]()
+        directory = build_context.check_context(build, project, tmp_path / "state", "web", warnings.append)
+        return build_context.read_context(build, directory).digest, warnings
+
+    first = scan()
+    assert (scan(), len(first[1]), [reader.call_count for reader in readers.values()]) == (first, 1, [3, 3])
+    (project / "code").write_text("three")
+    assert (scan()[0] != first[0], [reader.call_count for reader in readers.values()]) == (True, [4, 4])
