@@ -88,6 +88,7 @@ class ServicePlacement:
         draining: The result of `draining_slots`.
         full: The matching hosts that lack the memory for another replica.
         full_now: The matching hosts that lack it at this moment.
+        room_now: How many more replicas each reachable, eligible host can start at this moment.
         weights: See `MemoryBudget.weights`.
         incompatible: The hosts of an architecture on which the service cannot run.
     """
@@ -109,6 +110,7 @@ class ServicePlacement:
     draining: frozenset[tuple[str, int]] = frozenset()
     full: frozenset[str] = frozenset()
     full_now: frozenset[str] = frozenset()
+    room_now: Mapping[str, int] = field(default_factory=dict)
     weights: Mapping[str, int] = field(default_factory=dict)
     incompatible: frozenset[str] = frozenset()
 
@@ -150,7 +152,7 @@ def current_placement(
     if paused_replicas and desired.count is not None:
         # A paused replica that is down is not replaced, but an existing replacement on another worker stays.
         min_count = 0 if all(r.up for r in paused_replicas) else min(count, len(replicas))
-        count = max(count - len(paused_replicas) + includes_surge(desired, paused_replicas), min_count)
+        count = max(count - len(paused_replicas) + count_surge(desired, paused_replicas), min_count)
     well_placed = tuple(filter(is_well_placed, replicas))
     candidates = _Candidates(desired, observed, load, memory, Counter(r.host for r in replicas))
     needed = max(1, count - len(well_placed))
@@ -174,9 +176,15 @@ def current_placement(
         draining=draining_slots(desired, observed),
         full=full,
         full_now=frozenset(host for host in matching if memory.free_now(host) < desired.request_mb),
+        room_now={host: _room_now(desired, observed, memory, host) for host in eligible if workers[host].reachable},
         weights=memory.weights,
         incompatible=frozenset(n for n, w in workers.items() if not can_run_on(desired.architectures, w.architecture)),
     )
+
+
+def _room_now(desired: DesiredService, observed: ObservedState, memory: MemoryBudget, host: str) -> int:
+    fitting = min(memory.capacity(desired, host), memory.free_now(host) // desired.request_mb)
+    return min(fitting, observed.capacity.get((desired.name, host), fitting))
 
 
 def _applicable_backoffs(
@@ -190,11 +198,18 @@ def _applicable_backoffs(
     return {host: reason for host, reason in backoffs.items() if not (desired.host_bound and host in updating)}
 
 
-def includes_surge(desired: DesiredService, replicas: Collection[Replica]) -> bool:
-    """Return whether one of the replicas may be a surge replica beside the one that it replaces."""
-    return desired.can_overlap and len({(r.host, r.revision, r.outdated) for r in replicas}) > len(
-        {r.host for r in replicas}
-    )
+def max_surge(count: int) -> int:
+    """Return the most surge replicas that an update of `count` replicas starts at once."""
+    return max(2, count // 4)
+
+
+def count_surge(desired: DesiredService, replicas: Collection[Replica]) -> int:
+    """Return how many of the replicas may be surge replicas beside those that they replace."""
+    versions = {(r.host, r.revision, r.outdated) for r in replicas}
+    if not desired.can_overlap or len(versions) == len({r.host for r in replicas}):
+        return 0
+    starting, old = sum(not (r.up or r.outdated) for r in replicas), sum(r.outdated for r in replicas)
+    return max(1, min(starting, old, max_surge(desired.count or 0)))
 
 
 def draining_slots(desired: DesiredService, observed: ObservedState) -> frozenset[tuple[str, int]]:

@@ -1,9 +1,10 @@
 """Plan repairs, rolling updates and drains for one service.
 
 Repairs come first: missing replicas are placed and surplus ones are removed. A rolling update takes its next step only
-when nothing needs repair, and replicas are spread again only when the update is complete. Both add one surge replica,
+when nothing needs repair, and replicas are spread again only when the update is complete. Both add a surge replica,
 and the repair removes the worst replica once that one is up. An update's surge replica goes to a worker without a
-replica, or else beside the replica that it replaces. A restart request is an update to the same revision.
+replica, or else beside the replica that it replaces. Once one is up, the rest follow in batches. A restart request is an
+update to the same revision, without batches.
 
 A drain normally works like any other move: the replacement starts elsewhere and passes its check before the old
 instance stops. If no other worker can run it, the service continues with one replica fewer. Its last instance stops
@@ -17,6 +18,7 @@ has only failed so far.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import repeat
 
@@ -24,7 +26,7 @@ from ...protocol.hosts import RemainingReason, RemainingService
 from ...protocol.reports import InstanceState
 from .backoff import MAX_PER_SERVICE
 from .model import Action, DesiredService, ObservedState
-from .replicas import Replica, ServicePlacement, free_slot, includes_surge
+from .replicas import Replica, ServicePlacement, count_surge, free_slot, max_surge
 
 # A drain that allows downtime does not wait for a replacement in one of these states.
 FAILING_STATES = (InstanceState.CRASH_LOOP, InstanceState.PULL_FAILED)
@@ -112,7 +114,7 @@ def plan_service(placement: ServicePlacement) -> tuple[Action, ...]:
     chosen += placement.last_resort[: max(0, count - len(well_placed) - len(placement.misplaced) - len(chosen))]
     surplus = _removable(
         _worst_first(well_placed),
-        len(well_placed) - count - _has_surge_replica(placement),
+        len(well_placed) - count - _allowed_surge(placement),
         sum(r.up for r in well_placed) - count,
     )
     placed_count = len(well_placed) + len(chosen) - len(surplus)
@@ -128,8 +130,8 @@ def plan_service(placement: ServicePlacement) -> tuple[Action, ...]:
     on_drained = [r for r in placement.misplaced if r.host in placement.drained and r not in replaced]
     dropped = removable_without_replacement(placement, staying, len(chosen), on_drained)
     uncovered = max(0, count - placed_count - len(placement.misplaced))  # replicas that only dead workers have
-    if uncovered and includes_surge(desired, placement.lost):
-        uncovered += 1  # which of the two works is unknown until their worker returns
+    if uncovered:  # whether the old or the new ones work is unknown until their worker returns
+        uncovered += count_surge(desired, placement.lost)
     covered = sorted(placement.lost, key=lambda r: (not r.last_seen_up, r.outdated, r.host))[uncovered:]
     if count and not placement.up:  # unassigning a replica would take away the traffic that only it can serve
         surplus, replaced, covered = ([r for r in rs if not r.last_seen_up] for rs in (surplus, replaced, covered))
@@ -174,15 +176,26 @@ def _placement_reasons(placement: ServicePlacement) -> Iterator[str]:
     )
 
 
-def _has_surge_replica(placement: ServicePlacement) -> bool:
-    """Return whether the service is entitled to one extra replica.
+def _allowed_surge(placement: ServicePlacement) -> int:
+    """Return the number of extra replicas to which the service is entitled.
 
-    It is while a replica starts that will replace an old version, or a replica on a host that has more of them.
+    It has one for each starting replica that will replace an old version, up to the size of a batch. It also has one while
+    a replica starts that will replace another on a host that has more of them.
     """
     new, per_host = [r for r in placement.well_placed if not r.outdated], placement.per_host
-    is_updating = len(new) < len(placement.well_placed)
+    starting = [r for r in new if not r.up]
+    if old := len(placement.well_placed) - len(new):
+        return min(len(starting), old, _batch_size(placement))
     most = max(((per_host[r.host] - 1) / r.weight for r in new), default=0)
-    return any(is_updating or (per_host[r.host] - 1) / r.weight < most for r in new if not r.up)
+    return any((per_host[r.host] - 1) / r.weight < most for r in starting)
+
+
+def _batch_size(placement: ServicePlacement) -> int:
+    """Return how many surge replicas may start at once. A version must first show that it can become healthy."""
+    desired, replicas = placement.desired, placement.well_placed
+    is_proven = any(r.up and not r.outdated for r in replicas)
+    is_restart = any(r.outdated and r.revision == desired.revision for r in replicas)
+    return max_surge(placement.count) if is_proven and desired.can_overlap and not is_restart else 1
 
 
 def _worst_first(replicas: Iterable[Replica]) -> list[Replica]:
@@ -229,7 +242,7 @@ def _stop_first_step(placement: ServicePlacement, replaceable: Sequence[Replica]
 
 
 def _surge_step(placement: ServicePlacement, old: Sequence[Replica]) -> tuple[Action, ...]:
-    """Return the placement of a surge replica. Empty if the update is stop-first or no host can take one."""
+    """Return the placements of the next surge replicas. Empty if the update is stop-first or no host can take one."""
     desired, per_host, candidates = placement.desired, placement.per_host, _worst_first(old)
     if desired.in_place and any(r.replaceable for r in old):  # otherwise it has outgrown its hosts, and must move
         return ()
@@ -241,7 +254,16 @@ def _surge_step(placement: ServicePlacement, old: Sequence[Replica]) -> tuple[Ac
     if candidates[0].rank == 1:  # or each update would move a single replica from a large host to a small one
         empty = [host for host in empty if placement.weights[host] >= candidates[0].weight]
     hosts = sorted((*empty, *beside, *others), key=lambda host: (host in placement.unreachable, host in placement.full_now))
-    return _place(placement, hosts[:1], [surge_reason(desired, candidates[0])])
+    chosen = Counter(hosts[:1])
+    reasons = [surge_reason(desired, candidates[0])]
+    # The others take the places of the next replicas to be removed, as far as those hosts have room at this moment.
+    for replica in candidates[1:] if hosts and not placement.duplicates else ():
+        room = placement.room_now.get(replica.host, 0)
+        has_room = chosen[replica.host] < (room if desired.stackable else min(room, 1))
+        if has_room and replica.host in placement.overlap_hosts and len(reasons) < _batch_size(placement):
+            chosen[replica.host] += 1
+            reasons.append(surge_reason(desired, replica))
+    return _place(placement, chosen.elements(), reasons)
 
 
 def surge_reason(desired: DesiredService, old: Replica) -> str:

@@ -12,12 +12,14 @@ from hypothesis import strategies as st
 from nexus_agents.orchestrator.placement.model import (
     DesiredService,
     Instance,
+    MemoryClaim,
     ObservedState,
     VolumePlacement,
     desired_services,
 )
 from nexus_agents.orchestrator.placement.planner import plan_placement
 from nexus_agents.orchestrator.stale_reports import avoid_stale_hosts
+from nexus_agents.protocol.keys import instance_name
 from nexus_agents.protocol.reports import InstanceState
 from nexus_agents.protocol.spec import NetworkMode, PortMapping, Replicas, VolumeMount
 from tests.support.messages import make_spec
@@ -163,3 +165,42 @@ def test_interrupted_updates_keep_the_healthy_count(
     assert {instance.revision for instance in state.instances.values()} == {"r4"}
     assert sorted(map(len, state.assignments.values())) == sorted(map(len, before.assignments.values()))
     assert not final.host_bound or {host for _, host in state.instances} == {host for _, host in before.instances}
+
+
+def instances(host: str, count: int, suffix: str = "", first: int = 1) -> str:
+    return " ".join(f"{instance_name('web', slot)}@{host}{suffix}" for slot in range(first, first + count))
+
+
+def steps(state: ObservedState, desired: DesiredService) -> list[tuple[str, str]]:
+    return sorted((action.kind, action.host) for action in plan_placement(state, {"web": desired}).actions)
+
+
+def test_batch_follows_the_first_healthy_instance() -> None:
+    twelve, others = service("plain", count=12), f"{instances('w2', 4)} {instances('w3', 4)}"
+
+    def after(w1: str) -> list[tuple[str, str]]:
+        return steps(cluster("w1 w2 w3", f"{w1} {others}"), twelve)
+
+    assert [kind for kind, _ in after(instances("w1", 4))] == ["place"]
+    assert after(f"{instances('w1', 4)} web.5@w1:r2!starting") == []
+    assert after(f"{instances('w1', 3)} web.5@w1:r2") == [("place", "w1"), ("place", "w2"), ("place", "w3")]
+
+
+def test_batch_removes_an_old_instance_only_for_each_healthy_one() -> None:
+    running, four = f"{instances('w1', 3)} web.4@w1:r2", service("plain", count=4)
+    assert steps(cluster("w1", f"{running} {instances('w1', 2, ':r2!starting', first=5)}"), four) == []
+    assert steps(cluster("w1", f"{running} web.5@w1:r2 web.6@w1:r2!looping"), four) == [("remove", "w1")]
+
+
+@pytest.mark.parametrize("kind", ["stop-first", "host start-first"])
+def test_update_without_overlap_stays_serial(kind: str) -> None:
+    assert len(steps(cluster("w1 w2 w3 w4 w5", "web@w1:r2 web@w2 web@w3"), service(kind, count=3))) == 1
+
+
+def test_batch_is_smaller_if_memory_is_short() -> None:
+    state, four = cluster("w1", f"{instances('w1', 3)} web.4@w1:r2"), service("plain", count=4)
+    claims = dict.fromkeys(state.instances, MemoryClaim(four.request_mb, four.request_mb))
+    for fitting, expected in ((5, 1), (6, 2), (9, 2)):
+        workers = {"w1": replace(state.workers["w1"], allocatable_mb=fitting * four.request_mb)}
+        plan = plan_placement(replace(state, workers=workers, claims=claims), {"web": four})
+        assert (len(plan.actions), plan.shortages) == (expected, {})
