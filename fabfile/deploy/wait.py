@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import shutil
 import sys
 import textwrap
@@ -32,7 +33,7 @@ from .failure_log import print_failure_log
 from .previous_versions import can_roll_back
 from .release_commands import show_failed_release_commands
 
-WATCH_PERIOD = 5.0  # seconds for which the command watches a new version that serves; the primary watches longer
+WATCH_PERIOD = 5.0  # seconds from a new version's first healthy instance; the primary watches it for longer
 ROUTE_CHECK_HINT = (
     "if that page is meant to fail, set check.route to another path or false; if it is slow, raise check.start_period"
 )
@@ -45,10 +46,19 @@ class _Observer:
         self._names, self._updated = names, updated
         self.crashes = CrashDetector(names, {service.name for service in new})
         self.health = ServicesHealth()
+        self._serving_since: dict[str, float] = {}  # service -> monotonic time of its first healthy new instance
 
     def observe(self, health: ServicesHealth) -> None:
         self.health = health
         self.crashes.observe(health)
+        for service in health.services:
+            if service.rollout and not service.is_reverted and any(i.passing and i.current for i in service.instances):
+                self._serving_since.setdefault(service.name, time.monotonic())
+
+    def remaining_watch(self, names: Collection[str]) -> float:
+        """Return the seconds until each of these services has served its new version for `WATCH_PERIOD`."""
+        now = time.monotonic()
+        return max(self._serving_since.get(name, now) for name in names) + WATCH_PERIOD - now
 
     @property
     def services(self) -> list[ServiceHealth]:
@@ -103,9 +113,10 @@ def wait_for_services(
 
     converge = partial(_converge, fleet, names, seconds, desired, observer)
     is_ready = converge()
-    if is_ready and not observer.failed and (watched := observer.in_state(RolloutState.UPDATING, RolloutState.MONITORING)):
-        print_message(f"{', '.join(watched)}: the new version is serving; watching it for {WATCH_PERIOD:.0f} s")
-        is_ready = _stays_ready(fleet, observer) or converge()
+    watched = observer.in_state(RolloutState.UPDATING, RolloutState.MONITORING)
+    if is_ready and watched and not observer.failed and (remaining := observer.remaining_watch(watched)) >= 0:
+        print_message(f"{', '.join(watched)}: the new version is serving; watching it for {math.ceil(remaining)} s")
+        is_ready = _stays_ready(fleet, observer, remaining) or converge()
     for service in (s for s in observer.services if s.deferral_note):
         _print_wrapped(f"{service.name}: {service.deferral_note}")
     _warn_of_absent_members(observer)
@@ -175,8 +186,9 @@ def _converge(fleet: Fleet, names: set[str], seconds: float, desired: set[str], 
     return is_ready
 
 
-def _stays_ready(fleet: Fleet, observer: _Observer) -> bool:
-    deadline = time.monotonic() + WATCH_PERIOD
+def _stays_ready(fleet: Fleet, observer: _Observer, seconds: float) -> bool:
+    deadline = time.monotonic() + seconds
+    time.sleep(min(seconds, health_wait.POLL_INTERVAL))  # the last reading was just made
     for health in health_wait.poll_services(fleet, quick=False):
         observer.observe(health)
         if observer.failed or time.monotonic() >= deadline:

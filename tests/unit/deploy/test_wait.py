@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -23,6 +24,7 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.reports import InstanceState, WaitReason
 from nexus_agents.protocol.rollouts import FailureCause, Rollout, RolloutFailure, RolloutState
 from tests.support.consul.kv_entries import entry
+from tests.support.messages import make_spec
 from tests.support.samples.dashboard import SIX_HOSTS
 from tests.support.samples.plans import application_plan
 from tests.unit.health.test_services import checks, kv, report, spec
@@ -306,3 +308,21 @@ def test_wait_explains_an_earlier_release_command_once(
     messages = capsys.readouterr().err
     assert messages.count("web is waiting for an earlier release command on w2, which times out in about 4 min") == 1
     assert "inv host.exec w2 -- systemctl stop nexus-release-web.service" in messages
+
+
+@pytest.mark.parametrize(("rollout_seconds", "message"), [(2, "watching it for 3 s"), (6, "")])
+def test_watch_counts_from_the_first_healthy_instance(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], rollout_seconds: int, message: str
+) -> None:
+    record, clock = Rollout(revision="r2", state=RolloutState.UPDATING, previous=make_spec()), [0.0]
+
+    def read(_: object) -> ServicesHealth:
+        instances = (web(), web(current=clock[0] >= rollout_seconds))
+        return ServicesHealth((ServiceHealth("web", 2, instances, rollout=record),))
+
+    monkeypatch.setattr(health_wait, "fetch_services_health", read)
+    monkeypatch.setattr(time, "monotonic", lambda: clock[0])
+    monkeypatch.setattr(time, "sleep", lambda seconds: clock.append(clock.pop() + seconds))
+    wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), SERVICES, {"web"}, updated={"web"})
+    assert clock[0] == max(rollout_seconds, deploy_wait.WATCH_PERIOD)
+    assert re.findall(r"watching.*", capsys.readouterr().err) == ([message] if message else [])
