@@ -18,7 +18,7 @@ from ..config.model.application import application_in, with_application
 from ..config.model.postgres import MEMBERS, Database, find_databases
 from ..config.model.record import ServiceSettings
 from ..config.model.service import Published
-from ..config.model.versions import find_rollback_blocker
+from ..config.model.versions import NO_REJECTED_VERSION, find_rollback_blocker
 from ..console.activity import Activity
 from ..console.output import print_message
 from ..consul_client.application_lock import ApplicationLock, application_lock
@@ -131,8 +131,8 @@ def reconnect_previous_versions(
 def with_new_secrets(failed: ServiceSpec, versions: ServiceVersions) -> ServiceSpec | None:
     """Return the version that runs in place of a failed one, with the secrets of the failed one. None if that cannot help.
 
-    That is not always the version that was published before, which may have failed too. The result has no release
-    command, because the failed version may have migrated the schema beyond what the older code knows.
+    That is not always the version that was published before, which may have failed too. The primary treats the
+    result as a rollback, and skips its release command: the schema may now be newer than its code.
     """
     running = versions.running_instead_of(failed)
     if running is None or failed.engine or find_rollback_blocker(failed, running):
@@ -140,4 +140,4 @@ def with_new_secrets(failed: ServiceSpec, versions: ServiceVersions) -> ServiceS
     spec = with_current_settings(running, failed)
     if spec.revision == running.revision:  # its secrets are unchanged, or it uses other ones
         return None
-    return replace(spec, release=(), awaited_releases=())
+    return replace(spec, rolled_back_from=spec.rolled_back_from or NO_REJECTED_VERSION)

@@ -17,6 +17,7 @@ from ..config.model.versions import (
     build_rollback_spec,
     changed_version_keys,
     find_rollback_blocker,
+    is_rolled_back,
     version_digest,
     without_rollback_marker,
 )
@@ -180,7 +181,7 @@ def plan_service_rollback(consul: Consul, name: str) -> ServiceRollback:
             changed_keys=changed_version_keys(current, previous),
             application=application_in(published, current.app),
             writes=(Put(keys.previous_version_key(name), without_rollback_marker(current if works else previous)),),
-            undoes_rollback=current.rolled_back_from is not None,
+            undoes_rollback=is_rolled_back(current),
             spec=spec,
             is_running=health.is_reverted and spec.revision == previous.revision,
         )

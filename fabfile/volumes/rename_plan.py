@@ -25,7 +25,7 @@ from nexus_agents.protocol.volumes import RENAMING, VOLUME_NAME
 from ..common.errors import InputError, RefusedError
 from ..common.formatting import quote_value, sanitize_line
 from ..common.refusals import Refusal
-from ..config.model.versions import version_digest
+from ..config.model.versions import is_rolled_back, version_digest
 from .checks import plan_backup, refuse_replicated, require_single_host
 from .model import Placement, VolumeSurvey
 
@@ -153,7 +153,7 @@ def renamed_records(values: Values, old: str, new: str) -> dict[str, object]:
     specs = {name: _renamed_spec(spec, old, new) for name, spec in desired.services.items()}
     for name, spec in desired.services.items():
         records |= _renamed_progress(values, spec, old, new)
-        if spec.rolled_back_from and old in spec.pinned_volumes:
+        if spec.rolled_back_from and is_rolled_back(spec) and old in spec.pinned_volumes:
             rejected = version_digest(_renamed_spec(_rejected_version(values, spec), old, new))
             specs[name] = replace(specs[name], rolled_back_from=replace(spec.rolled_back_from, version=rejected))
     if specs != desired.services:

@@ -16,7 +16,7 @@ from .ports import describe_opened_ports
 from .postgres import INTERNAL_VARIABLES, PARAMETER_PREFIX
 from .routes import restrictions
 from .service import Published, Service, Services, desired_services
-from .versions import YAML_KEYS, flatten_options, without_rollback_marker
+from .versions import YAML_KEYS, flatten_options, is_rolled_back, without_rollback_marker
 
 Json = Mapping[str, Any]  # messages are compared as JSON, so that a new field is reported without code here
 # These have no key in services.yml.
@@ -74,7 +74,7 @@ def diff_services(published: Published, services: Services) -> tuple[str, ...]:
             details = _describe_exposure(old, spec) + _describe_waits(spec, changed) + _describe_changed_keys(old, spec)
             change = _REVERT_ENDS if name in restored else _describe_change(old, spec, services.service(name))
             if name in changed:
-                if old.rolled_back_from and not spec.rolled_back_from:
+                if is_rolled_back(old) and not spec.rolled_back_from:
                     details += _ROLLBACK_ENDS
                 details += _describe_alternative(spec, services.service(name))
             lines.append(f"~ {name} ({change}){details}")

@@ -32,6 +32,13 @@ YAML_KEYS = {
     "restart_after": "check.restart_after",
     "internal": "networks",
 }
+# The `rolled_back_from` of a version that a failed deploy has restarted. It matches none, so the next deploy tries again.
+NO_REJECTED_VERSION = RolledBackVersion(version="")
+
+
+def is_rolled_back(spec: ServiceSpec) -> bool:
+    """Return whether an operator has restored this version."""
+    return spec.rolled_back_from not in (None, NO_REJECTED_VERSION)
 
 
 def version_digest(spec: ServiceSpec) -> str:
@@ -41,7 +48,7 @@ def version_digest(spec: ServiceSpec) -> str:
 
 def build_rollback_spec(current: ServiceSpec, before: ServiceSpec) -> ServiceSpec:
     """Return the spec that replaces the current version with the previous one. Repeating this changes nothing."""
-    marker = current.rolled_back_from or as_rolled_back(current)
+    marker = current.rolled_back_from if current.rolled_back_from and is_rolled_back(current) else as_rolled_back(current)
     spec = with_current_settings(before, current)
     return spec if version_digest(spec) == marker.version else replace(spec, rolled_back_from=marker)
 
