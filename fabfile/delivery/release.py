@@ -65,7 +65,7 @@ def build_release(
     """
     packed = build_and_pack_sources(fleet.cluster, services, report)
     with_sources = build_source_variants(fleet.cluster, packed, facts, published, report)
-    accepted = without_rejected_digests(published)
+    accepted = without_rejected_digests(published, services)
     with_images, images = resolve_service_images(fleet, with_sources, facts, accepted, report)
     with_scripts = with_server_scripts(with_images, accepted)
     final = with_rolled_back_versions(with_secret_digests(_with_shared_builds(with_scripts), secrets), published)

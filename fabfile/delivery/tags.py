@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from nexus_agents.protocol.rollouts import running_spec
 from nexus_agents.protocol.spec import RolledBackVersion, ServiceSpec
+from nexus_agents.protocol.versions import ServiceVersions
 
 from ..common.errors import NexusError, parsing_host_data
 from ..common.formatting import Reporter, join_truncated
@@ -100,21 +101,37 @@ def pin_tags(
     return replace(services, entries=tuple(entries)), tuple(summary)
 
 
-def without_rejected_digests(published: Published) -> Published:
+def without_rejected_digests(published: Published, services: Services) -> Published:
     """Return the published state as if each rejected move of a tag had never been deployed.
 
-    services.yml does not name a digest, so the operator cannot take such a change back there. A reverted database keeps its
-    image whatever else has changed, because `--pull` also updates its programs, and each retry would stop it.
+    services.yml does not name a digest, so the operator cannot take such a change back there. A service with `pull: always`
+    asks for the tag's current image, so it is left as it is.
     """
+    versions = published.versions or ServiceVersions()
+    followers = {service.name for service in services if service.pull == "always"}
+    specs = {name: spec for name, spec in published.services.items() if name not in followers}
+    restored, replacements = {}, {}
+    for name, spec in specs.items():
+        if accepted := _version_before_digest(spec, versions):
+            restored[name] = replacements[spec.app, (spec.rolled_back_from or spec).image] = accepted
+    # Another service with that tag may have been waiting for the rejected one, and would start as soon as that is healthy.
+    started = {(spec.name, spec.revision) for spec in versions.started}
+    for name, spec in specs.items():
+        if (accepted := replacements.get((spec.app, spec.image))) and (name, spec.revision) not in started:
+            restored.setdefault(name, replace(spec, image=accepted.image, image_ids=accepted.image_ids))
+    return replace(published, services={**published.services, **restored})
 
-    def restore(spec: ServiceSpec) -> ServiceSpec:
-        if spec.rolled_back_from and differs_only_in_digest(spec, spec.rolled_back_from):
-            return without_rollback_marker(spec)
-        running = running_spec(spec, published.versions.rollouts.get(spec.name) if published.versions else None)
-        is_database_update = bool(spec.engine) and running.image != spec.image and is_same_tag(running.image, spec.image)
-        return running if is_database_update or differs_only_in_digest(running, as_rolled_back(spec)) else spec
 
-    return replace(published, services={name: restore(spec) for name, spec in published.services.items()})
+def _version_before_digest(spec: ServiceSpec, versions: ServiceVersions) -> ServiceSpec | None:
+    """Return the version that runs because a rollback or a revert has rejected only the digest of its tag, or None.
+
+    A reverted database counts whatever else has changed: `--pull` also updates its programs, and each retry would stop it.
+    """
+    if spec.rolled_back_from and differs_only_in_digest(spec, spec.rolled_back_from):
+        return without_rollback_marker(spec)
+    running = running_spec(spec, versions.rollouts.get(spec.name))
+    is_database_update = bool(spec.engine) and running.image != spec.image and is_same_tag(running.image, spec.image)
+    return running if is_database_update or differs_only_in_digest(running, as_rolled_back(spec)) else None
 
 
 def _has_tag(service: Service) -> bool:

@@ -350,6 +350,27 @@ def test_rejected_digest_returns_only_with_pull(
     assert release(dockers, "image: app", rejected, pull=True) == bad
 
 
+def test_service_that_waited_for_a_reverted_one_never_gets_its_digest(
+    dockers: DockerPair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answer_lookups(monkeypatch, OLD, NEW)
+    good = release(dockers, "image: app", Published())
+    bad = release(dockers, "image: app", Published(services={"web": good}), pull=True)
+    record = Rollout(revision=bad.revision, state=RolloutState.REVERTED, previous=replace(good, name="api"))
+    versions = ServiceVersions(rollouts={"api": record}, started=(good, record.previous))
+    assert (
+        release(dockers, "image: app", Published(services={"web": bad, "api": replace(bad, name="api")}, versions=versions))
+        == good
+    )
+
+
+def test_rollback_of_a_followed_tag_outlasts_a_registry_outage(dockers: DockerPair, monkeypatch: pytest.MonkeyPatch) -> None:
+    answer_lookups(monkeypatch, OLD, NEW, "")
+    good, bad = (release(dockers, "image: app, pull: always", Published()) for _ in range(2))
+    rolled_back = build_rollback_spec(bad, good)
+    assert release(dockers, "image: app, pull: always", Published(services={"web": rolled_back})) == rolled_back
+
+
 def test_reverted_version_with_other_changes_is_retried(dockers: DockerPair, monkeypatch: pytest.MonkeyPatch) -> None:
     answer_lookups(monkeypatch, OLD, NEW)
     good = release(dockers, "image: app", Published())
