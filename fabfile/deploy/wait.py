@@ -15,11 +15,11 @@ from invoke.exceptions import Exit
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.reports import WaitReason
 from nexus_agents.protocol.rollouts import FailureCause, Rollout, RolloutState
-from nexus_agents.protocol.spec import CheckKind, ServiceSpec
+from nexus_agents.protocol.spec import CheckKind
 
 from ..common.formatting import sanitize_line
 from ..config.model.service import Service, Services, startup_allowance
-from ..config.model.versions import is_same_tag
+from ..config.model.versions import has_moved_tag
 from ..console.activity import Activity
 from ..console.output import print_message
 from ..console.verbosity import is_verbose
@@ -211,19 +211,12 @@ def _report_failed_version(fleet: Fleet, service: ServiceHealth, record: Rollout
         for hint in [ROUTE_CHECK_HINT] if failure.is_route else start_hints(configured, failure.status):
             _print_wrapped(f"hint: {hint}")
     print_message(f"hint: full log: inv service.logs {name}")
-    if service.is_reverted and configured and configured.pull != "always" and _has_moved_tag(configured, record.previous):
+    if service.is_reverted and configured and configured.pull != "always" and has_moved_tag(configured, record.previous):
         print_message("hint: fix the cause and deploy again; deploy with --pull to retry this image")
     else:
         print_message("hint: fix the cause and deploy again; an unchanged deploy retries this version")
     if not service.is_reverted:
         _print_rollback_hint(fleet, name)
-
-
-def _has_moved_tag(service: Service, previous: ServiceSpec) -> bool:
-    return is_same_tag(service.image, previous.image) and (service.image, service.image_ids) != (
-        previous.image,
-        previous.image_ids,
-    )
 
 
 def start_hints(service: Service, status: int) -> Iterator[str]:

@@ -55,9 +55,14 @@ def build_rollback_spec(current: ServiceSpec, before: ServiceSpec) -> ServiceSpe
 
 def differs_only_in_digest(spec: ServiceSpec, other: RolledBackVersion) -> bool:
     """Return whether the other version is the same, except that its registry tag stood for another image."""
-    if not is_same_tag(spec.image, other.image) or (spec.image, spec.image_ids) == (other.image, other.image_ids):
+    if not has_moved_tag(spec, other):
         return False
     return version_digest(replace(spec, image=other.image, image_ids=other.image_ids)) == other.version
+
+
+def has_moved_tag(spec: ServiceSpec, other: ServiceSpec | RolledBackVersion) -> bool:
+    """Return whether two versions have the same registry tag, pinned to different images."""
+    return is_same_tag(spec.image, other.image) and (spec.image, spec.image_ids) != (other.image, other.image_ids)
 
 
 def is_same_tag(image: str | None, other: str | None) -> bool:
