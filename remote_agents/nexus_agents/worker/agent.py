@@ -94,13 +94,12 @@ class WorkerAgent:
         self._unchecked: set[str] | None = None  # instances that ran before the agent started and have no result yet
         self._started_at = self._acted_at = now()
         self._assignments = self._load_assignments()
-        self._histories: dict[str, InstanceHistory] = {}
+        self._evaluations: dict[str, Evaluation] = {}  # the latest ones, by instance
         self._reasons = FailureReasons()
         self._restarts = RestartTracker(self._runtime_dir / "restarts.json")
         self._drain_time = configured_profile(settings).drain_time
         self._drains = Drains(self._runtime_dir / "drains.json", settings["address"], self._drain_time)
         self._dependency_waits = DependencyWaits(self._assignments.services if self._assignments else (), self._drain_time)
-        self._evaluations: dict[str, Evaluation] = {}
         self._is_launching = False
         self._leaving: set[str] = set()  # instances whose units are removed once they have stopped
         self._address_holders: dict[str, str] = {}  # address -> the instance that uses it
@@ -140,7 +139,7 @@ class WorkerAgent:
             began = now()
             self._reconcile()
             # On a busy host, changes accumulate, so that the agent does not query systemd for each of them.
-            if len(self._histories) > MANY_INSTANCES:
+            if len(self._evaluations) > MANY_INSTANCES:
                 sleep(min(now() - began, POLL_INTERVAL / 2))
             self._changed.wait(self._poll_interval())
         if systemd.is_host_stopping():
@@ -160,7 +159,7 @@ class WorkerAgent:
     def _poll_interval(self) -> float:
         if self._is_launching and now() - self._acted_at < LAUNCH_PERIOD:
             return LAUNCH_POLL_INTERVAL
-        if any(history.draining_since is not None for history in self._histories.values()):
+        if any(each.history.draining_since is not None for each in self._evaluations.values()):
             return BUSY_POLL_INTERVAL
         report = self._reporter.last_report()
         is_busy = report is None or any(instance.state in _TRANSIENT_STATES for instance in report.services.values())
@@ -233,7 +232,7 @@ class WorkerAgent:
             units.get(name, _NO_UNIT).queued or evaluation.wait_reason is WaitReason.NETWORK_NOT_READY
             for name, evaluation in evaluations.items()
         )
-        for name in restart_requests & {n for n, history in self._histories.items() if history.draining_since is not None}:
+        for name in restart_requests & {n for n, each in evaluations.items() if each.history.draining_since is not None}:
             with contextlib.suppress(OSError):  # restart.sh continues to wait while the file grows
                 os.truncate(self._runtime_dir / f"{name}{RESTART_SUFFIX}", 1)
         if is_health_known:  # before the steps, which can take seconds
@@ -307,9 +306,8 @@ class WorkerAgent:
                     evaluation, name, history.failures, self._checks.output(name), now()
                 )
         self._evaluations = evaluations
-        self._histories = {name: evaluation.history for name, evaluation in evaluations.items()}
         self._restarts.save()
-        self._drains.update(specs, units, self._histories)
+        self._drains.update(specs, units, {name: evaluation.history for name, evaluation in evaluations.items()})
         return evaluations
 
     def _drain(self, name: str, unit: Unit) -> Drain:
@@ -321,7 +319,7 @@ class WorkerAgent:
         )
 
     def _can_resume(self, spec: ServiceSpec) -> bool:
-        has_started = spec.instance not in self._histories or self._histories[spec.instance].passed
+        has_started = spec.instance not in self._evaluations or self._evaluations[spec.instance].history.passed
         return has_started and not staging.start_blocker(spec, RUNTIME_DIR) and network.is_ready(spec)
 
     def _is_serving(self, name: str, units: Mapping[str, Unit], evaluation: Evaluation) -> bool:
@@ -330,10 +328,10 @@ class WorkerAgent:
 
     def _history(self, name: str, unit: Unit) -> InstanceHistory:
         """Return an instance's history. Restarts from before the agent started, and those by drills, are not failures."""
-        history = self._histories.get(name)
-        if history is None:
+        if name not in self._evaluations:
             since = self._drains.settings(name).since
             return InstanceHistory(now(), unit.active == "active", unit.restarts, draining_since=since)
+        history = self._evaluations[name].history
         if unit.restarts > history.restarts and self._restarts.was_restarted_by_drill(name):
             return replace(history, passed=True)
         return history
@@ -438,7 +436,7 @@ class WorkerAgent:
         if pulling := names("pull"):
             systemd.start_pulls([specs[name] for name in pulling])
         for name in names("start"):
-            if not self._histories[name].failures:
+            if not self._evaluations[name].history.failures:
                 self._reasons.forget(name)  # the reason belongs to an earlier revision
         for name, error in systemd.start([specs[name] for name in names("start")], self._host).items():
             log(f"{name} failed to start: {error}")  # a full disk, for example; retried later
