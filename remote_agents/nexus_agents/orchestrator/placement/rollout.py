@@ -254,13 +254,13 @@ def _surge_step(placement: ServicePlacement, old: Sequence[Replica]) -> tuple[Ac
     if candidates[0].rank == 1:  # or each update would move a single replica from a large host to a small one
         empty = [host for host in empty if placement.weights[host] >= candidates[0].weight]
     hosts = sorted((*empty, *beside, *others), key=lambda host: (host in placement.unreachable, host in placement.full_now))
-    chosen = Counter(hosts[:1])
+    chosen, size = Counter(hosts[:1]), _batch_size(placement)
     reasons = [surge_reason(desired, candidates[0])]
     # The others take the places of the next replicas to be removed, as far as those hosts have room at this moment.
     for replica in candidates[1:] if hosts and not placement.duplicates else ():
         room = placement.room_now.get(replica.host, 0)
         has_room = chosen[replica.host] < (room if desired.stackable else min(room, 1))
-        if has_room and replica.host in placement.overlap_hosts and len(reasons) < _batch_size(placement):
+        if has_room and replica.host in placement.overlap_hosts and len(reasons) < size:
             chosen[replica.host] += 1
             reasons.append(surge_reason(desired, replica))
     return _place(placement, chosen.elements(), reasons)
