@@ -6,9 +6,9 @@ It never changes agents, Consul, a host's own firewall rules or another applicat
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 
 from invoke.exceptions import Exit
 
@@ -38,6 +38,8 @@ from ..delivery.transfer import wait_for_second_copies
 from ..facts.managers import reachable_managers, running_managers
 from ..facts.model import Facts
 from ..facts.service_files import app_of_path
+from ..health.services import ServicesHealth
+from ..health.url_checks import UrlTarget, find_working_urls
 from ..postgres.logins import apply_password_changes, with_password_changes
 from ..postgres.operations import plan_databases, prepare_volumes, retire_former_members
 from ..postgres.passwords import store_passwords
@@ -53,6 +55,7 @@ from .data_risks import refuse_unplanned_risks
 from .forced_stops import forced_stop_warnings
 from .handover import finish_handover
 from .host_paths import check_host_paths
+from .outcome import Readings, urls_to_check
 from .plan.application import application_warnings, check_application, plan_application, with_completed_release
 from .plan.model import ApplicationPlan, DeployPlan, Supply
 from .plan.observe import read_under_lock
@@ -121,12 +124,15 @@ def apply_application(
     *,
     hosts: DesiredHosts | None = None,
     awaited: Collection[str] = (),
-) -> None:
+) -> Readings:
     """Apply a confirmed plan, the `application` of `deploy`, under the application's lock. Safe to re-run if interrupted.
 
     Args:
         hosts: The result of `apply_cluster`.
         awaited: The services that must be ready in the end. By default, those of the application if it changes.
+
+    Returns:
+        What the wait has observed, for `check_application_works`.
 
     Raises:
         OutdatedPlanError: Another command has changed the application since the plan. Nothing was published.
@@ -136,16 +142,17 @@ def apply_application(
     servers = _servers(fleet, plan)
     plan = _record_commit(servers, plan)
     if not (plan.has_work or _has_leftovers(deploy, plan)):
-        _wait(fleet, plan, awaited)
+        readings = _wait(fleet, plan, awaited)
         wait_for_second_copies(servers, plan.supply.artifacts.second_copies, print_message)
-        return
+        return readings
     with application_lock(servers, plan.after.name, command, print_message) as lock:
         delivered = _deliver_and_publish(fleet, deploy, plan, hosts, lock, progress)
         published_at = time.monotonic()
         _retry_failures(servers, delivered, lock)
+        prune = cache(partial(_prune, fleet, deploy, delivered, lock, progress))  # so that it runs only once
         try:
             finish_handover(fleet, servers, delivered, lock)
-            _wait(fleet, delivered, awaited)
+            readings = _wait(fleet, delivered, awaited, prune)
         except Exit:  # a failed version leaves files behind too
             print_time_before_release(fleet, delivered)
             forget_repaired_releases(servers, plan.undone_releases)
@@ -155,9 +162,10 @@ def apply_application(
         forget_repaired_releases(servers, plan.undone_releases)
         _report_forced_stops(fleet, delivered, time.monotonic() - published_at)
         retire_former_members(fleet, plan.databases.plans, print_message)
-        _prune(fleet, deploy, delivered, lock, progress)
+        prune()
         verify_extensions(fleet, plan.databases.setups)
     wait_for_second_copies(servers, plan.supply.artifacts.second_copies, print_message)
+    return readings
 
 
 def publish_stopped(
@@ -282,13 +290,34 @@ def _retry_failures(servers: Sequence[Remote], plan: ApplicationPlan, lock: Appl
     retry_failed_releases(servers, [service for service in plan.services if service.name in unchanged])
 
 
-def _wait(fleet: Fleet, plan: ApplicationPlan, awaited: Collection[str]) -> None:
-    """Wait for this application's services, including those that it removes. Raises Exit if one is not ready."""
-    if awaited or plan.affects_services:
-        removed = plan.before.service_names - plan.after.service_names
-        names = {*(plan.with_members(awaited) or plan.after.specs), *removed}
-        wait_for_services(fleet, plan.services, names, plan.new_services, plan.updated_services, allow_postponed=not awaited)
-        StateDirectory(fleet.cluster.state).save_verified_at(time.time())  # log lines until now belong to the deploy
+def _wait(
+    fleet: Fleet, plan: ApplicationPlan, awaited: Collection[str], prune: Callable[[], None] = lambda: None
+) -> Readings:
+    """Wait for this application's services, including those that it removes. Raises Exit if one is not ready.
+
+    If time remains in which a new version is only watched, that time is used to call `prune` and to request the URLs.
+    """
+    if not (awaited or plan.affects_services):
+        return Readings()
+    working_urls: list[UrlTarget] = []
+
+    def during_watch(health: ServicesHealth, deadline: float) -> None:
+        prune()  # the previous version is retained, so a revert still finds it
+        if (seconds := deadline - time.monotonic()) > 0:
+            working_urls.extend(find_working_urls(urls_to_check(fleet.cluster, plan, awaited, health), seconds))
+
+    removed = plan.before.service_names - plan.after.service_names
+    health = wait_for_services(
+        fleet,
+        plan.services,
+        names={*(plan.with_members(awaited) or plan.after.specs), *removed},
+        new=plan.new_services,
+        updated=plan.updated_services,
+        allow_postponed=not awaited,
+        during_watch=during_watch,
+    )
+    StateDirectory(fleet.cluster.state).save_verified_at(time.time())  # log lines until now belong to the deploy
+    return Readings(health=health, read_at=time.monotonic(), working_urls=tuple(working_urls))
 
 
 def _report_forced_stops(fleet: Fleet, plan: ApplicationPlan, seconds: float) -> None:

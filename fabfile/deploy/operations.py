@@ -244,8 +244,12 @@ def apply_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> None
     if plan.hosts:
         apply_moves(fleet, plan.hosts, plan.moves, request.command, progress)
     if application := plan.application:
-        apply_application(fleet, plan, application, request.command, progress, hosts=unpublished, awaited=request.awaited)
-        findings = check_application_works(fleet, application, request.awaited, has_changes=plan.has_changes)
+        readings = apply_application(
+            fleet, plan, application, request.command, progress, hosts=unpublished, awaited=request.awaited
+        )
+        findings = check_application_works(
+            fleet, application, request.awaited, has_changes=plan.has_changes, readings=readings
+        )
     has_failed = bool(application and any(is_failure(application, finding) for finding in findings))
     if plan.has_changes or not (application and application.affects_services):  # a retry has reported its own result
         print_message(f"{_describe_result(plan, findings)} ({progress.seconds:.1f} s)")

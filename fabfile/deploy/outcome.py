@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Collection, Iterable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.rollouts import start_period_of
 from nexus_agents.protocol.service_health import Availability
 
+from ..config.model.cluster import Cluster
 from ..config.model.service import Service
 from ..console.output import print_message
 from ..health.dns_wait import report_records
@@ -24,15 +26,33 @@ from .plan.dns import route_domains
 from .plan.model import ApplicationPlan
 from .wait import ROUTE_CHECK_HINT, wait_for_services
 
+_MAX_READING_AGE = 2.0  # seconds; about what a deploy needs after its wait, unless it waits for something else
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Readings:
+    """What a deploy has observed while it waited, so that the final check need not repeat it.
+
+    Attributes:
+        health: The reading that ended the wait, or None if there was no wait.
+        read_at: Its `time.monotonic()` value.
+        working_urls: The URLs that passed after the last instance was replaced.
+    """
+
+    health: ServicesHealth | None = None
+    read_at: float = 0.0
+    working_urls: tuple[UrlTarget, ...] = ()
+
 
 def check_application_works(
-    fleet: Fleet, plan: ApplicationPlan, named: Collection[str], *, has_changes: bool
+    fleet: Fleet, plan: ApplicationPlan, named: Collection[str], *, has_changes: bool, readings: Readings | None = None
 ) -> list[UrlFinding]:
     """Check the services and request their URLs. Print and return the problems of the URLs.
 
     Args:
         named: If the command names services, the others count only if it has updated them.
         has_changes: Also print the URLs, and the problems that cannot fail a deploy, such as those of DNS.
+        readings: The result of `apply_application`.
 
     Raises:
         Exit: A service is down, and does not recover.
@@ -40,8 +60,10 @@ def check_application_works(
     """
     if not plan.after.specs:
         return []
-    cluster, health = fleet.cluster, next(poll_services(fleet))
-    names = {*(named or plan.after.specs), *plan.updated_services}
+    cluster, names = fleet.cluster, _checked_services(plan, named)
+    if readings is None or time.monotonic() - readings.read_at > _MAX_READING_AGE:
+        readings = Readings()
+    health = readings.health or next(poll_services(fleet))
     check_owner_logins(fleet, health, plan.services, plan.secrets)
     if down := down_services(health) & names:  # it may only be restarting, and the wait explains a failure
         wait_for_services(fleet, plan.services, down)
@@ -49,12 +71,7 @@ def check_application_works(
         report_records(poll_services(fleet), cluster.dns, domains, print_message)
     if has_changes and (lines := endpoint_lines(cluster, plan.services, plan.after.routes)):
         print_message("".join(f"\n  {line}" for line in lines) + "\n")
-    routes = [route for route in served_routes(plan.after.routes, plan.after.specs, _idle(health)) if route.service in names]
-    # A service without an instance has been drained or waits for its data. Otherwise the wait above would have failed.
-    passing = {service.name for service in health.services if service.passing}
-    running = [service for service in plan.services if service.name in passing]
-    targets = url_targets(cluster, plan.facts, routes, plan.before.routes)
-    findings = check_urls([with_route_check(target, running) for target in targets])
+    findings = check_urls([t for t in urls_to_check(cluster, plan, named, health) if t not in readings.working_urls])
     findings = [f for f in findings if has_changes or f.problem is UrlProblem.SERVER_ERROR or _is_outage(plan, f)]
     for finding in findings:
         print_message(f"{'error' if is_failure(plan, finding) else 'warning'}: {finding.line}")
@@ -65,6 +82,22 @@ def check_application_works(
     if any(finding.target.start_period and is_failure(plan, finding) for finding in findings):
         print_message(f"hint: {ROUTE_CHECK_HINT}")
     return findings
+
+
+def _checked_services(plan: ApplicationPlan, named: Collection[str]) -> set[str]:
+    return {*(named or plan.after.specs), *plan.updated_services}
+
+
+def urls_to_check(
+    cluster: Cluster, plan: ApplicationPlan, named: Collection[str], health: ServicesHealth
+) -> list[UrlTarget]:
+    """Return the URLs that must work after the deploy. `named` is as for `check_application_works`."""
+    names = _checked_services(plan, named)
+    routes = [route for route in served_routes(plan.after.routes, plan.after.specs, _idle(health)) if route.service in names]
+    # A service without an instance has been drained or waits for its data. Otherwise the deploy's wait would have failed.
+    passing = {service.name for service in health.services if service.passing}
+    running = [service for service in plan.services if service.name in passing]
+    return [with_route_check(target, running) for target in url_targets(cluster, plan.facts, routes, plan.before.routes)]
 
 
 def with_route_check(target: UrlTarget, services: Iterable[Service]) -> UrlTarget:

@@ -7,7 +7,7 @@ import shutil
 import sys
 import textwrap
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 
 from invoke.exceptions import Exit
@@ -95,14 +95,19 @@ def wait_for_services(
     updated: Collection[str] = (),
     *,
     allow_postponed: bool = True,
-) -> None:
-    """Wait until the services are ready. After a revert, that is when the previous version serves again.
+    during_watch: Callable[[ServicesHealth, float], None] | None = None,
+) -> ServicesHealth:
+    """Wait until the services are ready, and return the last reading.
+
+    After a revert, they are ready when the previous version serves again.
 
     Args:
         names: The services to wait for.
         new: The services that are new to the cluster.
         updated: The services of which this command rolls out a version. Other reverted services count as ready.
         allow_postponed: Whether a service that is not in `updated` may keep its old version behind a reverted dependency.
+        during_watch: Called if all instances are replaced before the watch ends, with the reading and the watch's end
+            as a `time.monotonic()` value. The version can still fail afterwards.
 
     Raises:
         Exit: With code 1 on timeout, if a version failed, or if a ready instance crashed, even if it is ready again.
@@ -116,7 +121,10 @@ def wait_for_services(
     watched = observer.in_state(RolloutState.UPDATING, RolloutState.MONITORING)
     if is_ready and watched and not observer.failed and (remaining := observer.remaining_watch(watched)) >= 0:
         print_message(f"{', '.join(watched)}: the new version is serving; watching it for {math.ceil(remaining)} s")
-        is_ready = _stays_ready(fleet, observer, remaining) or converge()
+        deadline = time.monotonic() + remaining
+        if during_watch:
+            during_watch(observer.health, deadline)
+        is_ready = _stays_ready(fleet, observer, deadline) or converge()
     for service in (s for s in observer.services if s.deferral_note):
         _print_wrapped(f"{service.name}: {service.deferral_note}")
     _warn_of_absent_members(observer)
@@ -127,7 +135,7 @@ def wait_for_services(
             print_message(
                 f"Stopped or waiting: {idle}. All other services are ready." if idle else "All services are ready."
             )
-        return
+        return observer.health
     for service in observer.services:
         if (record := observer.failed.get(service.name)) and record.reverted_with:
             _print_wrapped(f"{service.name}: {service.rollout_note}")
@@ -186,13 +194,14 @@ def _converge(fleet: Fleet, names: set[str], seconds: float, desired: set[str], 
     return is_ready
 
 
-def _stays_ready(fleet: Fleet, observer: _Observer, seconds: float) -> bool:
-    deadline = time.monotonic() + seconds
-    time.sleep(min(seconds, health_wait.POLL_INTERVAL))  # the last reading was just made
-    for health in health_wait.poll_services(fleet, quick=False):
-        observer.observe(health)
-        if observer.failed or time.monotonic() >= deadline:
-            break
+def _stays_ready(fleet: Fleet, observer: _Observer, deadline: float) -> bool:
+    """Watch the services until the monotonic time `deadline`. The last reading begins no earlier than that."""
+    is_last = False
+    while not (is_last or observer.failed):
+        remaining = max(0.0, deadline - time.monotonic())
+        is_last = remaining <= health_wait.POLL_INTERVAL
+        time.sleep(min(remaining, health_wait.POLL_INTERVAL))
+        observer.observe(next(health_wait.poll_services(fleet)))
     return not observer.failed and all(service.is_converged for service in observer.services)
 
 

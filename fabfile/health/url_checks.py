@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import Future, wait
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from ipaddress import ip_address, ip_network
 from threading import Lock, Thread
@@ -200,6 +200,15 @@ def check_urls(targets: Sequence[UrlTarget], lookup: Callable[[str], list[str]] 
         for target, findings in zip(targets, results, strict=True)
         for finding in ([UrlFinding(target, UrlProblem.UNFINISHED)] if findings is None else findings)
     ]
+
+
+def find_working_urls(
+    targets: Sequence[UrlTarget], seconds: float, lookup: Callable[[str], list[str]] = resolve
+) -> list[UrlTarget]:
+    """Return the targets that pass within `seconds`. Prints nothing, and does not wait for a start or a certificate."""
+    without_retries = (replace(target, is_new=False, start_period=0) for target in targets)
+    results = _in_parallel((partial(_check, target, lookup) for target in without_retries), seconds)
+    return [target for target, findings in zip(targets, results, strict=True) if findings == []]
 
 
 def _in_parallel(calls: Iterable[Callable[[], T]], timeout: float) -> list[T | None]:

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from fabfile.health import url_checks
-from fabfile.health.url_checks import UrlProblem, UrlTarget, check_urls, url_targets
+from fabfile.health.url_checks import UrlProblem, UrlTarget, check_urls, find_working_urls, url_targets
 from nexus_agents.protocol.routes import ForwardAuth, Route
 from nexus_agents.protocol.spec import Replicas
 from tests.support.local_servers import free_ports
@@ -131,3 +131,9 @@ def test_checked_url_may_be_unavailable_for_its_start_period(target: UrlTarget, 
     statuses = [503, 504, 503, 200]
     monkeypatch.setattr(Handler, "send_response", lambda self, _: self.send_response_only(statuses.pop(0)))
     assert not problems(replace(target, start_period=60))
+
+
+def test_only_urls_that_pass_in_time_count_as_working(target: UrlTarget) -> None:
+    paths = ("/200", "/503", "/200/slow")
+    targets = [replace(target, route=replace(target.route, path=path), start_period=600) for path in paths]
+    assert find_working_urls(targets, seconds=1.0) == targets[:1]

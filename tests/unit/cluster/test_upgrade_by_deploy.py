@@ -128,4 +128,4 @@ def test_failed_version_is_retried_unless_another_service_is_named(
     fake_cluster.prepare_application.return_value = plan
     assert run_cli(*command.split(), "--yes")[0] == 0
     assert [call.args[1] for call in fake_cluster.retry.call_args_list] == [{"web": "r2"}] * len(retried)
-    assert fake_cluster.wait.call_args.args[4] == set(retried)
+    assert fake_cluster.wait.call_args.kwargs["updated"] == set(retried)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import time
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
@@ -326,3 +327,29 @@ def test_watch_counts_from_the_first_healthy_instance(
     wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), SERVICES, {"web"}, updated={"web"})
     assert clock[0] == max(rollout_seconds, deploy_wait.WATCH_PERIOD)
     assert re.findall(r"watching.*", capsys.readouterr().err) == ([message] if message else [])
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_work_during_the_watch_takes_no_extra_time_and_hides_no_failure(
+    monkeypatch: pytest.MonkeyPatch, fails: bool
+) -> None:
+    clock, started_at = [0.0], []
+
+    def read(_: object) -> ServicesHealth:
+        state = RolloutState.FAILED if fails and clock[0] > 3 else RolloutState.UPDATING
+        record = Rollout(revision="r2", state=state, previous=make_spec())
+        return ServicesHealth((ServiceHealth("web", 2, (web(), web(current=clock[0] >= 2)), rollout=record),))
+
+    def work(health: ServicesHealth, deadline: float) -> None:
+        assert health.services[0].is_converged
+        started_at.append(clock[0])
+        time.sleep(deadline - clock[0])
+
+    monkeypatch.setattr(health_wait, "fetch_services_health", read)
+    monkeypatch.setattr(deploy_wait, "can_roll_back", lambda *_: False)
+    monkeypatch.setattr(time, "monotonic", lambda: clock[0])
+    monkeypatch.setattr(time, "sleep", lambda seconds: clock.append(clock.pop() + seconds))
+    with pytest.raises(Exit) if fails else nullcontext():
+        wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), SERVICES, {"web"}, updated={"web"}, during_watch=work)
+    assert started_at == [2]
+    assert fails or clock[0] == deploy_wait.WATCH_PERIOD
