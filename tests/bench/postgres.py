@@ -334,8 +334,10 @@ def measure_backups(database: Postgres, gigabytes: int, runs: int, seconds: int,
         configure(continuous=False)
         lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=3 * SECONDS)
         _pgbench(database, node, "baseline", f"--initialize --init-steps dtGvp --scale {gigabytes * _SCALE_PER_GB}")
-        for _ in range(runs):
-            results.write_rates.append((write_rate(continuous=False), write_rate(continuous="7d")))
+        for remaining in range(runs, 0, -1):  # the order alternates, and ends with the continuous backup that is restored
+            order: list[str | bool] = [False, "7d"] if remaining % 2 else ["7d", False]
+            rates = {continuous: write_rate(continuous) for continuous in order}
+            results.write_rates.append((rates[False], rates["7d"]))
         _wait_for_range(lab, volume)  # heavy writes can leave a gap
         target = datetime.now(timezone.utc).isoformat(" ", "seconds")
         [dump] = json.loads(lab.inv("volume.backup", volume, "--json", timeout=_RESTORE_TIMEOUT).stdout)["backups"]

@@ -21,9 +21,10 @@ from fabfile.artifacts.binaries import load_pins
 from fabfile.chaos.runner.load import LoadTarget
 from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import BinarySource, Cluster
+from fabfile.deploy.wait import WATCH_PERIOD
 from fabfile.lab.compose import SPARE
 from tests.bench.change import django_site, peers, report
-from tests.bench.change.report import NEIGHBORS, NOMAD, NeighborResult, Run, SiteResult
+from tests.bench.change.report import NEIGHBORS, NOMAD, WATCHING_NOMAD, NeighborResult, Run, SiteResult
 from tests.bench.harness import machine, tools
 from tests.bench.harness.measure import Progress, run
 from tests.bench.harness.targets import Target
@@ -83,7 +84,8 @@ def measure(cluster: Cluster, runs: int, deploys: int, progress: Progress) -> li
             for name, port, deployer in (
                 (tools.NEXUS, 443, nullcontext(partial(_deploy, services(f"v{deploys}", with_site=True)))),
                 (COMPOSE, peers.COMPOSE_PORT, peers.compose(host, _SITE, _WORK)),
-                (NOMAD, peers.NOMAD_PORT, peers.nomad(host, _SITE, nomad)),
+                (NOMAD, peers.NOMAD_PORT, peers.nomad(host, _SITE, nomad, watch=0)),
+                (WATCHING_NOMAD, peers.NOMAD_PORT, peers.nomad(host, _SITE, nomad, watch=WATCH_PERIOD)),
             ):
                 progress(f"bench.change: {name}")
                 with deployer as deploy:

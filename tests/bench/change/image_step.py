@@ -1,4 +1,4 @@
-"""Compare deploys of a large image to three hosts with `docker push` and `docker pull` through Debian's docker-registry."""
+"""Time deploys to three hosts: a large image against Debian's docker-registry, no change, and many replicas."""
 
 from __future__ import annotations
 
@@ -17,23 +17,28 @@ from pathlib import Path
 from typing import Any
 
 from fabfile.artifacts import docker
+from fabfile.chaos.runner.load import LoadTarget
 from fabfile.common.errors import NexusError
 from fabfile.config.model.cluster import ROLES, Cluster
 from fabfile.lab.compose import container_name
-from tests.bench.change import django_site
-from tests.bench.change.report import FIRST_DEPLOY, IMAGE_NOTES, ImageRun, image_section
+from tests.bench.change import django_site, report
+from tests.bench.change.benchmark import wait_until_serving
+from tests.bench.change.report import FIRST_DEPLOY, IMAGE_NOTES, ImageRun, Run
 from tests.bench.harness import machine, tools
 from tests.bench.harness.measure import Progress, run
 from tests.bench.harness.targets import Target, lab_targets, nexus_inventory, ssh_argv
 from tests.bench.harness.wipe import wipe
 from tests.bench.lab.project import check_exit_code
 from tests.bench.network.density import run_on_node
+from tests.support import versioned_server
+from tests.support.mixed_load import MixedLoad
 from tests.support.polling import wait_for
 
 _REPOSITORY = "bench-site"
 _WORK = tools.WORK / "image"
 # The copy of /usr stands for the compilers and libraries of a full base image.
 _DOCKERFILE = """FROM {base}
+LABEL bench-site=1
 RUN cp -a /usr /opt/toolchain
 COPY lib /site/lib
 COPY app /site/app
@@ -53,7 +58,8 @@ def measure(lab: Cluster, runs: int, progress: Progress) -> list[str]:
     django_site.build(site, hosts[0].name, progress)
     base = _docker("inspect", "--format", "{{.Config.Image}}", container_name(hosts[0].name)).strip()
     (site / "Dockerfile").write_text(_DOCKERFILE.format(base=base))
-    shutil.rmtree(_WORK / "state", ignore_errors=True)
+    for directory in ("state", "source", "many"):
+        shutil.rmtree(_WORK / directory, ignore_errors=True)
     wipe(everything := lab_targets(lab, _WORK))
     (_WORK / "hosts.yml").write_text(nexus_inventory(cluster, targets := lab_targets(cluster, _WORK)))
     try:
@@ -61,12 +67,14 @@ def measure(lab: Cluster, runs: int, progress: Progress) -> list[str]:
         with _registry(targets) as push_and_pull:
             results = _compare(site, targets, push_and_pull, runs, progress)
         size = int(docker.inspect_image(_REPOSITORY)["Size"])
+        unchanged = _measure_unchanged(runs, progress)
+        rollouts = _measure_replicas(hosts[0].ssh, runs, progress)
     finally:
         wipe(everything)
         _remove_from(targets)
         subprocess.run(["sh", "-c", _REMOVE], capture_output=True, check=False)
     head = f"{machine.size()}. Image: {size / 1e6:,.0f} MB. Site: {django_site.describe(site)}. Runs per change: {runs}."
-    return [head, image_section(results), IMAGE_NOTES]
+    return [head, report.image_section(results), unchanged, rollouts, IMAGE_NOTES]
 
 
 def _compare(
@@ -92,17 +100,58 @@ def _compare(
     return results
 
 
+def _measure_unchanged(runs: int, progress: Progress) -> str:
+    """Compare deploys of the unchanged image, without a build cache, with those of the same site as a `source`."""
+    as_source = {"code": {"source": "../site", "command": ["python3", "app/serve.py"], "port": 8080, "replicas": 3}}
+    deploys = {"image": partial(_deploy, {"site": _SERVICE}), "source": partial(_deploy, as_source, app="source")}
+    seconds: dict[str, list[float]] = {name: [] for name in deploys}
+    deploys["source"]()
+    for number in range(runs):
+        subprocess.run(["sh", "-c", _REMOVE], capture_output=True, check=False)
+        _docker("image", "prune", "--force", "--filter", "label=bench-site")  # the classic builder's cache
+        for name in sorted(deploys, reverse=bool(number % 2)):
+            seconds[name].append(deploys[name]()[0])
+            progress(f"  unchanged {name}: {seconds[name][-1]:.1f} s")
+    return report.unchanged_section(seconds["image"], seconds["source"])
+
+
+def _measure_replicas(balancer: str, runs: int, progress: Progress) -> str:
+    """Time the rollout of a changed variable to many replicas under load."""
+    (source := _WORK / "many/server").mkdir(parents=True)
+    shutil.copy(versioned_server.__file__, source)
+    target, results = LoadTarget(balancer, "many.lab.test"), []
+    command = ["python3", "versioned_server.py"]
+    entry = {"source": "./server", "command": command, "port": 8080, "replicas": report.REPLICAS, "domain": target.domain}
+
+    def deploy(version: str) -> float:
+        env = {"VERSION": version, "START_DELAY": str(report.START_SECONDS)}
+        return _deploy({"web": {**entry, "env": env}}, app="many")[0]
+
+    deploy("first")
+    for number in range(runs):
+        with MixedLoad(target) as load:
+            started_at, seconds = time.monotonic(), deploy(f"v{number}")
+            wait_until_serving(load, f"v{number}")
+        results.append(Run(started_at, seconds, uploaded=0, exit_code=0, responses=load.responses))
+        progress(f"  {report.REPLICAS} replicas: {seconds:.1f} s; {report.failures(load.responses)} requests failed")
+    return report.replicas_section(results)
+
+
 def _timed(work: Callable[[], object]) -> float:
     started_at = time.monotonic()
     work()
     return time.monotonic() - started_at
 
 
-def _deploy(services: Mapping[str, object]) -> tuple[float, list[Any]]:
-    """Return the command's seconds, and its progress events."""
-    (_WORK / "services.yml").write_text(json.dumps({"services": services}))
-    tool = tools.inv("deploy", ("deploy", "--yes", "--json"), _WORK / "hosts.yml", check_exit_code, _WORK / "state")
-    seconds, lines = run(tool, _WORK).wall, (_WORK / "deploy.log").read_text().splitlines()
+def _deploy(services: Mapping[str, object], app: str = "") -> tuple[float, list[Any]]:
+    """Return the command's seconds, and its progress events. An application with a name has its own directory."""
+    if app:
+        (_WORK / app).mkdir(exist_ok=True)
+        shutil.copy(_WORK / "hosts.yml", _WORK / app)
+    project, name = _WORK / app, {"app": app} if app else {}
+    (project / "services.yml").write_text(json.dumps({**name, "services": services}))
+    tool = tools.inv("deploy", ("deploy", "--yes", "--json"), project / "hosts.yml", check_exit_code, project / "state")
+    seconds, lines = run(tool, project).wall, (project / "deploy.log").read_text().splitlines()
     return seconds, [json.loads(line) for line in lines if line.startswith('{"event"')]
 
 

@@ -57,8 +57,11 @@ def compose(target: Target, site: Path, work: Path) -> Iterator[Deploy]:
 
 
 @contextmanager
-def nomad(target: Target, site: Path, program: Path) -> Iterator[Deploy]:
-    """Yield `nomad job run`. Nomad does not upload code, so the command also copies `app` and writes the changed file."""
+def nomad(target: Target, site: Path, program: Path, *, watch: float) -> Iterator[Deploy]:
+    """Yield `nomad job run`, with a `min_healthy_time` of `watch` seconds.
+
+    Nomad does not upload code, so the command also copies `app` and writes the changed file.
+    """
 
     def deploy(check: Check) -> None:
         content = (site / VERSION_FILE).read_bytes()
@@ -66,7 +69,7 @@ def nomad(target: Target, site: Path, program: Path) -> Iterator[Deploy]:
         script = (
             f"set -e; cd {NOMAD_DIRECTORY}; "
             f"[ -d {name} ] || {{ mkdir {name}; cp -al app {name}; ln -s ../lib {name}; cat >{name}/{VERSION_FILE}; }}; "
-            f"./nomad job run -var directory=$PWD/{name} site.nomad.hcl 2>&1"
+            f"./nomad job run -var directory=$PWD/{name} -var watch={watch:g}s site.nomad.hcl 2>&1"
         )
         result = subprocess.run([*ssh_argv(target), script], input=content, capture_output=True, timeout=300, check=False)
         if error := check(result.returncode, (result.stderr + result.stdout).decode(errors="replace")):

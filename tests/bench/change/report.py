@@ -13,7 +13,8 @@ from tests.support.mixed_load import Response
 
 SLOW_SECONDS = 20  # of the request that is in flight during each deploy of the series
 NEIGHBORS = 30  # other applications
-NOMAD = "Nomad"
+NOMAD, WATCHING_NOMAD = "Nomad", "Nomad, 5 s watch"
+REPLICAS, START_SECONDS = 12, 3  # of the service whose rollout is timed
 NOTES = f"""\
 - All tools deploy one instance to the same lab node over SSH. The load is 20 requests per second without retries: GET and
   POST, each on kept and on new connections. Times are medians (min–max) from the start of the command.
@@ -22,20 +23,25 @@ NOTES = f"""\
 - *start-up* is the time that the site reports for loading Django and Wagtail, without cached bytecode. No migration runs.
   *uploaded* is all traffic to the node's SSH port. The broken version has a bad import, and the load continues for 3 s
   after its command.
-- Nexus Ops: `inv service.deploy` with `source`, behind its load balancer with TLS. After the switch, the command watches
-  the new version for 5 s.
+- Nexus Ops: `inv service.deploy` with `source`, behind its load balancer with TLS. The command watches the new version
+  for 5 s from its first healthy instance.
 - Finally, {NEIGHBORS} other applications with one service each are deployed, three at a time, while the site is under load.
 - Docker Compose: `up --build -d` with `DOCKER_HOST=ssh://…`, the packages in a cached layer, and no proxy. It stops the old
   container first and does not wait for the new one.
 - Nomad: `raw_exec` with one canary, `auto_promote` and `auto_revert`, tuned for speed, behind a Caddy that a template
   reloads. Nomad does not upload code, so it gets the best case: only the changed file is sent, without scanning the tree.
+  Its `min_healthy_time` is 0 in one column, and 5 s in the other.
 """
 FIRST_DEPLOY = "first deploy"
-IMAGE_NOTES = """\
+IMAGE_NOTES = f"""\
 - Three hosts have all roles, and each runs one replica. Times are medians (min–max) in seconds.
 - *delivery* lasts until all three have the image. The registry runs on this machine: `docker push`, and then three parallel
   `docker pull` through open SSH tunnels, as Kamal does.
 - The small layer has the site's own code, and the large one its packages. The first deploy uses Docker's build cache.
+- *outside the build and the rollout* is the whole command without those two rows. The rollout is the start and the watch.
+- Before each unchanged deploy of the image, this machine loses the image and its build cache, like a new CI runner. The
+  `source` is the same site, as another application. The two alternate.
+- The {REPLICAS} replicas of a small server get a new variable, under 20 requests per second without retries.
 """
 
 
@@ -107,6 +113,7 @@ def image_section(results: Mapping[str, Sequence[ImageRun]]) -> str:
         "delivery": lambda run: run.delivery,
         "rollout": lambda run: run.rollout,
         "`docker build` alone": lambda run: run.build,
+        "outside the build and the rollout": lambda run: run.command - run.build - run.rollout,
         "registry": lambda run: run.registry,
     }
     rows = [[name, *(_spread([*map(phase, runs)]) for runs in results.values())] for name, phase in phases.items()]
@@ -115,6 +122,21 @@ def image_section(results: Mapping[str, Sequence[ImageRun]]) -> str:
         limit, ratio = 1.2 if case == FIRST_DEPLOY else 1.5, median(run.delivery / run.registry for run in runs)
         text += goal_line(f"{case}, delivery relative to the registry (at most {limit})", limit, ratio, more_is_better=False)
     return text
+
+
+def unchanged_section(image: Sequence[float], source: Sequence[float]) -> str:
+    """Render the seconds of deploys without a change, and their goal."""
+    text = table(("no change", "s"), [["the image, without a build cache", _spread(image)], ["a `source`", _spread(source)]])
+    goal = "an unchanged image, relative to an unchanged `source` (at most 1.5)"
+    return f"{text}\n{goal_line(goal, 1.5, median(image) / median(source), more_is_better=False)}"
+
+
+def replicas_section(runs: Sequence[Run]) -> str:
+    """Render the seconds of the rollouts of many replicas, and their goal."""
+    responses = [response for run in runs for response in run.responses]
+    row = [f"{REPLICAS} replicas that take {START_SECONDS} s to start", _spread([run.seconds for run in runs])]
+    verdict = "MISSED" if _count_failed(responses) else "met"
+    return f"{table(('rollout', 's'), [row])}\n- {verdict}: no failed request during these rollouts: {failures(responses)}\n"
 
 
 def failures(responses: Sequence[Response]) -> str:
@@ -166,9 +188,11 @@ def goals(
     lines.append(f"- {verdict}: a WebSocket to another service stays open: {state}\n")
     serving, nomad_serving = (median(run.serving_after for run in result.changed) for result in (own, nomad))
     unchanged, nomad_unchanged = (median(run.seconds for run in result.unchanged) for result in (own, nomad))
+    returning, nomad_returning = (median(run.seconds for run in results[name].changed) for name in (NEXUS, WATCHING_NOMAD))
     for name, limit, value in (
         ("one-line change, MB uploaded", 1, median(run.uploaded / 1e6 for run in own.changed)),
         ("one-line change until it serves, relative to Nomad", 1, serving / nomad_serving),
+        ("one-line change until the command returns, relative to Nomad with a watch", 1, returning / nomad_returning),
         ("no change, relative to Nomad", 2, unchanged / nomad_unchanged),
         (
             f"no change beside {NEIGHBORS} applications, relative to alone",

@@ -29,9 +29,10 @@ def test_report_shows_an_outage_and_missed_goals() -> None:
     results = {NEXUS: SiteResult(changed=[good], unchanged=[good], broken=run_with("new 1", ""))}
     assert report.site_table(results).splitlines()[-1].endswith("| down |")
     results[report.NOMAD] = SiteResult(changed=[run_with("new 1")], unchanged=[good], broken=good)
+    results[report.WATCHING_NOMAD] = results[report.NOMAD]
     neighbors = report.NeighborResult(alone=[1.0], beside=[1.3], responses=good.responses)
     verdicts = [line.split()[1] for line in report.goals(results, 20, good.responses, None, neighbors).splitlines()]
-    assert verdicts == ["met:", "met:", "MISSED:", "met:", "MISSED:", "met:", "MISSED:", "met:", "MISSED:"]
+    assert verdicts == ["met:", "met:", "MISSED:", "met:", "MISSED:", "met:", "MISSED:", "met:", "met:", "MISSED:"]
 
 
 def test_generated_services_are_valid(tmp_path: Path) -> None:

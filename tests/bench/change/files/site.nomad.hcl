@@ -1,4 +1,8 @@
-# The site as a canary deployment. It is healthy at its first passing check, and has failed at its first exit.
+# The site as a canary deployment. It is healthy once its check has passed for `watch`, and has failed at its first exit.
+variable "watch" {
+  type = string
+}
+
 variable "directory" {
   type = string
 }
@@ -11,7 +15,7 @@ job "site" {
       canary            = 1
       auto_promote      = true
       auto_revert       = true
-      min_healthy_time  = "0s"
+      min_healthy_time  = var.watch
       progress_deadline = "0s" # otherwise it retries a failed canary for 10 minutes
     }
 
