@@ -85,6 +85,10 @@ check_compatibility() {
 # Patroni would ignore an invalid parameter, or retry forever. Only an exit reverts the deploy.
 check_parameters() {
   local variable name
+  # Most of the log is images of whole pages, and a continuous backup costs CPU for each byte. This needs PostgreSQL 15.
+  if postgres -C port -D /tmp -c config_file=/dev/null -c wal_compression=lz4 >/dev/null 2>&1; then
+    export NEXUS_PG_SET_wal_compression=${NEXUS_PG_SET_wal_compression:-lz4}
+  fi
   for variable in "${!NEXUS_PG_SET_@}"; do
     name=${variable#NEXUS_PG_SET_}
     options+=(-c "${name//__/.}=${!variable}")

@@ -25,7 +25,7 @@ READY_PATH = "/ready"
 SOURCES = "postgres"  # the directory in remote_agents/
 # The version of the programs and defaults. A deployed database keeps its own until the operator updates it, or changes its
 # `image` or its number of members. 0.4.0 had the first, and did not record it.
-RECIPE = 3
+RECIPE = 4
 ARCHIVE_RECIPE = 3  # the first whose servers retain their write-ahead log for continuous backups
 UPDATE_COMMAND = "inv service.deploy --update-databases"
 MIN_MEMBER_MEMORY_MB = 256  # an idle member uses about 175

@@ -95,6 +95,7 @@ def test_no_write_is_lost_with_the_leaders_host_and_a_backup_undoes_a_mistake(sh
     lab = shop.lab
     shop.wait_ready()
     assert shop.admin_sql("SHOW wal_keep_size") != "128MB"  # Patroni's default; a lab needs a disk on which 5 % is more
+    assert shop.admin_sql("SHOW wal_compression") == "lz4"
     with placing_orders() as orders:
         wait_for_more(orders, shop)
         with shop.powered_off(shop.leader()):
