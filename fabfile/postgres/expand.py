@@ -17,6 +17,9 @@ from ..config.services.postgres import member_names_of
 
 _PROXY_MEMORY_MB = 128
 _SHARED_MEMORY_MB = 256  # with Docker's 64, concurrent parallel queries fail
+# A WAL sender that is terminated blocks on its last message to a lost standby, and the checkpoint waits for it. With six
+# retransmissions, that takes 25 s instead of 15 minutes. PostgreSQL's tcp_user_timeout would also end slow readers.
+_MEMBER_SYSCTLS = {"net.ipv4.tcp_retries2": "6"}
 _GROUP_CHECK = HealthCheck(
     kind=CheckKind.HTTP, path=postgres.READY_PATH, port=postgres.STATUS_PORT, timeout=2.0, readiness_only=True
 )
@@ -82,13 +85,16 @@ def with_layouts(services: Services, layouts: Mapping[str, Layout]) -> Services:
 def _replicate(server: Service, settings: PostgresSettings) -> Sequence[Service]:
     network = f"members.{server.name}"  # no name in services.yml has a dot, so no other service can join it
     identity = {postgres.NAME_VARIABLE: server.short_name}
+    sysctls = _MEMBER_SYSCTLS if postgres.recipe_of(server) >= postgres.TCP_RETRIES_RECIPE else {}
     member = replace(
         server,
         postgres=None,
         image="nexus-postgres",
         image_build=_member_build(server, postgres.recipe_of(server)),
         env={**server.env, **identity},
-        options=replace(server.options, entrypoint=postgres.MEMBER_ENTRYPOINT),
+        options=replace(
+            server.options, entrypoint=postgres.MEMBER_ENTRYPOINT, sysctls={**sysctls, **server.options.sysctls}
+        ),
         check=_GROUP_CHECK,
         drain_timeout=0.0,
         restart_after=DEFAULT_RESTART_AFTER,

@@ -106,3 +106,9 @@ def test_only_a_members_host_builds_the_image() -> None:
         hosts = dict.fromkeys(facts, ClusterHost(address="", roles=("worker",), architecture="amd64"))
         with pytest.raises(RefusedError):
             plan_delivery(fleet, large, large, Published(hosts=DesiredHosts(range="", hosts=hosts)), built)
+
+
+@pytest.mark.parametrize(("recipe", "sysctls"), [(3, {}), (RECIPE, {"net.ipv4.tcp_retries2": "6"})])
+def test_only_new_members_limit_their_retransmissions(recipe: int, sysctls: dict[str, str]) -> None:
+    services = with_recipes(parse_application("", db={"postgres": 17, "replicas": 3}), {"db": recipe})
+    assert with_layouts(services, {"db": Layout(1, HOSTS)}).service("db-1").options.sysctls == sysctls
