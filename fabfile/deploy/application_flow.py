@@ -5,8 +5,10 @@ It never changes agents, Consul, a host's own firewall rules or another applicat
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import cache, partial
 
@@ -15,7 +17,7 @@ from invoke.exceptions import Exit
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.network import DesiredHosts
 
-from ..common.errors import OutdatedPlanError
+from ..common.errors import HostError, OutdatedPlanError
 from ..config.model.application import application_in
 from ..config.model.handover import Handover
 from ..config.model.record import ApplicationRecord
@@ -300,9 +302,15 @@ def _wait(
     if not (awaited or plan.affects_services):
         return Readings()
     working_urls: list[UrlTarget] = []
+    watch_end = math.inf
 
     def during_watch(health: ServicesHealth, deadline: float) -> None:
-        prune()  # the previous version is retained, so a revert still finds it
+        nonlocal watch_end
+        watch_end = deadline
+        # After a revert, nothing may delay the restart that gives the previous version its new password.
+        if not plan.databases.password_changes:
+            with suppress(HostError):  # it is repeated after the wait, which outlasts an election
+                prune()
         if (seconds := deadline - time.monotonic()) > 0:
             working_urls.extend(find_working_urls(urls_to_check(fleet.cluster, plan, awaited, health), seconds))
 
@@ -317,7 +325,7 @@ def _wait(
         during_watch=during_watch,
     )
     StateDirectory(fleet.cluster.state).save_verified_at(time.time())  # log lines until now belong to the deploy
-    return Readings(health=health, read_at=time.monotonic(), working_urls=tuple(working_urls))
+    return Readings(health=health, read_at=min(time.monotonic(), watch_end), working_urls=tuple(working_urls))
 
 
 def _report_forced_stops(fleet: Fleet, plan: ApplicationPlan, seconds: float) -> None:

@@ -35,8 +35,8 @@ class Readings:
 
     Attributes:
         health: The reading that ended the wait, or None if there was no wait.
-        read_at: Its `time.monotonic()` value.
-        working_urls: The URLs that passed after the last instance was replaced.
+        read_at: The `time.monotonic()` value at which the wait ended, or the watch if that was earlier.
+        working_urls: The URLs that passed at the end of the watch.
     """
 
     health: ServicesHealth | None = None

@@ -34,6 +34,7 @@ from .previous_versions import can_roll_back
 from .release_commands import show_failed_release_commands
 
 WATCH_PERIOD = 5.0  # seconds from a new version's first healthy instance; the primary watches it for longer
+_FINAL_WATCH = 1.5  # seconds at the end of the watch in which other work is done; an earlier check would miss late errors
 ROUTE_CHECK_HINT = (
     "if that page is meant to fail, set check.route to another path or false; if it is slow, raise check.start_period"
 )
@@ -106,7 +107,7 @@ def wait_for_services(
         new: The services that are new to the cluster.
         updated: The services of which this command rolls out a version. Other reverted services count as ready.
         allow_postponed: Whether a service that is not in `updated` may keep its old version behind a reverted dependency.
-        during_watch: Called if all instances are replaced before the watch ends, with the reading and the watch's end
+        during_watch: Called shortly before the watch ends, if all instances are ready, with the reading and that end
             as a `time.monotonic()` value. The version can still fail afterwards.
 
     Raises:
@@ -122,7 +123,7 @@ def wait_for_services(
     if is_ready and watched and not observer.failed and (remaining := observer.remaining_watch(watched)) >= 0:
         print_message(f"{', '.join(watched)}: the new version is serving; watching it for {math.ceil(remaining)} s")
         deadline = time.monotonic() + remaining
-        if during_watch:
+        if during_watch and (remaining <= _FINAL_WATCH or _stays_ready(fleet, observer, deadline - _FINAL_WATCH)):
             during_watch(observer.health, deadline)
         is_ready = _stays_ready(fleet, observer, deadline) or converge()
     for service in (s for s in observer.services if s.deferral_note):

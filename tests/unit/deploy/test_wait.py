@@ -7,11 +7,12 @@ import time
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 from invoke.exceptions import Exit
 
+from fabfile.common.errors import HostError
 from fabfile.config.services.parser import parse_services
 from fabfile.deploy import application_flow, release_commands
 from fabfile.deploy import wait as deploy_wait
@@ -336,7 +337,7 @@ def test_work_during_the_watch_takes_no_extra_time_and_hides_no_failure(
     clock, started_at = [0.0], []
 
     def read(_: object) -> ServicesHealth:
-        state = RolloutState.FAILED if fails and clock[0] > 3 else RolloutState.UPDATING
+        state = RolloutState.FAILED if fails and clock[0] > 4 else RolloutState.UPDATING
         record = Rollout(revision="r2", state=state, previous=make_spec())
         return ServicesHealth((ServiceHealth("web", 2, (web(), web(current=clock[0] >= 2)), rollout=record),))
 
@@ -351,5 +352,19 @@ def test_work_during_the_watch_takes_no_extra_time_and_hides_no_failure(
     monkeypatch.setattr(time, "sleep", lambda seconds: clock.append(clock.pop() + seconds))
     with pytest.raises(Exit) if fails else nullcontext():
         wait_for_services(Mock(cluster=SIX_HOSTS, remotes={}), SERVICES, {"web"}, updated={"web"}, during_watch=work)
-    assert started_at == [2]
+    assert started_at == [3.5]
     assert fails or clock[0] == deploy_wait.WATCH_PERIOD
+
+
+@pytest.mark.parametrize("password_changes", [(), ("db",)])
+def test_pruning_during_the_watch_neither_ends_the_wait_nor_delays_a_new_password(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, password_changes: tuple[str, ...]
+) -> None:
+    def wait_until_long_after_the_watch(*_: object, during_watch: Mock, **_options: object) -> None:
+        during_watch(ServicesHealth(), 0.0)
+
+    monkeypatch.setattr(application_flow, "wait_for_services", wait_until_long_after_the_watch)
+    plan, prune = MagicMock(), Mock(side_effect=HostError("m1", "no leader"))
+    plan.databases.password_changes = password_changes
+    readings = application_flow._wait(Mock(cluster=replace(SIX_HOSTS, state=tmp_path)), plan, (), prune)
+    assert (prune.called, readings.read_at) == (not password_changes, 0.0)
