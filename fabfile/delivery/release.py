@@ -67,6 +67,10 @@ def build_release(
     with_sources = build_source_variants(fleet.cluster, packed, facts, published, report)
     accepted = without_rejected_digests(published, services)
     with_images, images = resolve_service_images(fleet, with_sources, facts, accepted, report)
+    for service in with_images:
+        kept = accepted.services.get(service.name)
+        if kept and kept != published.services[service.name] and kept.image == service.image:
+            report(f"{service.name}: keeping the previous image, because the newer one was rejected; --pull retries the tag")
     with_scripts = with_server_scripts(with_images, accepted)
     final = with_rolled_back_versions(with_secret_digests(_with_shared_builds(with_scripts), secrets), published)
     release = Release(final, images, _find_unresolved_tags(fleet, final, facts, published))

@@ -96,7 +96,7 @@ class _EarlierReleases:
             limit = f", which times out in about {left}" if release.times_out_at else ""
             yield f"{service.name} is waiting for an earlier release command on {release.host}{limit}"
             stop = f"systemctl stop {keys.release_unit(service.name)}"
-            yield f"if it is safe to interrupt, to end it now: inv host.exec {release.host} -- {stop}"
+            yield f"if that is safe, end it: inv host.exec {release.host} -- {stop}"
 
 
 class _Fetches:

@@ -16,7 +16,7 @@ from .ports import describe_opened_ports
 from .postgres import INTERNAL_VARIABLES, PARAMETER_PREFIX
 from .routes import restrictions
 from .service import Published, Service, Services, desired_services
-from .versions import YAML_KEYS, flatten_options, is_rolled_back, without_rollback_marker
+from .versions import YAML_KEYS, differs_only_in_digest, flatten_options, is_rolled_back, without_rollback_marker
 
 Json = Mapping[str, Any]  # messages are compared as JSON, so that a new field is reported without code here
 # These have no key in services.yml.
@@ -74,7 +74,7 @@ def diff_services(published: Published, services: Services) -> tuple[str, ...]:
             details = _describe_exposure(old, spec) + _describe_waits(spec, changed) + _describe_changed_keys(old, spec)
             change = _REVERT_ENDS if name in restored else _describe_change(old, spec, services.service(name))
             if name in changed:
-                if is_rolled_back(old) and not spec.rolled_back_from:
+                if is_rolled_back(old) and not (spec.rolled_back_from or _keeps_rolled_back_digest(old, spec)):
                     details += _ROLLBACK_ENDS
                 details += _describe_alternative(spec, services.service(name))
             lines.append(f"~ {name} ({change}){details}")
@@ -107,6 +107,11 @@ def _describe_order(spec: ServiceSpec, service: Service) -> str:
     if spec.network == NetworkMode.HOST:
         return "stop-first because of network: host, unless another worker is free"
     return "start-first"
+
+
+def _keeps_rolled_back_digest(old: ServiceSpec, new: ServiceSpec) -> bool:
+    """Return whether a rollback rejected only the digest of an image's tag, and the new version still avoids it."""
+    return bool(old.rolled_back_from and differs_only_in_digest(old, old.rolled_back_from)) and old.image == new.image
 
 
 def _describe_alternative(spec: ServiceSpec, service: Service) -> str:

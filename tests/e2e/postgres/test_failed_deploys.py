@@ -49,9 +49,9 @@ def test_fix_names_the_hung_migration_and_how_to_end_it(single: Single) -> None:
         deploy.terminate()
 
     configure(single, "SELECT 'fixed'")
-    messages = lab.kill_at("to end it now", "service.deploy", "--yes")
+    messages = lab.kill_at("if that is safe, end it", "service.deploy", "--yes")
     assert "waiting for an earlier release command" in messages
     assert single.sql(hung) == "1"
-    lab.inv_ok(*messages.partition("to end it now: inv ")[2].splitlines()[0].split())
+    lab.inv_ok(*messages.partition("if that is safe, end it: inv ")[2].splitlines()[0].split())
     lab.inv_ok("service.deploy", "--yes", timeout=SECONDS)
     assert service_host(lab, "app")
