@@ -18,14 +18,15 @@ UFW = "ufw"
 FIREWALLD_NAME = "firewalld"
 MANAGED_CHAIN = "nexus-ops"  # added to an unmanaged table by remote_agents/scripts/firewall/coexist.sh
 _RULES_KNOWN_MARKER = "firewalls known"
-_IPV6_FAMILIES = ("ip6", "legacy6")
+_IPV6_FAMILIES = ("ip6", "iptables6", "legacy6")
 _MAX_RULE_LINES = 20_000  # a host's output is untrusted
 _MAX_JUMP_DEPTH = 16  # the kernel's limit
 _TABLE = re.compile(r"table (ip6?|inet) ([\w./-]{1,60}) \{")
 _CHAIN = re.compile(r"\tchain ([\w./-]{1,60}) \{")
 _HOOK = re.compile(r"type filter hook input .*?(?:policy (\w+))?;?$")
 _QUOTED = re.compile(r'"(?:[^"\\]|\\.)*"')  # a comment, or the prefix of a log line
-_LEGACY = re.compile(r"(legacy6?) (-[PA]) (\S{1,60}) ?(.*)")
+# A line of `iptables -S`. Its first word names the backend: `iptables` is nf_tables, on a host without nft.
+_IPTABLES_RULE = re.compile(r"((?:iptables|legacy)6?) (-[PA]) (\S{1,60}) ?(.*)")
 # Expressions that can precede a verdict without excluding any new TCP connection.
 _UNCONDITIONAL_MATCH = re.compile(
     r"(?:counter(?: packets \d+ bytes \d+)?|log(?: prefix \"\")?(?: (?:level|flags|group) \S+)*"
@@ -88,7 +89,7 @@ def detect_unmanaged_firewalls(lines: Iterable[str], ufw: bool, firewalld: bool)
                 by_name[firewall_name] = max(
                     by_name.get(firewall_name, firewall), firewall, key=lambda f: (f.default_deny, not f.has_managed_rules)
                 )
-    if not rules_known:  # the rules are unavailable, but a running firewall can still be reported
+    if not rules_known:  # nft's rules are unavailable, but a running firewall can still be reported
         for firewall_name, running in ((UFW, ufw), (FIREWALLD_NAME, firewalld)):
             if running:
                 by_name.setdefault(firewall_name, UnmanagedFirewall(firewall_name, False))
@@ -97,11 +98,9 @@ def detect_unmanaged_firewalls(lines: Iterable[str], ufw: bool, firewalld: bool)
 
 
 def find_default_deny_chains(lines: Iterable[str]) -> tuple[UnmanagedChain, ...] | None:
-    """Return the default-deny chains that need managed accept rules, or None if the rules could not be listed."""
+    """Return the default-deny chains that need managed accept rules, or None if nft is missing and iptables shows none."""
     rules = _rule_lines(lines)
-    if _RULES_KNOWN_MARKER not in rules:
-        return None
-    return tuple(
+    found = tuple(
         sorted(
             location
             for (family, table), chains in _parse_tables(rules).items()
@@ -111,6 +110,7 @@ def find_default_deny_chains(lines: Iterable[str]) -> tuple[UnmanagedChain, ...]
             if (location := _locate_chain(family, table, name))
         )
     )
+    return found if found or _RULES_KNOWN_MARKER in rules else None
 
 
 def blocking_firewalls(firewalls: Iterable[UnmanagedFirewall] | None) -> tuple[str, ...]:
@@ -140,7 +140,8 @@ def firewall_warnings(facts: Mapping[str, Facts], changing: Iterable[str], coexi
 
 
 def _rule_lines(lines: Iterable[str]) -> list[str]:
-    return [line for line in lines if line.startswith(("nft ", "legacy ", "legacy6 ", "firewalls "))][:_MAX_RULE_LINES]
+    keys = ("nft ", "iptables ", "iptables6 ", "legacy ", "legacy6 ", "firewalls ")
+    return [line for line in lines if line.startswith(keys)][:_MAX_RULE_LINES]
 
 
 def _firewall_name(family: str, table: str, chains: Mapping[str, _Chain]) -> str:
@@ -175,8 +176,8 @@ def _parse_tables(lines: Iterable[str]) -> dict[tuple[str, str], dict[str, _Chai
     chain = _Chain()
     for line in lines:
         text = line.removeprefix("nft ")
-        if match := _LEGACY.match(line):
-            _add_legacy_rule(match, tables.setdefault((match[1], "filter"), {}))
+        if match := _IPTABLES_RULE.match(line):
+            _add_iptables_rule(match, tables.setdefault((match[1], "filter"), {}))
         elif match := _TABLE.match(text):
             chains = tables.setdefault((match[1], match[2]), {})
         elif match := _CHAIN.match(text):
@@ -205,7 +206,7 @@ def _strip_quoted(text: str) -> str:
     return _QUOTED.sub(lambda m: m[0] if m[0] in ('"DROP"', '"REJECT"') else '""', text)
 
 
-def _add_legacy_rule(match: re.Match[str], chains: dict[str, _Chain]) -> None:
+def _add_iptables_rule(match: re.Match[str], chains: dict[str, _Chain]) -> None:
     _, kind, name, rest = match.groups()
     chain = chains.setdefault(name, _Chain())
     if name == "INPUT":

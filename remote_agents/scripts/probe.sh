@@ -197,7 +197,8 @@ firewall() {
 
 # Print the input filters of other firewalls: the chains and verdicts of each nft table (including iptables-nft) that hooks
 # `input`, and the iptables-legacy rules if its module is in use. Long chains are cut to their first rules and the last one.
-# `firewalls known` means that nft listed the complete ruleset. fabfile/facts/firewalls.py evaluates the output.
+# Without nft, iptables lists its own rules. `firewalls known` means that nft listed the complete ruleset.
+# fabfile/facts/firewalls.py evaluates the output.
 other_firewalls() {
   if command -v nft >/dev/null 2>&1; then
     { nft -s -t list ruleset 2>/dev/null && say complete; } | awk '
@@ -214,12 +215,20 @@ other_firewalls() {
         if (rules++ < 100) keep()
         else last = "nft " substr($0, 1, 300) "\n"
       }'
+  else
+    for version in '' 6; do
+      { "ip${version}tables-nft" -S 2>/dev/null || :; } | iptables_rules "iptables$version"
+    done
   fi
   for version in '' 6; do
     grep -qx filter "/proc/net/ip${version}_tables_names" 2>/dev/null || continue
-    { "ip${version}tables-legacy" -S 2>/dev/null || "ip${version}tables" -S 2>/dev/null || :; } | awk -v key="legacy$version" '
-      ($1 == "-P" && $2 == "INPUT") || $1 == "-A" { if (rules++ < 2000) print key, substr($0, 1, 300) }'
+    { "ip${version}tables-legacy" -S 2>/dev/null || "ip${version}tables" -S 2>/dev/null || :; } | iptables_rules "legacy$version"
   done
+}
+
+# `iptables_rules KEY`: read the output of `iptables -S`, and print its input policy and its rules after KEY.
+iptables_rules() {
+  awk -v key="$1" '($1 == "-P" && $2 == "INPUT") || $1 == "-A" { if (rules++ < 2000) print key, substr($0, 1, 300) }'
 }
 
 # Prints `Id=UNIT` and `NeedDaemonReload=...` for each unit. For the agents, it adds their status: `status UNIT TEXT`, and

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from fabfile.facts.model import UnmanagedFirewall
+from fabfile.facts.model import Facts, UnmanagedChain, UnmanagedFirewall
 from fabfile.facts.probe import parse_probe_output
 from tests.support.hosts.fake_programs import PATH, script_file
 from tests.support.hosts.script_host import SHELLS, make_root
@@ -27,6 +27,13 @@ nft add chain ip filter INPUT '{ type filter hook input priority filter; policy 
 nft add chain ip filter FORWARD '{ type filter hook forward priority filter; policy drop; }'
 nft add rule ip filter FORWARD counter drop
 """
+# Replaces nft's directory with one that links to everything else in it.
+HIDE_NFT = """
+programs=$(dirname "$(realpath "$(command -v nft)")"); copy=$(mktemp -d -p "DIRECTORY")
+mkdir "$copy/all" "$copy/others"; mount --bind "$programs" "$copy/all"
+ln -s "$copy"/all/* "$copy/others"; rm "$copy/others/nft"; mount --bind "$copy/others" "$programs"; hash -r
+! command -v nft
+"""
 MANAGED = """
 nft add table inet nexus
 nft add chain inet nexus input '{ type filter hook input priority filter; policy drop; }'
@@ -34,20 +41,24 @@ nft add chain inet nexus input '{ type filter hook input priority filter; policy
 
 
 def detect_firewalls(shell: str, directory: Path, rules: str) -> tuple[UnmanagedFirewall, ...] | None:
-    """Apply `rules` in a new network namespace, and return the firewalls that the probe reports."""
+    return probe(shell, directory, rules).unmanaged_firewalls
+
+
+def probe(shell: str, directory: Path, rules: str) -> Facts:
+    """Apply `rules` in new network and mount namespaces, and return the facts that the probe reports."""
     if not nft_works():
         pytest.skip("needs nft and network namespaces")
     programs = directory / "bin"
     programs.mkdir()
     probe_script, root = script_file("probe", directory, programs), make_root(directory / "root")
     result = subprocess.run(
-        ["unshare", "-n", "sh", "-euc", f"PATH={PATH}\n{rules}\n{shell} {probe_script} {root} ''"],
+        ["unshare", "-nm", "sh", "-euc", f"PATH={PATH}\n{rules}\n{shell} {probe_script} {root} ''"],
         capture_output=True,
         timeout=60,
         check=False,
     )
     assert result.returncode == 0, result.stderr.decode()
-    return parse_probe_output("w1", result.stdout).unmanaged_firewalls
+    return parse_probe_output("w1", result.stdout)
 
 
 @pytest.fixture(params=SHELLS)
@@ -61,6 +72,16 @@ def test_iptables_with_final_reject_is_detected(shell: str, tmp_path: Path, prog
     if shutil.which(program, path=PATH) is None:
         pytest.skip(f"{program} is not installed")
     assert detect_firewalls(shell, tmp_path, IPTABLES.replace("NAME", program)) == (UnmanagedFirewall(name, True),)
+
+
+@pytest.mark.parametrize(("program", "name"), [("iptables-nft", "iptables"), ("iptables-legacy", "iptables-legacy")])
+def test_iptables_is_read_without_nft(shell: str, tmp_path: Path, program: str, name: str) -> None:
+    """The first deploy installs nft only after its plan."""
+    if shutil.which(program, path=PATH) is None:
+        pytest.skip(f"{program} is not installed")
+    facts = probe(shell, tmp_path, IPTABLES.replace("NAME", program) + HIDE_NFT.replace("DIRECTORY", str(tmp_path)))
+    assert facts.unmanaged_firewalls == (UnmanagedFirewall(name, True),)
+    assert facts.unmanaged_chains == (UnmanagedChain(name, "INPUT"),)
 
 
 def test_unmanaged_nft_table_with_final_drop_is_detected(shell: str, tmp_path: Path) -> None:
