@@ -13,6 +13,7 @@ from nexus_agents.protocol.service_health import Availability
 from ..config.model.cluster import Cluster
 from ..config.model.service import Service
 from ..console.output import print_message
+from ..health.blocked_paths import with_blocked_paths
 from ..health.dns_wait import report_records
 from ..health.endpoints import endpoint_lines
 from ..health.services import ServicesHealth
@@ -72,14 +73,17 @@ def check_application_works(
     if has_changes and (lines := endpoint_lines(cluster, plan.services, plan.after.routes)):
         print_message("".join(f"\n  {line}" for line in lines) + "\n")
     findings = check_urls([t for t in urls_to_check(cluster, plan, named, health) if t not in readings.working_urls])
-    findings = [f for f in findings if has_changes or f.problem is UrlProblem.SERVER_ERROR or _is_outage(plan, f)]
+    findings = with_blocked_paths(fleet, plan.facts, findings)
+    if not has_changes:
+        findings = [f for f in findings if f.problem is UrlProblem.SERVER_ERROR or f.blocked_by or _is_outage(plan, f)]
     for finding in findings:
         print_message(f"{'error' if is_failure(plan, finding) else 'warning'}: {finding.line}")
-    failed = {finding.target.route.service for finding in findings if is_failure(plan, finding)}
+    by_service = [finding for finding in findings if is_failure(plan, finding) and finding.blocked_by is None]
+    failed = {finding.target.route.service for finding in by_service}
     for service in (service for service in health.services if service.name in failed):
         serving = [(i.host, keys.instance_name(service.name, i.slot)) for i in service.instances if i.current and i.passing]
         print_longest_log(fleet, serving, service.revision)
-    if any(finding.target.start_period and is_failure(plan, finding) for finding in findings):
+    if any(finding.target.start_period for finding in by_service):
         print_message(f"hint: {ROUTE_CHECK_HINT}")
     return findings
 
@@ -140,7 +144,10 @@ def is_failure(plan: ApplicationPlan, finding: UrlFinding) -> bool:
 
     A service's other routes fail only with 500 or 502, and if it is unchanged, an explicit check takes precedence.
     Every other problem can be intended, or depend on where the operator is, and must not fail each deploy of a pipeline.
+    For that reason, the host's own firewall fails only the deploy that adds the route.
     """
+    if finding.blocked_by and finding.target.is_new:
+        return True
     if _is_outage(plan, finding):
         return bool(finding.target.start_period)
     name = finding.target.route.service

@@ -29,6 +29,7 @@ from ..common.tls import probe_context
 from ..config.model.cluster import Cluster
 from ..config.services.keys.certificates import PRIVATE_SUFFIXES
 from ..console.activity import Activity
+from ..facts.firewalls import FIREWALLD_NAME
 from ..facts.model import Facts
 from .endpoints import public_address, route_url
 
@@ -40,6 +41,7 @@ _SETTLE_WAIT = 2.0  # seconds for the load balancers to apply a change
 _DEADLINE = 60.0  # seconds for everything, even if a server sends its headers slowly
 _PROGRESS_INTERVAL = 8.0  # seconds between lines without a terminal
 _MAX_REDIRECTS = 5
+_NO_ANSWER = (ConnectionError, TimeoutError, ssl.SSLEOFError)
 _TEST_NETWORK = ip_network("198.18.0.0/15")
 
 
@@ -72,6 +74,7 @@ class UrlTarget:
 
     Attributes:
         balancer: The address to connect to if DNS does not lead to a load balancer.
+        balancer_host: The name of the host that has that address.
         addresses: All known addresses of the load balancers.
         is_new: Whether the route has just been added or changed, so that it is worth waiting for.
         has_public_ca: Whether the certificate is verified. A public CA issues it only once DNS is correct.
@@ -83,6 +86,7 @@ class UrlTarget:
 
     route: Route
     balancer: str
+    balancer_host: str = ""
     addresses: frozenset[str] = frozenset()
     port: int = 443
     is_new: bool = False
@@ -112,18 +116,36 @@ class UrlTarget:
 
 @dataclass(frozen=True, slots=True)
 class UrlFinding:
-    """A problem of a URL. `detail` is the status, address or error that the message names."""
+    """A problem of a URL.
+
+    Attributes:
+        detail: The status, address or error that the message names.
+        is_unanswered: Whether the request went to the target's `balancer`, and nothing came back.
+        blocked_by: None unless the load balancer answers on its own host. Then that host's other firewalls, if it has any.
+    """
 
     target: UrlTarget
     problem: UrlProblem
     detail: str = ""
+    is_unanswered: bool = False
+    blocked_by: tuple[str, ...] | None = None
 
     @property
     def line(self) -> str:
         target, route = self.target, self.target.route
         logs = f"inv service.logs {route.service}"
         text = self.problem.value.format(domain=target.host, balancer=target.balancer, detail=self.detail, logs=logs)
-        return sanitize_line(f"{target.url}: {text}")
+        return sanitize_line(f"{target.url}: {text if self.blocked_by is None else self._blocked_path}")
+
+    @property
+    def _blocked_path(self) -> str:
+        host, address = self.target.balancer_host, f"{_bracketed(self.target.balancer)}:{self.target.port}"
+        text = f"the load balancer answers on {host} itself, but the path from this machine to {address} is blocked"
+        if not self.blocked_by:
+            return f"{text}; the likely cause is your provider's firewall: allow TCP ports 80 and 443 there"
+        alternative = "" if FIREWALLD_NAME in self.blocked_by else ", or set firewall_coexist: true in hosts.yml"
+        firewalls = " and ".join(self.blocked_by)
+        return f"{text}; {firewalls} on {host} blocks incoming traffic: allow TCP ports 80 and 443 there{alternative}"
 
 
 def served_routes(routes: Iterable[Route], specs: Mapping[str, ServiceSpec], stopped: Collection[str]) -> list[Route]:
@@ -153,6 +175,7 @@ def url_targets(
         UrlTarget(
             route=route,
             balancer=(*public, *first, names[0])[0],
+            balancer_host=balancers[0].name,
             addresses=frozenset(addresses),
             port=80 if route.domain == "*" else 443,
             is_new=route not in previous,
@@ -209,6 +232,12 @@ def find_working_urls(
     without_retries = (replace(target, is_new=False, start_period=0) for target in targets)
     results = _in_parallel((partial(_check, target, lookup) for target in without_retries), seconds)
     return [target for target, findings in zip(targets, results, strict=True) if findings == []]
+
+
+def is_still_unanswered(target: UrlTarget) -> bool:
+    """Request a URL once more at its load balancer, and return whether nothing comes back within a few seconds."""
+    finding = _request(replace(target, start_period=_TIMEOUT), target.balancer, probe_context(verify=False))
+    return bool(finding and finding.is_unanswered)
 
 
 def _in_parallel(calls: Iterable[Callable[[], T]], timeout: float) -> list[T | None]:
@@ -279,10 +308,14 @@ def _request(target: UrlTarget, address: str, context: ssl.SSLContext) -> UrlFin
                     status, headers = response.status, response.headers
                 location = urlsplit(urljoin(origin + path, headers.get("Location", "")))
             except (OSError, http.client.HTTPException, ValueError) as error:
+                is_direct = address == target.balancer
                 if problem is UrlProblem.CLOSED_PORT:
-                    return UrlFinding(target, problem, f"{_bracketed(address)}:{target.port}")
+                    return UrlFinding(target, problem, f"{_bracketed(address)}:{target.port}", is_unanswered=is_direct)
+                # A provider's NAT or proxy may accept the connection, and then reset it or send nothing.
+                is_handshake_done = target.uses_tls and problem is UrlProblem.NO_RESPONSE
+                is_unanswered = is_direct and not is_handshake_done and isinstance(error, _NO_ANSWER)
                 reason = getattr(error, "verify_message", "") or getattr(error, "reason", "") or error
-                return UrlFinding(target, problem, str(reason)[:80])
+                return UrlFinding(target, problem, str(reason)[:80], is_unanswered=is_unanswered)
         is_redirect = status // 100 == 3 and "Location" in headers and f"{location.scheme}://{location.netloc}" == origin
         if not is_redirect:
             found = _status_problem(target.route, status)

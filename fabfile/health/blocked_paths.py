@@ -1,0 +1,54 @@
+"""Distinguish a URL that a firewall blocks from one that its service does not answer."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+from ..common.errors import HostError
+from ..common.polling import Attempts
+from ..facts.firewalls import blocking_firewalls
+from ..facts.model import Facts
+from ..ssh.fleet import Fleet
+from .reachability import run_probe
+from .url_checks import UrlFinding, UrlProblem, UrlTarget, is_still_unanswered
+
+_DNS_PROBLEMS = (UrlProblem.NO_RECORD, UrlProblem.WRONG_RECORD)
+_PROBE_TIMEOUT = 20.0  # seconds
+_SETTLE_TIME = 5.0  # seconds for the load balancer to apply a new route
+
+
+def with_blocked_paths(fleet: Fleet, facts: Mapping[str, Facts], findings: Sequence[UrlFinding]) -> list[UrlFinding]:
+    """Set `blocked_by` in each finding whose DNS record is right, and whose load balancer answers only on its own host.
+
+    Args:
+        facts: Those of the reachable hosts, from before the deploy.
+    """
+    misdirected = [finding.target for finding in findings if finding.problem in _DNS_PROBLEMS]
+    blocked: dict[tuple[str, int], bool] = {}  # by address and port, which is all that a firewall distinguishes
+
+    def explain(finding: UrlFinding) -> UrlFinding:
+        target = finding.target
+        if not finding.is_unanswered or target in misdirected or target.balancer_host not in facts:
+            return finding
+        if not _answers_on_its_host(fleet, target):
+            return finding
+        if (key := (target.balancer, target.port)) not in blocked:
+            blocked[key] = is_still_unanswered(target)  # otherwise, the application was only slow to start
+        host = fleet.cluster.host(target.balancer_host)
+        is_opened = fleet.cluster.firewall and host.firewall_coexist  # perhaps by this deploy
+        firewalls = () if is_opened else blocking_firewalls(facts[host.name].unmanaged_firewalls)
+        return replace(finding, blocked_by=firewalls) if blocked[key] else finding
+
+    return [explain(finding) for finding in findings]
+
+
+def _answers_on_its_host(fleet: Fleet, target: UrlTarget) -> bool:
+    arguments = (target.host, target.port, target.uses_tls, target.path)
+    try:
+        return any(
+            run_probe(fleet[target.balancer_host], "check_local_route", arguments, _PROBE_TIMEOUT).strip() == b"yes"
+            for _ in Attempts(_SETTLE_TIME if target.is_new else 0, 0.5)
+        )
+    except (HostError, ValueError):
+        return False
