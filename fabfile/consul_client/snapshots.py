@@ -1,6 +1,7 @@
 """Take, encrypt, store and restore Consul snapshots.
 
-Snapshots are taken through Consul's API and stored on the operator's machine and on the managers.
+Snapshots are taken through Consul's API and stored on the operator's machine and on the managers. Each passes through a
+temporary file on the manager, because Consul 1.22.4 and later end a request after 30 s, which a slow uplink can exceed.
 
 They contain every token and key of the cluster, so they are encrypted with `age`. The private key is `snapshots` in
 secrets.json, and is included in every export of the secrets.
@@ -8,7 +9,7 @@ secrets.json, and is included in every export of the secrets.
 
 from __future__ import annotations
 
-import http.client
+import json
 import os
 import time
 from collections.abc import Iterator, Sequence
@@ -25,8 +26,9 @@ from ..common.atomic_write import write_atomically
 from ..common.errors import HostError, NexusError, RefusedError, parsing_host_data
 from ..common.formatting import format_file_timestamp
 from ..common.refusals import Refusal
-from ..common.scripts import RUN_SCRIPT_FROM_STDIN, load_shell_script
+from ..common.scripts import PYTHON_BOOTSTRAP, RUN_SCRIPT_FROM_STDIN, bundle_python_script, load_shell_script
 from ..config.model.secrets import Secrets
+from ..ssh.consul_http import HttpResponse, socket_path
 from ..ssh.errors import checked
 from ..ssh.execute import CommandLimits
 from ..ssh.fleet import MAX_PARALLEL_UPLOADS, Fleet, for_each_host
@@ -159,7 +161,7 @@ def take_snapshot(servers: Sequence[Remote]) -> bytes:
     last_error: HostError | None = None
     for server in servers:
         try:
-            archive = _request(server, "GET", None)
+            archive = _request(server, "GET", b"")
         except HostError as error:
             last_error = error
             continue
@@ -179,13 +181,31 @@ def restore_snapshot(server: Remote, archive: bytes) -> None:
     _request(server, "PUT", archive)
 
 
-def _request(server: Remote, method: str, body: bytes | None) -> bytes:
-    headers = {"X-Consul-Token": server.token} if server.token else {}
+def transfer_through_file(server: Remote, method: str, body: bytes) -> HttpResponse:
+    """Send a request to the snapshot endpoint from a file on the host, and fetch the response from another.
+
+    Raises:
+        HostError: SSH failed, or the token must not be sent to this host.
+        OSError: No complete response arrived from Consul.
+    """
+    server.tokens.check(server.token)
+    headers = json.dumps({"X-Consul-Token": server.token} if server.token else {})
+    argv = ["python3", "-I", "-c", PYTHON_BOOTSTRAP, socket_path(), method, _SNAPSHOT_ENDPOINT, str(len(body))]
+    stdin = [bundle_python_script("transfer_snapshot", "common.unix_http"), f"{headers}\n".encode(), body]
+    result = server.run(argv, stdin, limit=_TRANSFER_LIMITS, repeat=method == "GET")
+    if result.code == 1:
+        raise OSError(result.stderr.strip().rpartition("\n")[2])
+    checked(server.host, result)
+    status, _, content = result.stdout.partition(b"\n")
+    with parsing_host_data(server.host.name, "Consul's response"):
+        return HttpResponse(int(status), {}, content)
+
+
+def _request(server: Remote, method: str, body: bytes) -> bytes:
     try:
-        response = server.http.request(method, _SNAPSHOT_ENDPOINT, body, headers)
-    except (OSError, http.client.HTTPException) as error:
-        reason = str(error) or type(error).__name__
-        raise HostError(server.host.name, f"Consul's API is unreachable ({reason})", "inv status") from error
+        response = transfer_through_file(server, method, body)
+    except OSError as error:
+        raise HostError(server.host.name, f"Consul's API is unreachable ({error})", "inv status") from error
     if response.status != 200:
         detail = " ".join(response.body[:300].decode("utf-8", "replace").split())
         raise HostError(server.host.name, f"Consul rejected {_SNAPSHOT_ENDPOINT}: {response.status} {detail}", "inv status")

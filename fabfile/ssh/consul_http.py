@@ -57,7 +57,12 @@ while True:
 
 def relay_argv() -> list[str]:
     """Return the relay's command line. -I prevents root from importing modules from the login user's home directory."""
-    return ["python3", "-I", "-S", "-c", _RELAY_PROGRAM, f"{HOST_ROOT}/run/consul/http.sock"]
+    return ["python3", "-I", "-S", "-c", _RELAY_PROGRAM, socket_path()]
+
+
+def socket_path() -> str:
+    """Return the path of Consul's API socket on a host."""
+    return f"{HOST_ROOT}/run/consul/http.sock"
 
 
 def open_relay(channel: Channel, host: Host, command: str, stdin: Iterable[bytes], timeout: float) -> Channel:
