@@ -9,7 +9,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Any
@@ -123,6 +123,21 @@ def inspect_image(image: str, image_id: str = "") -> Any:
         return json.loads(_run_docker("image", "inspect", "--", image))[0]
     except (ValueError, LookupError) as error:
         raise NexusError(f"cannot parse the output of docker image inspect {image}") from error
+
+
+def is_from_registry(image: Any, name: str, registry_has: Callable[[str], bool]) -> bool:
+    """Return whether an image was pulled or pushed, as opposed to built or loaded. Raises LookupError or TypeError.
+
+    Only the classic image store records that, in `RepoDigests`. The containerd store lists every image's own ID there, so
+    only the registry can confirm it. An image that the registry does not confirm counts as local, and is never replaced.
+
+    Args:
+        image: Its entry from `docker image inspect`.
+        name: Its tag.
+        registry_has: Returns whether the registry serves `TAG@DIGEST`.
+    """
+    digests = {reference.rpartition("@")[2] for reference in image.get("RepoDigests") or ()}
+    return registry_has(f"{name}@{image['Id']}") if image["Id"] in digests else bool(digests)
 
 
 def inspect_all_images() -> list[Any]:

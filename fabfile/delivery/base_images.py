@@ -40,7 +40,7 @@ class BasePuller:
     def pull(self, names: Iterable[str], arch: str) -> None:
         """Update these images in the operator's Docker, except those that were built there."""
         for name in self._tags(names):
-            if name in self.pulled or _was_built_locally(name):
+            if name in self.pulled or self._is_local(name, arch):
                 continue
             self.report(f"pulling {name}")
             try:
@@ -71,8 +71,19 @@ class BasePuller:
     def _tags(self, names: Iterable[str]) -> list[str]:
         return sorted(name for name in names if "@" not in name and image_repository(name) not in self.own)
 
+    def _is_local(self, name: str, arch: str) -> bool:
+        def registry_has(reference: str) -> bool:
+            try:
+                docker.pull_image(reference, arch)  # by its digest, so this cannot replace it
+            except NexusError:
+                self.report(
+                    f"warning: the base image {name} is not updated: its registry does not confirm this machine's copy"
+                )
+                self.report(f"hint: unless it was built here, run: docker pull {name}")
+                self.pulled[name] = False
+                return False
+            return True
 
-def _was_built_locally(name: str) -> bool:
-    with suppress(NexusError):
-        return not docker.inspect_image(name).get("RepoDigests")
-    return False
+        with suppress(NexusError, LookupError):
+            return not docker.is_from_registry(docker.inspect_image(name), name, registry_has)
+        return False

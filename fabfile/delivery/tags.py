@@ -9,12 +9,13 @@ from __future__ import annotations
 import json
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from nexus_agents.protocol.rollouts import running_spec
 from nexus_agents.protocol.spec import RolledBackVersion, ServiceSpec
 from nexus_agents.protocol.versions import ServiceVersions
 
+from ..artifacts.docker import is_from_registry
 from ..common.errors import NexusError, parsing_host_data
 from ..common.formatting import Reporter, join_truncated
 from ..config.inventory.registries import has_local_image
@@ -44,7 +45,7 @@ class _Pin:
 
 class _StoredImage(NamedTuple):
     id: str
-    is_pulled: bool
+    inspected: Any  # `Id` and `RepoDigests` from `docker image inspect`
 
 
 def pin_tags(
@@ -167,16 +168,25 @@ class _Resolver:
             stored = self._find_stored(tag, workers)
             if deployed and stored and not is_pulled:  # it may be running, and a pin would restart it
                 return deployed
-            if len(stored) == len(workers) and not any(image.is_pulled for image in stored.values()):
+            if len(stored) == len(workers) and not self._is_any_pulled(tag, stored):
                 return _Pin(tag, self._stored_ids(tag, workers))  # a registry's image of that name would be another one
-        if tag not in self._lookups:
-            self._lookups[tag] = registry_images.query_registry(self._fleet, workers[0], tag)
-        digest, reason, _ = self._lookups[tag]
+        digest, reason, _ = self._query(workers[0], tag)
         if DIGEST.fullmatch(digest):
             return _Pin(f"{tag}@{digest}")
         if is_pulled:
             return self._fall_back(service, deployed, workers, reason or "the digest is invalid")
         return _Pin(tag, self._stored_ids(tag, workers))  # if no worker has it, their pulls report the cause
+
+    def _query(self, worker: str, reference: str) -> registry_images.Lookup:
+        if reference not in self._lookups:
+            self._lookups[reference] = registry_images.query_registry(self._fleet, worker, reference)
+        return self._lookups[reference]
+
+    def _is_any_pulled(self, tag: str, stored: Mapping[str, _StoredImage]) -> bool:
+        def registry_has(reference: str) -> bool:
+            return self._query(min(stored), reference).digest == reference.rpartition("@")[2]
+
+        return any(is_from_registry(image.inspected, tag, registry_has) for image in stored.values())
 
     def _fall_back(self, service: Service, deployed: _Pin | None, workers: list[str], reason: str) -> _Pin:
         """Choose the image of a service that is pulled while its registry does not respond."""
@@ -222,4 +232,5 @@ def _inspect(remote: Remote, tag: str) -> _StoredImage | None:
     result = remote.run(["docker", "image", "inspect", tag], repeat=True)
     with parsing_host_data(remote.host.name, f"the image {tag}"):
         [image] = json.loads(result.stdout)
-        return _StoredImage(image["Id"], bool(image.get("RepoDigests"))) if DIGEST.fullmatch(image["Id"]) else None
+        origin = {"Id": image["Id"], "RepoDigests": [*map(str, image.get("RepoDigests") or ())]}
+        return _StoredImage(image["Id"], origin) if DIGEST.fullmatch(image["Id"]) else None

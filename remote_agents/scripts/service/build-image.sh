@@ -55,10 +55,18 @@ read_secrets() {
   done
 }
 
+# `is_from_registry TAG ID`: like the function in fabfile/artifacts/docker.py. A pull by digest cannot replace the image.
+is_from_registry() {
+  case $(docker image inspect --format '{{range .RepoDigests}}{{.}} {{end}}' "$1") in
+    *"@$2"*) docker pull --quiet "$1@$2" >/dev/null 2>&1 ;;
+    '') return 1 ;;
+  esac
+}
+
 # Move the tags, so that later builds use the new images too. images.sh removes the old ones once nothing uses them.
 update_bases() {
   for base in $bases; do
-    if old=$(docker image inspect --format '{{if .RepoDigests}}{{.Id}}{{end}}' "${base%@*}" 2>/dev/null) && [ -z "$old" ]; then
+    if old=$(docker image inspect --format '{{.Id}}' "${base%@*}" 2>/dev/null) && ! is_from_registry "${base%@*}" "$old"; then
       continue   # it was built or loaded here, so a registry's image of that name would be another one
     fi
     docker pull --quiet "$base" 2>&1
@@ -66,6 +74,18 @@ update_bases() {
     if [ -n "$old" ] && [ "$(docker image inspect --format '{{len .RepoTags}}' "$old" 2>/dev/null)" = 0 ]; then
       touch "$records_dir/$old"
     fi
+  done
+}
+
+# The containerd store does not download a layer that it has unpacked from a blob with another compression
+# (moby/moby#49473). Docker can then neither inspect nor save that image, nor one that is built on it, and another pull does
+# not help. containerd's own client downloads what is missing, from registries that need no login.
+complete_pulled_images() {
+  for id in $(docker image ls --quiet --no-trunc | sort -u); do
+    [ -z "$(docker image inspect --format '{{.Architecture}}' "$id")" ] || continue
+    for name in $(ctr --namespace moby images list --quiet "target.digest==$id" | grep -v '^nexus.invalid/\|^moby-dangling'); do
+      ctr --namespace moby content fetch --platform "linux/$arch" "${name%@*}@$id" >/dev/null || :
+    done
   done
 }
 
@@ -114,7 +134,15 @@ main() {
     tee "$log"
   [ -s "$work/id" ] || exit 1
   built=$(docker image inspect --format '{{.Architecture}}' "$image.new")
-  if [ "$built" != "$arch" ]; then
+  if [ -z "$built" ]; then
+    complete_pulled_images 2>&1
+    built=$(docker image inspect --format '{{.Architecture}}' "$image.new")
+  fi
+  if [ -z "$built" ]; then
+    echo "the image is incomplete: Docker's containerd store did not download a layer of its base image (moby/moby#49473)"
+    echo "upgrade Docker on this host, or run there: ctr --namespace moby content fetch --user USER BASE_IMAGE"
+    exit 1
+  elif [ "$built" != "$arch" ]; then
     echo "the result is for $built: the base image is not available for $arch"
     exit 1
   fi

@@ -23,7 +23,8 @@ from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.cluster_state import fingerprint
 from tests.e2e.support.current_hosts import FIRST, HOME, OUTSIDE_NAME, SECOND, Operator
 from tests.e2e.support.lab import Lab, eventually
-from tests.e2e.support.peers import check_layer_reuse
+from tests.e2e.support.moving_registry import moving_registry
+from tests.e2e.support.peers import check_layer_reuse, copy, name_image
 from tests.e2e.support.security_checks import ADDRESS
 
 HOSTS = {"server": FIRST, "w1": SECOND}  # the name in hosts.yml -> the lab node
@@ -81,6 +82,17 @@ def page(target: LoadTarget) -> str:
 
 def in_container(lab: Lab, node: str, service: str, command: str) -> str:
     return lab.run(node, f"docker exec -i $(docker ps -lqf name=nexus-svc-{service}) sh", stdin=command).strip()
+
+
+def image_of(lab: Lab, service: str) -> str:
+    """Return the ID of the image that a service runs on the first server."""
+    return lab.run(FIRST, f"docker inspect --format '{{{{.Image}}}}' $(docker ps -lqf name=nexus-svc-{service})").strip()
+
+
+def remove_services(operator: Operator, *names: str, prefix: str = "") -> None:
+    with editing(operator, "services.yml") as project:
+        project["services"] = {name: entry for name, entry in project["services"].items() if name not in names}
+    operator.run(f"{prefix} nexus deploy --yes")
 
 
 def wait_healthy(operator: Operator) -> None:
@@ -145,6 +157,22 @@ def test_hosts_copy_missing_layers_through_ufw(fresh_lab: Lab, operator: Operato
     check_layer_reuse(fresh_lab, FIRST, SECOND)
 
 
+def test_local_image_is_not_replaced_by_a_registrys(fresh_lab: Lab, operator: Operator) -> None:
+    """The containerd store gives a local image `RepoDigests` too. A pulled one must still follow its tag."""
+    with moving_registry(fresh_lab, [FIRST], image_of(fresh_lab, "web")) as registry:
+        images = {name: registry.push(f"{name}:1", {"/origin": "old"}) for name in ("built", "pulled")}
+        fresh_lab.run(FIRST, f"docker pull {images['pulled']}")
+        dockerfile = f"FROM {images['pulled']}\nRUN echo local >/origin"
+        fresh_lab.run(FIRST, f"docker build --tag {images['built']} -", stdin=dockerfile)
+        registry.push("pulled:1", {"/origin": "new"})
+        with editing(operator, "services.yml") as project:
+            for name, image in images.items():
+                project["services"][name] = {"image": image, "labels": {"host": "server"}, "tmpfs": ["/data"]}
+        operator.run("nexus deploy --yes --pull")
+    assert [in_container(fresh_lab, FIRST, name, "cat /origin") for name in images] == ["local", "new"]
+    remove_services(operator, *images)
+
+
 def test_containers_resolve_outside_names_through_resolved(fresh_lab: Lab, operator: Operator) -> None:
     assert "nameserver 127.0.0.53" in fresh_lab.run(SECOND, "cat /etc/resolv.conf")
     assert ADDRESS[current_hosts.OPERATOR] in in_container(fresh_lab, SECOND, "api", f"nslookup -type=a {OUTSIDE_NAME}")
@@ -204,6 +232,19 @@ def test_worker_builds_with_a_secret_and_stores_it_nowhere(fresh_lab: Lab, opera
     assert fresh_lab.run(SECOND, search, check=False, stdin=BUILD_TOKEN) == ""
     assert "/checksum" in fresh_lab.run(SECOND, search, check=False, stdin=checksum)
     assert BUILD_TOKEN not in fresh_lab.run(SECOND, "journalctl --all")
+
+
+def test_worker_build_is_copied_although_the_pull_skips_a_layer(fresh_lab: Lab, operator: Operator) -> None:
+    """The registry serves a layer without the compression with which the host has it (moby/moby#49473)."""
+    with moving_registry(fresh_lab, [FIRST], image_of(fresh_lab, "web")) as registry:
+        operator.run("mkdir layered")
+        operator.write("layered/Dockerfile", f"FROM {registry.push('recompressed:1', {})}\nRUN echo built >/origin\n")
+        with editing(operator, "services.yml") as project:
+            project["services"]["layered"] = {"build": "layered", "labels": {"host": "server"}, "tmpfs": ["/data"]}
+        operator.run(f"{WITHOUT_DOCKER} nexus deploy --yes")
+    assert in_container(fresh_lab, FIRST, "layered", "cat /origin") == "built"
+    copy(fresh_lab, name_image(fresh_lab, FIRST, image_of(fresh_lab, "layered")), FIRST, SECOND)
+    remove_services(operator, "layered", prefix=WITHOUT_DOCKER)
 
 
 def test_needrestart_defers_the_units_and_no_request_fails(fresh_lab: Lab, operator: Operator) -> None:

@@ -13,7 +13,7 @@ ADDRESS = "127.0.0.1:5001"
 _DIRECTORY = "/var/tmp/moving-registry"
 # The directory has an unpacked `docker save`, and `REPOSITORY:TAG.json` for each tag. All nodes serve the same bytes.
 _SERVER = """
-import hashlib, http.server, io, json, pathlib, tarfile
+import gzip, hashlib, http.server, io, json, pathlib, tarfile
 KIND = "application/vnd.docker."
 blobs = {}
 def blob(data, kind):
@@ -21,7 +21,8 @@ def blob(data, kind):
     blobs[digest] = data
     return {"mediaType": KIND + kind, "size": len(data), "digest": digest}
 [saved] = json.loads(pathlib.Path("manifest.json").read_text())
-base = [blob(pathlib.Path(name).read_bytes(), "image.rootfs.diff.tar") for name in saved["Layers"]]
+layers = (pathlib.Path(name).read_bytes() for name in saved["Layers"])  # the containerd store saves them compressed
+base = [blob(gzip.decompress(data) if data[0] == 31 else data, "image.rootfs.diff.tar") for data in layers]
 def manifest(files):
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
@@ -37,6 +38,10 @@ def manifest(files):
     body = {"schemaVersion": 2, "mediaType": KIND + "distribution.manifest.v2+json", "config": config}
     return blob(json.dumps({**body, "layers": [*base, layer]}).encode(), "")["digest"]
 class Handler(http.server.BaseHTTPRequestHandler):
+    def handle(self):
+        if self.rfile.peek(1)[:1] != bytes([22]):
+            return super().handle()
+        self.wfile.write(b"HTTP/1.0 400 Bad Request" + bytes([13, 10] * 2))  # to a TLS handshake; Docker then tries HTTP
     def do_GET(self):
         repository, kind, name = (self.path.split("/")[2:] + ["", ""])[:3]
         if kind == "manifests" and name not in blobs:

@@ -91,6 +91,11 @@ def create_image(lab: Lab, host: str, base: Artifact | None = None) -> Artifact:
         script = f"head -c {BASE_BYTES} /dev/urandom >data; tar c data | docker import -"
     output = lab.run(host, f"set -e; systemctl start docker; cd $(mktemp -d); {script}")
     [image] = (word for word in output.split() if word.startswith("sha256:"))
+    return name_image(lab, host, image)
+
+
+def name_image(lab: Lab, host: str, image: str) -> Artifact:
+    """Tag an image on a host like one that a deploy has uploaded."""
     name = "nexus.invalid/copied:" + content_digest(json.loads(lab.run(host, f"docker image inspect {image}"))[0])
     lab.run(host, f"docker tag {image} {name}")
     return Artifact(ArtifactKind.IMAGE, name, name)

@@ -264,9 +264,21 @@ def deploy(dockers: DockerPair, fields: str, *published: ServiceSpec) -> Service
     return dockers.resolve(fields, Published(services={spec.name: spec for spec in published}))[0].service("web").spec()
 
 
+@pytest.mark.parametrize("is_in_registry", [False, True])
+def test_containerd_store_keeps_an_image_that_its_registry_lacks(
+    dockers: DockerPair, monkeypatch: pytest.MonkeyPatch, is_in_registry: bool
+) -> None:
+    """That store gives every image `RepoDigests`. The registry has another image under the tag."""
+    answers = {"app": NEW, f"app@{OLD}": OLD if is_in_registry else ""}
+    monkeypatch.setattr(registry_images, "query_registry", lambda *args: registry_images.Lookup(answers[args[-1]]))
+    store_on_worker(dockers, OLD, f"app@{OLD}")
+    spec = deploy(dockers, "image: app")
+    assert (spec.image, spec.image_ids) == ((f"app@{NEW}", {}) if is_in_registry else ("app", {"m1": OLD}))
+
+
 def test_tag_is_resolved_and_reported_once(dockers: DockerPair, monkeypatch: pytest.MonkeyPatch) -> None:
     answer_lookups(monkeypatch, OLD, NEW)
-    store_on_worker(dockers, NEW, f"app@{NEW}")
+    store_on_worker(dockers, OLD, f"app@{NEW}")
     first = deploy(dockers, "image: app")
     assert (dockers.messages[-2], "pull: always" in dockers.messages[-1]) == (f"web: app is {OLD}", True)
     calls = log(dockers.remote)
