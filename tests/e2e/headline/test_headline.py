@@ -16,12 +16,15 @@ import yaml
 
 from fabfile.chaos.runner.load import LoadTarget, fetch, make_tls_context
 from fabfile.lab import compose
-from tests.e2e.support.catalogs import EXTENSIONS, SCHEMA, describe, run_sql
+from tests.e2e.support.catalogs import EXTENSIONS, SCHEMA, describe, run_sql, without_pgvector
 from tests.e2e.support.lab import Lab, eventually, service_hosts
 from tests.e2e.support.postgres import CLIENT, DB, SECONDS, WORKERS, Postgres
+from tests.e2e.support.postgres_image import IS_OFFICIAL, VERSION
 from tests.e2e.support.recovery_points import as_option, next_second, wait_for_open_range
 
-pytestmark = pytest.mark.skipif(platform.machine() != "x86_64", reason="the database's image is tested only on amd64")
+pytestmark = pytest.mark.skipif(
+    platform.machine() != "x86_64" and not IS_OFFICIAL, reason="the substitute for the image is tested only on amd64"
+)
 
 DOMAIN = "shop.lab.test"
 ADDRESSES = {node.name: node.ssh for node in compose.NODES if node.name in WORKERS}
@@ -56,9 +59,10 @@ def shop(fresh_lab: Lab) -> Postgres:
     lab.inventory.write_text(json.dumps(inventory | {"hosts": hosts, "backups": {h: {"host": h} for h in WORKERS[:2]}}))
     lab.inventory.with_name("server.pl").write_text(SERVER)
     database.provide_images()
-    database.configure(db={**DB, "postgres": {"version": 17, "extensions": EXTENSIONS}}, web=WEB, client=None)
+    extensions, schema = without_pgvector() if IS_OFFICIAL else (EXTENSIONS, SCHEMA)
+    database.configure(db={**DB, "postgres": {"version": VERSION, "extensions": extensions}}, web=WEB, client=None)
     lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=4 * SECONDS)
-    run_sql(lab, "db-1", f"{SCHEMA} SET ROLE app; CREATE TABLE public.orders (number int)")
+    run_sql(lab, "db-1", f"{schema} SET ROLE app; CREATE TABLE public.orders (number int)")
     return database
 
 

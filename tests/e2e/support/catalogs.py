@@ -25,6 +25,12 @@ done
 """  # noqa: S608
 
 
+def without_pgvector() -> tuple[list[str], str]:
+    """Return EXTENSIONS and SCHEMA for the official image, which has only PostgreSQL's own extensions."""
+    schema = SCHEMA.replace("vector(3)", "real[]").replace("hnsw (embedding vector_l2_ops)", "gist (box)")
+    return [name for name in EXTENSIONS if name != "vector"], schema
+
+
 def run_sql(lab: Lab, server: str, sql: str) -> str:
     """Run statements as the superuser, through a single server or a member."""
     return _run(lab, server, shlex.join([*SERVER, "admin", "-XqAt", "-v", "ON_ERROR_STOP=1"]), sql)

@@ -81,22 +81,27 @@ def new_user(lab: Lab, home: Path, balancers: Sequence[str] = (BALANCER,), **var
         pytest.skip("building the base images requires root on Debian or Ubuntu")
     docker = engine.find_engine(nodes.STATE_DIRECTORY)
     assert docker is not None
-    (home / ".ssh").mkdir(mode=0o700)
-    shutil.copy(key_file(nodes.STATE_DIRECTORY), home / ".ssh/id_ed25519")
-    # OpenSSH expands ~ from the password database, so it would use the real user's files.
-    (home / ".ssh/config").write_text(f"IdentityFile {home}/.ssh/id_ed25519\nUserKnownHostsFile {home}/.ssh/known_hosts\n")
+    env = set_up_home(home, key_file(nodes.STATE_DIRECTORY))
     addresses = ",".join(node.ssh for name in balancers for node in compose.NODES if node.name == name)
     (home / ".curlrc").write_text(f'resolve = {DOMAIN}:443:{addresses}\ncacert = "{home}/ca.crt"\nnoproxy = *\n')
+    with base_images.local_python(docker):
+        yield NewUser(lab, docker, home, home, env, {"DOMAIN": DOMAIN, **variables}, balancers)
+
+
+def set_up_home(home: Path, key: Path) -> dict[str, str]:
+    """Give a home directory this SSH key and the command `nexus`, and return its user's environment."""
+    (home / ".ssh").mkdir(mode=0o700)
+    shutil.copy(key, home / ".ssh/id_ed25519")
+    # OpenSSH expands ~ from the password database, so it would use the real user's files.
+    (home / ".ssh/config").write_text(f"IdentityFile {home}/.ssh/id_ed25519\nUserKnownHostsFile {home}/.ssh/known_hosts\n")
     start = f"import sys; sys.path.insert(0, {str(ROOT)!r}); from fabfile.cli.start import main; main()"
     program = home / "bin/nexus"
     program.parent.mkdir()
     program.write_text(f'#!/bin/sh\nexec {shlex.join([sys.executable, "-I", "-c", start])} "$@"\n')
     program.chmod(0o755)
     env = {name: value for name, value in os.environ.items() if not name.startswith(("NEXUS_", "XDG_", "SSH_"))}
-    env |= {
+    return env | {
         "HOME": str(home),
         "PATH": f"{program.parent}:{env['PATH']}",
         "NEXUS_CACHE": str(cache_dir(os.environ)),
     }
-    with base_images.local_python(docker):
-        yield NewUser(lab, docker, home, home, env, {"DOMAIN": DOMAIN, **variables}, balancers)

@@ -16,20 +16,21 @@ from itertools import pairwise
 from typing import Any
 
 from fabfile.config.model.postgres import MEMBER_STATUS, SERVER
+from fabfile.config.services.keys.image import database_data_directory
 from fabfile.lab import compose, engine, nodes
 from fabfile.lab.engine import Engine
 from fabfile.lab.power import LabPowerSwitch
 from tests.e2e.support.lab import Lab, eventually, service_hosts, service_lines
-from tests.e2e.support.postgres_image import TAGS, build_substitute, provide_substitute
+from tests.e2e.support.postgres_image import IS_OFFICIAL, TAGS, VERSION, build_substitute, provide_substitute
 
 WORKERS = ("m1", "w1", "w2")
-DB = {"postgres": 17, "replicas": 3}
+DB = {"postgres": VERSION, "replicas": 3}
 CLIENT = {
     "image": TAGS[0],
     "command": ["sleep", "infinity"],
     "database": "db",
     "replicas": "all",
-    "tmpfs": ["/var/lib/postgresql/data"],
+    "tmpfs": [str(database_data_directory(TAGS[0]))],
 }
 SECONDS = 300  # for a failover or a copy
 _MEMBER = "$(docker ps --quiet --filter 'name=^nexus-svc-db-[123]$')"
@@ -59,6 +60,8 @@ class Postgres:
         return LabPowerSwitch(lab_docker())
 
     def provide_images(self) -> None:
+        if IS_OFFICIAL:
+            return
         docker = lab_docker()
         build_substitute(docker)
         with ThreadPoolExecutor() as pool:

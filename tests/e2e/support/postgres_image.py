@@ -1,7 +1,12 @@
-"""A substitute for the official `postgres:17-trixie` image, with its paths, user ID, locale and variables."""
+"""A substitute for the official `postgres:17-trixie` image, with its paths, user ID, locale and variables.
+
+With NEXUS_TEST_POSTGRES=17 or 18, the hosts pull the official image of that version instead. That needs the internet, and
+suits only the parts `headline` and `stock`.
+"""
 
 from __future__ import annotations
 
+import os
 import shutil
 import tempfile
 from pathlib import Path
@@ -16,7 +21,9 @@ from tests.e2e.support.baseline import log
 from tests.e2e.support.database_image import EXCLUDED_PATHS, NO_DEFAULT_CLUSTER_HOOKS, load_on_node
 from tests.e2e.support.lab import ROOT
 
-TAGS = ("postgres:17-trixie", "postgres:17")
+IS_OFFICIAL = bool(os.environ.get("NEXUS_TEST_POSTGRES"))
+VERSION = int(os.environ.get("NEXUS_TEST_POSTGRES") or 17)
+TAGS = (f"postgres:{VERSION}-trixie", f"postgres:{VERSION}")
 
 _ENTRYPOINT = Path(__file__).parent / "database/official.sh"
 _USER_HOOKS = (
@@ -67,6 +74,8 @@ def build_substitute(docker: Engine) -> str:
 
 def provide_substitute(docker: Engine, node: str) -> None:
     """Load the substitute on a node under the official TAGS, so that the node does not pull them."""
+    if IS_OFFICIAL:
+        return
     image = build_substitute(docker)
     load_on_node(docker, image, node)
     for tag in TAGS:
