@@ -47,6 +47,8 @@ REPOSITORY_SUFFIX = f"-backup{SNAPSHOT_SUFFIX}"  # ends the names of the snapsho
 _AGE_HEADER = b"age-encryption.org/"
 _SNAPSHOT_ENDPOINT = "/v1/snapshot"
 _TRANSFER_LIMITS = CommandLimits(idle_timeout=60, total_timeout=1800, max_output_bytes=1 << 30)
+# A restore must end before the stopped orchestrators restart: see `cluster.restore`.
+_RESTORE_LIMITS = CommandLimits(idle_timeout=60, total_timeout=240)
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,7 +194,7 @@ def transfer_through_file(server: Remote, method: str, body: bytes) -> HttpRespo
     headers = json.dumps({"X-Consul-Token": server.token} if server.token else {})
     argv = ["python3", "-I", "-c", PYTHON_BOOTSTRAP, socket_path(), method, _SNAPSHOT_ENDPOINT, str(len(body))]
     stdin = [bundle_python_script("transfer_snapshot", "common.unix_http"), f"{headers}\n".encode(), body]
-    result = server.run(argv, stdin, limit=_TRANSFER_LIMITS, repeat=method == "GET")
+    result = server.run(argv, stdin, limit=_RESTORE_LIMITS if body else _TRANSFER_LIMITS, repeat=not body)
     if result.code == 1:
         raise OSError(result.stderr.strip().rpartition("\n")[2])
     checked(server.host, result)

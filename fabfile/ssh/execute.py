@@ -21,6 +21,7 @@ from ..common.errors import HostError
 from ..common.formatting import sanitize_line
 from ..config.model.cluster import Host
 
+_STDIN_PIECE = 1 << 18  # bytes
 _START_MARKER = b"nexus-begin\n"
 COMMAND_START_TIMEOUT = 30.0  # seconds; shell startup files may wait for a directory server or an NFS home directory
 _MAX_PREAMBLE_BYTES = 1 << 18
@@ -353,6 +354,7 @@ def is_transport_closed(transport: Transport, timeout: float = 0.2) -> bool:
 def _write_stdin(channel: Channel, stdin: Iterable[bytes], on_sent: Callable[[], None]) -> None:
     with suppress(OSError, EOFError, SSHException):  # the command stopped reading, or the connection is lost
         for chunk in stdin:
-            channel.sendall(chunk)
-            on_sent()
+            for offset in range(0, len(chunk), _STDIN_PIECE):  # a large chunk on a slow uplink is progress too
+                channel.sendall(chunk[offset : offset + _STDIN_PIECE])
+                on_sent()
         channel.shutdown_write()

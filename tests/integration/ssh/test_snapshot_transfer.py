@@ -9,9 +9,11 @@ from http.server import BaseHTTPRequestHandler
 from typing import Any, ClassVar
 
 import pytest
+from paramiko import Channel
 
 from fabfile.common.errors import HostError
 from fabfile.consul_client import snapshots
+from fabfile.ssh.execute import CommandLimits
 from fabfile.ssh.remote import Remote
 from tests.support.consul.api_socket import api_socket, host_root
 
@@ -61,6 +63,20 @@ def test_stalled_upload_is_restored(remote: Remote, monkeypatch: pytest.MonkeyPa
     with api_socket(ImpatientConsul):
         snapshots.restore_snapshot(remote, ARCHIVE)
     assert ImpatientConsul.restored == [ARCHIVE]
+
+
+@pytest.mark.slow
+def test_slow_upload_is_not_idle(remote: Remote, monkeypatch: pytest.MonkeyPatch) -> None:
+    send = Channel.sendall
+
+    def send_slowly(channel: Channel, data: bytes) -> None:
+        time.sleep(len(data) / 2e6)
+        send(channel, data)
+
+    monkeypatch.setattr(Channel, "sendall", send_slowly)
+    monkeypatch.setattr(snapshots, "_RESTORE_LIMITS", CommandLimits(idle_timeout=2, total_timeout=240))
+    with api_socket(ImpatientConsul):
+        snapshots.restore_snapshot(remote, ARCHIVE)
 
 
 def test_stalled_download_is_complete(remote: Remote, monkeypatch: pytest.MonkeyPatch) -> None:
