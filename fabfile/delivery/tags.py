@@ -164,14 +164,23 @@ class _Resolver:
         tag = service.image or ""
         if not workers or (not is_pulled and deployed and (deployed.digest or deployed.ids)):
             return deployed or _Pin(tag)
+        local: list[str] = []  # the workers on which the image was built or loaded
         if service.pull != "always" and not (deployed and deployed.digest):
             stored = self._find_stored(tag, workers)
             if deployed and stored and not is_pulled:  # it may be running, and a pin would restart it
                 return deployed
-            if len(stored) == len(workers) and not self._is_any_pulled(tag, stored):
+            local = [host for host, image in stored.items() if not self._is_from_registry(host, tag, image)]
+            if len(local) == len(workers):
                 return _Pin(tag, self._stored_ids(tag, workers))  # a registry's image of that name would be another one
         digest, reason, _ = self._query(workers[0], tag)
         if DIGEST.fullmatch(digest):
+            if local:
+                others = join_truncated((host for host in workers if host not in local), 3)
+                raise NexusError(
+                    f"{service.name}: {tag} is a local image on {join_truncated(local, 3)}, but not on {others}, "
+                    "and its registry has another image of that name",
+                    "load it on every worker, or upload it with `local: true`; for the registry's, set `pull: always`",
+                )
             return _Pin(f"{tag}@{digest}")
         if is_pulled:
             return self._fall_back(service, deployed, workers, reason or "the digest is invalid")
@@ -182,11 +191,15 @@ class _Resolver:
             self._lookups[reference] = registry_images.query_registry(self._fleet, worker, reference)
         return self._lookups[reference]
 
-    def _is_any_pulled(self, tag: str, stored: Mapping[str, _StoredImage]) -> bool:
+    def _is_from_registry(self, worker: str, tag: str, image: _StoredImage) -> bool:
         def registry_has(reference: str) -> bool:
-            return self._query(min(stored), reference).digest == reference.rpartition("@")[2]
+            is_new = reference not in self._lookups
+            digest, error, _ = self._query(worker, reference)
+            if is_new and digest != image.id:
+                self._report(f"{tag} on {worker} counts as a local image, because its registry does not confirm it: {error}")
+            return digest == image.id
 
-        return any(is_from_registry(image.inspected, tag, registry_has) for image in stored.values())
+        return is_from_registry(image.inspected, tag, registry_has)
 
     def _fall_back(self, service: Service, deployed: _Pin | None, workers: list[str], reason: str) -> _Pin:
         """Choose the image of a service that is pulled while its registry does not respond."""

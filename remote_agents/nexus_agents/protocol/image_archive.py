@@ -130,7 +130,7 @@ def open_saved_image(image: Image, file: Path, skip: int) -> Iterator[tuple[byte
     """
     try:
         with tarfile.open(file, "r:") as tar:
-            _require_all_blobs(tar)
+            _require_blobs(tar, skip)
             config, names = _read_manifest(tar, image)
             pairs = zip(image.layers[skip:], names[skip:], strict=True)
             members = {content: _resolve_member(tar, name) for content, name in pairs}
@@ -185,11 +185,11 @@ def describe_blob(content: str, file: Path) -> tuple[Layer, Path]:
         return Layer(content, _digest(reader), file.stat().st_size, media_type), file
 
 
-def _require_all_blobs(tar: tarfile.TarFile) -> None:
-    """Raise ValueError if the archive lists a file that it lacks."""
+def _require_blobs(tar: tarfile.TarFile, skip: int) -> None:
+    """Raise ValueError if the archive lists a file that it lacks, other than the first `skip` layers."""
     names = set(tar.getnames())
     for item in json.loads(_read_member(tar, "manifest.json")):
-        if not names.issuperset((item["Config"], *item["Layers"])):
+        if not names.issuperset((item["Config"], *item["Layers"][skip:])):
             raise ValueError(
                 "it is incomplete, because Docker's containerd store did not download a layer that another image has "
                 "(moby/moby#49473); upgrade Docker there, or remove the images with that base and build again"

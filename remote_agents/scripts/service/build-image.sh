@@ -67,6 +67,7 @@ is_from_registry() {
 update_bases() {
   for base in $bases; do
     if old=$(docker image inspect --format '{{.Id}}' "${base%@*}" 2>/dev/null) && ! is_from_registry "${base%@*}" "$old"; then
+      echo "${base%@*} is not updated: no registry confirms this host's image"
       continue   # it was built or loaded here, so a registry's image of that name would be another one
     fi
     docker pull --quiet "$base" 2>&1
