@@ -98,9 +98,18 @@ def detect_unmanaged_firewalls(lines: Iterable[str], ufw: bool, firewalld: bool)
 
 
 def find_default_deny_chains(lines: Iterable[str]) -> tuple[UnmanagedChain, ...] | None:
-    """Return the default-deny chains that need managed accept rules, or None if nft is missing and iptables shows none."""
+    """Return the default-deny chains that need managed accept rules, or None if nft could not list the rules."""
     rules = _rule_lines(lines)
-    found = tuple(
+    return _default_deny_chains(rules) if _RULES_KNOWN_MARKER in rules else None
+
+
+def find_iptables_chains(lines: Iterable[str]) -> tuple[UnmanagedChain, ...]:
+    """Return those default-deny chains that iptables itself has listed. They are known even without nft."""
+    return _default_deny_chains([line for line in _rule_lines(lines) if _IPTABLES_RULE.match(line)])
+
+
+def _default_deny_chains(rules: Iterable[str]) -> tuple[UnmanagedChain, ...]:
+    return tuple(
         sorted(
             location
             for (family, table), chains in _parse_tables(rules).items()
@@ -110,7 +119,6 @@ def find_default_deny_chains(lines: Iterable[str]) -> tuple[UnmanagedChain, ...]
             if (location := _locate_chain(family, table, name))
         )
     )
-    return found if found or _RULES_KNOWN_MARKER in rules else None
 
 
 def blocking_firewalls(firewalls: Iterable[UnmanagedFirewall] | None) -> tuple[str, ...]:

@@ -230,6 +230,7 @@ class Facts:
         unmanaged_firewalls: Other firewalls that block packets, or None if unknown because nft is not installed.
         noexec: The mount point of each directory that must hold executables but is mounted with noexec.
         unmanaged_chains: The chains that need managed accept rules, or None if unknown.
+        iptables_chains: Those of them that are known without nft.
         coexist_rules: The state of the managed accept rules in other firewalls, or None if their file does not exist.
         source_archives: The service sources on the host, as `SERVICE/CHECKSUM`.
         firewall_rollback_armed: Whether the host will revert its firewall rules because no deploy has confirmed them.
@@ -277,6 +278,7 @@ class Facts:
     unmanaged_firewalls: tuple[UnmanagedFirewall, ...] | None = None
     noexec: Mapping[str, str] = field(default_factory=dict)
     unmanaged_chains: tuple[UnmanagedChain, ...] | None = None
+    iptables_chains: tuple[UnmanagedChain, ...] = ()
     coexist_rules: FirewallRulesFact | None = None
     source_archives: frozenset[str] = frozenset()
     firewall_rollback_armed: bool = False

@@ -15,7 +15,7 @@ from typing import get_args
 from ..common.errors import HostError
 from ..common.formatting import quote_value, sanitize_line
 from ..config.model.network import BRIDGE_DEVICE, MESH_DEVICE, MIN_RANGE_PREFIX
-from .firewalls import detect_unmanaged_firewalls, find_default_deny_chains
+from .firewalls import detect_unmanaged_firewalls, find_default_deny_chains, find_iptables_chains
 from .manifest import Manifest, parse_manifest
 from .model import DockerState, Facts, FileFact, FirewallRulesFact, LockFact, Route, UnitFact, parse_leftover_faults
 from .paths import FIREWALLD_UNIT
@@ -125,6 +125,7 @@ def _parse_facts(lines: list[str], contents: Mapping[str, bytes]) -> Facts:
         faults=parse_leftover_faults(lines),
         unmanaged_firewalls=detect_unmanaged_firewalls(lines, "ufw" in values, firewalld),
         unmanaged_chains=find_default_deny_chains(lines),
+        iptables_chains=find_iptables_chains(lines),
         source_archives=frozenset(row[0] for row in _rows("release", lines)),
         firewall_rollback_armed="armed" in values,
         routes=tuple(_parse_routes(lines)),

@@ -161,9 +161,13 @@ def _agent_ports(cluster: Cluster, host: Host) -> tuple[int, ...]:
 
 
 def known_chains(facts: Mapping[str, Facts]) -> dict[str, tuple[UnmanagedChain, ...]]:
-    """Return the blocking chains of other firewalls, by host. Falls back to `deployed_chains` if nft cannot list them."""
-    reported = {name: fact.unmanaged_chains for name, fact in facts.items()}
-    return {name: deployed_chains(facts[name].files) if chains is None else chains for name, chains in reported.items()}
+    """Return the blocking chains of other firewalls, by host. Those that nft could not list are assumed to be unchanged."""
+
+    def chains_of(fact: Facts) -> tuple[UnmanagedChain, ...]:
+        unlisted = deployed_chains(fact.files) if fact.unmanaged_chains is None else ()
+        return fact.unmanaged_chains or tuple(sorted({*unlisted, *fact.iptables_chains}))
+
+    return {name: chains_of(fact) for name, fact in facts.items()}
 
 
 def deployed_chains(files: Mapping[str, FileFact]) -> tuple[UnmanagedChain, ...]:

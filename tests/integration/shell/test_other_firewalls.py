@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import shutil
 import subprocess
+from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from fabfile.deploy.desired.firewall import known_chains
 from fabfile.facts.model import Facts, UnmanagedChain, UnmanagedFirewall
+from fabfile.facts.paths import FIREWALL_COEXIST_FILE
 from fabfile.facts.probe import parse_probe_output
 from tests.support.hosts.fake_programs import PATH, script_file
 from tests.support.hosts.script_host import SHELLS, make_root
@@ -81,7 +85,9 @@ def test_iptables_is_read_without_nft(shell: str, tmp_path: Path, program: str, 
         pytest.skip(f"{program} is not installed")
     facts = probe(shell, tmp_path, IPTABLES.replace("NAME", program) + HIDE_NFT.replace("DIRECTORY", str(tmp_path)))
     assert facts.unmanaged_firewalls == (UnmanagedFirewall(name, True),)
-    assert facts.unmanaged_chains == (UnmanagedChain(name, "INPUT"),)
+    assert known_chains({"w1": facts}) == {"w1": (UnmanagedChain(name, "INPUT"),)}
+    deployed = {FIREWALL_COEXIST_FILE: Mock(content=b"into nft inet mine in\n")}
+    assert [chain.backend for chain in known_chains({"w1": replace(facts, files=deployed)})["w1"]] == [name, "nft"]
 
 
 def test_unmanaged_nft_table_with_final_drop_is_detected(shell: str, tmp_path: Path) -> None:

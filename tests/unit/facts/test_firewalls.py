@@ -185,9 +185,9 @@ def test_default_deny_chains_are_found_for_coexistence(text: str, expected: list
     assert find_default_deny_chains(probe_lines(text)) == tuple(UnmanagedChain(*fields) for fields in expected)
 
 
-def test_default_deny_chains_are_unknown_without_nft_unless_iptables_has_one() -> None:
+def test_default_deny_chains_are_unknown_without_nft() -> None:
     """The iptables-legacy listing alone does not show which other rules exist."""
-    assert find_default_deny_chains(probe_lines("iptables -P INPUT ACCEPT", "nothing")) is None
+    assert find_default_deny_chains(probe_lines(LEGACY, "nothing")) is None
 
 
 @pytest.mark.parametrize(
