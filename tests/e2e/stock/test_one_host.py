@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import os
 from pathlib import Path
 
 import pytest
 
+from fabfile.artifacts.binaries import load_pins
 from tests.e2e.support.lab import eventually
 from tests.e2e.support.postgres import CLIENT, DB, lab_docker
 from tests.e2e.support.postgres_image import provide_substitute
@@ -48,6 +50,8 @@ def test_init_deploy_restore_and_destroy(host: StockHost, tmp_path: Path) -> Non
     assert "firewall_coexist" in project.init(host)
     deploy(project, "first")
     assert host.visit() == "FIRST"
+    if os.environ.get("NEXUS_TEST_RELEASED"):  # instead of the fallback to Debian's packages
+        assert all(load_pins(program).default in host.run(f"{program} version") for program in ("consul", "caddy"))
 
     project.run("snapshot.save", "first.snap")
     deploy(project, "second")

@@ -19,7 +19,7 @@ from tests.e2e.support.lab import ROOT
 from tests.e2e.support.namespaces import exec_argv
 from tests.e2e.support.new_user import set_up_home
 
-IS_THIS_MACHINE = bool(os.environ.get("NEXUS_TEST_THIS_MACHINE"))
+IS_THIS_MACHINE = os.environ.get("NEXUS_TEST_THIS_MACHINE") == "1"
 ORACLE_RULES = "\n".join(re.findall(r"iptables -A .*", (ROOT / "fabfile/lab/node/cloud-node.sh").read_text()))
 _OWN_ADDRESS = "198.18.200.1"
 # A visitor, whose packets arrive on an interface and pass the host's firewall.
@@ -73,7 +73,8 @@ def this_machine(directory: Path) -> StockHost:
     host = StockHost(_OWN_ADDRESS, directory / "id_ed25519")
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", host.key], check=True)
     host.run(_ACCEPT_KEY, host.key.with_suffix(".pub").read_text())
-    host.run(_ADD_VISITOR + ORACLE_RULES)
+    # A Docker package may depend on nftables, so only its program is removed. The deploy reinstalls that.
+    host.run(f"rm -f /usr/sbin/nft; {_ADD_VISITOR}{ORACLE_RULES}")
     return host
 
 
