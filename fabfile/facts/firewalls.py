@@ -142,8 +142,8 @@ def firewall_warnings(facts: Mapping[str, Facts], changing: Iterable[str], coexi
             alternative = "" if FIREWALLD_NAME in blocking else ", or let deploy do it (firewall_coexist: true in hosts.yml)"
             yield (
                 f"{name}: {' and '.join(blocking)} blocks incoming traffic by default, regardless of the managed firewall: "
-                f"allow UDP port {MESH_PORT} and the interface {MESH_DEVICE} there too{alternative}; "
-                "check with inv verify (docs/guides/firewall.md)"
+                f"allow UDP port {MESH_PORT} and the interface {MESH_DEVICE} there too, "
+                f"and on a load balancer TCP ports 80 and 443{alternative}; check with inv verify (docs/guides/firewall.md)"
             )
 
 

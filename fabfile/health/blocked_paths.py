@@ -36,8 +36,9 @@ def with_blocked_paths(fleet: Fleet, facts: Mapping[str, Facts], findings: Seque
         if (key := (target.balancer, target.port)) not in blocked:
             blocked[key] = is_still_unanswered(target)  # otherwise, the application was only slow to start
         host = fleet.cluster.host(target.balancer_host)
-        is_opened = fleet.cluster.firewall and host.firewall_coexist  # perhaps by this deploy
-        firewalls = () if is_opened else blocking_firewalls(facts[host.name].unmanaged_firewalls)
+        is_opened = fleet.cluster.firewall and host.firewall_coexist  # this deploy may have changed that
+        others = (replace(other, has_managed_rules=False) for other in facts[host.name].unmanaged_firewalls or ())
+        firewalls = () if is_opened else blocking_firewalls(others)
         return replace(finding, blocked_by=firewalls) if blocked[key] else finding
 
     return [explain(finding) for finding in findings]

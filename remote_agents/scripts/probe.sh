@@ -215,7 +215,7 @@ other_firewalls() {
         if (rules++ < 100) keep()
         else last = "nft " substr($0, 1, 300) "\n"
       }'
-  else
+  elif command -v iptables-nft >/dev/null 2>&1; then
     for version in '' 6; do
       { "ip${version}tables-nft" -S 2>/dev/null || :; } | iptables_rules "iptables$version"
     done

@@ -1,4 +1,4 @@
-"""Request a route from the load balancer on this host, and print `yes` if it answers without a server error.
+"""Request a route from the load balancer on this host, and print `yes` if it answers, with any status.
 
 Sent on stdin, followed by a line `main(HOST, PORT, USES_TLS, PATH)`. Nothing is written to the host.
 """
@@ -22,12 +22,13 @@ def answers(host: str, port: int, uses_tls: bool, path: str) -> bool:
             if uses_tls:
                 connection.sock = context.wrap_socket(connection.sock, server_hostname=host)
             connection.request("GET", path, headers={"Host": host, "User-Agent": "nexus-ops"})
-            return connection.getresponse().status < 500
+            connection.getresponse()
         except ssl.SSLError as error:
             # Caddy ends the handshake while it has no certificate, which a public CA cannot issue behind a firewall.
             return error.reason == "TLSV1_ALERT_INTERNAL_ERROR"
         except (OSError, http.client.HTTPException):
             return False
+    return True
 
 
 def main(host: str, port: int, uses_tls: bool, path: str) -> None:
