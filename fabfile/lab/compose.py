@@ -15,6 +15,7 @@ PROJECT = "nexus-lab"
 SUBNET = "198.18.7.0/24"
 BRIDGE_NAME_OPTION = "com.docker.network.bridge.name"
 TUN_DEVICE_RULE = "c 10:200 rwm"  # /dev/net/tun, which init.sh creates
+_LOOP_DEVICE_RULES = ("b 7:* rwm", "c 10:237 rwm")  # for the images of standby volumes; init.sh creates these too
 SPARE = "spare"
 ROUTER = "router"  # the container that joins the clouds
 ORACLE_NODE = "m2"  # with clouds, it has the firewall rules of Oracle Cloud's images
@@ -155,7 +156,7 @@ def _compose_service(node: Node, image: str) -> dict[str, Any]:
         # node. SYS_RESOURCE is the capability that a machine may lack, and the nodes do not need it.
         "cap_add": ["ALL"],
         "cap_drop": ["SYS_RESOURCE"],
-        "device_cgroup_rules": [TUN_DEVICE_RULE],
+        "device_cgroup_rules": [TUN_DEVICE_RULE, *_LOOP_DEVICE_RULES],
         "security_opt": ["seccomp=unconfined", "apparmor=unconfined", "label=disable"],
         # Docker mounts the private cgroup tree read-only (v1 and v2); init.sh makes it writable.
         "cgroup": "private",

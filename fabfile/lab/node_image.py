@@ -48,6 +48,7 @@ PACKAGES = (
     "wireguard-go",
     "dnsmasq-base",
     "conntrack",
+    "btrfs-progs",
 )
 _RECIPE_DIRECTORY = Path(__file__).parent / "node"
 _IMAGE_FILES = ("setup.sh", "init.sh", "nexus-lab-hostkey.service")

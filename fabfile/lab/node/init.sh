@@ -16,6 +16,10 @@ main() {
     mkdir -p /dev/net
     mknod /dev/net/tun c 10 200 || :
   fi
+  # For standby volumes. The machine numbers its loop devices, and mount fails unless it finds all that are in use.
+  mknod /dev/loop-control c 10 237 || :
+  for number in $(seq 0 127); do mknod -m 0600 "/dev/loop$number" b 7 "$number" || break; done
+  mount --make-shared /   # as systemd does outside a container, so that sandboxed units see later mounts
   exec /lib/systemd/systemd "$@"
 }
 
