@@ -95,7 +95,7 @@ alerts:
     {no_primary: 15s, host_dead: 10s, quorum: 10s, service_short: 60s, agent: 60s, disk: 85, certificate: 336h, snapshot: 3h,
      delivery: 300s, server_errors: 30s,
      failover: true, loop: true, release: true, rollout: true, job: true, firewall: 2m, dns: 60s,
-     backup: 10s, restore_drill: true}
+     standby: 5m, backup: 10s, restore_drill: true}
 
 # The addresses that can scrape metrics on port 8303, with TLS and a token. nexus metrics --prometheus DIRECTORY writes
 # the scrape configuration. Default: only nexus metrics can read them.

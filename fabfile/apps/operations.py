@@ -29,9 +29,10 @@ from ..state.inventory import load_deployed_cluster
 from ..state.operations import ClusterVault
 from ..volumes import checks as volume_checks
 from ..volumes.model import VolumeDirectory
-from ..volumes.operations import VolumeContext, VolumeUsers, remove_volume, wait_until_unused
+from ..volumes.operations import VolumeContext, remove_volume
 from ..volumes.risks import DataRisk, RiskKind
 from ..volumes.store import survey_volumes
+from ..volumes.users import VolumeUsers, wait_until_unused
 from ..workspace.vault.service_secrets import app_secret_names, delete_secrets
 
 

@@ -104,7 +104,7 @@ def _reject_with_file(options: dict[str, object], file: str) -> None:
 @contextmanager
 def _confirmed_stop(context: VolumeContext, placement: Placement, stops: bool, yes: bool) -> Iterator[None]:
     """If the backup stops services, prompt before it and wait for them afterwards."""
-    services = context.survey.services(placement.name) if stops else ()
+    services = context.survey.services(placement.name) if stops and not context.survey.standby_of(placement.name) else ()
     if services:
         confirm(f"Back up {placement.name} on {placement.host}? {downtime_note(services)}.", yes)
     yield

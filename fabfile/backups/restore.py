@@ -26,6 +26,7 @@ from ..volumes.model import COMMITTING_RESTORE, PERSISTENT_HOLDS, Placement
 from ..volumes.operations import VolumeContext
 from ..volumes.postgres import fetch_unchanged_database, load_command, start_generation, write_seed
 from ..volumes.transfer import check_matching_uids, pull_missing_images, run_volume_script
+from ..volumes.users import wait_until_unused
 from .backup_file import BackupReader
 from .host_runs import HostRunError, run_on_host
 from .integrity import report_restore
@@ -84,10 +85,22 @@ def prepare_restore(context: VolumeContext, name: str, kind: SnapshotKind, *, ho
         request = replace(request, writers=tuple(writers))
         if any(spec.engine and name in spec.pinned_volumes and recipe_of(spec) == 1 for spec in workload.specs.values()):
             warnings.append(f"the database's owner keeps the password in the backup until you run {UPDATE_COMMAND}")
-    operations.require_safe_layout(context, name, host, VolumeChange.REPLACE)
+    if not (standby := survey.standby_of(name)):
+        operations.require_safe_layout(context, name, host, VolumeChange.REPLACE)
+    elif host != standby.record.active and standby.record.active not in survey.unavailable:
+        problem = f"{name} has a standby, so it is restored on {standby.record.active}"
+        raise RefusedError(Refusal.VOLUME_REPLICATED, problem, f"omit --host; afterwards: inv volume.move {name} {host}")
+    elif not _image_of(context, name, host):
+        warnings.append(f"{name} has no standby after this restore, until its application is deployed again")
     if kind is SnapshotKind.FILES and placement.host != host and placement.host in survey.free:
         check_matching_uids(survey, name, context.fleet[placement.host], context.fleet[host])
     return Restore(placement=placement, host=host, request=request, warnings=tuple(filter(None, warnings)))
+
+
+def _image_of(context: VolumeContext, name: str, host: str) -> str:
+    """Return the application whose standby image has the volume's current data on the host, or an empty string."""
+    standby, directory = context.survey.standby_of(name), context.survey.directory(name, host)
+    return directory.image if standby and directory and standby.record.active == host else ""
 
 
 def plan_restore(context: VolumeContext, name: str, options: RestoreOptions) -> RestorePlan:
@@ -210,11 +223,16 @@ def restore_volume(context: VolumeContext, restore: Restore, content: Iterable[b
             pull_missing_images(context.survey, name, target, context.report)
         with operations.staging_area(target, name):
             _stage(context, restore, holder.id, content)
+            if app := _image_of(context, name, restore.host):
+                context.standby_volumes(app).run(restore.host, "stage", name, f".incoming-{name}-{holder.id}")
+                run_volume_script(target, "clean", name)
             if live := live_destinations(context, name):  # so that another restore can undo this one
                 upload_wal(context.fleet[context.survey.placements[name].host], name, live, context.report)
             stopped_at = time.monotonic()
             _commit(context, restore, holder)
         _retire_old_copy(context, restore)
+    if app:
+        context.standby_volumes(app).warn_unless_current()
     report_restore(context, name)
     return stopped_at
 
@@ -256,19 +274,29 @@ def _commit(context: VolumeContext, restore: Restore, holder: LockHolder) -> Non
         is_fenced = is_lost and context.survey.services(name)
         current = fence_volume(context.servers, context.survey, held, context.report) if is_fenced else held
         if restore.host != placement.host:  # it may still run the services on a copy from before it was fenced
-            operations.wait_until_unused(target, name, context.users(name), context.report)
+            wait_until_unused(target, name, context.users(name), context.report)
         elif current.hold not in PERSISTENT_HOLDS:  # a rerun would replace what the services write after a failure
             current = context.placements.write(current, current.host, COMMITTING_RESTORE)
         record_undone_releases(context, name, restore.plan.source.at if restore.plan else None)
-        for line in run_volume_script(target, "commit", name, holder.id, operations.old_copy_suffix("replaced")):
-            copy = line.removeprefix("saved ")
-            context.report(f"the previous data is saved as {copy}; inv volume.remove {copy} deletes it")
+        _replace_data(context, name, restore.host, holder.id)
         if is_replicated:
             start_generation(context, name, restore.host)
         if restore.pending:  # before the hold is released, so that a rerun never discards what the services write
             committed = replace(restore.pending, committed=True, at=time.time())
             context.kv_store.put(keys.pending_restore_key(name), committed)
         context.placements.write(current, restore.host, None)
+
+
+def _replace_data(context: VolumeContext, name: str, host: str, copy_id: str) -> None:
+    """Make the staged copy the volume. Unless it replaces a directory in the active image, the volume loses its standby."""
+    if app := _image_of(context, name, host):
+        context.standby_volumes(app).run(host, "commit", name)
+        return
+    if standby := context.survey.standby_of(name):
+        context.standby_volumes(standby.app).forget([name], retain=True)
+    for line in run_volume_script(context.fleet[host], "commit", name, copy_id, operations.old_copy_suffix("replaced")):
+        copy = line.removeprefix("saved ")
+        context.report(f"the previous data is saved as {copy}; inv volume.remove {copy} deletes it")
 
 
 def _retire_old_copy(context: VolumeContext, restore: Restore) -> None:

@@ -16,7 +16,7 @@ from nexus_agents.protocol import keys
 from ..backups.model import RecoveryPoint
 from ..backups.restore import allow_empty_start, finish_restore, plan_restore, prepare_plan, restore_volume
 from ..backups.restore_plan import RestoreOptions, RestorePlan, has_current_data
-from ..common.errors import RefusedError
+from ..common.errors import NexusError, RefusedError
 from ..common.formatting import format_second
 from ..common.refusals import Refusal
 from ..config.model.application import application_in
@@ -29,8 +29,10 @@ from ..consul_client.published_services import fetch_published_services
 from ..deploy.application_flow import publish_stopped
 from ..deploy.operations import DeployRequest, prepare_deploy
 from ..deploy.outcome import check_application_works, is_failure
-from ..deploy.plan.model import ApplicationPlan
+from ..deploy.plan.model import ApplicationPlan, DeployPlan
+from ..deploy.plan.observe import observe_cluster
 from ..deploy.rollout.existing_backups import hold_empty_directories
+from ..deploy.standby import apply_standby, with_standbys
 from ..deploy.wait import wait_for_services
 from ..health.queries import manager_remotes
 from ..services.stops import resume_services, stop_for_recovery
@@ -94,7 +96,7 @@ def recover_application(cluster: Cluster, services: Services, accepted: Collecti
         NexusError: The cluster has no unfinished recovery, or a step failed.
         Exit: A service did not become ready, or its URL responds with a server error.
     """
-    request = DeployRequest(command=_COMMAND, services=services)
+    request = DeployRequest(command=_COMMAND, services=services, plans_standbys=False)
     with Fleet(cluster) as fleet:
         servers, stopped = manager_remotes(fleet), _fetch_recovery_stops(fleet, services.app)
         if not stopped and read_ownership(servers).is_owner:
@@ -109,6 +111,7 @@ def recover_application(cluster: Cluster, services: Services, accepted: Collecti
         plan = publish_stopped(fleet, deploy, deploy.application, _COMMAND, request.progress)
         for volume in sorted(volumes, key=lambda volume: volume.refusal is not None):
             _recover_volume(cluster, volume)
+        _create_standby(fleet, request, plan)
         _start(fleet, plan)
     return volumes
 
@@ -195,6 +198,20 @@ def _recover_volume(cluster: Cluster, volume: VolumeRecovery) -> None:
                 restore_volume(context, restore)
             print_message(f"{name}: restored {plan.source.describe(plan.now)}")
         finish_restore(context, name)
+
+
+def _create_standby(fleet: Fleet, request: DeployRequest, plan: ApplicationPlan) -> None:
+    """Give the restored volumes their standby while the services are still stopped. A failure must not delay them."""
+    if not plan.services.standby_volumes:
+        return
+    try:
+        observed = observe_cluster(fleet, (), print_message)
+        application = with_standbys(fleet, DeployPlan(fleet.cluster, observed, application=plan)).application
+        if application and application.standby and not application.standby.risks:
+            with request.progress.running():
+                apply_standby(fleet, manager_remotes(fleet), application.standby, (), request.progress)
+    except NexusError as error:
+        print_message(f"warning: the volumes have no standby yet: {error.first_line}; run inv deploy")
 
 
 def _start(fleet: Fleet, plan: ApplicationPlan) -> None:

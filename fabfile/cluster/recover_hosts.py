@@ -143,7 +143,8 @@ def restore_cluster(cluster: Cluster, services: Services, accepted: Collection[s
 
 def _deploy_hosts(fleet: Fleet, services: Services) -> None:
     """The application is planned too, so that a failed build or a missing secret changes no host."""
-    request = DeployRequest(command="recover", hosts=fleet.cluster.hosts, services=services if services.source else None)
+    application = services if services.source else None
+    request = DeployRequest(command="recover", hosts=fleet.cluster.hosts, services=application, plans_standbys=False)
     while True:
         plan = prepare_deploy(fleet, request)
         hosts = plan.hosts and replace(plan.hosts, backup_changes=())  # the restore publishes the repositories

@@ -122,6 +122,7 @@ class Refusal(Enum):
     VOLUME_PER_HOST = auto()
     VOLUME_REPLICATED = auto()  # the command would affect only one member's copy
     VOLUME_TRANSFER_BLOCKED = auto()  # the message lists every obstacle to the move or restore
+    STANDBY_UNSUPPORTED = auto()  # no worker has the kernel, the space or the labels for standby volumes
     VOLUME_LAYOUT_UNSAFE = auto()  # a mount or a symlink
     UID_MISMATCH = auto()
 

@@ -117,6 +117,8 @@ def token_rules(name: str, managers: Collection[str]) -> Mapping[str, Any]:
                 keys.NETWORK: _READ,
                 keys.assignments_prefix(host): _READ,
                 keys.reports_prefix(host): _WRITE,
+                keys.STANDBY_RECORDS: _READ,
+                keys.standby_report_key(host, ""): _WRITE,
             },
         }
     if kind in ("router", "balancer"):  # reads the network state and the hosts' health, and confirms the table's version
@@ -138,7 +140,7 @@ def token_rules(name: str, managers: Collection[str]) -> Mapping[str, Any]:
         )
         return {**_READ_NODES, "key_prefix": inputs, "key": {keys.DNS_STATUS: _WRITE}}
     if kind == "metrics":  # reads the local Consul agent's telemetry and stores the host's history
-        backup_health = {"key_prefix": dict.fromkeys((*keys.BACKUP_HEALTH_INPUTS, keys.VOLUMES), _READ)}
+        backup_health = {"key_prefix": dict.fromkeys((*keys.BACKUP_HEALTH_INPUTS, keys.VOLUMES, keys.STANDBY), _READ)}
         own = {"agent": {host: _READ}, "key": {keys.metrics_key(host): _WRITE}}
         return {**own, **backup_health} if host in managers else own
     if kind == "backup":  # reads what to back up and to drill, and reports the results

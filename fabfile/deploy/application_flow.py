@@ -75,6 +75,7 @@ from .release_commands import (
 )
 from .rollout.existing_backups import guard_existing_backups
 from .rollout.new_managers import require_no_orphaned_workers
+from .standby import apply_standby, wait_for_standby
 from .supply import plan_docker_installs, supply_hosts
 from .wait import wait_for_services
 
@@ -166,6 +167,7 @@ def apply_application(
         retire_former_members(fleet, plan.databases.plans, print_message)
         prune()
         verify_extensions(fleet, plan.databases.setups)
+    wait_for_standby(fleet, servers, plan.standby)
     wait_for_second_copies(servers, plan.supply.artifacts.second_copies, print_message)
     return readings
 
@@ -246,6 +248,8 @@ def _publish(
     store_service_files(servers, plan.supply.files, plan.secrets)
     notice = partial(progress.notice, "services")
     if not plan.publishes:
+        if plan.standby:
+            apply_standby(fleet, servers, plan.standby, plan.before.specs.values(), progress)
         upload_before_release(fleet, servers, plan.before, plan.releasing_services, notice)  # for a retry
         return
     workers = fleet.select(host for host in fleet.cluster.hosts_with_role("worker") if host.name in plan.facts)
@@ -254,6 +258,8 @@ def _publish(
     record_discovered_volumes(PlacementStore(servers), workers, plan.services, progress.notice)
     if plan.after.policies:
         guard_existing_backups(servers, plan.after.policies, plan.secrets, partial(progress.notice, "backups"))
+    if plan.standby:
+        apply_standby(fleet, servers, plan.standby, plan.before.specs.values(), progress)
     for subject, lines in (("services", plan.changes), ("backups", plan.backup_changes)):
         for line in lines:
             progress.step(subject, line)

@@ -53,6 +53,7 @@ from .postgres import apply_moves, plan_moves
 from .progress_views import ConsoleProgress, JsonProgress, create_progress
 from .recovery_time import print_time_before_release
 from .rollout.execute import refuse_unlisted_primary
+from .standby import apply_other_standbys, with_standbys
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,6 +69,7 @@ class DeployRequest:
         awaited: The only services to retry and wait for, even if nothing changes. By default, all that change.
         yes: Skip the confirmation prompt.
         accepted_risks: The IDs in `--accept-risk`. None refuses every data risk, for commands without that option.
+        plans_standbys: False leaves standby volumes as they are, for a recovery that restores their data first.
     """
 
     command: str
@@ -78,6 +80,7 @@ class DeployRequest:
     awaited: tuple[str, ...] = ()
     yes: bool = False
     accepted_risks: Collection[str] | None = None
+    plans_standbys: bool = True
     progress: ConsoleProgress = field(default_factory=create_progress)
 
 
@@ -123,7 +126,8 @@ def prepare_deploy(fleet: Fleet, request: DeployRequest, *, read_only: bool = Fa
         if awaited := application.with_members(request.awaited):
             application = replace(application, rollouts={n: r for n, r in application.rollouts.items() if n in awaited})
     moves = plan_moves(fleet, hosts, published_after(hosts, observed.published), app) if hosts else ()
-    return _with_effects(fleet, DeployPlan(fleet.cluster, observed, hosts, application, moves=moves), read_only)
+    plan = DeployPlan(fleet.cluster, observed, hosts, application, moves=moves)
+    return _with_effects(fleet, with_standbys(fleet, plan) if request.plans_standbys else plan, read_only)
 
 
 def _require_secrets(fleet: Fleet, services: Services) -> None:
@@ -183,8 +187,9 @@ def _with_effects(fleet: Fleet, plan: DeployPlan, read_only: bool) -> DeployPlan
         by_host = fetch_services_health(servers).workload.assignments if application.before.unreadable else {}
         replaced = replaced_specs(application, (spec for specs in by_host.values() for spec in specs.values()))
         assigned = parse_data_state(plan.observed.values).assigned_hosts
+        standby_risks = application.standby.risks if application.standby else ()
         in_containers = fetch_container_risks(fleet, plan.observed.facts, list(replaced), assigned)
-        plan = replace(plan, data_risks=(*plan.data_risks, *in_containers, *application.databases.risks))
+        plan = replace(plan, data_risks=(*plan.data_risks, *in_containers, *application.databases.risks, *standby_risks))
     if read_only or (hosts and hosts.host_changes) or (application and (application.changes or application.retries)):
         workload = fetch_workload(servers, plan.observed)
         plan = replace(plan, placement_notes=check_placement(plan, after, workload))
@@ -243,6 +248,7 @@ def apply_deploy(fleet: Fleet, plan: DeployPlan, request: DeployRequest) -> None
         print_warnings(push_inventory(plan.cluster, plan.hosts.selected, unless_behind=True))
     if plan.hosts:
         apply_moves(fleet, plan.hosts, plan.moves, request.command, progress)
+        apply_other_standbys(fleet, plan, progress)
     if application := plan.application:
         readings = apply_application(
             fleet, plan, application, request.command, progress, hosts=unpublished, awaited=request.awaited

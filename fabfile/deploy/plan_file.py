@@ -144,5 +144,6 @@ def _cluster_steps(plan: DeployPlan) -> Iterator[str]:
         yield from (f"{name}: + {file.label}" for name, files in supply.files.missing.items() for file in files)
     yield from (f"services: {line}" for line in (plan.application.changes if plan.application else ()))
     yield from (f"placement: {line}" for line in plan.member_changes)
+    yield from (f"standby: {line.partition(' (')[0]}" for line in plan.standby_changes)  # without sizes, which change
     yield from (f"backups: {line}" for line in plan.backup_changes)
     yield from (f"data risk: {risk.message}" for risk in plan.data_risks)

@@ -57,6 +57,7 @@ def _application_sections(plan: DeployPlan) -> dict[str, Sequence[str]]:
     return {
         "services" if app == DEFAULT_APP else f"services of {app}": list(service_lines(plan)),
         "placement": (*plan.member_changes, *plan.placement_notes),
+        "standby volumes": plan.standby_changes,
         "backups": plan.backup_changes,
         "DNS records": plan.record_changes,
         "overrides (a deploy does not end them)": [f"! {substitute_program_name(o.text)}" for o in plan.overrides],
@@ -206,6 +207,7 @@ def plan_json(plan: DeployPlan, diffs: bool = True) -> dict[str, object]:
         "files": _file_lines(plan),
         "images": [line for line in _artifact_lines(plan) if line not in sources],
         "timing": hosts.timing.name if hosts and hosts.timing else None,
+        **({"standby": list(plan.standby_changes)} if plan.standby_changes else {}),
         **({"dns": list(plan.record_changes)} if plan.record_changes else {}),
         "hosts": [
             {

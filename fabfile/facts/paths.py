@@ -83,6 +83,8 @@ ROUTER_PATHS = (
 # Transfers between hosts
 PEER_SOCKET = "nexus-peer.socket"
 PEER_UNIT = "nexus-peer@.service"
+STANDBY_SOCKET = "nexus-standby-receiver.socket"
+STANDBY_UNITS = (STANDBY_SOCKET, "nexus-standby-receiver@.service", "nexus-standby@.service")
 PEER_PATHS = (IMAGES_SCRIPT, SYSTEMD_DIRECTORY + PEER_SOCKET, SYSTEMD_DIRECTORY + PEER_UNIT)
 
 # Agents
@@ -199,6 +201,7 @@ MANAGED_SERVICE_UNITS = (
     ROUTER_UNIT,
     DNS_UNIT,
     PEER_SOCKET,
+    STANDBY_SOCKET,
     *AGENT_UNITS,
     DELIVERY_UNIT,
     METRICS_UNIT,
@@ -224,6 +227,7 @@ _COMPONENT_PATHS = (
     *NETWORK_PATHS,
     *ROUTER_PATHS,
     *PEER_PATHS,
+    *(SYSTEMD_DIRECTORY + unit for unit in STANDBY_UNITS),
 )
 MANAGED_PATHS = (
     CONSUL_BINARY,

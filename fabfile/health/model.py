@@ -32,6 +32,7 @@ from .ownership import ownership_problems
 from .postgres.status import DatabaseHealth, database_notes, database_problems, listed_services, services_json
 from .problems import Problem, ProblemKind
 from .services import InstanceNote, ServiceHealth, ServicesHealth, maintenance_lines
+from .standbys import standby_json, standby_problems
 
 _BALANCER_UNIT = "nexus-balancer.service"
 
@@ -125,6 +126,7 @@ class ClusterHealth:
             *ownership_problems(self.cluster, ownership),
             *(dns_problems(consul.services_health) if self.cluster.dns and ownership.is_owner else ()),
             *_listed_problems(consul.services_health),
+            *standby_problems(consul.services_health.standbys),
             *(
                 _missing_instances(name, ServiceVerdict(passing=passing, expected=instances))
                 for name, (passing, instances) in sorted(consul.unmanaged_services.items())
@@ -211,6 +213,7 @@ class ClusterHealth:
                 {"name": name, "passing": passing, "instances": instances}
                 for name, (passing, instances) in sorted(consul.unmanaged_services.items())
             ],
+            **({"standbys": list(map(standby_json, standbys))} if (standbys := consul.services_health.standbys) else {}),
             **({"dns": to_data(consul.services_health.dns)} if self.cluster.dns else {}),
             **({"backups": backups_json(consul.backups)} if consul.backups else {}),
             **({"missing_artifacts": to_data(self.gaps)} if self.gaps else {}),

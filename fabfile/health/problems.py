@@ -169,6 +169,13 @@ class ProblemKind(Enum):
         "service {name} {why}",
         "inv volume.list\nwait for {command}, or run it again if it was interrupted",
     )
+    VOLUME_STANDBY = ProblemSpec(
+        "standby volumes",
+        "each volume with `standby` has a current copy on a second host, and room to grow",
+        Severity.BROKEN,
+        "{what}",
+        "inv volume.list\ndocs/runbook/standby-errors.md",
+    )
     SERVICE_WAITING = ProblemSpec(
         "waiting service",
         "no service is waiting for a volume or its release command",

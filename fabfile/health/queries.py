@@ -112,7 +112,7 @@ def _fetch_full_status(remote: Remote, consul: Consul, members: list[dict[str, A
     leader = next((s["Node"] for s in raft if s["Leader"]), None)
     health = consul.request("GET", "/v1/health/state/any?stale")
     entries = KvStore(consul).get_prefixes((*KV_PREFIXES, *BACKUP_HEALTH_INPUTS, DELIVERY_NEEDS))
-    services = parse_services_health(entries, health)
+    services = parse_services_health(entries, health, time.time())
     return ConsulStatus(
         remote.host.name,
         leader,
@@ -179,7 +179,7 @@ def query_services_health(consul: Consul, known: Sequence[KvEntry] = ()) -> Serv
     `known` has the entries under `KV_PREFIXES`, if they have just been read.
     """
     entries = known or KvStore(consul).get_prefixes(KV_PREFIXES)
-    return parse_services_health(entries, consul.request("GET", "/v1/health/state/any"))
+    return parse_services_health(entries, consul.request("GET", "/v1/health/state/any"), time.time())
 
 
 def fetch_routes(fleet: Fleet, status: ConsulStatus) -> tuple[Route, ...]:

@@ -17,6 +17,7 @@ from nexus_agents.protocol.reports import InstanceState, Remark, WaitReason
 from nexus_agents.protocol.responses import ResponseCount
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
 from nexus_agents.protocol.service_health import ServiceVerdict, evaluate_service
+from nexus_agents.protocol.standby import StandbyHealth
 
 from ..common.formatting import join_truncated, sanitize_line, with_count
 from ..config.model.overrides import Override
@@ -388,6 +389,7 @@ class ServicesHealth:
     fetching: frozenset[str] = frozenset()
     member_statuses: Mapping[str, MemberStatus] = field(default_factory=dict)
     reported_at: Mapping[str, float] = field(default_factory=dict, compare=False)
+    standbys: tuple[StandbyHealth, ...] = field(default=(), compare=False)
     workload: Workload = field(default_factory=Workload, compare=False, repr=False)
 
 

@@ -36,6 +36,7 @@ from .jobs import parse_jobs
 from .maintenance import parse_drained_hosts, parse_drill_hold, parse_pauses
 from .network import parse_network_health
 from .services import HeldVolume, InstanceHealth, RecentRestarts, RunningRelease, ServiceHealth, ServicesHealth
+from .standbys import parse_standbys
 from .updates import Update, parse_updates
 
 T = TypeVar("T")
@@ -51,6 +52,7 @@ KV_PREFIXES = (
     keys.BLOCKED_SERVICES,
     keys.SHORTAGES,
     keys.VOLUMES,
+    keys.STANDBY,
     keys.PRIMARY_LOCK,
     keys.EPOCH,
     keys.RELEASES,
@@ -74,12 +76,13 @@ KV_PREFIXES = (
 _STALE_NOTE = "its health is unknown, because nexus-worker has stopped reporting"
 
 
-def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[str, Any]]) -> ServicesHealth:
+def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[str, Any]], now: float = 0) -> ServicesHealth:
     """Evaluate the health of all services from two responses of Consul's HTTP API.
 
     Args:
         entries: The KV entries under `KV_PREFIXES`.
         checks: All health checks.
+        now: The Unix time, for the age of standbys. Without it, that is the age at their last report.
     """
     entries = list(entries)
     values = json_by_key(entries)
@@ -169,6 +172,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
     drill_hold = parse_drill_hold(values)
     hosts = network.hosts.hosts if network.hosts else {}
     passing = {(service.name, i.host) for service in services for i in service.instances if i.passing}
+    standbys = parse_standbys(values, now)
     return ServicesHealth(
         tuple(services),
         _parse_primary(entries),
@@ -182,11 +186,13 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
         stopping=stopping,
         fetching=frozenset(host for host in live if _is_fetching(values.get(keys.delivery_report_key(host)))),
         reported_at={host: report.at for host, report in reports.items()},
+        standbys=standbys,
         workload=Workload(
             hosts=hosts,
             specs=desired.services,
             assignments={host: assignment.services for host, assignment in assignments.items()},
             volume_hosts={name: placement.host for name, placement in volumes.items() if placement.host},
+            standbys={standby.app: standby.record for standby in standbys},
             counts=replica_counts,
             dead=frozenset(hosts.keys() - live),
             drained=frozenset(state.host for state in drained),

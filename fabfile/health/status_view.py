@@ -19,6 +19,7 @@ from .model import ClusterHealth
 from .postgres.status import DatabaseHealth, listed_services
 from .problems import Problem, ProblemKind
 from .services import ServiceHealth, ServicesHealth
+from .standbys import STANDBY_COLUMNS, standby_rows
 from .views import describe_name, describe_placement, placement_backoff_lines, print_service_rows
 
 _MAX_PROBLEMS = 8  # without --verbose; one dead host can degrade a hundred services
@@ -53,6 +54,9 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
     if services.services:
         print()
         _print_services(services, urls)
+    if services.standbys:
+        print()
+        print_table(STANDBY_COLUMNS, standby_rows(services.standbys))
     if health.consul.backups:
         print()
         print_table(BACKUP_COLUMNS, backup_rows(health.consul.backups, services.workload.volume_hosts))

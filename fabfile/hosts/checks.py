@@ -21,7 +21,7 @@ from ..facts.identity import HostIdentity, read_identities
 from ..facts.managers import describe_fault_tolerance, running_managers
 from ..facts.model import Facts
 from ..placement.capacity import Workload
-from ..placement.outages import Cause, Effect, Outage, describe_impacts, unmovable_services
+from ..placement.outages import UNMOVABLE, Cause, Effect, Outage, describe_impacts, unmovable_services
 
 CERTIFICATE_NOTE = "the old certificate, as Consul cannot revoke it. If it may have leaked: inv secrets.rotate certs"
 REMOVAL_DRAIN_REASON = "it leaves the cluster"
@@ -120,7 +120,10 @@ def _check_volumes(removal: Removal) -> None:
     left = sorted(removal.volumes.keys() - removal.restores.keys())
     if not left or removal.leave_volumes:
         return
-    if removal.backed_up and not removal.restores:
+    standbys = (record for record in removal.workload.standbys.values() if set(left) & set(record.volumes))
+    if removal.dead and (record := next((record for record in standbys if record.standby), None)):
+        hint = f"continue from the standby's copy: inv volume.move {record.volumes[0]} {record.standby}"
+    elif removal.backed_up and not removal.restores:
         hint = f"to restore the newest backup of {', '.join(removal.backed_up)}: --restore"
     elif removal.dead:
         hint = f"if you have a backup: inv volume.restore {left[0]} [FILE] --host HOST"
@@ -241,7 +244,7 @@ def _waiting_services_note(users: Collection[str]) -> str:
 def describe_role_effects(removal: Removal) -> Iterator[tuple[str, str]]:
     """Yield (topic, description) pairs for the effects on services, data, the quorum and users."""
     host, cluster = removal.host, removal.cluster
-    stuck = removal.outage.caused_by(Cause.WORKER, Cause.CAPACITY, Cause.VOLUME, Cause.POSTGRES)
+    stuck = removal.outage.caused_by(*UNMOVABLE)
     if moving := ", ".join(sorted({*removal.services} - {i.service for i in stuck if i.effect is Effect.DOWN})):
         how = "already moved, or will be soon" if removal.dead else "started elsewhere before stopping here"
         yield "services", f"{moving}: {how}"
@@ -254,6 +257,12 @@ def describe_role_effects(removal: Removal) -> Iterator[tuple[str, str]]:
             yield "volume", f"{volume} is restored on {place} from its newest backup; later changes are lost"
         else:
             yield "volume", f"{volume} {fate}; {_waiting_services_note(users)}"
+    for record in removal.workload.standbys.values():
+        names = ", ".join(record.volumes)
+        if host.name in record.hosts and removal.volumes.keys().isdisjoint(record.volumes):
+            move = f"{names}: moved to {record.standby} first, without a loss" if record.active == host.name else names
+            successor = "the new machine" if removal.command else "another worker, if there is one,"
+            yield "standby", f"{move}; {successor} becomes the standby"
     if removal.dead and removal.volumes and not removal.is_other_machine:
         yield "power", "keep the old machine off: it cannot rejoin, and would run its services on stale data"
     for database in removal.databases:

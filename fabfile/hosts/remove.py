@@ -31,6 +31,7 @@ from ..facts.identity import read_identities
 from ..facts.managers import running_managers
 from ..health.postgres.status import replicated_databases
 from ..health.queries import fetch_services_health, manager_remotes
+from ..placement.capacity import movable_standbys
 from ..placement.outages import predict_drain
 from ..ssh.errors import command_error
 from ..ssh.fleet import Fleet
@@ -47,6 +48,7 @@ from .checks import REMOVAL_DRAIN_REASON, Removal, check_removal, describe_remov
 from .clean import clean_host, undo_faults
 from .drain import evacuate
 from .maintenance.checks import broken_elsewhere
+from .standbys import move_to_standbys
 
 _AGENT_NAMES = (
     "nexus-orchestrator",
@@ -63,7 +65,7 @@ _AGENT_NAMES = (
 )
 _LEADER_TRANSFER_TIMEOUT = 10.0  # seconds for another server to become Raft leader
 # Each prefix is followed by HOST/.
-_HOST_KEY_PREFIXES = (keys.ASSIGNMENTS, keys.REPORTS, keys.CONFIRMATIONS, keys.BACKUP_REPORTS)
+_HOST_KEY_PREFIXES = (keys.ASSIGNMENTS, keys.REPORTS, keys.CONFIRMATIONS, keys.BACKUP_REPORTS, keys.STANDBY_REPORTS)
 
 
 def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, command: str = "") -> Removal:
@@ -78,12 +80,14 @@ def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, comm
     servers = fleet.select(running_managers(fleet.cluster, facts))
     specs = (read_published_services(servers) or Published()).services.values()
     databases = tuple(d for d in find_databases(specs).values() if d.layout and host.name in d.layout.hosts)
+    health = fetch_services_health(servers)
+    moving = () if dead or ssh_error else movable_standbys(health.workload, {host.name}).values()
+    elsewhere = {*(database.volume for database in databases), *(name for record in moving for name in record.volumes)}
     volumes = {
         placement.name: tuple(sorted(spec.name for spec in specs if placement.name in named_volumes(spec)))
         for placement in PlacementStore(servers).all().values()
-        if placement.host == host.name and all(placement.name != database.volume for database in databases)
+        if placement.host == host.name and placement.name not in elsewhere
     }
-    health = fetch_services_health(servers)
     drained = hosts_drain.drain_state(health, host.name)
     identity = read_identities(facts).get(host.name)
     identity_matches = (
@@ -147,6 +151,8 @@ def remove_from_cluster(
             remove_dead_member(name, (addresses.cluster,) if addresses else (), others, is_replaced)
         _release_state(fleet, removal)
         return
+    if removal.workload.standbys:
+        _move_standby_volumes(fleet, removal, others)
     state, primary = evacuate(fleet, removal.host)
     if state.remaining and {service.name for service in state.remaining} <= {
         user for users in removal.volumes.values() for user in users
@@ -170,6 +176,17 @@ def remove_from_cluster(
     _release_state(fleet, removal)
     for line in cleaned.leftovers:
         print_message(f"{name}: not removed: {line}")
+
+
+def _move_standby_volumes(fleet: Fleet, removal: Removal, others: Sequence[Remote]) -> None:
+    """Move them to their standbys. Raises RefusedError if one stays that the operator has not agreed to leave behind."""
+    name = removal.host.name
+    move_to_standbys(fleet, name, removal.arguments, allow_downtime=False)
+    placed = {placement.name for placement in PlacementStore(others).all().values() if placement.host == name}
+    with_standby = {volume for record in removal.workload.standbys.values() for volume in record.volumes}
+    if unmoved := sorted(placed & (with_standby - removal.volumes.keys())):  # their standby has become unavailable
+        problem = f"{name} still has the data of {', '.join(unmoved)}"
+        raise RefusedError(Refusal.HOST_HAS_VOLUMES, problem, "inv volume.list; then run the command again")
 
 
 def _release_state(fleet: Fleet, removal: Removal) -> None:

@@ -12,6 +12,7 @@ from nexus_agents.protocol.capacity import Shortage, ShortageReason, request_mb
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.standby import StandbyRecord
 
 from ..common.errors import RefusedError
 from ..common.formatting import sanitize_line
@@ -28,6 +29,7 @@ class Workload:
     Attributes:
         assignments: Host -> instance -> spec.
         volume_hosts: Volume -> the host that has its data.
+        standbys: The hosts of each application's standby volumes.
         counts: The autoscaler's replica counts, by service.
         environments: The applications that are environments, and are placed last.
         unready: The (service, host) where no assigned instance is passing. Like the fields after it, it matters only to
@@ -40,6 +42,7 @@ class Workload:
     specs: Mapping[str, ServiceSpec] = field(default_factory=dict)
     assignments: Mapping[str, Mapping[str, ServiceSpec]] = field(default_factory=dict)
     volume_hosts: Mapping[str, str] = field(default_factory=dict)
+    standbys: Mapping[str, StandbyRecord] = field(default_factory=dict)
     counts: Mapping[str, int] = field(default_factory=dict)
     dead: frozenset[str] = frozenset()
     drained: frozenset[str] = frozenset()
@@ -121,6 +124,18 @@ def shortages_without(workload: Workload, *hosts: str) -> dict[str, Shortage]:
     """Return what fits only with these hosts, even if they are already dead or drained."""
     before = replace(workload, dead=workload.dead - {*hosts}, drained=workload.drained - {*hosts})
     return added_shortages(before.forecast().shortages, replace(before, dead=before.dead | {*hosts}).forecast().shortages)
+
+
+def movable_standbys(workload: Workload, hosts: Collection[str]) -> dict[str, StandbyRecord]:
+    """Return the applications whose volumes are active on one of these hosts, and whose standby can run their services."""
+    movable, unavailable = {}, {*hosts, *workload.dead, *workload.drained}
+    for app, record in sorted(workload.standbys.items()):
+        if record.active in hosts and record.standby in workload.hosts.keys() - unavailable:
+            moved = workload.with_volumes_on(record.standby, record.volumes)
+            users = (spec.name for spec in workload.specs.values() if set(spec.pinned_volumes) & set(record.volumes))
+            if moved.forecast().shortages.keys().isdisjoint(users):
+                movable[app], workload = record, moved
+    return movable
 
 
 def failover_shortages(workload: Workload) -> dict[str, Shortages]:

@@ -18,7 +18,7 @@ from ..common.formatting import join_truncated, sanitize_line
 from ..config.model.cluster import majority
 from ..config.model.service import writes_data
 from ..config.services.keys.image import database_data_directory
-from .capacity import Shortages, Workload, failover_shortages, shortage_hint, shortages_without
+from .capacity import Shortages, Workload, failover_shortages, movable_standbys, shortage_hint, shortages_without
 from .dependencies import find_dependencies
 from .workers import find_mismatch
 
@@ -41,6 +41,8 @@ class Cause(Enum):
     BALANCER = "no other load balancer is available", "give another host the role loadbalancer in hosts.yml"
     QUORUM = "nothing moves without a quorum of managers", "run three managers: docs/guides/high-availability.md"
     VOLUME = "the volume {} is not replicated", "replicate the data or move it: docs/guides/high-availability.md"
+    NO_STANDBY = "the standby of {} cannot take over", "give it an available worker with enough memory: inv volume.list"
+    STANDBY = "the volume {} must move to its standby", ""
     POSTGRES = "the database is not replicated", "set replicas: 3, as in docs/guides/operate-postgres.md"
     MEMBERS = "no majority of its members would be ready", "inv status"
     WORKER = "no other worker is eligible", "start, undrain or add a worker with matching labels"
@@ -56,6 +58,9 @@ class Cause(Enum):
 
     def __init__(self, reason: str, remedy: str) -> None:
         self.reason, self.remedy = reason, remedy
+
+
+UNMOVABLE = (Cause.VOLUME, Cause.NO_STANDBY, Cause.POSTGRES, Cause.WORKER, Cause.CAPACITY)  # these keep a service in place
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -137,13 +142,16 @@ def predict_drain(workload: Workload, host: str) -> Outage:
     """Return what happens if a host is drained and then stops. The caller checks the quorum, and that nothing is paused."""
     resumed = replace(workload, paused=frozenset(), stopped=frozenset())  # a stopped service will need a host again
     dependencies = find_dependencies(workload.specs, workload.routes)
-    return _Failure(resumed, frozenset({host}), (), shortages_without(workload, host), dependencies, True).predict()
+    for record in movable_standbys(workload, {host}).values():
+        resumed = resumed.with_volumes_on(record.standby, record.volumes)
+    shortages = shortages_without(replace(workload, volume_hosts=resumed.volume_hosts), host)
+    return _Failure(resumed, frozenset({host}), (), shortages, dependencies, True).predict()
 
 
 def unmovable_services(workload: Workload, host: str) -> list[Impact]:
     """Return the services that keep a drain from emptying the host: those with a volume there or no other worker."""
     assigned = {spec.name for spec in workload.assignments.get(host, {}).values() if not spec.is_job_run}
-    impacts = predict_drain(workload, host).caused_by(Cause.VOLUME, Cause.POSTGRES, Cause.WORKER, Cause.CAPACITY)
+    impacts = predict_drain(workload, host).caused_by(*UNMOVABLE)
     return [impact for impact in impacts if impact.service in assigned and impact.effect is Effect.DOWN]
 
 
@@ -205,6 +213,11 @@ class _Failure:
         workload, shortage = self.workload, self.shortages.get(spec.name)
         is_displaced = bool(workload.hosts_of(spec.name) & self.failed)
         for volume in () if spec.replicas.all else spec.pinned_volumes:  # with `all`, each worker has its own data
+            record = next((record for record in workload.standbys.values() if volume in record.volumes), None)
+            if record and record.active in self.failed:
+                if workload.volume_hosts.get(volume) == record.standby:
+                    return _impact(spec, Effect.FAILOVER, Cause.STANDBY, volume)
+                return _impact(spec, Effect.DOWN, Cause.NO_STANDBY, volume)
             if is_displaced or workload.volume_hosts.get(volume) in self.failed:
                 return _impact(spec, Effect.DOWN, Cause.POSTGRES if spec.engine else Cause.VOLUME, volume)
         if spec.is_job:

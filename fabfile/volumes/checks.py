@@ -238,6 +238,13 @@ def refuse_replicated(survey: VolumeSurvey, name: str, action: str, hint: str) -
         raise RefusedError(Refusal.VOLUME_REPLICATED, problem, hint)
 
 
+def refuse_standby(survey: VolumeSurvey, name: str, action: str) -> None:
+    """Raise RefusedError if the volume has a standby. `action` follows "it cannot"."""
+    if survey.standby_of(name):
+        hint = "remove `standby` from its services' volumes and deploy; run this again; then add it again and deploy"
+        raise RefusedError(Refusal.VOLUME_REPLICATED, f"{name} has a standby, so it cannot {action}", hint)
+
+
 def require_host(cluster: Cluster, name: str) -> Host:
     """Return the host with this name, or raise InputError."""
     hosts = {host.name: host for host in cluster.hosts}
@@ -271,6 +278,7 @@ class LayoutFeature(Enum):
     """How a volume differs from a plain directory. The values are the first words of `volume.sh layout`."""
 
     SYMLINK = "symlink"
+    IMAGE = "image"  # it is in an application's standby image
     LINKED = "linked"  # another volume is a symlink into this one, or a bind mount from it
     DISK = "disk"
     DISK_MISSING = "disk-missing"
@@ -325,6 +333,8 @@ def _layout_obstacle(name: str, finding: LayoutFinding, change: VolumeChange) ->
                 VolumeChange.REMOVE: f"run `rm {volume}`, and delete {path} if you no longer need the data",
             }
             return f"it is a symlink to {path}", steps[change]
+        case LayoutFeature.IMAGE, _:
+            return "it belongs to a standby image", "let it apply its record (inv deploy)"
         case LayoutFeature.DISK, VolumeChange.MOVE:
             return "it is a mount point", f"mount the disk elsewhere, also in /etc/fstab, and copy its files to {volume}"
         case LayoutFeature.DISK, VolumeChange.REMOVE:

@@ -9,8 +9,9 @@ from contextlib import contextmanager
 from invoke.context import Context
 from invoke.exceptions import Exit
 
-from ..common.errors import InputError
+from ..common.errors import InputError, RefusedError
 from ..common.formatting import format_bytes, format_minute, format_seconds, format_utc
+from ..common.refusals import Refusal
 from ..config.model.application import with_undeployed
 from ..config.model.cluster import Cluster
 from ..config.model.service import Services
@@ -21,15 +22,18 @@ from ..console.output import confirm, confirm_by_name, print_json, print_message
 from ..consul_client.published_services import read_deployed_services
 from ..health.backups import BACKUP_COLUMNS, backup_notes, backup_problems, backup_rows, volume_backups_json
 from ..health.queries import fetch_backup_health, fetch_services_health
+from ..health.standbys import STANDBY_COLUMNS, standby_json, standby_problems, standby_rows
 from ..health.wait import SERVICE_READY_TIMEOUT, wait_until_converged
 from ..placement.capacity import check_change_fits
 from ..ssh.fleet import Fleet
 from ..state.inventory import require_deployed_hosts
 from ..workspace.services_file import load_services_file
 from . import operations
-from .checks import check_volume_name, lacks_quorum, plan_move, plan_removal
+from .checks import check_volume_name, lacks_quorum, plan_move, plan_removal, require_host
 from .model import Placement, VolumeSurvey, list_volume_states
 from .operations import VolumeContext
+from .risk_review import review_risks
+from .standby.move import MoveKind, apply_standby_move, plan_standby_move
 from .store import survey_volumes
 from .transfer import check_matching_uids, pull_missing_images
 
@@ -57,13 +61,17 @@ def load_volume(inventory: str, name: str, env: str) -> tuple[Cluster, str]:
     return cluster, resolve_volume(cluster, name, env)
 
 
-def wait_for_services(context: VolumeContext, name: str, stopped_at: float | None) -> None:
-    """Wait until the volume's services are ready, and print their downtime since `stopped_at`. Exits with 1 on timeout."""
-    services = affected_services(context.survey, name)
+def wait_for_services(context: VolumeContext, name: str, stopped_at: float | None, others: Sequence[str] = ()) -> None:
+    """Wait until the volume's services are ready, and print their downtime since `stopped_at`. Exits with 1 on timeout.
+
+    Args:
+        others: Further volumes whose services were stopped at the same time.
+    """
+    services = sorted({service for volume in (name, *others) for service in affected_services(context.survey, volume)})
     if not services or lacks_quorum(context.survey, name):
         return
     awaited = {*services, *(member.name for member in context.survey.available_members(name).values())}
-    timeout = SERVICE_READY_TIMEOUT + context.survey.start_period(name)
+    timeout = SERVICE_READY_TIMEOUT + max(map(context.survey.start_period, (name, *others)))
     if not wait_until_converged(
         context.fleet, awaited, timeout, lambda text: print_message(f"services: {text}"), lambda _: True
     ):
@@ -94,7 +102,8 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
     scheduled = health.volumes if health else {}
     if json:
         records = {name: volume_backups_json(volume) for name, volume in scheduled.items()}
-        print_json([{**state.json(), "backup": records.get(state.name)} for state in states])
+        standbys = {name: standby_json(standby) for standby in context.survey.standbys for name in standby.record.volumes}
+        print_json([{**s.json(), "backup": records.get(s.name), "standby": standbys.get(s.name)} for s in states])
     else:
         print_table(
             ["volume", "host", "size", "changed (UTC)", "services", "state"],
@@ -110,6 +119,11 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
                 for s in states
             ],
         )
+        if context.survey.standbys:
+            print()
+            print_table(STANDBY_COLUMNS, standby_rows(context.survey.standbys))
+            for problem in standby_problems(context.survey.standbys):
+                print_message(problem.line)
         if health:
             print()
             print_table(BACKUP_COLUMNS, backup_rows(health, context.survey.placements))
@@ -122,17 +136,30 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
                 print_message(problem.line)
         for host, reason in context.survey.unreachable.items():
             print_message(f"{host} is unreachable: {reason}")
-    if not all(state.ok for state in states) or any(volume.has_problem for volume in scheduled.values()):
+    has_problem = any(v.has_problem for v in scheduled.values()) or any(s.problem for s in context.survey.standbys)
+    if has_problem or not all(state.ok for state in states):
         raise Exit(code=1)
 
 
 @command(positional=["name", "host"], help={"name": NAME_HELP, "host": "the target host"})
 def move(
-    c: Context, name: str, host: str, env: str = "", inventory_: str = "", yes: bool = False, debug: bool = False
+    c: Context,
+    name: str,
+    host: str,
+    env: str = "",
+    inventory_: str = "",
+    yes: bool = False,
+    accept_risk: str = "",
+    debug: bool = False,
 ) -> None:
     """Move a volume and its services to another host, retaining the old copy. If interrupted, re-run it or move it back."""
     cluster, name = load_volume(inventory_, name, env)
     with open_context(cluster, f"volume.move {name} {host}", name) as context:
+        standby, images = context.survey.standby_of(name), (d.image for d in context.survey.directories if d.name == name)
+        if app := standby.app if standby else next(filter(None, images), ""):
+            _move_standby_volumes(context, app, name, host, yes=yes, accept_risk=accept_risk)
+            return
+        review_risks((), accept_risk, yes=yes)
         placements = plan_move(context.survey, context.fleet.cluster, name, host)
         placements = [
             _confirm_and_adopt(context, placement, host, yes) if context.survey.can_adopt(placement, host) else placement
@@ -155,6 +182,30 @@ def move(
             print_message(f"{name} is on {host}{'; cleaned up after an interrupted command' if cleaned_up else ' already'}")
             if cleaned_up:
                 wait_for_services(context, name, None)
+
+
+def _move_standby_volumes(context: VolumeContext, app: str, name: str, host: str, *, yes: bool, accept_risk: str) -> None:
+    """Move all standby volumes of the application, and wait for their services and their standby."""
+    require_host(context.fleet.cluster, host)
+    volumes, workload = context.standby_volumes(app), fetch_services_health(context.servers).workload
+    planned = plan_standby_move(volumes.fetch_state(workload, context.survey.free), host)
+    names = planned.record.volumes
+    if name not in names and planned.kind is not MoveKind.ADOPT:
+        problem = f"{name} is an old copy in a standby image, or has not finished joining the standby volumes"
+        raise RefusedError(Refusal.UNFINISHED_OPERATION, problem, f"deploy the application {app} again")
+    accepted = review_risks(planned.risks(time.time()), accept_risk, yes=yes)
+    if planned.kind is not MoveKind.STAY:
+        check_change_fits(workload, workload.with_volumes_on(host, names))
+        services = sorted({service for volume in names for service in context.survey.services(volume)})
+        if planned.kind is MoveKind.SWAP:
+            print_message(f"{planned.record.active} becomes the standby; {downtime_note(services)}")
+        confirm(f"Move {', '.join(names) or name} to {host}{accepted}?", yes)
+    stopped_at = apply_standby_move(volumes, planned)
+    if stopped_at is None and planned.kind is not MoveKind.PROMOTE:
+        print_message(f"{name} is on {host}")
+    wait_for_services(context, name, stopped_at, names)
+    if planned.record.active in context.survey.free:
+        volumes.warn_unless_current()
 
 
 def _confirm_and_adopt(context: VolumeContext, placement: Placement, host: str, yes: bool) -> Placement:

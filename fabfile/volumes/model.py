@@ -7,7 +7,7 @@ that host. This module does no I/O.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
 from nexus_agents.protocol import keys
@@ -16,6 +16,7 @@ from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import decode, try_decode
 from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY
 from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.standby import APP_NAME, StandbyHealth
 from nexus_agents.protocol.volumes import RENAMING, VOLUME_NAME, VolumeHold, VolumePlacement, members_by_host
 
 from ..common.formatting import format_local_time, sanitize_line
@@ -65,6 +66,7 @@ class VolumeDirectory:
         changed: The Unix time of the last change.
         mounted: Whether a separate disk is mounted at the directory.
         free: The bytes available on that disk.
+        image: The application whose standby image has the directory, if any.
     """
 
     name: str
@@ -73,6 +75,7 @@ class VolumeDirectory:
     changed: float = 0
     mounted: bool = False
     free: int = 0
+    image: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +95,7 @@ class VolumeSurvey:
     free: Mapping[str, int] = field(default_factory=dict)
     unreachable: Mapping[str, str] = field(default_factory=dict)
     dead: frozenset[str] = frozenset()
+    standbys: tuple[StandbyHealth, ...] = ()
 
     @property
     def unavailable(self) -> dict[str, str]:
@@ -108,6 +112,10 @@ class VolumeSurvey:
 
     def directory(self, name: str, host: str) -> VolumeDirectory | None:
         return next((d for d in self.directories if (d.name, d.host) == (name, host)), None)
+
+    def standby_of(self, name: str) -> StandbyHealth | None:
+        """Return the state of the volume's standby, or None if it has none."""
+        return next((standby for standby in self.standbys if name in standby.record.volumes), None)
 
     def free_space(self, name: str, host: str) -> int:
         """Return the bytes available on the host for a new copy of the volume."""
@@ -256,12 +264,13 @@ def parse_volume_listing(host: str, lines: Iterable[str]) -> tuple[int, list[Vol
         if kind == "free":
             free = int(fields[0])
         elif kind == "volume" and VOLUME_NAME.fullmatch(fields[3]):
-            disk_free = int(fields[4]) if fields[4:] else 0
-            directories.append(
-                VolumeDirectory(
-                    fields[3], host, int(fields[0]), float(fields[1]), mounted=fields[2] == "mount", free=disk_free
-                )
-            )
+            size, changed, storage, name, *extra = fields
+            directory = VolumeDirectory(name, host, int(size), float(changed))
+            if storage == "mount":
+                directory = replace(directory, mounted=True, free=int(extra[0]) if extra else 0)
+            elif storage == "image" and APP_NAME.fullmatch(extra[0]):
+                directory = replace(directory, image=extra[0])
+            directories.append(directory)
     return free, directories
 
 

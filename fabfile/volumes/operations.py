@@ -17,7 +17,6 @@ from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 
 from ..common.errors import HostError, NexusError, RefusedError, parsing_host_data
 from ..common.formatting import format_file_timestamp
-from ..common.polling import Attempts
 from ..common.refusals import Refusal
 from ..config.model.service import Services
 from ..consul_client.application_lock import application_lock
@@ -27,20 +26,11 @@ from ..consul_client.published_services import fetch_published_services
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote, guarded_by
 from .checks import LayoutFinding, VolumeChange, check_layout, parse_layout
-from .model import PERSISTENT_HOLDS, Placement, VolumeDirectory, VolumeSurvey, describe_volume_users, volume_owners
+from .model import PERSISTENT_HOLDS, Placement, VolumeDirectory, VolumeSurvey, volume_owners
+from .standby.operations import StandbyVolumes
 from .store import PlacementStore
 from .transfer import TransferProgress, copy_volume, run_volume_script
-
-STOP_GRACE_PERIOD = 60.0  # seconds to wait in addition to the services' stop timeout
-_POLL_INTERVAL = 0.5
-
-
-@dataclass(frozen=True, slots=True)
-class VolumeUsers:
-    """The names of the services that use a volume, and their longest stop timeout in seconds."""
-
-    services: Sequence[str] = ()
-    stop_timeout: float = 0
+from .users import VolumeUsers, find_volume_users, wait_until_unused
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,6 +100,12 @@ class VolumeContext:
         remote, users = self.fleet[placement.host] if wait else None, self.users(placement.name)
         reason = f"{self.command} ({holder.owner})"
         return hold_volume(self.placements, replace(placement, command=self.command), remote, reason, users, self.report)
+
+    def standby_volumes(self, app: str) -> StandbyVolumes:
+        """Return the operations on an application's standby volumes."""
+        return StandbyVolumes(
+            fleet=self.fleet, servers=self.servers, app=app, survey=self.survey, command=self.command, report=self.report
+        )
 
     def users(self, name: str) -> VolumeUsers:
         services = self.survey.services(name) + self.survey.services(name, "replicated")
@@ -208,24 +204,41 @@ def remove_volume(context: VolumeContext, directory: VolumeDirectory, placement:
     """Delete the directory, and the placement if one is given. Raises RefusedError if the volume is still in use."""
     if placement and directory.host not in context.survey.free:  # the host has been removed from the cluster
         with context.locked(directory.name):
+            _forget_standby(context, directory.name, retain=True)
             context.placements.delete_data_markers(directory.name)
             context.placements.delete(placement)
         return
     remote = context.fleet[directory.host]
-    require_safe_layout(context, directory.name, directory.host, VolumeChange.REMOVE)
+    if not (directory.image or (placement and context.survey.standby_of(directory.name))):
+        require_safe_layout(context, directory.name, directory.host, VolumeChange.REMOVE)
     if usage := find_volume_users(remote, directory.name, ()):
         raise RefusedError(
             Refusal.VOLUME_IN_USE, f"{directory.name} is in use on {directory.host}: {usage}", "inv volume.list"
         )
     if placement is None:
         with context.locked(directory.name):
-            run_volume_script(remote, "drop", directory.name)
+            _drop(context, directory)
             context.placements.delete_data_markers(directory.name, directory.host)
         return
     with context.quiesce(placement) as (held, _):
+        if directory.image:
+            _drop(context, directory)
+        _forget_standby(context, directory.name, retain=False)
         run_volume_script(remote, "drop", directory.name)
         context.placements.delete_data_markers(directory.name)
         context.placements.delete(held)
+
+
+def _drop(context: VolumeContext, directory: VolumeDirectory) -> None:
+    if directory.image:
+        context.standby_volumes(directory.image).run(directory.host, "drop", directory.name)
+    else:
+        run_volume_script(context.fleet[directory.host], "drop", directory.name)
+
+
+def _forget_standby(context: VolumeContext, name: str, *, retain: bool) -> None:
+    if standby := context.survey.standby_of(name):
+        context.standby_volumes(standby.app).forget([name], retain=retain)
 
 
 @contextmanager
@@ -321,22 +334,3 @@ def release_hold(store: PlacementStore, name: str) -> bool:
         return False
     store.write(current, current.host, None)
     return True
-
-
-def wait_until_unused(remote: Remote, name: str, users: VolumeUsers, report: Callable[[str], None]) -> None:
-    """Wait until nothing on the host uses the volume, or would after a reboot. Raises HostError on timeout."""
-    timeout, reported = users.stop_timeout + STOP_GRACE_PERIOD, ""
-    for _ in Attempts(timeout, _POLL_INTERVAL):
-        if not (usage := find_volume_users(remote, name, users.services)):
-            return
-        if usage != reported:
-            report(f"{remote.host.name}: {usage}")
-            reported = usage
-    hint = "check that there is a primary and that the host's worker agent is running: inv status"
-    raise HostError(remote.host.name, f"{name} is still in use after {timeout:.0f} s: {usage}", hint)
-
-
-def find_volume_users(remote: Remote, name: str, services: Sequence[str]) -> str:
-    """Describe what on the host may still write to the volume, or return "" if nothing can."""
-    with parsing_host_data(remote.host.name, "the list of volume users"):
-        return describe_volume_users(name, services, run_volume_script(remote, "users", name, repeat=True))

@@ -28,8 +28,9 @@ from ..consul_client.published_services import desired_services_value, fetch_pub
 from ..ssh.fleet import for_each_host
 from ..ssh.remote import Remote
 from .model import parse_volume_listing
-from .operations import VolumeContext, VolumeUsers, old_copy_suffix, wait_until_unused
+from .operations import VolumeContext, old_copy_suffix
 from .transfer import run_volume_script
+from .users import VolumeUsers, wait_until_unused
 
 _MAX_ATTEMPTS = 10  # to write the specs, whose key all applications share
 

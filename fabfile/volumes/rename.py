@@ -14,9 +14,10 @@ from ..common.errors import NexusError, RefusedError
 from ..common.refusals import Refusal
 from ..consul_client.kv import Delete, KvConflictError, KvEntry, Put, values_by_key
 from .checks import VolumeChange
-from .operations import VolumeContext, VolumeUsers, require_safe_layout, wait_until_unused
+from .operations import VolumeContext, require_safe_layout
 from .rename_plan import Rename, RenameStage, Values, plan_rename, record_prefixes, renamed_records
 from .transfer import run_volume_script
+from .users import VolumeUsers, wait_until_unused
 
 _MAX_ATTEMPTS = 10  # to write the records
 

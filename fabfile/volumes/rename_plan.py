@@ -26,7 +26,7 @@ from ..common.errors import InputError, RefusedError
 from ..common.formatting import quote_value, sanitize_line
 from ..common.refusals import Refusal
 from ..config.model.versions import is_rolled_back, version_digest
-from .checks import plan_backup, refuse_replicated, require_single_host
+from .checks import plan_backup, refuse_replicated, refuse_standby, require_single_host
 from .model import Placement, VolumeSurvey
 
 T = TypeVar("T")
@@ -95,6 +95,7 @@ def plan_rename(survey: VolumeSurvey, values: Values, *, old: str, new: str, com
         return None
     require_single_host(survey, old)
     refuse_replicated(survey, old, "be renamed", "deploy with `replicas: 1`, rename it, then deploy with `replicas: 3`")
+    refuse_standby(survey, old, "be renamed")
     if source and target and (source.hold, source.command) == (RENAMING, command):
         stage = RenameStage.HELD if (target.hold, target.command) == (RENAMING, command) else RenameStage.COMMITTED
     else:

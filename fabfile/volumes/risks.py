@@ -37,7 +37,8 @@ class RiskKind(StrEnum):
     SHARE = "share"
     NO_VOLUME = "no-volume"  # a container that is replaced has a database outside every volume
     UNSCANNED = "unscanned"  # the search for such a database has failed
-    STALE_COPY = "stale-copy"  # a database continues from a copy that may lack commits
+    STALE_COPY = "stale-copy"  # a database or a standby continues from a copy that may lack writes
+    STANDBY_OFF = "standby-off"
     EMPTY = "empty"  # a recovery starts a volume without its data
     UNREADABLE = "unreadable"  # the newest backup is selected without a destination that may have a newer one
     SHRINK = "shrink"  # a database goes from three copies to one

@@ -18,8 +18,9 @@ from ..common.refusals import Refusal
 from ..config.model.application import deployed_services, with_undeployed
 from ..config.model.service import Published, Services
 from ..consul_client.api import member_liveness, query_first_server
-from ..consul_client.kv import KvStore
+from ..consul_client.kv import KvStore, json_by_key
 from ..consul_client.published_services import read_published_services
+from ..health.standbys import parse_standbys
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
 from .model import (
@@ -126,6 +127,7 @@ def survey_volumes(
         {host: free for host, (free, _) in listings.items()},
         unreachable,
         frozenset(host for host in known_hosts if not alive.get(host)),  # Consul drops members that have been down for days
+        parse_standbys(json_by_key(KvStore(servers).get_prefix(keys.STANDBY)), time.time()),
     )
     return survey, servers
 

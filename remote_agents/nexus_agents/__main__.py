@@ -13,6 +13,8 @@
 - `backups`, `dump`: back up, restore or drill a volume (`backups.main`), and print a dump (`backups.dump`).
 - `backup-directory`: prepare the backup server's directory (`backups.directory`).
 - `staging`: download and clean up for a restore or a restore drill (`backups.staging`).
+- `standby`, `receive-standby`: change an application's standby volumes, and receive their copy (`standby.main`,
+  `standby.receiver`). `standby-agent SETTINGS.json APP` starts their agent.
 - `alert-sender`: make an outbound network call for the alerts agent (`alerts.sender`).
 """
 
@@ -122,7 +124,16 @@ def main(argv: list[str]) -> int:
         from .alerts import sender
 
         return sender.main()
-    if len(argv) != 2 or argv[0] not in AGENTS:
+    if argv[:1] == ["standby"] and len(argv) > 2:
+        from .standby import main as standby_main
+
+        return standby_main.main(argv[1:])
+    if argv == ["receive-standby"]:
+        from .standby import receiver
+
+        return receiver.main()
+    is_standby_agent = argv[:1] == ["standby-agent"] and len(argv) == 3
+    if not is_standby_agent and (len(argv) != 2 or argv[0] not in AGENTS):
         print(USAGE, file=sys.stderr)
         return 2
     from .common.notify import read_token
@@ -133,6 +144,10 @@ def main(argv: list[str]) -> int:
     with open(argv[1], encoding="utf-8") as file:
         settings = json.load(file)
     token = read_token(settings["token"])
+    if is_standby_agent:
+        from .standby import agent as standby_agent
+
+        return standby_agent.main(argv[2], settings, token)
     if argv[0] == "worker":
         from .worker import agent
 

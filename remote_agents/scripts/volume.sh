@@ -1,9 +1,10 @@
 #!/bin/sh
 # Manage the named volumes of services on this host. Each volume is a directory in /var/lib/nexus-volumes.
 #
-# usage: volume.sh ROOT list [NAME...]   print `free BYTES`, then `volume BYTES MTIME mount|- NAME` for each volume, with
-#                                        MTIME in Unix time; a mount point has its disk's free bytes as an extra field
-#        volume.sh ROOT layout NAME      print `symlink TARGET`, `disk`, `disk-missing`, `reserved PATH`, `mount PATH`,
+# usage: volume.sh ROOT list [NAME...]   print `free BYTES`, then `volume BYTES MTIME mount|image|- NAME` for each
+#                                        volume, with MTIME in Unix time; an extra field has a mount point's free bytes, or
+#                                        the application whose standby image has the volume
+#        volume.sh ROOT layout NAME      print `symlink TARGET`, `image`, `disk`, `disk-missing`, `reserved PATH`, `mount PATH`,
 #                                        `linked PATH` or `overlap PATH` lines
 #        volume.sh ROOT users NAME       print possible writers: `assignments JSON`, `unit NAME STATE`, `process PID NAME`
 #        volume.sh ROOT pack NAME        write the content to stdout as tar.gz; exit code 1 if a file changed meanwhile
@@ -79,6 +80,8 @@ overlapping_mounts() {
 
 is_directory() { [ -d "$1" ] && [ ! -L "$1" ]; }
 is_disk() { is_directory "$1" && mountpoint -q "$1"; }
+# Print the application whose image a volume's symlink leads to, or nothing. See nexus_agents/standby/image.py.
+image_of() { readlink "$1" | sed -n 's|^[.]standby/\([^/]*\)/.*|\1|p'; }
 exists() { [ -e "$1" ] || [ -L "$1" ]; }
 
 refuse_mounts() {
@@ -141,7 +144,9 @@ layout() {
   for link in "$volumes"/*; do
     if [ "$link" != "$volumes/$1" ] && is_bound_from "$link" "$1"; then printf 'linked %s\n' "$link"; fi
     [ -L "$link" ] || continue
-    if [ "$link" = "$volumes/$1" ]; then
+    if [ -n "$(image_of "$link")" ]; then
+      if [ "$link" = "$volumes/$1" ]; then printf 'image\n'; fi
+    elif [ "$link" = "$volumes/$1" ]; then
       printf 'symlink %s\n' "$(readlink -m "$link")"
     else
       case "$(readlink -m "$link")/" in "$(readlink -f "$volumes")/$1/"*) printf 'linked %s\n' "$link" ;; esac
@@ -172,6 +177,8 @@ list() {
     if [ ! -d "$entry" ] || is_disk_missing "$entry"; then continue; fi
     if is_disk "$entry"; then
       measure "$entry/" "mount $entry $(free_space "$entry" | cut -d ' ' -f 2)"
+    elif [ -L "$entry" ] && [ -n "$(image_of "$entry")" ]; then
+      measure "$entry/" "image $entry $(image_of "$entry")"
     else
       measure "$entry/" "- $entry"
     fi

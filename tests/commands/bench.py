@@ -223,6 +223,24 @@ def postgres(
         raise Exit(code=1)
 
 
+@command(
+    help={**_HELP, "runs": "number of rounds with MariaDB (default: 2)", "clouds": "use the lab with three clouds instead"}
+)
+def standby(
+    c: Context, runs: int = 2, clouds: bool = False, report: str = "", yes: bool = False, debug: bool = False
+) -> None:
+    """Measure the age of a standby volume's copy, and what the copy costs. Replaces the lab, then removes it."""
+    from tests.bench import standby as bench_standby
+
+    require_linux(_ALTERNATIVE)
+    count = _validate_runs(runs)
+    confirm("Replace the lab?", yes)
+    parts, goals_met = bench_standby.measure(count, print_message, clouds=clouds)
+    _publish({f"bench.standby, {'clouds' if clouds else 'flat'} lab": parts}, report)
+    if not goals_met:
+        raise Exit(code=1)
+
+
 def _load_lab(inventory_: str, runs: int) -> tuple[Cluster, int]:
     """Return the cluster and the number of runs. Raises RefusedError if the cluster is not the lab."""
     from tests.bench.lab.cluster import require_lab

@@ -278,6 +278,7 @@ _DEVELOPMENT = (
         values={"only": "FAULTS"},
     ),
     Entry("bench.backup", "Measure backups, and the recovery of a lost database", ["--runs 1"]),
+    Entry("bench.standby", "Measure the age and the cost of a standby volume's copy", ["--clouds"]),
     Entry("bench.clouds", "Measure stability and failover across three clouds", ["--minutes 5"]),
     Entry("bench.postgres", "Measure a database's failover and speed", ["--clouds --runs 1"]),
     Entry("bench.network", "Measure the mesh and starting many services", ["--runs 2"]),

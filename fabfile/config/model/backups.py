@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 
 from nexus_agents.protocol.backups import BackupPolicies, BackupPolicy
@@ -84,31 +84,34 @@ def _start_time(old: BackupPolicy | None, new: BackupPolicy, now: float) -> floa
     return old.since if old and is_same and bool(old.continuous) == bool(new.continuous) else now
 
 
-def diff_policies(before: BackupPolicies | None, after: BackupPolicies | None) -> tuple[str, ...]:
-    """Return one line per change, such as `+ volume data: every 10m to offsite, …`."""
+def diff_policies(
+    before: BackupPolicies | None, after: BackupPolicies | None, with_standby: Collection[str] = ()
+) -> tuple[str, ...]:
+    """Return one line per change, such as `+ volume data: every 10m to offsite, …`. `with_standby` names volumes."""
     if before == after and not (before and before.rejected):
         return ()
-    return tuple(_changes(before or BackupPolicies(), after or BackupPolicies())) or ("~ settings",)
+    return tuple(_changes(before or BackupPolicies(), after or BackupPolicies(), with_standby)) or ("~ settings",)
 
 
-def _changes(before: BackupPolicies, after: BackupPolicies) -> Iterator[str]:
+def _changes(before: BackupPolicies, after: BackupPolicies, with_standby: Collection[str]) -> Iterator[str]:
     yield from (f"+ repository {name}" for name in after.destinations if name not in before.destinations)
     yield from (
         f"- repository {name}: its backups are not deleted" for name in before.destinations if name not in after.destinations
     )
     for volume, policy in after.volumes.items():
         if (old := before.volumes.get(volume)) is None:
-            yield f"+ volume {volume}: {_describe(policy)}"
+            yield f"+ volume {volume}: {_describe(policy, has_standby=volume in with_standby)}"
         elif old != policy:
             commands = "; new backup or restore command" * ((old.dump, old.load) != (policy.dump, policy.load))
-            yield f"~ volume {volume}: {_describe(policy)}{commands}"
+            yield f"~ volume {volume}: {_describe(policy, has_standby=volume in with_standby)}{commands}"
     for volume in before.volumes:
         if volume not in after.volumes:
             yield f"- volume {volume}: no longer backed up; its backups are not deleted"
 
 
-def _describe(policy: BackupPolicy) -> str:
-    method = f"a dump of {policy.service}" if policy.dump else "a live copy" if policy.live else "a short stop"
+def _describe(policy: BackupPolicy, *, has_standby: bool) -> str:
+    of_files = "a snapshot" if has_standby else "a live copy" if policy.live else "a short stop"
+    method = f"a dump of {policy.service}" if policy.dump else of_files
     parts = (
         f"{method} every {format_interval(policy.every)} to {' and '.join(policy.destinations)}",
         f"retained for {format_interval(policy.keep)}",

@@ -116,6 +116,7 @@ class Service(ServiceSpec):
     backup: tuple[str, ...] = ()  # a backup runs it in the instance instead of copying files
     restore: tuple[str, ...] = ()  # the counterpart for `volume.restore`
     volume_backups: Mapping[str, VolumeBackup | None] = field(default_factory=dict)  # None for `backup: false`
+    standby_volumes: tuple[str, ...] = ()  # those of its entries that have `standby: true`
     volume_writers: Mapping[str, tuple[str, ...]] = field(default_factory=dict)  # `writers`, by target
     postgres: PostgresSettings | None = None  # of a single server, or of a database that has no layout yet
     database: str = ""  # as in services.yml; `secret_env` and `depends_on` have its effects
@@ -316,6 +317,11 @@ class Services:
             if service.name == name:
                 return service
         raise KeyError(name)
+
+    @property
+    def standby_volumes(self) -> frozenset[str]:
+        """The volumes for which any service sets `standby: true`."""
+        return frozenset(name for service in self.entries for name in service.standby_volumes)
 
     def declared_writers(self) -> dict[str, set[str]]:
         """Return the services that any `writers` setting allows to write to the same data, by host path."""

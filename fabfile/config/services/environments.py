@@ -241,6 +241,8 @@ def isolate(
 ) -> list[Service]:
     """Return an environment's unqualified services, with a private network in place of each inherited shared one.
 
+    No volume inherits a standby.
+
     Args:
         tree: The normalized document that the services were built from.
         contents: The content of the files that they refer to, by name.
@@ -258,7 +260,8 @@ def isolate(
         # A service that joins the shared network also joins the private one, where the environment's other services are.
         networks = {name.removeprefix(SHARED_NETWORK_PREFIX) for name in service.networks}
         networks.update(service.networks if override.get("networks") else ())
-        isolated.append(replace(service, networks=tuple(sorted(networks))))
+        standby_volumes = service.standby_volumes if "volumes" in override else ()
+        isolated.append(replace(service, networks=tuple(sorted(networks)), standby_volumes=standby_volumes))
     schema.raise_if_errors(errors, source, _HINT)
     return isolated
 

@@ -47,6 +47,7 @@ def _qualify_service(service: Service, app: str) -> Service:
         networks=tuple(sorted(n if n.startswith(SHARED_NETWORK_PREFIX) else name(n) for n in service.networks)),
         volumes=tuple(replace(v, source=name(v.source)) if v.is_named else v for v in service.volumes),
         volume_backups={v if v.startswith("/") else name(v): backup for v, backup in service.volume_backups.items()},
+        standby_volumes=tuple(map(name, service.standby_volumes)),
         volume_writers={target: tuple(map(name, writers)) for target, writers in service.volume_writers.items()},
         route=qualify_route(service.route) if service.route else None,
         routes=tuple(map(qualify_route, service.routes)),

@@ -81,7 +81,7 @@ def _backup_problems(volume: str, service: Service, cluster: Cluster, host: str 
         yield f"{verb} on {min(stores)}, which also has its only backups; {remedy}"
     if service.backup and len(service.pinned_volumes) > 1:
         yield f"is backed up as files: the backup command is not used, because {service.short_name} has several volumes"
-    if backup.live and database_data_directory(service.image or ""):
+    if backup.live and volume not in service.standby_volumes and database_data_directory(service.image or ""):
         yield "is copied while the database writes to it, so its backups may be corrupt; remove `live`"
 
 

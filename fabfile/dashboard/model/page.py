@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from nexus_agents.protocol.backup_health import BackupHealth
+from nexus_agents.protocol.standby import StandbyHealth
 
 from ...common.formatting import pluralize
 from ...doctor.diagnose import diagnose
@@ -66,6 +67,7 @@ class Page:
     empty: bool = False
     backups: BackupHealth | None = None
     outages: tuple[tuple[str, ...], ...] = ()
+    standbys: tuple[StandbyHealth, ...] = ()
 
 
 def build_page(state: DashboardState, now: float) -> Page:
@@ -94,6 +96,7 @@ def build_page(state: DashboardState, now: float) -> Page:
         empty,
         backups=evaluated.status.backups,
         outages=tuple(outage_table(diagnosis.outages)) if diagnosis else (),
+        standbys=evaluated.status.services_health.standbys,
     )
 
 

@@ -17,6 +17,7 @@ from functools import lru_cache
 
 from nexus_agents.protocol.delivery import FILE_PORT, PEER_PORT
 from nexus_agents.protocol.spec import PortProtocol
+from nexus_agents.protocol.standby import STANDBY_PORT
 
 from ...common.scripts import load_shell_script
 from ...common.templates import render_template
@@ -157,7 +158,8 @@ def firewall_view(
 def _agent_ports(cluster: Cluster, host: Host) -> tuple[int, ...]:
     peers = (PEER_PORT,) if cluster.has_mesh and router_units(host) else ()
     files = (FILE_PORT,) if file_service_units(host, cluster.has_mesh) else ()
-    return (*backup_ports(cluster, host), *peers, *files)
+    standby = (STANDBY_PORT,) if cluster.has_mesh and host.has_role("worker") else ()
+    return (*backup_ports(cluster, host), *peers, *files, *standby)
 
 
 def known_chains(facts: Mapping[str, Facts]) -> dict[str, tuple[UnmanagedChain, ...]]:

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 from nexus_agents.protocol.delivery import PEER_PORT
 from nexus_agents.protocol.peers import IMAGES_SCRIPT
+from nexus_agents.protocol.standby import STANDBY_PORT
 from nexus_agents.protocol.timing import LAN, TimingProfile
 
 from ...artifacts.model import AgentProgram, Artifact, Program
@@ -34,6 +35,8 @@ from ...facts.paths import (
     SNAPSHOT_SCRIPT,
     SNAPSHOT_TIMER,
     SNAPSHOT_TOKEN_FILE,
+    STANDBY_SOCKET,
+    STANDBY_UNITS,
     SYSTEMD_DIRECTORY,
     UPSTREAMS_UNIT,
     delivery_units,
@@ -141,6 +144,8 @@ def desired_manifest(context: ClusterContext, host: Host, binaries: Mapping[Prog
         parts.append(snapshots_manifest(context.cluster, host, context.secrets))
     if host.has_role("worker"):
         parts.append(_slice_manifest(context.allocatable_mb.get(host.name)))
+        if context.cluster.has_mesh:
+            parts.append(standby_manifest(context.cluster, address.mesh))
     return Manifest(
         tuple(a for p in parts for a in p.accounts),
         tuple(dict.fromkeys(d for p in parts for d in p.directories)),
@@ -245,6 +250,15 @@ def peer_manifest(cluster: Cluster, address: str) -> Manifest:
     )
     script = text_file(IMAGES_SCRIPT, load_shell_script("images"), "0755")
     return Manifest(files=(script, service, socket), units=(Unit(PEER_SOCKET, compute_stamp((socket.sha256,))),))
+
+
+def standby_manifest(cluster: Cluster, address: str) -> Manifest:
+    """Return the units for standby volumes. No process runs until an application's deploy uses them on this host."""
+    view = PeerView(cluster.name, cluster.network, address, STANDBY_PORT)
+    files = {
+        unit: text_file(SYSTEMD_DIRECTORY + unit, render_template(f"systemd/{unit}.j2", view)) for unit in STANDBY_UNITS
+    }
+    return Manifest(files=(*files.values(),), units=(Unit(STANDBY_SOCKET, compute_stamp((files[STANDBY_SOCKET].sha256,))),))
 
 
 def firewall_check_manifest(cluster: Cluster) -> Manifest:

@@ -87,7 +87,7 @@ def plan_application(
             *diff_settings(before, after),
             *databases.check_and_describe(after.specs),
         ),
-        backup_changes=diff_policies(published.backups, policies),
+        backup_changes=diff_policies(published.backups, policies, services.standby_volumes),
         supply=supply,
         handover=plan_handover(before, after),
         rollouts=_desired_rollouts(after, published),

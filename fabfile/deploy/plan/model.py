@@ -30,6 +30,7 @@ from ...facts.model import Facts
 from ...network.timing import Distance
 from ...postgres.plan import DatabaseChanges, DatabasePlan
 from ...volumes.risks import DataRisk
+from ...volumes.standby.plan import StandbyPlan
 from .diff import HostPlan
 from .hosts import desired_hosts
 from .waves import managers_joining_first
@@ -167,6 +168,7 @@ class ApplicationPlan:
         ancestry: How the checkout relates to the deployed commit.
         handover: The routes that move to another service.
         absent_paths: The host paths that the deploy unmounts, and that no worker has.
+        standby: None if its standby volumes do not change.
     """
 
     release: Release
@@ -183,6 +185,7 @@ class ApplicationPlan:
     ancestry: Ancestry = Ancestry.CURRENT
     handover: Handover = field(default_factory=Handover)
     absent_paths: frozenset[str] = frozenset()
+    standby: StandbyPlan | None = None
 
     @property
     def secrets(self) -> Secrets:
@@ -199,7 +202,7 @@ class ApplicationPlan:
 
     @property
     def has_changes(self) -> bool:
-        return self.publishes or self.supply.has_work
+        return self.publishes or self.supply.has_work or self.standby is not None
 
     @property
     def has_work(self) -> bool:
@@ -209,7 +212,7 @@ class ApplicationPlan:
     @property
     def affects_services(self) -> bool:
         """Whether a deploy has to wait for the services."""
-        return bool(self.changes or self.failed_releases or self.updated_services)
+        return bool(self.changes or self.failed_releases or self.updated_services or self.standby)
 
     @property
     def retries(self) -> dict[str, str]:
@@ -258,6 +261,7 @@ class DeployPlan:
         placement_notes: Lines that describe how memory and architectures restrict the services.
         data_risks: The changes that the operator must accept by ID. The deploy publishes no others.
         moves: The databases of other applications than `application` whose members change hosts.
+        standbys: The changes to the standby volumes of those applications.
     """
 
     cluster: Cluster
@@ -268,6 +272,7 @@ class DeployPlan:
     placement_notes: tuple[str, ...] = ()
     data_risks: tuple[DataRisk, ...] = ()
     moves: tuple[DatabasePlan, ...] = ()
+    standbys: tuple[StandbyPlan, ...] = ()
 
     @property
     def flows(self) -> tuple[ClusterPlan | ApplicationPlan, ...]:
@@ -276,11 +281,16 @@ class DeployPlan:
     @property
     def has_changes(self) -> bool:
         """Whether a deploy would change anything. A retry is not a change."""
-        return bool(self.moves) or any(plan.has_changes for plan in self.flows)
+        return bool(self.moves or self.standbys) or any(plan.has_changes for plan in self.flows)
 
     @property
     def member_changes(self) -> tuple[str, ...]:
         return tuple(line for move in self.moves for line in move.lines())
+
+    @property
+    def standby_changes(self) -> tuple[str, ...]:
+        plans = (*self.standbys, self.application.standby if self.application else None)
+        return tuple(line for plan in plans if plan for line in plan.lines())
 
     @property
     def backup_changes(self) -> tuple[str, ...]:

@@ -39,7 +39,7 @@ from .compatibility import check_consul_version_change
 from .dns import may_adopt, route_domains
 from .model import ClusterPlan, Observation
 
-_PREFIXES = tuple(dict.fromkeys((*PUBLISHED_PREFIXES, *VERSION_PREFIXES, *STATE_PREFIXES)))
+_PREFIXES = tuple(dict.fromkeys((*PUBLISHED_PREFIXES, *VERSION_PREFIXES, *STATE_PREFIXES, keys.STANDBY_RECORDS)))
 
 
 def probe_hosts(

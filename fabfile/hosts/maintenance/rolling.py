@@ -34,6 +34,7 @@ from ...ssh.fleet import Fleet, for_each_host
 from ...ssh.remote import Remote
 from .. import drain
 from ..drain import evacuate
+from ..standbys import move_to_standbys, wait_for_standbys
 from .checks import healthy_revisions, maintenance_blockers, maintenance_order
 from .model import HostBaseline, RollingState, parse_rolling_state
 from .restart import caddy_has_routes
@@ -194,7 +195,7 @@ def run_rolling(fleet: Fleet, plan: RollingPlan, operation: RollingOperation) ->
         save_rolling_state(fleet, operation.command, state)
         for host in plan.order:
             started_at = time.monotonic()
-            stays_drained = _process_host(fleet, fleet[host.name], state.pending[host.name], operation)
+            stays_drained = _process_host(fleet, fleet[host.name], state.pending[host.name], operation, plan.workload)
             state = state.with_done(host.name)
             save_rolling_state(fleet, operation.command, state)
             outcome = "done, and still drained as before" if stays_drained else "back in service"
@@ -205,7 +206,9 @@ def run_rolling(fleet: Fleet, plan: RollingPlan, operation: RollingOperation) ->
         )
 
 
-def _process_host(fleet: Fleet, remote: Remote, baseline: HostBaseline, operation: RollingOperation) -> bool:
+def _process_host(
+    fleet: Fleet, remote: Remote, baseline: HostBaseline, operation: RollingOperation, workload: Workload
+) -> bool:
     """Drain the host, do the work, and wait until it is healthy. Return whether it stays drained."""
     name = remote.host.name
     wait_for_spare_capacity(fleet, name, baseline.healthy_services, print_message)
@@ -220,6 +223,8 @@ def _process_host(fleet: Fleet, remote: Remote, baseline: HostBaseline, operatio
             purpose=_PURPOSES[operation.command],
         )
     try:
+        if workload.standbys:
+            move_to_standbys(fleet, name, operation.command, allow_downtime=operation.allow_downtime)
         _require_evacuated(fleet, remote.host, baseline.drained)
         operation.work(remote, baseline)
     except RefusedError:
@@ -227,10 +232,12 @@ def _process_host(fleet: Fleet, remote: Remote, baseline: HostBaseline, operatio
             drain.undrain_host(fleet, name)  # it is still up, and is needed all the more if other hosts are down
         raise
     wait_for_host_ready(fleet, remote, baseline, print_message)
-    if stays_drained := baseline.drained or _is_drained_by_operator(fleet, name, operation.command):
-        return stays_drained
-    drain.undrain_host(fleet, name)
-    return False
+    stays_drained = baseline.drained or _is_drained_by_operator(fleet, name, operation.command)
+    if not stays_drained:
+        drain.undrain_host(fleet, name)
+    if workload.standbys:
+        wait_for_standbys(fleet, name, operation.command, allow_downtime=operation.allow_downtime)
+    return stays_drained
 
 
 def _require_evacuated(fleet: Fleet, host: Host, drained_by_operator: bool) -> None:

@@ -37,6 +37,7 @@ _KV_PREFIXES = (
     keys.DNS_STATUS,
     keys.DELIVERY,
     keys.VOLUMES,
+    keys.STANDBY,
     keys.RESPONSES,
     *keys.BACKUP_HEALTH_INPUTS,
 )

@@ -37,6 +37,7 @@ from .rules import (
     service_conditions,
 )
 from .silences import mute_filter
+from .standby_rule import standby_conditions
 
 TAKEOVER_TIMEOUT = 12.0  # seconds without a write from another manager until the first manager takes over
 TAKEOVER_STAGGER = 4.0  # additional seconds for each later manager in the list
@@ -170,6 +171,7 @@ class Evaluator:
             *dns_conditions(cluster, rules),
             *delivery_conditions(cluster, rules, at),
             *host_conditions(cluster, rules, previous, at),
+            *standby_conditions(cluster, rules, at),
             *backup_conditions(cluster, rules, at),
         )
         dead = {host for host, is_alive in cluster.alive.items() if not is_alive}

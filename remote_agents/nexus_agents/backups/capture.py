@@ -54,7 +54,7 @@ class Capture:
         """Back up to each repository in turn. A stopped service cannot run its dump command, so its files are saved."""
         policy = self._policy
         dump_argv = self._source.dump_argv(policy.service, policy.dump) if policy.dump else None
-        if not (dump_argv or policy.live or policy.dump_only):
+        if not (dump_argv or policy.live or policy.dump_only or self._source.has_snapshots):
             self._save_stopped(repositories)
             return
         for restic in repositories:
@@ -80,18 +80,18 @@ class Capture:
 
     def _upload_files(self, restic: Restic, tags: Sequence[str] = ()) -> Upload:
         """Upload the files that have changed since the last backup, while the services run."""
-        directory = self._source.directory()
-        identity = directory.stat()
+        identity = self._source.directory().stat()
         backups = [s for s in self._connect(restic) if s.kind is SnapshotKind.FILES and s.host == self._host]
         self._progress.step(f"uploading files to {restic.destination}")
-        upload = restic.backup_directory(
-            directory,
-            exclude=STORE,
-            tags=tags,
-            parent=backups[-1].id if backups else "",
-            live=True,
-            on_progress=self._progress.update,
-        )
+        with self._source.frozen() as snapshot:
+            upload = restic.backup_directory(
+                snapshot or self._source.directory(),
+                exclude=STORE,
+                tags=tags,
+                parent=backups[-1].id if backups else "",
+                live=not snapshot,
+                on_progress=self._progress.update,
+            )
         if not os.path.samestat(identity, self._source.directory().stat()):
             raise BackupError(FailureReason.INCOMPLETE, "the volume was replaced during the backup")
         return upload
@@ -181,7 +181,12 @@ def export(source: Source, request: ExportRequest, write: Callable[[bytes], obje
         progress.step("reading a dump")
         compress_output(argv, write, FailureReason.DUMP_FAILED)
         return ExportResult()
-    argv = [*_TAR, f"--directory={source.directory()}", "--anchored", f"--exclude=./{STORE}", "."]
+    with source.frozen() as snapshot:
+        argv = [*_TAR, f"--directory={snapshot or source.directory()}", "--anchored", f"--exclude=./{STORE}", "."]
+        if snapshot:
+            progress.step("reading a snapshot")
+            compress_output(argv, write, FailureReason.INCOMPLETE)
+            return ExportResult()
     if request.live:
         progress.step("reading the files")
         return ExportResult(changed=bool(compress_output(argv, write, FailureReason.INCOMPLETE, allowed=_TAR_FILE_CHANGED)))

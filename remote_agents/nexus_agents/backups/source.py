@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import fcntl
 import os
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -13,6 +13,7 @@ from ..protocol.assignments import Assignment
 from ..protocol.backups import FailureReason
 from ..protocol.codec import decode
 from ..protocol.spec import ServiceSpec
+from ..standby import contents
 from ..worker.units.service import AGENTS_COMMAND, RUNTIME_DIR
 from ..worker.volumes.mounts import VOLUMES_DIR
 from .errors import BackupError
@@ -35,6 +36,11 @@ class Source:
     @property
     def lock_file(self) -> Path:
         return self.runtime_dir / f"{self.volume}.backup-lock"
+
+    @property
+    def has_snapshots(self) -> bool:
+        """Whether the volume has a standby, so that it can be read without stopping its services."""
+        return contents.image_of(self.volumes_dir, self.volume) is not None
 
     def is_backup_running(self) -> bool:
         """Return whether a process holds the lock on `lock_file`."""
@@ -60,6 +66,20 @@ class Source:
         if had_disk and not path.resolve().is_mount() and not set(os.listdir(path)) - {"lost+found"}:
             raise BackupError(FailureReason.OTHER, f"{path} is no longer mounted")
         return path.resolve()
+
+    @contextmanager
+    def frozen(self) -> Iterator[Path | None]:
+        """Yield a snapshot of a volume with a standby, and None for any other. Raises BackupError."""
+        if not (image := contents.image_of(self.volumes_dir, self.volume)):
+            yield None
+            return
+        self.directory()
+        with ExitStack() as stack:
+            try:
+                directory = stack.enter_context(contents.frozen(image, self.volume))
+            except OSError as error:
+                raise BackupError(FailureReason.OTHER, f"cannot take a snapshot: {error}") from error
+            yield directory
 
     def wal_segments(self) -> dict[str, os.stat_result]:
         """Return PostgreSQL's WAL segments by name, or none if it has no data. It blocks if a mount hangs."""

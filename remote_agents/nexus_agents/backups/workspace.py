@@ -24,6 +24,7 @@ from ..common.atomic_files import write_atomically
 from ..common.runtime import SIGKILL, Event, Thread, now, sleep
 from ..protocol.backups import FailureReason
 from ..protocol.keys import instance_id
+from ..protocol.standby import usable_space
 from ..worker.images.pulls import pull_layers_path, pull_output_path
 from ..worker.systemd import systemctl
 from ..worker.units.one_off import clean_up_one_off
@@ -33,7 +34,6 @@ from .errors import BackupError
 
 DOCKER = "/usr/bin/docker"
 TMPFILES_DIR = "/etc/tmpfiles.d"
-MAX_RESERVE = 1 << 30  # bytes that stay free for the host's services; at most 5 % of the disk
 _STORE, _PARTIAL = ".nexus-ops", ".incoming-partial"  # on a volume that is a mount point; volume.sh knows both
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 _WATCH_INTERVAL = 0.25  # seconds
@@ -43,11 +43,6 @@ _CLEANUP_TIMEOUT = 3600  # seconds; deleting millions of files is slow
 def scratch_name(volume: str, index: int = 0) -> str:
     """Return the name of a hidden volume. Index 0 holds the restored data."""
     return f".staging-{volume}.{index}"
-
-
-def usable_space(total: int, free: int) -> int:
-    """Return the bytes that staging may still write to a disk. Negative if the reserve is already in use."""
-    return free - min(MAX_RESERVE, total // 20)
 
 
 class Workspace:

@@ -21,10 +21,13 @@ __all__ = [
     "Lock",
     "Thread",
     "exit_on_thread_failure",
+    "format_file_time",
     "format_utc",
     "now",
     "on_stop_signal",
+    "on_wake_signal",
     "send_stop_signal",
+    "send_wake_signal",
     "sleep",
     "wall_time",
 ]
@@ -43,6 +46,21 @@ def wall_time() -> float:
 def format_utc(at: float) -> str:
     """Format a Unix time like `2026-01-31 23:59:59 UTC`."""
     return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(at))
+
+
+def format_file_time(at: float) -> str:
+    """Format a Unix time like `20260131T235959Z`."""
+    return time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(at))
+
+
+def on_wake_signal(wake: Callable[[], None]) -> None:
+    """Call `wake` in the main thread when another process calls `send_wake_signal`."""
+    signal.signal(signal.SIGWINCH, lambda *_: wake())
+
+
+def send_wake_signal(pid: int) -> None:
+    """Wake an agent. Any other process ignores this signal, so the ID may be outdated. Raises ProcessLookupError."""
+    os.kill(pid, signal.SIGWINCH)
 
 
 def on_stop_signal(stop: Callable[[], None]) -> None:

@@ -22,6 +22,7 @@ from .host import host_samples
 from .openmetrics import EOF_MARKER, Sample, convert_caddy_metrics, convert_consul_metrics, render
 from .recorder import HistoryRecorder
 from .server import LocalServer, ScrapeServer
+from .standbys import read_standby_samples
 
 POLL_INTERVAL = 10.0  # seconds
 LISTEN_RETRY_DELAY = 30.0  # seconds between attempts to bind the scrape address
@@ -50,6 +51,7 @@ class MetricsCollector:
         parts: tuple[Callable[[], str], ...] = (
             lambda: render([*self._info_samples(), *host_samples(), *agent_samples(stats)]),
             self._render_backups,
+            self._render_standbys,
             lambda: convert_consul_metrics(self._consul.clone().get("/v1/agent/metrics")[1] or {}),
             lambda: convert_caddy_metrics(balancer.caddy if isinstance(balancer, BalancerStats) else ""),
         )
@@ -59,6 +61,10 @@ class MetricsCollector:
         if not self._settings.get("backups"):
             return ""
         return render(read_backup_samples(self._consul.clone()))
+
+    def _render_standbys(self) -> str:
+        is_manager = "orchestrator" in self._settings["agents"]
+        return render(read_standby_samples(self._consul.clone())) if is_manager else ""
 
     def _info_samples(self) -> Iterator[Sample]:
         yield Sample("nexus_host", 1, {"host": self._settings["host"], "version": self._settings["version"]})

@@ -37,6 +37,7 @@ class Family(NamedTuple):
 
 _DEVICE, _MOUNT, _SERVICE = ("device",), ("mountpoint",), ("service", "app")
 _INSTANCE = ("service", "app", "slot")
+_STANDBY = ("app", "active", "standby")
 _VOLUME, _REPOSITORY = ("volume",), ("volume", "destination")
 
 FAMILIES: Mapping[str, Family] = {
@@ -75,6 +76,10 @@ FAMILIES: Mapping[str, Family] = {
     "nexus_orchestrator_placements": Family("gauge", "Services that the primary has placed on the worker.", "", ("worker",)),
     "nexus_balancer_requests": Family("counter", "Requests by service and status class.", "", (*_SERVICE, "code")),
     "nexus_balancer_request_duration_seconds": Family("histogram", "Request duration by service.", "seconds", _SERVICE),
+    "nexus_standby_healthy": Family(
+        "gauge", "0 if an application's standby is missing or behind, or its image is almost full.", "", _STANDBY
+    ),
+    "nexus_standby_age_seconds": Family("gauge", "Age of the standby's copy, if it has one.", "seconds", _STANDBY),
     "nexus_backup_healthy": Family(
         "gauge", "0 if the backup has failed or is overdue. A continuous backup has the volume `_wal-NAME`.", "", _REPOSITORY
     ),

@@ -34,6 +34,9 @@ SHORTAGES = "nexus/shortages"  # service -> capacity.Shortage
 REPORTS = "nexus/report/"  # reports.WorkerReport, and the markers of `volume_marker_key`
 JOBS = "nexus/jobs/"  # jobs.JobState, and the operator's requests
 VOLUMES = "nexus/volumes/"  # volumes.VolumePlacement
+STANDBY = "nexus/standby/"
+STANDBY_RECORDS = "nexus/standby/records/"  # standby.StandbyRecord, by application
+STANDBY_REPORTS = "nexus/standby/reports/"  # standby.StandbyReport, by host and application
 STALE_REPORTS = "nexus/stale-reports"  # host -> the `at` of a report that its worker has stopped renewing
 ANONYMOUS_VOLUMES = "nexus/anonymous-volumes"  # service -> volumes.AnonymousVolumes
 
@@ -162,6 +165,16 @@ def release_key(service: str) -> str:
 def volume_key(volume: str) -> str:
     """Return the key of a volume's `VolumePlacement`."""
     return VOLUMES + volume
+
+
+def standby_key(app: str) -> str:
+    """Return the key of an application's `StandbyRecord`."""
+    return STANDBY_RECORDS + app
+
+
+def standby_report_key(host: str, app: str) -> str:
+    """Return the key of an active host's `StandbyReport`. With an empty `app`, it is the prefix of all its reports."""
+    return f"{STANDBY_REPORTS}{host}/{app}"
 
 
 def job_key(job: str) -> str:

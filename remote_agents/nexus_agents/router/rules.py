@@ -14,6 +14,7 @@ from ..common.packet_mark import PERMIT_MARK
 from ..protocol.delivery import FILE_PORT, PEER_PORT
 from ..protocol.network import APP_DNS_PORTS, DNS_PORT, INSTANCE_OCTETS, INTERNAL_DNS_PORT, ONE_OFF_OCTETS
 from ..protocol.spec import PortMapping
+from ..protocol.standby import STANDBY_PORT
 from .model import RouterSettings, Routing, protected_ports
 
 TABLE = "nexus-router"
@@ -88,7 +89,7 @@ def render_rules(settings: RouterSettings, routing: Routing, owns_forwarding: bo
         dns_numbers: The number of the DNS servers of each of `routing.named_apps`.
     """
     hosts = _set([settings.address, *(host.address for host in routing.hosts.values())])
-    to_delivery = f"ip daddr {hosts} tcp dport {{ {PEER_PORT}, {FILE_PORT} }} ct state new"
+    to_delivery = f"ip daddr {hosts} tcp dport {{ {PEER_PORT}, {FILE_PORT}, {STANDBY_PORT} }} ct state new"
     chains = {
         "permit": [f"meta mark set meta mark | {PERMIT_MARK} accept"],
         "refuse": ["meta l4proto tcp reject with tcp reset", "reject"],

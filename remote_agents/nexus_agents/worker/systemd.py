@@ -15,6 +15,7 @@ from pathlib import Path
 from ..common.atomic_files import write_atomically
 from ..protocol.keys import unit_name
 from ..protocol.spec import ServiceSpec
+from ..protocol.standby import STANDBY_DIRECTORY
 from .files import staging, temporary
 from .images import anonymous_volumes
 from .images.pulls import (
@@ -177,6 +178,17 @@ def missing_volumes(spec: ServiceSpec) -> list[str]:
     with contextlib.suppress(OSError):
         existing = os.listdir(VOLUMES_DIR)
     return [volume for volume in pinned_volumes(spec) if volume not in existing]
+
+
+def inactive_volumes(spec: ServiceSpec) -> list[str]:
+    """Return the spec's standby volumes whose symlink leads nowhere, because this is not their active host yet."""
+    inactive = []
+    for volume in pinned_volumes(spec):
+        with contextlib.suppress(OSError):  # it is no symlink
+            path = f"{VOLUMES_DIR}/{volume}"
+            if os.readlink(path).startswith(f"{STANDBY_DIRECTORY}/") and not os.path.isdir(path):
+                inactive.append(volume)
+    return inactive
 
 
 def allow_new_volumes(spec: ServiceSpec) -> None:

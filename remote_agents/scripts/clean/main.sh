@@ -56,6 +56,7 @@ clean() {
   stop_units
   remove_containers
   remove_docker
+  remove_standby_images "$1"                 # before the agents and btrfs-progs, which it needs
   remove_network
   remove_firewall
   remove_network_packages                    # after the firewall, whose removal needs nft

@@ -22,6 +22,12 @@ stop_units() {
   fi
   disable_units nexus-peer.socket
   if is_managed_unit nexus-peer.socket; then live systemctl stop 'nexus-peer@*.service' 2>/dev/null || :; fi
+  disable_units nexus-standby-receiver.socket
+  if is_managed_unit nexus-standby@.service; then
+    live systemctl stop 'nexus-standby@*.service' 'nexus-standby-receiver@*.service' 2>/dev/null || :
+    rm -f "$root"/etc/systemd/system/nexus-worker.service.wants/nexus-standby@*.service
+    rmdir "$root/etc/systemd/system/nexus-worker.service.wants" 2>/dev/null || :
+  fi
   disable_units nexus-firewall-check.timer nexus-firewall-check.service
   disable_units nexus-snapshot.timer nexus-snapshot.service nexus-worker.service nexus-orchestrator.service nexus-balancer.service \
     nexus-delivery.service nexus-metrics.service nexus-records.service

@@ -1,5 +1,25 @@
 # Keep or delete the named volumes of services, and report what cleaning would do (`inspect`).
 
+# `remove_standby_images keep|delete`. With `keep`, the volumes in them become plain directories first.
+remove_standby_images() {
+  directory=/var/lib/nexus-volumes
+  for path in "$root$directory"/.standby/*; do
+    [ -d "$path" ] || continue
+    app=${path##*/}
+    if [ "$1" = delete ]; then
+      live umount --lazy "$path/received" "$path/mnt" 2>/dev/null || :
+      find "$root$directory" -maxdepth 1 -lname ".standby/$app/*" -delete
+      remove "$directory/.standby/$app"
+    elif reason=$(live python3 -I /usr/local/lib/nexus/nexus-agents.pyz standby dissolve "$app" 2>&1 >/dev/null); then
+      say "step copy the standby volumes of $app out of their image"
+    else
+      say "left the volumes of $app in $directory/.standby/$app/image ($reason): see docs/runbook/standby-errors.md"
+    fi
+  done
+  rmdir "$root$directory/.standby" 2>/dev/null || :
+  rm -rf "$root/run/nexus-standby"
+}
+
 # `volumes keep|delete`. Mount points are never deleted.
 volumes() {
   directory=/var/lib/nexus-volumes
@@ -62,8 +82,9 @@ print_sizes() {
   kind=$1
   shift
   for path; do
-    if [ -d "$path" ] && [ ! -L "$path" ]; then
-      say "$kind $(du -s --block-size=1 "$path" 2>/dev/null | cut -f 1) ${path#"$root"}"
+    case $(readlink "$path") in '' | .standby/*) ;; *) continue ;; esac
+    if [ -d "$path" ]; then
+      say "$kind $(du -s --block-size=1 "$path/" 2>/dev/null | cut -f 1) ${path#"$root"}"
     fi
   done
 }

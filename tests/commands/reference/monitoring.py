@@ -38,6 +38,7 @@ _ALERT_RESPONSES = {
     "server_errors": ("no", "see [HTTP errors](../runbook/http-errors.md)"),
     "dns": ("no", "see [DNS records](../runbook/dns-records.md)"),
     "firewall": ("no", "see [Drift](../runbook/drift.md)"),
+    "standby": ("no", "see [Standby errors](../runbook/standby-errors.md)"),
     "backup": (
         "once it is overdue, or if backups are damaged, shrunk or lost",
         "see [Backup errors](../runbook/backup-errors.md)",

@@ -104,7 +104,7 @@ def test_move_waits_until_service_is_unassigned(hosts: VolumeHosts) -> None:
 
 def test_move_times_out_if_service_does_not_stop(hosts: VolumeHosts, monkeypatch: pytest.MonkeyPatch) -> None:
     """The error names the service, and the hold is cleared."""
-    monkeypatch.setattr(volumes_operations, "STOP_GRACE_PERIOD", 0.5)
+    monkeypatch.setattr("fabfile.volumes.users.STOP_GRACE_PERIOD", 0.5)
     assign(hosts, {"db": SPEC})
     with pytest.raises(HostError, match=r"data is still in use after .* s: db is still assigned"):
         move(hosts, "w2")

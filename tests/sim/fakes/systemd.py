@@ -15,6 +15,7 @@ from . import runtime
 __all__ = [
     "SystemdError",
     "has_process",
+    "inactive_volumes",
     "is_host_stopping",
     "kill",
     "list_pulls",
@@ -90,6 +91,10 @@ def start_pulls(specs: Collection[ServiceSpec]) -> None:
 
 
 def remove_pulls(names: Collection[str]) -> None: ...
+
+
+def inactive_volumes(spec: ServiceSpec) -> list[str]:
+    return []
 
 
 def missing_volumes(spec: ServiceSpec) -> list[str]:

@@ -94,6 +94,7 @@ def test_kv_prefixes_cover_keys_written_by_agents() -> None:
         keys.BLOCKED_SERVICES,
         keys.SHORTAGES,
         keys.VOLUMES,
+        keys.standby_report_key("w1", "shop"),
         keys.PRIMARY_LOCK,
         keys.EPOCH,
         keys.RELEASES,

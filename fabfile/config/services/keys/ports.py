@@ -104,7 +104,7 @@ def _validate_ports(value: object) -> tuple[PortMapping, ...]:
 @validator(
     {"type": "array", "items": {"anyOf": [_ENTRY_JSON_SCHEMA, schema.json_schema_for_keys(_PUBLISH_ENTRY_KEYS)]}},
     "each `[ADDRESS:]PORT[:TARGET][/udp]` or `{port, allow_from, via}`; ranges as in `ports`; one service per port; "
-    "not 22, 80, 443, 870–872, 874, 875, 2019, 8300–8305, 8500, 8600 or a host's SSH port",
+    "not 22, 80, 443, 870–872, 874–876, 2019, 8300–8305, 8500, 8600 or a host's SSH port",
 )
 def _validate_publish(value: object) -> tuple[PortMapping, ...]:
     return _validate_port_list(value, public=True)

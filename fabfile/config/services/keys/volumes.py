@@ -38,6 +38,7 @@ _validate_volume_name = validators.pattern_validator(
 _READ_ONLY_BY_MODE = {"ro": True, "rw": False}
 _DOCKER_MOUNT_OPTIONS = ("cached", "consistent", "delegated", "nocopy", "rprivate", "rshared", "rslave", "z", "Z")
 
+STANDBY_HINT = "see docs/guides/standby-volumes.md"
 BACKUP_HINT = "see docs/guides/back-up-volumes.md"
 _HOUR, _DAY = 3600, 86400
 
@@ -142,6 +143,7 @@ _LONG_FORM_JSON_SCHEMA = {
         "target": validators.STRING_JSON_SCHEMA,
         "read_only": {"type": "boolean"},
         "shared": {"type": "boolean"},
+        "standby": {"type": "boolean"},
         "writers": _validate_writers.schema,
         "backup": _validate_backup.schema,
     },
@@ -196,6 +198,7 @@ _VOLUME_SCHEMA = Schema(
             Required("target", "is required: the path at which it is mounted"): _validate_volume_target,
             Optional("read_only"): validators.validate_boolean,
             Optional("shared"): validators.validate_boolean,
+            Optional("standby"): validators.validate_boolean,
             Optional("writers"): _validate_writers,
             Optional("backup"): _validate_backup,
         }
@@ -208,9 +211,11 @@ def validate_volume(value: object) -> VolumeMount:
     if isinstance(value, dict):
         fields = _VOLUME_SCHEMA(value)
         fields.pop("writers", None)
-        backup, volume = fields.pop("backup", None), VolumeMount(**fields)
-        if backup and not volume.is_pinned:
-            raise schema.MessageOnlyError("requires a named volume that is not shared, such as source: data", ["backup"])
+        settings = {key: fields.pop(key, None) for key in ("backup", "standby")}
+        volume = VolumeMount(**fields)
+        for key, setting in settings.items():
+            if setting and not volume.is_pinned:
+                raise schema.MessageOnlyError("requires a named volume that is not shared, such as source: data", [key])
         return volume
     text = validators.validate_string(value)
     parts = text.split(":")
@@ -237,7 +242,8 @@ def validate_volume(value: object) -> VolumeMount:
 
 @validator(
     {"type": "array", "items": {"anyOf": [_SHORT_FORM_JSON_SCHEMA, _LONG_FORM_JSON_SCHEMA]}, "maxItems": MAX_VOLUMES},
-    f"`NAME:PATH` or `PATH:PATH`, with `:ro` for read-only, or `{{source, target, read_only, shared, writers, backup}}`, "
+    "`NAME:PATH` or `PATH:PATH`, with `:ro` for read-only, or "
+    "`{source, target, read_only, shared, standby, writers, backup}`, "
     f"where `shared` marks a volume that all workers mount (NFS); at most {MAX_VOLUMES}",
 )
 def validate_volumes(value: object) -> tuple[VolumeMount, ...]:
@@ -273,6 +279,32 @@ def declared_backups(entries: Sequence[Any]) -> dict[str, VolumeBackup | None]:
 def declared_writers(entries: Sequence[Any]) -> dict[str, tuple[str, ...]]:
     """Return the `writers` settings in the valid entries of `volumes`, by target. They are not part of the spec."""
     return {validate_volume(e).target: tuple(e["writers"]) for e in entries if isinstance(e, dict) and "writers" in e}
+
+
+def declared_standbys(entries: Sequence[Any]) -> tuple[str, ...]:
+    """Return the volumes with `standby: true` in the valid entries of `volumes`. That is not part of the spec."""
+    return tuple(
+        e["source"] for e in entries if isinstance(e, dict) and validators.validate_boolean(e.get("standby", False))
+    )
+
+
+def find_standby_errors(services: Services) -> Iterator[ValidationError]:
+    """Yield errors between the `standby` settings of volumes and other keys or services."""
+    with_standby = services.standby_volumes
+    for service in services:
+        if not (own := [name for name in service.pinned_volumes if name in with_standby]):
+            continue
+        key = service.volume_key(own[0])
+        if service.postgres:
+            yield service.error_at(key, "cannot have a standby with `postgres`; use `replicas: 3`, which loses no commit")
+        elif service.replicas.all:
+            yield service.error_at(
+                key, "cannot have a standby with `replicas: all`, which has separate data on every worker"
+            )
+        else:
+            for name in (name for name in service.pinned_volumes if name not in with_standby):
+                problem = f"{name} needs `standby: true` too, or the service could not follow {own[0]} to its standby"
+                yield service.error_at(service.volume_key(name), problem)
 
 
 def find_backup_errors(services: Services, tree: YamlDocument) -> Iterator[ValidationError]:
@@ -502,6 +534,13 @@ VOLUMES_KEY = Key(
     "`/srv/media:/media` a host directory",
     "none: data that an instance writes can be lost with it",
     entry_keys=(
+        Key(
+            "standby",
+            validators.validate_boolean,
+            "keeps a [copy of a named volume on a second worker](../guides/standby-volumes.md), seconds behind; "
+            "environments do not inherit it",
+            "`false`",
+        ),
         Key(
             "writers",
             _validate_writers,

@@ -97,6 +97,8 @@ class VolumeHistory(Thread):
         ) and now() - self._started_at < ASSIGNMENTS_TIMEOUT:
             self._due.set()
             return "checking with Consul whether its volumes have moved to another host"
+        if inactive := systemd.inactive_volumes(spec):
+            return f"waiting for the standby volume {inactive[0]} to become active on this host"
         if missing := systemd.missing_volumes(spec):
             self._missing |= set(missing)
             self._due.set()

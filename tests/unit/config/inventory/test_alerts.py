@@ -34,7 +34,7 @@ def alerts(value: Any, **top_level: Any) -> AlertSettings:
 
 def test_all_rules_are_enabled_by_default() -> None:
     settings = alerts(SLACK, snapshots={"every": "30m"})
-    assert len(settings.rules) == 19
+    assert len(settings.rules) == 20
     assert (settings.rules["no_primary"], settings.rules["disk"], settings.rules["snapshot"]) == (15, 85, 5400)
 
 

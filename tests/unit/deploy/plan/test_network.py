@@ -22,6 +22,7 @@ from fabfile.facts.paths import (
     NETWORK_PATHS,
     NETWORK_UNIT,
     PEER_SOCKET,
+    STANDBY_SOCKET,
 )
 from tests.support.samples.cluster import (
     ADDRESSES,
@@ -148,7 +149,7 @@ def test_network_pass_reaches_the_desired_generation_if_nothing_else_differs(
     if desired is MOVED:
         assert (part.desired.id, rest.is_empty) == (whole.desired.id, True)
     else:  # the units for delivery depend on which hosts exist
-        assert {unit.name for unit in rest.units} <= {DELIVERY_UNIT, FILES_SOCKET, PEER_SOCKET}
+        assert {unit.name for unit in rest.units} <= {DELIVERY_UNIT, FILES_SOCKET, PEER_SOCKET, STANDBY_SOCKET}
 
 
 def test_network_pass_leaves_other_changes_to_the_waves() -> None:

@@ -33,6 +33,7 @@ from fabfile.facts.paths import (
     MESH_PEERS_FILE,
     MESH_UNIT,
     NETWORK_UNIT,
+    STANDBY_SOCKET,
 )
 from fabfile.network.peers import Peer, deployed_peers
 from fabfile.network.timing import Distance
@@ -135,6 +136,7 @@ def test_second_host_leaves_address_and_consul_of_the_first_alone(site: Site, ho
         MESH_UNIT: UnitAction.START,
         FILES_SOCKET: UnitAction.START,
         DELIVERY_UNIT: UnitAction.START,
+        STANDBY_SOCKET: UnitAction.START,
     }
     assert plan.new_links == {"m1": {new}, new: {"m1"}}
 

@@ -1,0 +1,148 @@
+"""The steps of a deploy that concern standby volumes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.codec import try_decode
+from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.standby import StandbyRecord
+
+from ..common.errors import RefusedError
+from ..common.formatting import Reporter
+from ..config.model.application import with_application
+from ..config.model.service import Published
+from ..console.output import print_message, print_warnings
+from ..consul_client.kv import KvStore
+from ..facts.managers import reachable_managers, running_managers
+from ..network.packages import require_available
+from ..placement.capacity import Workload
+from ..ssh.fleet import Fleet
+from ..ssh.remote import Remote
+from ..volumes.model import VolumeSurvey, parse_placement
+from ..volumes.standby.hosts import PACKAGE, Requirement, fetch_images
+from ..volumes.standby.operations import StandbyVolumes, apply_plan
+from ..volumes.standby.plan import StandbyPlan, StandbyState, plan_standby
+from ..volumes.transfer import check_matching_uids
+from .plan.model import DeployPlan
+from .plan.observe import fetch_workload
+from .plan.planner import published_after
+from .progress_views import ConsoleProgress
+from .supply import install_packages
+
+
+def with_standbys(fleet: Fleet, plan: DeployPlan) -> DeployPlan:
+    """Add the changes to standby volumes: those of the plan's application, and with the cluster flow, of all others.
+
+    Raises:
+        RefusedError: The application's volumes cannot get their standby. A problem of another one is only a warning.
+        InputError: A host cannot download btrfs-progs.
+    """
+    application, records = plan.application, _parse_records(plan.observed.values)
+    app = application.after.name if application else ""
+    wanted = application.services.standby_volumes if application else frozenset()
+    others = sorted(name for name, record in records.items() if plan.hosts and record.volumes and name != app)
+    has_own = bool(wanted or records.get(app, StandbyRecord()).volumes)
+    if not (has_own or others):
+        return plan
+    if (workload := _planned_workload(fleet, plan)) is None:
+        print_warnings(["the standby volumes were not checked, because Consul does not respond; deploy again"])
+        return plan
+    plans = []
+    for name in others:
+        try:
+            plans.append(plan_standby(_fetch_state(fleet, plan, workload, name, records[name], ()), ()))
+        except RefusedError as error:
+            print_warnings([f"{error.first_line}; {error.hint}"])
+    if application and has_own:
+        mounted = {mount.source for service in application.services for mount in service.volumes}
+        state = _fetch_state(fleet, plan, workload, app, records.get(app, StandbyRecord()), wanted)
+        plans.append(plan_standby(state, wanted, mounted - wanted))
+        application = replace(application, standby=plans[-1] if plans[-1].has_changes else None)
+    survey = VolumeSurvey(specs=tuple(workload.specs.values()))
+    for each in plans:
+        print_warnings(each.warnings)
+        require_available(fleet, dict.fromkeys(each.installs, (PACKAGE,)))
+        for name in each.volumes if each.has_changes and each.standby in plan.observed.facts else ():
+            check_matching_uids(survey, name, fleet[each.active], fleet[each.standby])
+    return replace(plan, application=application, standbys=tuple(p for p in plans if p.app != app and p.has_changes))
+
+
+def _parse_records(values: Mapping[str, bytes]) -> dict[str, StandbyRecord]:
+    stored = ((key, try_decode(StandbyRecord, values[key])) for key in values if key.startswith(keys.STANDBY_RECORDS))
+    return {key.removeprefix(keys.STANDBY_RECORDS): record for key, record in stored if record}
+
+
+def _planned_workload(fleet: Fleet, plan: DeployPlan) -> Workload | None:
+    """Return the workload once the plan is applied, or None if Consul does not respond."""
+    before = plan.observed.published or Published()
+    after = published_after(plan.hosts, before) if plan.hosts else before
+    after = with_application(after, plan.application.after) if plan.application else after
+    current = fetch_workload(fleet.select(running_managers(fleet.cluster, plan.observed.facts)), plan.observed)
+    if current is None or after.hosts is None:
+        return None
+    dead = current.dead.difference(plan.hosts.changed_hosts if plan.hosts else ())
+    return replace(current, hosts=after.hosts.hosts, specs=after.services, dead=dead)
+
+
+def _fetch_state(
+    fleet: Fleet, plan: DeployPlan, workload: Workload, app: str, record: StandbyRecord, wanted: Collection[str]
+) -> StandbyState:
+    workers = (fleet[name] for name in sorted(workload.workers_for()) if name in plan.observed.facts)
+    images = fetch_images(workers, app, sorted({*record.volumes, *wanted}))
+    for name in images.keys() & (plan.hosts.host_plans if plan.hosts else ()):  # the cluster flow installs them first
+        images[name] = replace(images[name], lacks=images[name].lacks - {Requirement.AGENTS})
+    values = plan.observed.values
+    placements = (parse_placement(key, value, 0) for key, value in values.items() if key.startswith(keys.VOLUMES))
+    servers = fleet.select(running_managers(fleet.cluster, plan.observed.facts))
+    joining = set(wanted) - {name for name in record.volumes if any(name in image.volumes for image in images.values())}
+    return StandbyState(
+        app=app,
+        record=record,
+        images=images,
+        workload=workload,
+        placements={placement.name: placement for placement in placements},
+        awaiting_data=_find_marked(servers, joining) if plan.observed.published else frozenset(),
+    )
+
+
+def _find_marked(servers: Sequence[Remote], volumes: Collection[str]) -> frozenset[str]:
+    """Return the volumes for which a worker has a marker, which forbids an empty start."""
+    stored = KvStore(servers).list_keys(keys.REPORTS) if volumes else ()
+    return frozenset(name for name in volumes for key in stored if key == keys.volume_marker_key(keys.host_of(key), name))
+
+
+def apply_standby(
+    fleet: Fleet, servers: Sequence[Remote], plan: StandbyPlan, specs: Iterable[ServiceSpec], progress: ConsoleProgress
+) -> None:
+    """Install btrfs-progs, and apply the plan. `specs` are the services that run now. Raises like `apply_plan`."""
+    install_packages(fleet, dict.fromkeys(plan.installs, (PACKAGE,)), progress)
+    for line in plan.lines():
+        progress.step("standby", line)
+    volumes = _open(fleet, servers, plan, specs, partial(progress.notice, "standby"))
+    apply_plan(volumes, plan, _find_marked(servers, plan.created))
+
+
+def apply_other_standbys(fleet: Fleet, plan: DeployPlan, progress: ConsoleProgress) -> None:
+    """Apply the plans of the applications that only the cluster flow affects, and wait for their copies."""
+    servers = fleet.select(reachable_managers(fleet.cluster, plan.observed.facts))
+    for each in plan.standbys:
+        with progress.running():
+            apply_standby(fleet, servers, each, (), progress)
+        wait_for_standby(fleet, servers, each)
+
+
+def wait_for_standby(fleet: Fleet, servers: Sequence[Remote], plan: StandbyPlan | None) -> None:
+    """Wait until the standby of an applied plan has its copy. A failure is only a warning."""
+    if plan and plan.volumes:
+        _open(fleet, servers, plan, (), print_message).warn_unless_current()
+
+
+def _open(
+    fleet: Fleet, servers: Sequence[Remote], plan: StandbyPlan, specs: Iterable[ServiceSpec], report: Reporter
+) -> StandbyVolumes:
+    survey = VolumeSurvey(specs=tuple(specs))
+    return StandbyVolumes(fleet=fleet, servers=servers, app=plan.app, survey=survey, command="deploy", report=report)

@@ -1,0 +1,59 @@
+"""Describe the standbys of volumes for `status`, `volume.list` and the dashboard."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, TypeVar
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.codec import try_from_data
+from nexus_agents.protocol.standby import StandbyHealth, StandbyRecord, StandbyReport, evaluate_standbys
+from nexus_agents.protocol.timing import format_duration
+
+from ..common.formatting import sanitize_line
+from .problems import Problem, ProblemKind
+
+T = TypeVar("T")
+STANDBY_COLUMNS = ["standby volumes", "host", "standby", "age of the copy"]
+
+
+def parse_standbys(values: Mapping[str, Any], now: float) -> tuple[StandbyHealth, ...]:
+    """Return the health of each application's standby, from Consul's decoded values by key. `now` is in Unix seconds."""
+    records, reports = (
+        _below(StandbyRecord, keys.STANDBY_RECORDS, values),
+        _below(StandbyReport, keys.STANDBY_REPORTS, values),
+    )
+    return evaluate_standbys(records, reports, now)
+
+
+def _below(message_type: type[T], prefix: str, values: Mapping[str, Any]) -> dict[str, T]:
+    messages = ((key, try_from_data(message_type, value)) for key, value in values.items() if key.startswith(prefix))
+    return {key.removeprefix(prefix): message for key, message in messages if message}
+
+
+def describe_age(standby: StandbyHealth) -> str:
+    """Return the age of the copy, such as `3 s`."""
+    return "no copy" if standby.age is None else format_duration(standby.age)
+
+
+def standby_rows(standbys: Iterable[StandbyHealth]) -> list[list[str]]:
+    """Return a row of STANDBY_COLUMNS for each application."""
+    rows = ([" ".join(s.record.volumes), s.record.active, s.record.standby or "-", describe_age(s)] for s in standbys)
+    return [list(map(sanitize_line, row)) for row in rows]
+
+
+def standby_problems(standbys: Iterable[StandbyHealth]) -> Iterator[Problem]:
+    """Yield a problem for each standby that is missing or behind, and for each image that is almost full."""
+    return (Problem.plain(ProblemKind.VOLUME_STANDBY, standby.problem) for standby in standbys if standby.problem)
+
+
+def standby_json(standby: StandbyHealth) -> dict[str, Any]:
+    """Return the record for `--json`. Scripts rely on these keys. `age` is in seconds."""
+    return {
+        "app": standby.app,
+        "volumes": list(standby.record.volumes),
+        "active": standby.record.active,
+        "host": standby.record.standby or None,
+        "age": None if standby.age is None else round(standby.age, 1),
+        "problem": standby.problem or None,
+    }

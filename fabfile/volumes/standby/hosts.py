@@ -1,0 +1,145 @@
+"""Inspect and change an application's standby image on a host, over SSH."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from enum import Enum
+
+from nexus_agents.protocol.codec import decode, encode, try_decode
+from nexus_agents.protocol.standby import ImageState, Progress, Snapshot, StandbyRecord, usable_space
+
+from ...common.errors import HostError, parsing_host_data
+from ...common.formatting import Reporter, format_bytes, sanitize_line
+from ...common.scripts import load_shell_script
+from ...facts.paths import AGENT_ZIPAPP
+from ...ssh.execute import CommandLimits
+from ...ssh.fleet import for_each_host
+from ...ssh.remote import Remote
+
+RUNBOOK = "see docs/runbook/standby-errors.md"
+PACKAGE = "btrfs-progs"
+_SIZE_TIMEOUT = 3600.0  # seconds to measure a volume with millions of files
+_LIMITS = CommandLimits(idle_timeout=86400, total_timeout=math.inf)  # a copy of terabytes prints nothing
+
+
+class Storage(Enum):
+    """How a host stores a volume. The values are those of standby.sh."""
+
+    IMAGE = "image"
+    PLAIN = "plain"
+    OTHER = "other"  # a mount point, or a symlink that an operator has created
+
+
+class Requirement(Enum):
+    """What a host needs for standby volumes. The values are those of standby.sh."""
+
+    BTRFS = "btrfs"
+    LOOP = "loop"
+    PACKAGE = PACKAGE
+    AGENTS = "agents"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HostImage:
+    """What one host has of an application's standby volumes. Sizes are in bytes.
+
+    Attributes:
+        usable: The space that its disk can spare.
+        exists: Whether it has an image.
+        state: None unless that image is mounted.
+        used: The size of the data in the image.
+        is_running: Whether the image's agent is active.
+        volumes: The volumes whose data it has. A standby's copy is not listed.
+        sizes: Those of the plain directories among them.
+    """
+
+    usable: int = 0
+    lacks: frozenset[Requirement] = frozenset()
+    exists: bool = False
+    state: ImageState | None = None
+    used: int = 0
+    is_running: bool = False
+    volumes: Mapping[str, Storage] = field(default_factory=dict)
+    sizes: Mapping[str, int] = field(default_factory=dict)
+
+    @property
+    def record(self) -> StandbyRecord:
+        """The record that the host has applied, or an empty one."""
+        return self.state.record if self.state else StandbyRecord()
+
+    @property
+    def copy(self) -> Snapshot | None:
+        return self.state.copy if self.state else None
+
+
+def parse_image(lines: Iterable[str]) -> HostImage:
+    """Parse the output of standby.sh. Raises ValueError or ProtocolError if it is invalid."""
+    image = HostImage()
+    for kind, _, rest in (line.partition(" ") for line in lines):
+        if kind == "space":
+            total, free = map(int, rest.split())
+            image = replace(image, usable=usable_space(total, free))
+        elif kind == "lacks":
+            image = replace(image, lacks=image.lacks | {Requirement(rest)})
+        elif kind == "image":
+            image = replace(image, exists=True)
+        elif kind == "state":
+            image = replace(image, state=decode(ImageState, rest))
+        elif kind == "used":
+            image = replace(image, used=int(rest))
+        elif kind == "running":
+            image = replace(image, is_running=True)
+        elif kind == "volume":
+            name, storage, size = rest.split()
+            image = replace(image, volumes={**image.volumes, name: Storage(storage)}, sizes={**image.sizes, name: int(size)})
+    return image
+
+
+def fetch_images(remotes: Iterable[Remote], app: str, volumes: Collection[str]) -> dict[str, HostImage]:
+    """Return what the hosts have, by name. A host that does not respond is omitted."""
+
+    def fetch(remote: Remote) -> HostImage:
+        result = remote.run_script(load_shell_script("standby"), "", app, *volumes, timeout=_SIZE_TIMEOUT, repeat=True)
+        with parsing_host_data(remote.host.name, "the state of its standby volumes"):
+            return parse_image(result.stdout.decode("utf-8", "replace").splitlines())
+
+    return dict(for_each_host(list(remotes), fetch)[0])
+
+
+def run_standby(remote: Remote, verb: str, app: str, *arguments: str, report: Reporter, stdin: bytes = b"") -> Progress:
+    """Run a verb of the agents' `standby` subcommand, report its progress and any old copies, and return its result.
+
+    Raises:
+        HostError: It has failed.
+    """
+    host, last = remote.host.name, Progress()
+
+    def read(line: str) -> None:
+        nonlocal last
+        last = try_decode(Progress, line) or last
+        if last.sent:
+            report(f"{host}: copying to the standby: {format_bytes(last.sent)}")
+        for name in map(sanitize_line, last.retained):
+            report(f"{host}: the old copy is saved as {name}; inv volume.remove {name} deletes it")
+
+    argv = ["/usr/bin/python3", "-I", "-X", "utf8", AGENT_ZIPAPP, "standby", verb, app, *arguments]
+    result = remote.run(argv, [stdin] if stdin else (), on_line=read, limit=_LIMITS)
+    if result.connection_lost:
+        raise HostError(host, "the connection was lost", "run the same command again")
+    if result.code:
+        raise HostError(host, sanitize_line(result.stderr.strip().rpartition("\n")[2]) or "failed", RUNBOOK)
+    return last
+
+
+def apply_on_host(remote: Remote, app: str, record: StandbyRecord, report: Reporter) -> None:
+    """Make the host follow the record now. It creates its image if it needs one. Raises HostError."""
+    run_standby(remote, "apply", app, report=report, stdin=encode(record))
+
+
+def flush(remote: Remote, app: str, report: Reporter) -> Snapshot:
+    """Wait until the standby has all that the active host has written so far, and return its copy. Raises HostError."""
+    if copy := run_standby(remote, "flush", app, report=report).copy:
+        return copy
+    raise HostError(remote.host.name, "did not report the standby's copy", RUNBOOK)

@@ -1,0 +1,172 @@
+"""Make another host the active one for an application's standby volumes."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+
+from nexus_agents.protocol.standby import StandbyRecord
+from nexus_agents.protocol.timing import format_duration
+
+from ...common.errors import HostError, RefusedError
+from ...common.formatting import format_second
+from ...common.refusals import Refusal
+from ...network.packages import install_on_host
+from ..fence import fence_volume
+from ..model import Placement
+from ..risks import DataRisk, RiskKind
+from ..store import PlacementStore
+from ..transfer import check_matching_uids, pull_missing_images
+from .hosts import PACKAGE, RUNBOOK, Requirement, Storage, flush
+from .operations import StandbyVolumes, released
+from .plan import StandbyState, find_obstacle
+
+
+class MoveKind(Enum):
+    """How the target becomes the active host."""
+
+    STAY = auto()  # it is that already; an interrupted command is finished
+    SWAP = auto()  # it gets the last changes first, so nothing is lost
+    PROMOTE = auto()  # the active host has no data to send, so the target continues from its copy
+    ADOPT = auto()  # it is active according to a record that is newer than Consul's
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StandbyMove:
+    """A checked move of all standby volumes of an application to the host `target`."""
+
+    state: StandbyState
+    target: str
+    kind: MoveKind
+
+    @property
+    def record(self) -> StandbyRecord:
+        """The record that the hosts follow now."""
+        return self.state.images[self.target].record if self.kind is MoveKind.ADOPT else self.state.record
+
+    def risks(self, now: float) -> tuple[DataRisk, ...]:
+        """Return the risk of a promotion. `now` is in Unix seconds."""
+        if self.kind is not MoveKind.PROMOTE or not (copy := self.state.images[self.target].copy):
+            return ()
+        names, age = ", ".join(self.record.volumes), format_duration(now - copy.at)
+        message = (
+            f"the copy of {names} on {self.target} is from {format_second(copy.at)}, {age} ago; later writes are missing"
+        )
+        hint = f"if {self.record.active} returns, it retains what it has as an old copy"
+        return (DataRisk(RiskKind.STALE_COPY, (self.state.app,), message, hint),)
+
+
+def plan_standby_move(state: StandbyState, target: str) -> StandbyMove:
+    """Decide how the volumes get to the target. Raises RefusedError if they cannot. This function does no I/O."""
+    record = state.record
+    if state.newest_generation > record.generation:
+        return _plan_adoption(state, target)
+    if target == record.active:
+        if target not in state.images:
+            raise _blocked(record, target, "it is unavailable", "inv status")
+        return StandbyMove(state=state, target=target, kind=MoveKind.STAY)
+    has_data = all(state.storage(name, record.active) is Storage.IMAGE for name in record.volumes)
+    is_new = target != record.standby or not (target in state.images and state.images[target].exists)
+    size = state.images[record.active].used if has_data and is_new else 0
+    if obstacle := find_obstacle(state, record.volumes, target, size):
+        raise _blocked(record, target, obstacle, "inv volume.list")
+    if has_data and record.active not in state.workload.dead:
+        return StandbyMove(state=state, target=target, kind=MoveKind.SWAP)
+    if record.active not in state.images and record.active in state.workload.hosts.keys() - state.workload.dead:
+        problem = f"{record.active} is unreachable from here, but is alive in the cluster and has the current data"
+        raise _blocked(record, target, problem, f"fix the connection, or power off {record.active}")
+    if is_new or not state.images[target].copy:
+        options = f"inv volume.move {record.volumes[0]} {record.standby}, or " if is_new and record.standby else ""
+        problem = f"it has no copy, and {record.active} cannot send one"
+        raise _blocked(record, target, problem, f"{options}restore a backup: inv volume.restore NAME --host {target}")
+    return StandbyMove(state=state, target=target, kind=MoveKind.PROMOTE)
+
+
+def _plan_adoption(state: StandbyState, target: str) -> StandbyMove:
+    newest = max((image.record for image in state.images.values()), key=lambda record: record.generation)
+    if target not in state.images or state.images[target].record != newest or newest.active not in (target, ""):
+        hint = f"inv volume.move {min(newest.volumes)} {newest.active}" if newest.volumes else RUNBOOK
+        raise _blocked(state.record, target, "Consul's record is outdated, and another host has the current data", hint)
+    return StandbyMove(state=state, target=target, kind=MoveKind.ADOPT)
+
+
+def _blocked(record: StandbyRecord, target: str, reason: str, hint: str) -> RefusedError:
+    names = ", ".join(record.volumes) or "the standby volumes"
+    return RefusedError(Refusal.VOLUME_TRANSFER_BLOCKED, f"cannot move {names} to {target}: {reason}", hint)
+
+
+def apply_standby_move(volumes: StandbyVolumes, move: StandbyMove) -> float | None:
+    """Move the volumes, and return the monotonic time at which their services began to stop, or None if they did not.
+
+    One transaction changes the record and the placements. Before it, a failure leaves the services on their old host.
+
+    Raises:
+        NexusError: A step failed, or another command has changed the volumes since the plan.
+    """
+    record, target = move.record, move.target
+    if move.kind in (MoveKind.SWAP, MoveKind.PROMOTE):
+        for name in record.volumes:
+            if move.kind is MoveKind.SWAP:
+                check_matching_uids(volumes.survey, name, volumes.fleet[record.active], volumes.fleet[target])
+            pull_missing_images(volumes.survey, name, volumes.fleet[target], volumes.report)
+    with volumes.locked():
+        if move.kind is MoveKind.SWAP:
+            return _swap(volumes, move)
+        if move.kind is MoveKind.PROMOTE:
+            _promote(volumes, move)
+            return None
+        stored = PlacementStore(volumes.servers).all()
+        placements = [released(stored.get(name, Placement(name, target)), target) for name in record.volumes]
+        record = volumes.change(move.state.record, record, placements, generation=record.generation)
+        volumes.apply(record, (host for host in record.hosts if host in move.state.images))
+        return None
+
+
+def _swap(volumes: StandbyVolumes, move: StandbyMove) -> float:
+    record, target, image = move.record, move.target, move.state.images[move.target]
+    source = volumes.fleet[record.active]
+    if Requirement.PACKAGE in image.lacks:
+        install_on_host(volumes.fleet[target], [PACKAGE])
+    if target != record.standby:
+        volumes.report(f"{target} becomes the standby of {', '.join(record.volumes)} first")
+        addresses = move.state.addresses(record.active, target)
+        record = volumes.change(record, replace(record, standby=target, addresses=addresses, retains_copies=False))
+    volumes.apply(record, (target, record.active))
+    flush(source, volumes.app, volumes.report)  # while the services run, so that little remains
+    stopped_at = time.monotonic()
+    with volumes.holding(record.volumes, record.active) as held:
+        copy = flush(source, volumes.app, volumes.report)
+        swapped = replace(record, active=target, standby=record.active, promote_from=copy.sequence, retains_copies=False)
+        record = volumes.change(record, swapped, (released(placement, target) for placement in held.values()))
+    _finish(volumes, record, is_standby_reachable=True)
+    return stopped_at
+
+
+def _promote(volumes: StandbyVolumes, move: StandbyMove) -> None:
+    record, state = move.record, move.state
+    copy, is_alive = state.images[move.target].copy, record.active in state.workload.hosts.keys() - state.workload.dead
+    with volumes.holding(record.volumes, record.active, wait=is_alive) as held:
+        for name in () if is_alive else record.volumes:
+            if volumes.survey.services(name):
+                held[name] = fence_volume(volumes.servers, volumes.survey, held[name], volumes.report)
+        standby = record.active if record.active in state.workload.hosts else ""
+        promoted = replace(
+            record,
+            active=move.target,
+            standby=standby,
+            addresses=state.addresses(move.target, standby),
+            promote_from=copy.sequence if copy else 0,
+            retains_copies=True,
+        )
+        record = volumes.change(record, promoted, (released(placement, move.target) for placement in held.values()))
+    _finish(volumes, record, is_standby_reachable=standby in state.images)
+
+
+def _finish(volumes: StandbyVolumes, record: StandbyRecord, *, is_standby_reachable: bool) -> None:
+    volumes.apply(record, [record.active])
+    volumes.report(f"{', '.join(record.volumes)}: now on {record.active}")
+    try:
+        volumes.apply(record, [record.standby] if is_standby_reachable else [])
+    except HostError as error:
+        volumes.report(f"warning: {record.standby} is not the standby yet ({error.first_line}); run inv deploy")

@@ -1,0 +1,227 @@
+"""Change an application's `StandbyRecord`, and move volumes into and out of its image.
+
+A volume joins the record after its data is in the image, and leaves it after its data is out. An interrupted command
+therefore leaves a state from which the next plan continues.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+
+from nexus_agents.protocol import keys
+from nexus_agents.protocol.standby import StandbyRecord
+
+from ...common.errors import HostError, NexusError, OutdatedPlanError, RefusedError
+from ...common.formatting import Reporter
+from ...common.refusals import Refusal
+from ...consul_client.application_lock import ApplicationLock, application_lock
+from ...consul_client.kv import KvConflictError, KvStore, Put
+from ...placement.capacity import Workload
+from ...ssh.fleet import Fleet
+from ...ssh.remote import Remote, guarded_by
+from ..model import PERSISTENT_HOLDS, Placement, VolumeSurvey
+from ..store import PlacementStore
+from ..users import VolumeUsers, wait_until_unused
+from .hosts import Storage, apply_on_host, fetch_images, flush, run_standby
+from .plan import StandbyPlan, StandbyState
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StandbyVolumes:
+    """The operations on one application's standby volumes. Methods raise HostError if a host or Consul fails.
+
+    Attributes:
+        servers: The reachable managers.
+        survey: Provides the services that use each volume.
+        command: The running command, as shown to other operators.
+    """
+
+    fleet: Fleet
+    servers: Sequence[Remote]
+    app: str
+    survey: VolumeSurvey
+    command: str
+    report: Reporter
+
+    @contextmanager
+    def locked(self) -> Iterator[ApplicationLock]:
+        """Hold the application's lock, and confirm it before each request. Every change needs it."""
+        acquired = application_lock(self.servers, self.app, self.command, self.report, changes_volumes=True)
+        with acquired as lock, guarded_by(lock.check):
+            yield lock
+
+    def read_record(self) -> StandbyRecord:
+        """Return the record in Consul, or an empty one."""
+        return KvStore(self.servers).read(keys.standby_key(self.app), StandbyRecord) or StandbyRecord()
+
+    def fetch_state(self, workload: Workload, hosts: Iterable[str], volumes: Collection[str] = ()) -> StandbyState:
+        """Read the record and the placements, and inspect these hosts. `volumes` are inspected too."""
+        record = self.read_record()
+        remotes = (self.fleet[host] for host in hosts if host in self.fleet.remotes)
+        images = fetch_images(remotes, self.app, sorted({*record.volumes, *volumes}))
+        placements = PlacementStore(self.servers).all()
+        return StandbyState(app=self.app, record=record, images=images, workload=workload, placements=placements)
+
+    def change(
+        self, before: StandbyRecord, after: StandbyRecord, placements: Iterable[Placement] = (), *, generation: int = 0
+    ) -> StandbyRecord:
+        """Write the next generation of the record together with the placements, and return it.
+
+        Args:
+            generation: That of a host, if it is newer than Consul's.
+
+        Raises:
+            RefusedError: The record or a placement has changed since it was read.
+        """
+        entry = KvStore(self.servers).get(keys.standby_key(self.app))
+        if (entry.try_decode(StandbyRecord) or StandbyRecord()).generation != before.generation:
+            raise self._conflict()
+        after = replace(after, generation=max(before.generation, generation) + 1)
+        self._transact([Put(entry.key, after, index=entry.index), *map(_put, placements)])
+        return after
+
+    def apply(self, record: StandbyRecord, hosts: Iterable[str]) -> None:
+        """Make these hosts follow the record now. The agents of all others do so when they read it."""
+        for host in dict.fromkeys(filter(None, hosts)):
+            apply_on_host(self.fleet[host], self.app, record, self.report)
+
+    def run(self, host: str, verb: str, *arguments: str) -> None:
+        """Run a verb of the `standby` subcommand."""
+        run_standby(self.fleet[host], verb, self.app, *arguments, report=self.report)
+
+    @contextmanager
+    def holding(self, names: Collection[str], host: str, *, wait: bool = True) -> Iterator[dict[str, Placement]]:
+        """Stop the services of all these volumes at once, and release them after the block. Yields the placements.
+
+        Args:
+            host: Where the volumes are.
+            wait: Whether the host must confirm that they are unused.
+        """
+        store, since = PlacementStore(self.servers), round(time.time(), 3)
+        stored = store.all()
+        current = (stored.get(name, Placement(name, host)) for name in names)
+        held = (p for p in current if p.hold not in PERSISTENT_HOLDS)
+        self._transact(_put(replace(p, host=host, hold=self.command, since=since, command=self.command)) for p in held)
+        try:
+            for name in names if wait else ():
+                users = VolumeUsers(self.survey.services(name), self.survey.stop_timeout(name))
+                wait_until_unused(self.fleet[host], name, users, self.report)
+            yield {name: placement for name, placement in store.all().items() if name in names}
+        except BaseException:
+            try:
+                self.release(names)
+            except NexusError as error:
+                self.report(f"{', '.join(names)}: still held ({error.first_line}); run the same command again")
+            raise
+        self.release(names)
+
+    def release(self, names: Collection[str]) -> None:
+        """Release the holds of the volumes, except those that only their own command may release."""
+        placements = (p for p in PlacementStore(self.servers).all().values() if p.name in names)
+        self._transact(_put(released(p, p.host)) for p in placements if p.hold not in (None, *PERSISTENT_HOLDS))
+
+    def forget(self, names: Collection[str], *, retain: bool) -> StandbyRecord:
+        """Remove volumes from the record, and return the new one. Its reachable hosts apply it at once.
+
+        Args:
+            retain: Whether the hosts keep what they have of the volumes as old copies.
+        """
+        before = self.read_record()
+        remotes = (self.fleet[host] for host in before.hosts if host in self.fleet.remotes)
+        hosts = [host for host, image in fetch_images(remotes, self.app, ()).items() if image.exists]
+        record = self.change(before, replace(with_volumes(before, {*before.volumes} - {*names}), retains_copies=retain))
+        self.apply(record, hosts)
+        return record
+
+    def wait_until_current(self) -> None:
+        """Wait until the standby, if there is one, has everything that was written so far."""
+        if (record := self.read_record()).standby:
+            flush(self.fleet[record.active], self.app, self.report)
+
+    def warn_unless_current(self) -> None:
+        """Call `wait_until_current`, and only warn if it fails. A standby never keeps a service from running."""
+        try:
+            self.wait_until_current()
+        except HostError as error:
+            self.report(f"warning: {error.first_line}; inv status shows when it has caught up")
+
+    def _transact(self, operations: Iterable[Put]) -> None:
+        if not (writes := list(operations)):
+            return
+        with self.locked() as lock:
+            try:
+                KvStore(self.servers).transact((lock.fence, *writes))
+            except KvConflictError as error:
+                raise self._conflict() from error
+
+    def _conflict(self) -> RefusedError:
+        problem = f"another process has changed the standby volumes of {self.app}"
+        return RefusedError(Refusal.CONCURRENT_CHANGE, problem, "run the same command again")
+
+
+def _put(placement: Placement) -> Put:
+    return Put(keys.volume_key(placement.name), placement.value(), index=placement.index)
+
+
+def released(placement: Placement, host: str) -> Placement:
+    """Return the placement on a host that has the data. Only a persistent hold remains."""
+    moved = replace(placement, host=host, fenced=tuple(other for other in placement.fenced if other != host))
+    return moved if placement.hold in PERSISTENT_HOLDS else replace(moved, hold=None, since=0, command="")
+
+
+def with_volumes(record: StandbyRecord, volumes: Collection[str]) -> StandbyRecord:
+    """Return the record with other volumes. Without any, it has no hosts either, which then delete their images."""
+    if not volumes:
+        return StandbyRecord(generation=record.generation)
+    return replace(record, volumes=tuple(sorted(volumes)), retains_copies=False)
+
+
+def apply_plan(volumes: StandbyVolumes, plan: StandbyPlan, blocked: Collection[str] = ()) -> None:
+    """Apply a plan whose packages are installed. Safe to plan and apply again if it is interrupted.
+
+    Args:
+        blocked: The new volumes that have turned out to have backups, and must not start empty.
+
+    Raises:
+        OutdatedPlanError: The record has changed since the plan. Nothing was changed.
+        NexusError: A step failed.
+    """
+    plan = replace(plan, created=tuple(name for name in plan.created if name not in blocked))
+    with volumes.locked():
+        record = volumes.read_record()
+        if record.generation != plan.before.generation:
+            raise OutdatedPlanError(f"the standby volumes of {plan.app}")
+        if plan.lost:
+            record = volumes.forget(plan.lost, retain=True)
+        if not (plan.volumes or plan.exported):
+            return
+        images = fetch_images((volumes.fleet[host] for host in plan.addresses), plan.app, plan.volumes)
+        hosts = replace(record, active=plan.active, standby=plan.standby, addresses=plan.addresses, retains_copies=False)
+        newest = max((image.record.generation for image in images.values()), default=0)
+        record = volumes.change(record, hosts, generation=newest)
+        volumes.apply(record, (*(host for host in images if host != plan.active), plan.active))
+        if names := (*plan.created, *plan.converted, *plan.exported):
+            with volumes.holding(names, plan.active):
+                _move_data(volumes, plan)
+                record = volumes.change(record, with_volumes(record, plan.volumes))
+                volumes.apply(record, [plan.active])
+            volumes.apply(record, (host for host in images if host != plan.active))
+
+
+def _move_data(volumes: StandbyVolumes, plan: StandbyPlan) -> None:
+    """Copy the held volumes into or out of the image. The host is inspected again, because nothing changes it now."""
+    host = plan.active
+    if not (image := fetch_images([volumes.fleet[host]], plan.app, plan.volumes).get(host)):
+        raise HostError(host, "cannot inspect its volumes", "run the same command again")
+    stored: Mapping[str, Storage] = image.volumes
+    for name in (*plan.created, *plan.converted):
+        if stored.get(name) is Storage.OTHER or (name in plan.converted and name not in stored):
+            raise OutdatedPlanError(f"the volume {name}")
+        if stored.get(name) is not Storage.IMAGE:
+            volumes.run(host, "stage", name, *([name] if name in stored else []))
+            volumes.run(host, "commit", name)
+    for name in plan.exported:
+        volumes.run(host, "export", name)

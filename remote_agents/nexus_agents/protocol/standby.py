@@ -1,0 +1,186 @@
+"""Define which hosts have an application's standby volumes, and evaluate how old the standby's copy is.
+
+The active host runs the services. The standby host has a copy of all those volumes from one instant.
+docs/development/standby.md describes the protocol.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from .codec import LENIENT, OPTIONAL, TIMESTAMP, StrEnum, short_text, wire, within
+from .volumes import VOLUME_NAME
+
+STANDBY_PORT = 876  # on each worker's mesh address; privileged, like the other ports of the agents
+STANDBY_DIRECTORY = ".standby"  # among the volumes, with one subdirectory per application
+APP_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
+CYCLE = 5.0  # seconds from the start of one copy to the start of the next
+BEHIND_AFTER = 30.0  # seconds of age from which a copy is reported as behind
+REPORT_INTERVAL = 30.0  # seconds between reports while nothing changes
+MIN_IMAGE_SIZE = 512 << 20  # bytes
+_MAX_RESERVE = 1 << 30  # bytes
+_COUNTER = wire(clean=within(0, 2**53))
+
+
+def usable_space(total: int, free: int) -> int:
+    """Return the bytes that a copy may take of a disk, leaving 5 % or 1 GiB to the host. Negative if less is left."""
+    return free - min(_MAX_RESERVE, total // 20)
+
+
+def _volume_names(value: Any) -> Any:
+    if isinstance(value, list) and not all(isinstance(name, str) and VOLUME_NAME.fullmatch(name) for name in value):
+        raise ValueError("invalid volume name")  # they become paths
+    return value
+
+
+class Role(StrEnum):
+    """What a host is for one application's standby volumes."""
+
+    ACTIVE = "active"
+    STANDBY = "standby"
+    NONE = "none"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StandbyRecord:
+    """The hosts of an application's standby volumes, under `keys.standby_key`. Each write is a compare-and-set.
+
+    The record is never deleted, because its generation must not restart. Hosts store it, and ignore a lower generation.
+
+    Attributes:
+        generation: Increases with every change.
+        active: Empty if the application no longer has standby volumes. The volumes' placements name the same host.
+        standby: Empty while no worker can be the standby.
+        addresses: The mesh addresses of these hosts.
+        promote_from: The lowest sequence number of a copy from which the active host may continue. 0 if it was never a
+            standby.
+        retains_copies: Whether the volumes or hosts that this generation drops may have the newest data. Their copies
+            then become old copies. Otherwise they are deleted.
+    """
+
+    generation: int = field(default=0, metadata=_COUNTER)
+    active: str = ""
+    standby: str = ""
+    addresses: Mapping[str, str] = field(default_factory=dict)
+    volumes: tuple[str, ...] = field(default=(), metadata=wire(clean=_volume_names))
+    promote_from: int = field(default=0, metadata=_COUNTER)
+    retains_copies: bool = False
+
+    @property
+    def hosts(self) -> tuple[str, ...]:
+        return tuple(filter(None, (self.active, self.standby)))
+
+    def role_of(self, host: str) -> Role:
+        return Role.ACTIVE if host == self.active else Role.STANDBY if host == self.standby else Role.NONE
+
+
+def _token(value: Any) -> Any:
+    if isinstance(value, str) and not re.fullmatch("[0-9a-f]{16}", value):
+        raise ValueError("invalid token")  # it becomes a path
+    return value
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Snapshot:
+    """One state of the volumes. `sequence` increases across moves, and `at` is the Unix time on the host that took it."""
+
+    sequence: int = field(metadata=_COUNTER)
+    token: str = field(metadata=wire(clean=_token))
+    at: float = field(metadata=TIMESTAMP)
+
+    @property
+    def name(self) -> str:
+        return f"{self.sequence}-{self.token}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ImageState:
+    """What a host stores in its image: the last record that it has applied, and the newest snapshot that both hosts had."""
+
+    record: StandbyRecord = field(default_factory=StandbyRecord)
+    copy: Snapshot | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StandbyReport:
+    """What the active host knows about the standby, under `keys.standby_report_key`. Times are Unix seconds.
+
+    Attributes:
+        equal_at: When the standby's copy was last known to be equal. 0 if that standby has never had one.
+        problem: Why the last attempt to copy has failed.
+        is_almost_full: Whether the active host's image needs to grow, and its disk has no room.
+    """
+
+    standby: str
+    at: float = field(metadata=TIMESTAMP)
+    equal_at: float = field(default=0, metadata=TIMESTAMP)
+    problem: str = field(default="", metadata=wire(omit=True, lenient=True, clean=short_text))
+    is_almost_full: bool = field(default=False, metadata=LENIENT)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Progress:
+    """A line that the `standby` subcommand prints. The last line of `flush` has the standby's `copy`."""
+
+    sent: int = field(default=0, metadata=OPTIONAL)  # bytes
+    copy: Snapshot | None = field(default=None, metadata=OPTIONAL)
+    retained: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # the names of new old copies
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StandbyHealth:
+    """The state of one application's standby. `age` is in seconds, or None if the standby has no known copy."""
+
+    app: str
+    record: StandbyRecord
+    age: float | None = None
+    cause: str = ""
+    is_almost_full: bool = False
+
+    @property
+    def is_behind(self) -> bool:
+        return self.age is None or self.age > BEHIND_AFTER
+
+    @property
+    def problem(self) -> str:
+        """A sentence about what is wrong, or an empty string."""
+        record, names = self.record, ", ".join(self.record.volumes)
+        if self.is_almost_full:
+            return f"the image of {names} on {record.active} is almost full, and that host has no room to grow it"
+        if not record.standby:
+            return f"no worker is the standby of {names}"
+        state = "has no copy yet" if self.age is None else f"is {self.age:.0f} s behind"
+        cause = f": {self.cause}" if self.cause else ""
+        return f"the standby of {names} on {record.standby} {state}{cause}" if self.is_behind else ""
+
+
+def evaluate_standby(app: str, record: StandbyRecord, report: StandbyReport | None, now: float) -> StandbyHealth:
+    """Return the health for the active host's report. `now` is in Unix seconds.
+
+    A current standby is reported only every REPORT_INTERVAL, so its age is the one at the time of that report.
+    """
+    if report is None or report.standby != record.standby:
+        return StandbyHealth(app=app, record=record)
+    is_recent = now - report.at < 3 * REPORT_INTERVAL
+    is_current = is_recent and not report.problem and report.at - report.equal_at <= BEHIND_AFTER
+    return StandbyHealth(
+        app=app,
+        record=record,
+        age=max(0.0, (report.at if is_current else max(now, report.at)) - report.equal_at) if report.equal_at else None,
+        cause=report.problem if is_recent else f"{record.active} has stopped reporting",
+        is_almost_full=report.is_almost_full,
+    )
+
+
+def evaluate_standbys(
+    records: Mapping[str, StandbyRecord], reports: Mapping[str, StandbyReport], now: float
+) -> tuple[StandbyHealth, ...]:
+    """Return the health of each application that has standby volumes. Both mappings are keyed by what follows the prefix."""
+    return tuple(
+        evaluate_standby(app, record, reports.get(f"{record.active}/{app}"), now)
+        for app, record in sorted(records.items())
+        if record.volumes
+    )

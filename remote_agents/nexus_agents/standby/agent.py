@@ -1,0 +1,177 @@
+"""The agent of one application's image: it mounts and grows it, follows the record in Consul, and runs the sender.
+
+No service depends on it once the image is mounted, and it never stops one.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+from ..common.consul import Consul, ConsulError, decode_entry
+from ..common.notify import log, notify
+from ..common.runtime import Event, Thread, now, on_wake_signal, sleep, wall_time
+from ..common.watch import Watch
+from ..protocol import keys
+from ..protocol.codec import to_data, try_from_data
+from ..protocol.standby import BEHIND_AFTER, CYCLE, REPORT_INTERVAL, Role, StandbyRecord, StandbyReport
+from . import btrfs, contents
+from .image import Image
+from .roles import apply_record
+from .sender import Sender
+
+_SPACE_INTERVAL = 0.25  # seconds between checks of the free space
+_RETRY_DELAY = 1.0  # seconds after a failure to copy; it doubles with each transfer that fails
+_MAX_RETRY_DELAY = 30.0  # seconds
+
+
+def unit_name(app: str) -> str:
+    """Return the agent's systemd unit."""
+    return f"nexus-standby@{app}.service"
+
+
+class StandbyAgent:
+    """The agent on the host `host`."""
+
+    def __init__(self, image: Image, host: str, consul: Consul) -> None:
+        self._image, self._host, self._consul = image, host, consul
+        self._desired: StandbyRecord | None = None  # the newest record in Consul
+        self._copy_due, self._upkeep_due, self._report_due, self._is_deleted = Event(), Event(), Event(), Event()
+        self._generation, self._is_almost_full = 0, False
+        self._errors: dict[str, str] = {}  # the last one of each activity, so that it is logged once
+
+    def run(self) -> None:
+        """Run until the image is deleted. Raises OSError if it cannot be mounted."""
+        with self._image.locked():
+            self._image.mount()
+            contents.finish_commits(self._image)
+        on_wake_signal(self._wake)
+        self._sender = Sender(self._image)
+        notify("READY=1")
+        Watch(self._consul, f"/v1/kv/{keys.standby_key(self._image.app)}", self._on_record).start()
+        for loop in (self._copy_forever, self._keep_up_forever, self._report_forever):
+            Thread(target=loop, daemon=True).start()
+        free, checked_at = -1, 0.0
+        while not self._is_deleted.is_set():
+            with suppress(OSError):  # it is being deleted
+                current = os.statvfs(self._image.root).f_bfree
+                if current != free or (self._is_almost_full and now() - checked_at > CYCLE):
+                    free, checked_at = current, now()
+                    self._attempt("growing the image", self._grow)
+            sleep(_SPACE_INTERVAL)
+
+    def _wake(self) -> None:
+        self._copy_due.set()
+        self._upkeep_due.set()
+
+    def _on_record(self, entries: Any) -> None:
+        self._desired = try_from_data(StandbyRecord, decode_entry(entries[0])) if entries else None
+        self._upkeep_due.set()
+
+    def _attempt(self, activity: str, action: Callable[[], None]) -> None:
+        try:
+            action()
+            self._errors.pop(activity, None)
+        except OSError as error:
+            if self._errors.get(activity) != str(error) and not self._is_deleted.is_set():
+                log(f"{activity} failed: {error}")
+            self._errors[activity] = str(error)
+
+    def _grow(self) -> None:
+        self._is_almost_full = not self._image.grow()
+        if self._is_almost_full and wall_time() - self._sender.status.equal_at > 2 * CYCLE:
+            self._release_snapshots()
+
+    def _release_snapshots(self) -> None:
+        """On the active host, free what is held for a standby that is slow or away. It then needs a full copy."""
+        with self._image.locked():
+            state = self._image.read_state()
+            if state.record.active == self._host and self._image.live.exists() and state.copy:
+                log("the image is almost full: deleting the snapshot that the standby has")
+                self._sender.interrupt()
+                self._image.write_state(replace(state, copy=None))
+                self._image.delete_snapshots(keep=None)
+
+    def _keep_up_forever(self) -> None:
+        while not self._is_deleted.is_set():
+            self._upkeep_due.clear()
+            self._attempt("applying the record", self._apply)
+            self._attempt("deleting unused data", self._clean)
+            self._upkeep_due.wait(CYCLE)
+
+    def _apply(self) -> None:
+        with self._image.locked():
+            for name in apply_record(self._image, self._desired, self._host) if self._desired else ():
+                log(f"retained the old copy {name}")
+            record = self._image.read_state().record
+        if record.generation != self._generation:
+            self._generation = record.generation
+            if self._sender.status.generation != record.generation:  # it is still sending for the previous one
+                self._sender.interrupt()
+            self._copy_due.set()
+
+    def _clean(self) -> None:
+        image = self._image
+        contents.delete_unused(image)
+        with image.locked():
+            is_member = image.read_state().record.role_of(self._host) is not Role.NONE
+            if not (is_member or image.live.exists() or any(image.old.iterdir())):
+                log("this host has no more data of the application: deleting its image")
+                btrfs.run("systemctl", "disable", "--no-reload", unit_name(image.app))
+                image.destroy()
+                self._is_deleted.set()
+
+    def _copy_forever(self) -> None:
+        delay = _RETRY_DELAY
+        while True:
+            self._copy_due.clear()
+            started, before = now(), self._sender.status
+            pause = CYCLE
+            with suppress(OSError):  # the image is being deleted
+                state = self._image.read_state()
+                if state.record.active != self._host or not (state.record.standby and state.record.volumes):
+                    self._sender.close()
+                elif self._sender.run_cycle(state):
+                    pause, delay = CYCLE - (now() - started), _RETRY_DELAY
+                else:
+                    has_transferred = now() - started > _RETRY_DELAY and self._sender.status.sent > 0
+                    pause = delay = min(2 * delay, _MAX_RETRY_DELAY) if has_transferred else _RETRY_DELAY
+            if (problem := self._sender.status.problem) != before.problem:
+                log(f"cannot copy to {state.record.standby}: {problem}" if problem else "the standby is current")
+            self._report_due.set()
+            self._copy_due.wait(pause)
+
+    def _report_forever(self) -> None:
+        """Report each change at once, and otherwise rarely, because every write wakes up all managers."""
+        reported, reported_at = None, 0.0
+        while True:
+            self._report_due.wait(CYCLE)
+            self._report_due.clear()
+            with suppress(OSError, ConsulError):
+                record, status = self._image.read_state().record, self._sender.status
+                if record.active != self._host:
+                    continue
+                is_known = status.standby == record.standby
+                report = StandbyReport(
+                    standby=record.standby,
+                    at=wall_time(),
+                    equal_at=status.equal_at if is_known else 0,
+                    problem=status.problem if is_known else "",
+                    is_almost_full=self._is_almost_full,
+                )
+                summary = (replace(report, at=0, equal_at=0), record.generation, report.at - report.equal_at > BEHIND_AFTER)
+                if summary != reported or now() - reported_at >= REPORT_INTERVAL:
+                    self._consul.put(f"/v1/kv/{keys.standby_report_key(self._host, self._image.app)}", to_data(report))
+                    reported, reported_at = summary, now()
+
+
+def main(app: str, settings: Mapping[str, Any], token: str) -> int:
+    """Run the agent with the worker's settings and token."""
+    if (image := Image(app)).file.exists():
+        StandbyAgent(image, settings["host"], Consul(token)).run()
+    else:
+        notify("READY=1")
+    return 0

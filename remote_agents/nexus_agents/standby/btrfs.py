@@ -1,0 +1,102 @@
+"""Run the programs of btrfs-progs and util-linux. Every function raises OSError with the program's message."""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+
+ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C"}
+_SUBVOLUME_INODE = 256  # of the root directory of every subvolume; see btrfs-subvolume(8)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Subvolume:
+    """The output of `btrfs subvolume show`. A generation is the number of a transaction."""
+
+    generation: int
+    created_in: int
+    is_read_only: bool
+    is_received: bool
+
+
+def run(*argv: str | Path) -> str:
+    """Run a program, and return its output."""
+    result = subprocess.run(
+        argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace", env=ENVIRONMENT, check=False
+    )
+    if result.returncode:
+        raise OSError(f"{argv[0]}: {last_error(result.stderr)}")
+    return result.stdout
+
+
+def last_error(output: str) -> str:
+    """Return the line of a program's stderr that explains its failure."""
+    lines = output.strip().splitlines() or ["failed"]
+    return next((line for line in lines if line.startswith("ERROR: ")), lines[-1]).removeprefix("ERROR: ")
+
+
+def is_directory(path: Path) -> bool:
+    """Return whether the path is a directory, and not a symlink to one."""
+    return path.is_dir() and not path.is_symlink()
+
+
+def is_subvolume(path: Path) -> bool:
+    """Return whether the path is a subvolume, and not a symlink to one."""
+    try:
+        info = path.lstat()
+    except FileNotFoundError:
+        return False
+    return stat.S_ISDIR(info.st_mode) and info.st_ino == _SUBVOLUME_INODE
+
+
+def show(path: Path) -> Subvolume:
+    """Return the state of a subvolume."""
+    fields = dict(re.findall(r"^\t([A-Za-z ]+): *\t+(.*)$", run("btrfs", "subvolume", "show", path), re.M))
+    try:
+        return Subvolume(
+            generation=int(fields["Generation"]),
+            created_in=int(fields["Gen at creation"]),
+            is_read_only="readonly" in fields["Flags"],
+            is_received=fields["Received UUID"] != "-",
+        )
+    except (LookupError, ValueError) as error:
+        raise OSError(f"cannot parse the output of btrfs subvolume show: {error!r}") from error
+
+
+def sync(path: Path) -> None:
+    """Write all pending changes of the file system, including those to mapped files. Writes nothing if there are none."""
+    run("btrfs", "filesystem", "sync", path)
+
+
+def snapshot(source: Path, target: Path, *, read_only: bool) -> None:
+    """Create a snapshot. `target` must not exist."""
+    run("btrfs", "subvolume", "snapshot", *(["-r"] if read_only else []), source, target)
+
+
+def require_no_nested_subvolume(path: Path) -> None:
+    """Fail if the subvolume contains another, which any user can create and which a snapshot shows as empty."""
+    if nested := run("btrfs", "subvolume", "list", "-o", path).partition("\n")[0]:
+        name = nested.partition(" path ")[2].partition("/")[2]
+        raise OSError(f"{name} is a btrfs subvolume, which a snapshot would omit; replace it with a directory")
+
+
+def delete(path: Path) -> None:
+    """Delete a subvolume, a directory or a file, if it exists. No symlink is followed."""
+    if is_subvolume(path):
+        try:
+            run("btrfs", "subvolume", "delete", path)
+        except OSError:  # it contains others
+            run("btrfs", "property", "set", "-f", "-t", "subvol", path, "ro", "false")
+    if os.path.lexists(path):
+        run("rm", "-rf", "--", path)
+
+
+def unallocated(path: Path) -> int:
+    """Return the bytes that belong to neither data nor metadata yet. Either can run out while `df` shows room."""
+    if found := re.search(r"Device unallocated:\s+(\d+)", run("btrfs", "filesystem", "usage", "--raw", path)):
+        return int(found[1])
+    raise OSError("cannot parse the output of btrfs filesystem usage")

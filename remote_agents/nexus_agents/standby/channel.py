@@ -1,0 +1,93 @@
+"""The connection from the active host to its standby. Methods raise OSError.
+
+The active host sends a `Request`, and the standby answers with a `Reply`; each is a line of JSON. A request with a snapshot
+is followed by the output of `btrfs send`, in chunks that start with their length. An empty chunk ends it.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import TypeVar
+
+from ..protocol.codec import ProtocolError, decode, encode, short_text, wire
+from ..protocol.standby import Snapshot
+
+T = TypeVar("T")
+CHUNK_SIZE = 1 << 18  # bytes at most
+TIMEOUT = 300.0  # seconds for one read or write; a standby with a slow disk can need minutes to sync
+_LENGTH = struct.Struct("!I")
+_MAX_LINE = 4096  # bytes
+_TCP_OPTIONS = {  # a host that has lost power is given up after 30 s
+    socket.TCP_NODELAY: 1,
+    socket.TCP_KEEPIDLE: 10,
+    socket.TCP_KEEPINTVL: 5,
+    socket.TCP_USER_TIMEOUT: 30_000,
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Request:
+    """Asks which copy the standby has, after it has received `snapshot` if there is one."""
+
+    app: str
+    generation: int
+    snapshot: Snapshot | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Reply:
+    """The standby's complete and synced copy. After an `error`, it closes the connection."""
+
+    copy: Snapshot | None = None
+    error: str = field(default="", metadata=wire(clean=short_text))
+    is_bad_stream: bool = False  # btrfs rejected the stream for another reason than a lack of space
+
+
+class Channel:
+    """One end of a connection."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for option, value in _TCP_OPTIONS.items():
+            connection.setsockopt(socket.IPPROTO_TCP, option, value)
+        connection.settimeout(TIMEOUT)
+        self._connection, self._reader = connection, connection.makefile("rb")
+
+    def send(self, message: Request | Reply) -> None:
+        self._connection.sendall(encode(message) + b"\n")
+
+    def receive(self, message_type: type[T]) -> T:
+        if not (line := self._reader.readline(_MAX_LINE)):
+            raise ConnectionResetError("the other host has closed the connection")
+        try:
+            return decode(message_type, line)
+        except ProtocolError as error:
+            raise OSError(f"invalid message: {error}") from error
+
+    def send_chunk(self, chunk: bytes) -> None:
+        self._connection.sendall(_LENGTH.pack(len(chunk)) + chunk)
+
+    def receive_chunks(self) -> Iterator[bytes]:
+        """Yield the chunks up to the empty one."""
+        while length := _LENGTH.unpack(self._read(_LENGTH.size))[0]:
+            if length > CHUNK_SIZE:
+                raise OSError("invalid chunk")
+            yield self._read(length)
+
+    def interrupt(self) -> None:
+        """Make the thread that is using the connection fail."""
+        with suppress(OSError):
+            self._connection.shutdown(socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        self._reader.close()
+        self._connection.close()
+
+    def _read(self, size: int) -> bytes:
+        if len(data := self._reader.read(size)) < size:
+            raise ConnectionResetError("the other host has closed the connection")
+        return data

@@ -1,0 +1,212 @@
+"""Move volumes into and out of an image, and manage their symlinks and old copies. Functions raise OSError.
+
+In `live`, names that start with a dot are temporary. A volume changes only by renames under the image's lock, so no snapshot
+has a part of a change. `finish_commits` completes a change that was interrupted between its renames.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from ..common.runtime import format_file_time, wall_time
+from ..protocol.standby import STANDBY_DIRECTORY
+from . import btrfs
+from .image import Image
+
+_INCOMING, _READY, _REMOVING = ".incoming-", ".ready-", ".removing-"
+
+
+def image_of(volumes_dir: Path, name: str) -> Image | None:
+    """Return the image that a volume or an old copy is in, or None for any other."""
+    with suppress(OSError):
+        first, app, *_ = *Path(os.readlink(volumes_dir / name)).parts, ""
+        if first == STANDBY_DIRECTORY:
+            return Image(app, volumes_dir)
+    return None
+
+
+def list_links(image: Image) -> dict[str, Path]:
+    """Return the path in the image of each volume and old copy that has a symlink, by name."""
+    links = (path for path in image.volumes_dir.iterdir() if path.is_symlink())
+    targets = {path.name: image.volumes_dir / os.readlink(path) for path in links}
+    return {name: target for name, target in targets.items() if target.is_relative_to(image.root)}
+
+
+def list_volumes(subvolume: Path) -> set[str]:
+    """Return the volumes in `live` or in a snapshot. Another host may have written it, so a symlink is no volume."""
+    paths = subvolume.iterdir() if btrfs.is_subvolume(subvolume) else ()
+    return {path.name for path in paths if not path.name.startswith(".") and btrfs.is_directory(path)}
+
+
+def link(image: Image, name: str) -> list[str]:
+    """Give a volume its symlink. A directory in its place becomes an old copy, whose name is returned."""
+    path, retained = image.volumes_dir / name, []
+    if name in list_links(image):
+        return []
+    if os.path.lexists(path):
+        retained.append(_old_name(image, name, "moved"))
+        path.rename(path.with_name(retained[0]))
+    _create_link(image, name, image.live / name)
+    return retained
+
+
+def _create_link(image: Image, name: str, target: Path) -> None:
+    (image.volumes_dir / name).symlink_to(target.relative_to(image.volumes_dir))
+    btrfs.run("sync", image.volumes_dir)
+
+
+def _old_name(image: Image, name: str, reason: str) -> str:
+    """Return an unused name that the operator's commands recognize as that of an old copy."""
+    names = (f"{name}.{reason}-{format_file_time(wall_time() + second)}" for second in range(3600))
+    return next(each for each in names if not os.path.lexists(image.volumes_dir / each))
+
+
+def retain(image: Image, source: Path, names: Collection[str], reason: str = "moved") -> list[str]:
+    """Keep these volumes of a subvolume as old copies, and return their names. The caller holds the lock."""
+    if not (existing := sorted(list_volumes(source).intersection(names))):
+        return []
+    btrfs.require_no_nested_subvolume(source)
+    btrfs.snapshot(source, target := image.old / secrets.token_hex(8), read_only=False)
+    return _link_old_copies(image, target, existing, reason)
+
+
+def retire_live(image: Image) -> list[str]:
+    """Turn all volumes into old copies, and return their names. Any writes still reach those. The caller holds the lock."""
+    names, target = sorted(list_volumes(image.live)), image.old / secrets.token_hex(8)
+    retained = _link_old_copies(image, target, names, "moved")  # first, because data without a symlink is deleted
+    image.live.rename(target)
+    btrfs.sync(image.root)
+    return retained
+
+
+def _link_old_copies(image: Image, subvolume: Path, names: Collection[str], reason: str) -> list[str]:
+    retained = []
+    for name in names:
+        retained.append(_old_name(image, name, reason))
+        _create_link(image, retained[-1], subvolume / name)
+    return retained
+
+
+def discard(path: Path) -> None:
+    """Leave a directory in `live` for `delete_unused`, if it exists. The caller holds the lock."""
+    if os.path.lexists(path):
+        path.rename(path.with_name(_REMOVING + secrets.token_hex(8)))
+
+
+def stage(image: Image, name: str, source: Path | None) -> None:
+    """Copy a directory into the image, where `commit` makes it the volume. None stages an empty one."""
+    incoming = image.live / f"{_INCOMING}{name}"
+    with image.locked():
+        if not image.live.exists():
+            btrfs.run("btrfs", "subvolume", "create", image.live)
+        discard(incoming)
+    if source is None:
+        incoming.mkdir()
+        incoming.chmod(0o755)
+        return
+    try:
+        if not image.grow(_disk_usage(source)):
+            raise OSError(f"{image.volumes_dir} has too little free space for a copy of {name}")
+        btrfs.run("cp", "--archive", "--one-file-system", "--no-target-directory", source, incoming)
+    except BaseException:
+        discard(incoming)
+        raise
+
+
+def commit(image: Image, name: str) -> list[str]:
+    """Make the staged copy the volume, which nothing may be using. Return the old copies of what it was before."""
+    volume, ready = image.live / name, image.live / f"{_READY}{name}"
+    with image.locked():
+        discard(ready)
+        retained = retain(image, image.live, [name], "replaced")
+        (image.live / f"{_INCOMING}{name}").rename(ready)
+        btrfs.sync(image.root)
+        discard(volume)
+        ready.rename(volume)
+        btrfs.sync(image.root)
+        return retained + link(image, name)
+
+
+def finish_commits(image: Image) -> None:
+    """Complete or undo each `commit` that was interrupted. The caller holds the lock."""
+    for ready in image.live.glob(f"{_READY}*"):
+        if (volume := image.live / ready.name.removeprefix(_READY)).exists():
+            discard(ready)
+        else:
+            ready.rename(volume)
+    for name in list_volumes(image.live):
+        if not os.path.lexists(image.volumes_dir / name):
+            link(image, name)
+
+
+def export(image: Image, name: str) -> None:
+    """Replace the symlink of a volume or an old copy with a plain directory. Nothing may be using it."""
+    if not (source := list_links(image).get(name)):
+        return
+    if not btrfs.is_directory(source):
+        raise OSError(f"this host's image has no data for {name}")
+    # volume.sh knows these two names: it deletes the first, and makes the second the volume if that is missing.
+    incoming, ready = (image.volumes_dir / each for each in (f"{_INCOMING}{name}-export", f"{_READY}{name}"))
+    btrfs.run("rm", "-rf", "--one-file-system", "--", incoming, ready)
+    try:
+        if _disk_usage(source) > image.usable_space():
+            raise OSError(f"{image.volumes_dir} has too little free space for a copy of {name}")
+        btrfs.run("cp", "--archive", "--no-target-directory", source, incoming)
+        btrfs.run("sync", "--file-system", incoming)
+    except BaseException:
+        btrfs.run("rm", "-rf", "--one-file-system", "--", incoming)
+        raise
+    with image.locked():
+        incoming.rename(ready)
+        (image.volumes_dir / name).unlink()
+        ready.rename(image.volumes_dir / name)
+        btrfs.run("sync", image.volumes_dir)
+        if source.parent == image.live:
+            discard(source)
+
+
+def drop(image: Image, name: str) -> None:
+    """Delete a volume or an old copy. The caller holds the lock."""
+    if source := list_links(image).get(name):
+        if source.parent == image.live:
+            discard(source)
+        (image.volumes_dir / name).unlink()
+
+
+def delete_unused(image: Image) -> None:
+    """Delete what was discarded, old copies without a symlink, and the snapshots of backups that were killed."""
+    with image.locked():
+        linked = set(list_links(image).values())
+        unused = [*image.live.glob(f"{_REMOVING}*")]
+        for subvolume in image.old.iterdir():
+            entries = set(subvolume.iterdir())
+            unused += entries - linked if entries & linked else [subvolume]
+    for path in unused:  # without the lock, because deleting many files is slow
+        btrfs.delete(path)
+    for path in image.backups.iterdir():
+        with suppress(BlockingIOError), image.locked(f"backup-{path.name}", wait=False):
+            btrfs.delete(path)
+
+
+@contextmanager
+def frozen(image: Image, name: str) -> Iterator[Path]:
+    """Yield a read-only directory with the volume as it is now, which is what a power failure would leave."""
+    path = image.backups / name
+    with image.locked(f"backup-{name}"):
+        btrfs.delete(path)
+        with image.locked():
+            btrfs.require_no_nested_subvolume(image.live)
+            btrfs.snapshot(image.live, path, read_only=True)
+        try:
+            yield path / name
+        finally:
+            with suppress(OSError):  # the agent tries again
+                btrfs.delete(path)
+
+
+def _disk_usage(directory: Path) -> int:
+    return int(btrfs.run("du", "--summarize", "--block-size=1", "--one-file-system", directory).split()[0])

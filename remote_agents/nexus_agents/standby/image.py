@@ -1,0 +1,209 @@
+"""Create, mount and grow the image file that holds one application's standby volumes on this host.
+
+In the volumes' directory:
+
+    NAME                    a symlink to .standby/APP/mnt/live/NAME; on the standby it leads nowhere, so nothing can start
+    NAME.moved-TIME         a symlink to an old copy
+    .standby/APP/image      a preallocated btrfs file system, mounted on mnt
+    .standby/APP/received   another mount of mnt/snapshots, to which the receiver is confined
+
+In the image:
+
+    state.json              an `ImageState`
+    live                    a subvolume with one directory per volume; only the active host has it
+    snapshots/SNAPSHOT      read-only snapshots of `live`, as sent or received
+    old/ID/NAME             old copies
+    backups/NAME            a read-only snapshot of `live`, while a backup reads it
+
+Methods raise OSError.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from ..common.atomic_files import write_atomically
+from ..protocol.codec import ProtocolError, decode, encode
+from ..protocol.standby import APP_NAME, MIN_IMAGE_SIZE, STANDBY_DIRECTORY, ImageState, Snapshot, usable_space
+from . import btrfs
+
+HEADROOM = 1 << 30  # bytes that stay unallocated; a service cannot write that much between two checks
+_LOW_SPACE = 256 << 20  # bytes
+_MIN_GROWTH = 64 << 20  # bytes
+
+
+def growth(size: int, unallocated: int, usable: int, needed: int = 0) -> int:
+    """Return the bytes to add to an image, so that `needed` more fit. `usable` is what its host can spare."""
+    if (missing := needed + HEADROOM - unallocated) <= 0:
+        return 0
+    added = min(missing + max(HEADROOM // 2, size // 10), usable) >> 20 << 20
+    return added if added >= _MIN_GROWTH else 0
+
+
+@dataclass(frozen=True, slots=True)
+class Image:
+    """One application's image on this host. It need not exist."""
+
+    app: str
+    volumes_dir: Path = Path("/var/lib/nexus-volumes")
+    runtime_dir: Path = Path("/run/nexus-standby")
+
+    def __post_init__(self) -> None:
+        if not APP_NAME.fullmatch(self.app):
+            raise OSError("invalid name of an application")
+
+    @property
+    def directory(self) -> Path:
+        return self.volumes_dir / STANDBY_DIRECTORY / self.app
+
+    @property
+    def file(self) -> Path:
+        return self.directory / "image"
+
+    @property
+    def root(self) -> Path:
+        return self.directory / "mnt"
+
+    @property
+    def received(self) -> Path:
+        return self.directory / "received"
+
+    @property
+    def live(self) -> Path:
+        return self.root / "live"
+
+    @property
+    def snapshots(self) -> Path:
+        return self.root / "snapshots"
+
+    @property
+    def old(self) -> Path:
+        return self.root / "old"
+
+    @property
+    def backups(self) -> Path:
+        return self.root / "backups"
+
+    def path_of(self, snapshot: Snapshot) -> Path:
+        return self.snapshots / snapshot.name
+
+    @contextmanager
+    def locked(self, name: str = "state", *, wait: bool = True) -> Iterator[None]:
+        """Hold a lock that all processes and threads share. Without `wait`, raise BlockingIOError if it is taken.
+
+        The default one protects the state, the symlinks and the entries of `live`, `snapshots` and `old`.
+        """
+        self.runtime_dir.mkdir(mode=0o700, exist_ok=True)
+        with open(self.runtime_dir / f"{self.app}.{name}.lock", "ab") as file:
+            fcntl.flock(file, fcntl.LOCK_EX if wait else fcntl.LOCK_EX | fcntl.LOCK_NB)
+            yield
+
+    def read_state(self) -> ImageState:
+        try:
+            return decode(ImageState, (self.root / "state.json").read_bytes())
+        except FileNotFoundError:
+            raise OSError(f"the image of {self.app} is not mounted on this host") from None
+        except ProtocolError as error:
+            raise OSError(f"{self.root}/state.json {error}") from error
+
+    def write_state(self, state: ImageState) -> None:
+        write_atomically(self.root / "state.json", encode(state).decode(), 0o600)
+
+    def create(self) -> None:
+        """Create the image, unless it exists. The caller holds the lock."""
+        if self.file.exists():
+            return
+        self.volumes_dir.mkdir(mode=0o700, exist_ok=True)
+        self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if self.usable_space() < MIN_IMAGE_SIZE:
+            raise OSError(f"{self.volumes_dir} has too little free space for an image")
+        new = self.file.with_suffix(".new")
+        new.unlink(missing_ok=True)
+        _allocate(new, MIN_IMAGE_SIZE)
+        # Without --nodiscard, mkfs would make the file sparse again.
+        btrfs.run("mkfs.btrfs", "--quiet", "--nodiscard", "--metadata", "single", "--label", f"nexus-{self.app}", new)
+        btrfs.run("sync", new)
+        new.rename(self.file)
+        btrfs.run("sync", self.directory)
+
+    def mount(self) -> None:
+        """Mount the image, unless it is mounted. The caller holds the lock."""
+        if not os.path.ismount(self.root):
+            self.root.mkdir(exist_ok=True)
+            btrfs.run("mount", "-t", "btrfs", "-o", "loop,noatime,nodiscard,nosuid,nodev", self.file, self.root)
+            device = self._loop_device()
+            with suppress(OSError):  # some file systems have no direct I/O, and then cache the data twice
+                btrfs.run("losetup", "--direct-io=on", device)
+            with suppress(OSError):  # so that fstrim cannot make the file sparse; /sys is read-only in a container
+                Path("/sys/block", Path(device).name, "queue/discard_max_bytes").write_text("0")
+        if not (self.root / "state.json").exists():
+            if not self.snapshots.exists():
+                btrfs.run("btrfs", "subvolume", "create", self.snapshots)
+            self.old.mkdir(exist_ok=True)
+            self.backups.mkdir(exist_ok=True)
+            self.write_state(ImageState())
+        if not os.path.ismount(self.received):
+            self.received.mkdir(exist_ok=True)
+            btrfs.run("mount", "--bind", self.snapshots, self.received)
+
+    def destroy(self) -> None:
+        """Unmount and delete the image with everything in it. The caller holds the lock."""
+        for path in (self.received, self.root):
+            if os.path.ismount(path):
+                btrfs.run("umount", "--lazy", path)
+        for path in (self.file, self.file.with_suffix(".new")):
+            path.unlink(missing_ok=True)
+        for path in (self.received, self.root, self.directory, self.directory.parent):
+            with suppress(OSError):
+                path.rmdir()
+
+    def grow(self, needed: int = 0) -> bool:
+        """Grow the image as far as it needs to and its host has room. Return whether `needed` more bytes then fit."""
+        with self.locked("size"):
+            size = self.file.stat().st_size
+            unallocated = btrfs.unallocated(self.root)
+            if added := growth(size, unallocated, self.usable_space(), needed):
+                _allocate(self.file, size + added)
+            if added or shutil.disk_usage(self.root).total < size - _MIN_GROWTH:  # or an earlier growth was interrupted
+                btrfs.run("losetup", "--set-capacity", self._loop_device())
+                btrfs.run("btrfs", "filesystem", "resize", "max", self.root)
+                btrfs.sync(self.root)
+        return shutil.disk_usage(self.root).free >= needed + _LOW_SPACE
+
+    def delete_snapshots(self, *, keep: Snapshot | None) -> None:
+        """Delete all other snapshots, and whatever a failed transfer has left. The caller holds the lock."""
+        for path in self.snapshots.iterdir():
+            if not keep or path.name != keep.name:
+                btrfs.delete(path)
+
+    def has_snapshot(self, snapshot: Snapshot) -> bool:
+        return btrfs.is_subvolume(self.path_of(snapshot))
+
+    def has_changed_since(self, snapshot: Snapshot) -> bool:
+        """Return whether `live` may differ from a snapshot. Call `btrfs.sync` first."""
+        taken = btrfs.show(self.path_of(snapshot))
+        return taken.is_received or btrfs.show(self.live).generation > taken.created_in
+
+    def usable_space(self) -> int:
+        """Return the bytes that the host's disk can spare."""
+        total, _, free = shutil.disk_usage(self.directory)
+        return usable_space(total, free)
+
+    def _loop_device(self) -> str:
+        return btrfs.run("findmnt", "--noheadings", "--nofsroot", "--output", "SOURCE", self.root).split()[0]
+
+
+def _allocate(file: Path, size: int) -> None:
+    """Give the file all its blocks. A sparse image would lose acknowledged writes once the host's disk is full."""
+    descriptor = os.open(file, os.O_RDWR | os.O_CREAT, 0o600)
+    try:
+        os.posix_fallocate(descriptor, 0, size)
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

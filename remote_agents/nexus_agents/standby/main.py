@@ -1,0 +1,132 @@
+"""The `standby` subcommand, which the operator runs over SSH.
+
+usage: standby apply APP                  apply the `StandbyRecord` on stdin, and create the image if the host needs one
+       standby stage APP NAME [DIRECTORY] copy a directory among the volumes, or nothing, into the image
+       standby commit APP NAME            make that copy the volume
+       standby export APP NAME            turn a volume into a plain directory
+       standby drop APP NAME              delete a volume or an old copy
+       standby flush APP                  wait until the standby has everything that was written before the call
+       standby dissolve APP               turn everything into plain directories, and delete the image
+
+It prints `Progress` lines. After an error, the exit code is 1 and stderr has the reason.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+
+from ..common.runtime import now, send_wake_signal, sleep
+from ..protocol.codec import ProtocolError, decode, encode
+from ..protocol.standby import Progress, Role, Snapshot, StandbyRecord
+from . import btrfs, contents
+from .agent import unit_name
+from .image import Image
+from .roles import apply_record, dissolve
+from .sender import read_status
+
+_WORKER_SETTINGS = "/etc/nexus/worker.json"
+_STALL_TIMEOUT = 45.0  # seconds in which a flush makes no progress and reports an error
+_SILENT_TIMEOUT = 600.0  # the same without an error, as while the standby writes to a slow disk
+_POLL_INTERVAL = 0.02  # seconds
+_PROGRESS_INTERVAL = 5.0  # seconds
+
+
+def main(argv: Sequence[str]) -> int:
+    """Run a verb, and return the exit code."""
+    try:
+        _print(_run(argv[0], Image(argv[1]), argv[2:]))
+    except (OSError, ProtocolError) as error:
+        print(error, file=sys.stderr)
+        return 1
+    return 0
+
+
+def _run(verb: str, image: Image, arguments: Sequence[str]) -> Progress:
+    retained = []
+    match verb, *arguments:
+        case ("apply",):
+            retained = _apply(image, decode(StandbyRecord, sys.stdin.buffer.read()))
+        case ("stage", name, *source):
+            _require_active(image)
+            contents.stage(image, name, image.volumes_dir / source[0] if source else None)
+        case ("commit", name):
+            _require_active(image)
+            retained = contents.commit(image, name)
+        case ("export", name):
+            contents.export(image, name)
+        case ("drop", name):
+            with image.locked():
+                contents.drop(image, name)
+        case ("flush",):
+            return Progress(copy=_flush(image))
+        case ("dissolve",):
+            dissolve(image)
+        case _:
+            raise OSError(f"invalid arguments of standby {verb}")
+    _wake_agent(image)
+    return Progress(retained=tuple(retained))
+
+
+def _print(progress: Progress) -> None:
+    print(encode(progress).decode(), flush=True)
+
+
+def _own_name() -> str:
+    with open(_WORKER_SETTINGS, encoding="utf-8") as file:
+        return str(json.load(file)["host"])
+
+
+def _require_active(image: Image) -> StandbyRecord:
+    if (record := image.read_state().record).active != _own_name():
+        raise OSError(f"this is not the active host of {image.app}")
+    return record
+
+
+def _wake_agent(image: Image) -> None:
+    if pid := read_status(image).pid:
+        with suppress(ProcessLookupError):
+            send_wake_signal(pid)
+
+
+def _apply(image: Image, record: StandbyRecord) -> list[str]:
+    host, unit = _own_name(), unit_name(image.app)
+    with image.locked():
+        if is_new := not image.file.exists():
+            if record.role_of(host) is Role.NONE:
+                return []
+            image.create()
+        image.mount()
+        if (stored := image.read_state().record).generation > record.generation:
+            raise OSError(f"this host is at generation {stored.generation}, which is newer than {record.generation}")
+        retained = apply_record(image, record, host)
+        btrfs.run("systemctl", "enable", "--no-reload", unit)
+    if is_new:  # the agent of an image that was just deleted may still be exiting
+        btrfs.run("systemctl", "daemon-reload")
+    btrfs.run("systemctl", "restart" if is_new else "start", unit)
+    return retained
+
+
+def _flush(image: Image) -> Snapshot:
+    record, requested = _require_active(image), now()
+    with image.locked():
+        linked = contents.list_volumes(image.live) & contents.list_links(image).keys()
+    if unfinished := linked.symmetric_difference(record.volumes):
+        raise OSError(f"{min(unfinished)} has not finished joining or leaving the standby volumes; deploy {image.app} again")
+    btrfs.run("systemctl", "start", unit_name(image.app))
+    _wake_agent(image)
+    sent, progressed_at, printed_at = 0, now(), now()
+    while True:
+        status = read_status(image)
+        if status.copy and status.equal_since_boot >= requested and status.generation == record.generation:
+            return status.copy
+        if status.sent > sent:  # a transfer that keeps failing at the same point is no progress
+            sent, progressed_at = status.sent, now()
+        if now() - progressed_at > (_STALL_TIMEOUT if status.problem else _SILENT_TIMEOUT):
+            raise OSError(f"the standby on {record.standby} is not current: {status.problem or 'it does not respond'}")
+        if now() - printed_at >= _PROGRESS_INTERVAL:
+            printed_at = now()
+            _print(Progress(sent=status.sent))
+        sleep(_POLL_INTERVAL)

@@ -1,0 +1,107 @@
+"""Bring a host's image in line with a newer `StandbyRecord`.
+
+Data is deleted only if the other host is known to have it. Everything else becomes an old copy. A missing record is no
+instruction: the host continues with the one that it has stored.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from ..protocol.standby import ImageState, Role, StandbyRecord
+from . import btrfs, contents
+from .image import Image
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Transition:
+    """What a host does for a new record.
+
+    Attributes:
+        promotes: Whether its copy becomes `live`.
+        demotes: Whether it gives up `live`.
+        dropped: The volumes that it no longer has.
+        retains_dropped: Whether they become old copies.
+        linked: The volumes that get a symlink, even if a directory is in its place.
+    """
+
+    promotes: bool = False
+    demotes: bool = False
+    dropped: frozenset[str] = frozenset()
+    retains_dropped: bool = True
+    linked: frozenset[str] = frozenset()
+
+
+def plan_transition(state: ImageState, record: StandbyRecord, host: str, *, has_live: bool) -> Transition | None:
+    """Return the steps to `record`, or None if it is not newer. Raises OSError if the host would continue from old data."""
+    stored, role = state.record, record.role_of(host)
+    if record.generation <= stored.generation:
+        return None
+    stays_active = role is Role.ACTIVE and stored.role_of(host) is Role.ACTIVE
+    promotes = role is Role.ACTIVE and not (has_live or stays_active) and bool(record.volumes)
+    if promotes and not (state.copy and 0 < record.promote_from <= state.copy.sequence):
+        raise OSError(f"{host} cannot become the active host, because it has no current copy")
+    before = frozenset(() if stored.role_of(host) is Role.NONE else stored.volumes)
+    after = frozenset(() if role is Role.NONE else record.volumes)
+    has_missed_one = record.generation > stored.generation + 1  # it may have asked to retain them
+    return Transition(
+        promotes=promotes,
+        demotes=has_live and role is not Role.ACTIVE,
+        dropped=before - after,
+        retains_dropped=record.retains_copies or has_missed_one or (has_live and role is Role.ACTIVE),
+        # On the active host, a directory in place of a symlink is a volume that has left the image.
+        linked=frozenset() if stays_active else after,
+    )
+
+
+def apply_record(image: Image, record: StandbyRecord, host: str) -> list[str]:
+    """Apply the record if it is newer, and return the new old copies. Safe to repeat. The caller holds the lock.
+
+    Raises:
+        OSError: A step failed. The previous record stays stored.
+    """
+    state, retained = image.read_state(), []
+    if not (steps := plan_transition(state, record, host, has_live=image.live.exists())):
+        return []
+    copy = state.copy if state.copy and image.has_snapshot(state.copy) else None
+    if steps.demotes:
+        btrfs.sync(image.root)
+        if copy and not image.has_changed_since(copy):  # the other host has confirmed exactly this state
+            btrfs.delete(image.live)
+        else:
+            retained += contents.retire_live(image)
+    if steps.retains_dropped and not retained and (image.live.exists() or copy):
+        source = image.path_of(copy) if copy and not image.live.exists() else image.live
+        retained += contents.retain(image, source, steps.dropped)
+    for name in steps.dropped:
+        contents.drop(image, name)
+    if steps.promotes:
+        if not copy or not contents.list_volumes(image.path_of(copy)).issuperset(record.volumes):
+            raise OSError(f"{host} cannot become the active host, because its copy lacks a volume")
+        btrfs.snapshot(image.path_of(copy), image.live, read_only=False)
+    for name in sorted(steps.linked):
+        retained += contents.link(image, name)
+    if record.role_of(host) is Role.NONE:
+        copy = None
+    image.write_state(replace(state, record=record, copy=copy))
+    if copy is None:
+        image.delete_snapshots(keep=None)
+    return retained
+
+
+def dissolve(image: Image) -> None:
+    """Replace everything in the image with plain directories, and delete it. A standby's copy becomes old copies."""
+    with image.locked():
+        image.mount()
+        state = image.read_state()
+        contents.finish_commits(image)
+        if state.copy and not image.live.exists():
+            contents.retain(image, image.path_of(state.copy), state.record.volumes)
+            image.write_state(replace(state, copy=None))
+    for name, target in contents.list_links(image).items():
+        if btrfs.is_directory(target):
+            contents.export(image, name)
+        else:
+            (image.volumes_dir / name).unlink()
+    with image.locked():
+        image.destroy()

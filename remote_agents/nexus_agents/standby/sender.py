@@ -1,0 +1,172 @@
+"""Send the changes of `live` to the standby, on the active host."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import socket
+import subprocess
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+from ..common.packet_mark import connect_as_agent
+from ..common.runtime import now, wall_time
+from ..protocol.codec import encode, try_decode
+from ..protocol.standby import STANDBY_PORT, ImageState, Snapshot, StandbyRecord
+from . import btrfs, contents
+from .channel import CHUNK_SIZE, Channel, Reply, Request
+from .image import Image
+
+_CONNECT_TIMEOUT = 4.0  # seconds
+_MAX_BAD_STREAMS = 3  # then everything is sent; incremental streams can fail for good (kdave/btrfs-progs#606)
+_PROGRESS_INTERVAL = 1.0  # seconds
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SenderStatus:
+    """The progress of the agent's sender, for the commands on its host. It is stored in memory, and lasts until a reboot.
+
+    Attributes:
+        copy: What the standby had when it was last equal.
+        equal_since_boot: The `now()` of that moment.
+        equal_at: Its Unix time, or 0 if this standby has never had a copy.
+        sent: The bytes of the current transfer, or of the last one if that has failed.
+    """
+
+    pid: int = 0
+    standby: str = ""
+    generation: int = 0
+    copy: Snapshot | None = None
+    equal_since_boot: float = 0
+    equal_at: float = 0
+    sent: int = 0
+    problem: str = ""
+
+
+def read_status(image: Image) -> SenderStatus:
+    """Return what the image's agent has last stored."""
+    with suppress(FileNotFoundError):
+        return try_decode(SenderStatus, (image.runtime_dir / f"{image.app}.json").read_bytes()) or SenderStatus()
+    return SenderStatus()
+
+
+class Sender:
+    """Copies one image. Only `interrupt` and `status` may be used by other threads."""
+
+    def __init__(self, image: Image, port: int = STANDBY_PORT) -> None:
+        self._image, self._port = image, port
+        self._channel: Channel | None = None
+        self._bad_streams = 0
+        self.status = read_status(image)
+        self._update(pid=os.getpid())
+
+    def run_cycle(self, state: ImageState) -> bool:
+        """Make the standby's copy equal to `live` as it is now. Return whether that has succeeded; `status` says why not."""
+        record, started, started_at = state.record, now(), wall_time()
+        if (self.status.standby, self.status.generation) != (record.standby, record.generation):
+            self.close()
+            if self.status.standby != record.standby:
+                self._update(equal_at=state.copy.at if state.copy and not self.status.standby else 0, problem="")
+        self._update(standby=record.standby, generation=record.generation)
+        try:
+            copy = self._copy(record)
+        except OSError as error:
+            self.close()
+            self._update(problem=error.strerror or str(error) or type(error).__name__)
+            return False
+        self._update(copy=copy, equal_since_boot=started, equal_at=started_at, sent=0, problem="")
+        return True
+
+    def interrupt(self) -> None:
+        """End the transfer that is in progress, if there is one."""
+        if channel := self._channel:
+            channel.interrupt()
+
+    def close(self) -> None:
+        if self._channel:
+            self._channel.close()
+        self._channel = None
+
+    def _copy(self, record: StandbyRecord) -> Snapshot:
+        image, request = self._image, Request(app=self._image.app, generation=record.generation)
+        channel = self._connect(record)
+        channel.send(request)
+        remote = self._receive_copy(channel)
+        base = remote if remote and image.has_snapshot(remote) and self._bad_streams < _MAX_BAD_STREAMS else None
+        btrfs.sync(image.root)
+        with image.locked():
+            self._keep_only(record, base)
+            if missing := set(record.volumes) - contents.list_volumes(image.live):
+                raise OSError(f"{record.active} has no data for {min(missing)}")  # the standby's may be the only copy
+            if base and not image.has_changed_since(base):
+                return base
+            btrfs.require_no_nested_subvolume(image.live)
+            sequence = max(remote.sequence if remote else 0, self.status.copy.sequence if self.status.copy else 0) + 1
+            snapshot = Snapshot(sequence=sequence, token=secrets.token_hex(8), at=wall_time())
+            btrfs.snapshot(image.live, image.path_of(snapshot), read_only=True)
+        try:
+            channel.send(replace(request, snapshot=snapshot))
+            with suppress(ConnectionError):  # the reply has the reason
+                self._send_stream(channel, snapshot, base)
+            if self._receive_copy(channel) != snapshot:
+                raise OSError("the standby has not stored the copy")
+            base, self._bad_streams = snapshot, 0
+        finally:
+            with image.locked():
+                self._keep_only(record, base)
+        return snapshot
+
+    def _keep_only(self, record: StandbyRecord, copy: Snapshot | None) -> None:
+        """Record the snapshot that both hosts have, and delete the others. The caller holds the lock."""
+        state = self._image.read_state()
+        if state.record != record:
+            raise OSError("the hosts have changed")
+        if state.copy != copy:
+            self._image.write_state(replace(state, copy=copy))
+        self._image.delete_snapshots(keep=copy)
+
+    def _connect(self, record: StandbyRecord) -> Channel:
+        if self._channel is None:
+            connection = socket.socket()
+            try:
+                connection.bind((record.addresses[record.active], 0))
+                connect_as_agent(connection, (record.addresses[record.standby], self._port), _CONNECT_TIMEOUT)
+            except OSError as error:
+                connection.close()
+                raise OSError(f"cannot connect to it ({error.strerror or error})") from error
+            self._channel = Channel(connection)
+        return self._channel
+
+    def _receive_copy(self, channel: Channel) -> Snapshot | None:
+        reply = channel.receive(Reply)
+        self._bad_streams += reply.is_bad_stream
+        if reply.error:
+            raise OSError(reply.error)
+        return reply.copy
+
+    def _send_stream(self, channel: Channel, snapshot: Snapshot, base: Snapshot | None) -> None:
+        parent = ["-p", str(self._image.path_of(base))] if base else []
+        argv, pipe = ["btrfs", "send", "--quiet", *parent, str(self._image.path_of(snapshot))], subprocess.PIPE
+        sent, stored_at = 0, now()
+        with subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=pipe, stderr=pipe, env=btrfs.ENVIRONMENT) as process:
+            assert process.stdout is not None  # noqa: S101
+            try:
+                while chunk := process.stdout.read(CHUNK_SIZE):
+                    channel.send_chunk(chunk)
+                    sent += len(chunk)
+                    if now() - stored_at >= _PROGRESS_INTERVAL:
+                        stored_at = now()
+                        self._update(sent=sent)
+                errors = process.communicate()[1]
+            finally:
+                process.kill()
+        if process.returncode:
+            self._bad_streams += 1
+            raise OSError(f"btrfs send: {btrfs.last_error(errors.decode(errors='replace'))}")
+        channel.send_chunk(b"")
+
+    def _update(self, **changes: object) -> None:
+        self.status = replace(self.status, **changes)  # type: ignore[arg-type]
+        file = self._image.runtime_dir / f"{self._image.app}.json"
+        file.with_suffix(".new").write_bytes(encode(self.status))
+        file.with_suffix(".new").replace(file)

@@ -1,0 +1,142 @@
+"""bench.standby: the age of a standby's copy, its cost for a database, and its cost while idle."""
+
+from __future__ import annotations
+
+import json
+import re
+import tempfile
+import time
+from pathlib import Path
+from statistics import median
+
+from fabfile.common.errors import NexusError
+from fabfile.lab.compose import ORACLE_NODE
+from tests.bench.harness import machine
+from tests.bench.harness.measure import Progress
+from tests.bench.harness.report import format_number, goal_line, table
+from tests.bench.lab.replace import new_lab
+from tests.e2e.support.lab import Lab, eventually
+from tests.e2e.support.standby import DIRECTORY, SECONDS, Site
+
+_FILES, _FILE_SIZE = 100_000, 10_000
+_SAMPLE_PERIOD = 30.0  # seconds, for the age and for the idle cost
+_IMAGE = f"{DIRECTORY}/.standby/default"
+_FILL = f"""
+import os
+for number in range({_FILES}):
+    os.makedirs(directory := f"{DIRECTORY}/media/{{number // 1000}}", exist_ok=True)
+    with open(f"{{directory}}/{{number}}", "wb") as file:
+        file.write(os.urandom({_FILE_SIZE}))
+"""
+_WRITE = f"while sleep 0.1; do head -c 100000 /dev/urandom >{DIRECTORY}/media/new-$$(date +%s%N); done"
+_MARIADB = """
+set -e
+mariadb-install-db --no-defaults --user=root --datadir={directory} >/dev/null 2>&1
+mariadbd --no-defaults --user=root --datadir={directory} --socket=/run/bench.sock --skip-networking >/dev/null 2>&1 &
+until mariadb-admin --socket=/run/bench.sock ping >/dev/null 2>&1; do sleep 0.2; done
+mariadb-slap --socket=/run/bench.sock --concurrency=8 --number-of-queries={queries} --auto-generate-sql \
+  --auto-generate-sql-load-type=write --auto-generate-sql-add-autoincrement
+kill $! && wait
+rm -r {directory}
+"""
+_QUERIES = 40_000
+_NOTES = f"""
+- The volume has {_FILES:,} files of {_FILE_SIZE // 1000} kB. The age is read on the standby, while the active host
+  writes ten files of 100 kB per second.
+- MariaDB commits single rows from eight clients, as fast as it can. The rounds alternate their order. Both hosts share one
+  machine's cores and disk, so the standby's work slows down the active host.
+- The idle cost is that of the agent, its programs and the receiver, on both hosts together.
+"""
+
+
+def measure(runs: int, progress: Progress, *, clouds: bool) -> tuple[list[str], bool]:
+    """Return the parts of the Markdown section, and whether all goals are met. Raises NexusError if a step fails."""
+    try:
+        with tempfile.TemporaryDirectory() as work, new_lab(Path(work), progress, clouds=clouds) as lab:
+            active, standby = _deploy(lab, clouds=clouds)
+            progress("bench.standby: measuring the age of the copy")
+            ages = _measure_ages(lab, active, standby)
+            progress("bench.standby: measuring the idle cost")
+            percent, written = _measure_idle(lab, active, standby)
+            progress("bench.standby: comparing MariaDB with a plain volume")
+            rates = _measure_mariadb(lab, active, 0 if clouds else runs)
+    except AssertionError as error:
+        raise NexusError(f"bench.standby failed: {error}") from error
+    rows = [
+        ["age of the copy", "seconds, median", format_number(median(ages))],
+        ["age of the copy", "seconds, maximum", format_number(max(ages))],
+        ["idle", "percent of a core", format_number(percent)],
+        ["idle", "bytes written", str(written)],
+    ]
+    for number, (plain, with_standby) in enumerate(rates, 1):
+        label = f"round {number}: {with_standby:.0f} and {plain:.0f} commits per s"
+        rows.append(["MariaDB, standby and plain", label, format_number(with_standby / plain)])
+    goals = [
+        goal_line("the copy's maximum age, in seconds", 10, max(ages), more_is_better=False),
+        goal_line("the idle cost, in percent of a core", 1, percent, more_is_better=False),
+        goal_line("the bytes written while idle", 0, written, more_is_better=False),
+    ]
+    parts = [f"{machine.size()}.\n", table(("what", "measure", "result"), rows), "".join(f"{g.rstrip()}\n" for g in goals)]
+    return [*parts, _NOTES], max(ages) <= 10 and percent <= 1 and not written
+
+
+def _deploy(lab: Lab, *, clouds: bool) -> tuple[str, str]:
+    """Deploy the site, and return the active host and the standby. With clouds, they are in different ones."""
+    site = Site(lab)
+    site.use_three_servers(("w1", ORACLE_NODE, "w2") if clouds else ("m1", "w1", "w2"))
+    site.configure()
+    lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=2 * SECONDS)
+    standby = site.standby()
+    return standby["active"], standby["host"]
+
+
+def _read_age(lab: Lab, standby: str) -> float:
+    return float(time.time() - json.loads(lab.run(standby, f"cat {_IMAGE}/mnt/state.json"))["copy"]["at"])
+
+
+def _measure_ages(lab: Lab, active: str, standby: str) -> list[float]:
+    lab.run(active, "python3 -", stdin=_FILL)
+    filled_at, ages = time.monotonic(), []
+    lab.run(active, f"systemd-run --unit bench-writer sh -c '{_WRITE}'")
+    try:
+        eventually(lambda: _read_age(lab, standby) < min(5, time.monotonic() - filled_at), 4 * SECONDS)
+        deadline = time.monotonic() + _SAMPLE_PERIOD
+        while time.monotonic() < deadline:
+            ages.append(_read_age(lab, standby))
+            time.sleep(0.2)
+    finally:
+        lab.run(active, "systemctl stop bench-writer")
+    return ages
+
+
+def _read_counters(lab: Lab, hosts: tuple[str, str]) -> tuple[float, int]:
+    """Return the CPU seconds of the standby's processes with their children, and the bytes written to the images."""
+    ticks = "awk '{ sum += $14 + $15 + $16 + $17 } END { print sum }'"
+    processes = f"for pid in $(pgrep -f 'pyz (standby-agen[t]|receive-standb[y])'); do cat /proc/$pid/stat; done | {ticks}"
+    sectors = f"awk '{{ print $7 }}' /sys/block/$(basename $(findmnt -nvo SOURCE {_IMAGE}/mnt))/stat"
+    return sum(int(lab.run(h, processes)) for h in hosts) / 100, 512 * sum(int(lab.run(h, sectors)) for h in hosts)
+
+
+def _measure_idle(lab: Lab, active: str, standby: str) -> tuple[float, int]:
+    pair = active, standby
+    eventually(lambda: _read_age(lab, standby) > 40, SECONDS)  # btrfs frees deleted snapshots within 30 s
+    before = _read_counters(lab, pair)
+    time.sleep(_SAMPLE_PERIOD)
+    after = _read_counters(lab, pair)
+    return 100 * (after[0] - before[0]) / _SAMPLE_PERIOD, after[1] - before[1]
+
+
+def _measure_mariadb(lab: Lab, host: str, runs: int) -> list[tuple[float, float]]:
+    """Return the commits per second of each round, in a plain directory and in a standby volume."""
+
+    def rate(directory: str) -> float:
+        output = lab.run(host, _MARIADB.format(directory=directory, queries=_QUERIES))
+        return _QUERIES / float(re.findall(r"Average number of seconds to run all queries: ([\d.]+)", output)[0])
+
+    if runs:
+        lab.run(host, "apt-get update -qq && apt-get install -qq --no-install-recommends mariadb-server </dev/null")
+    directories, rounds = (f"{DIRECTORY}/plain", f"{DIRECTORY}/thumbs/mariadb"), []
+    for number in range(runs):
+        rates = {directory: rate(directory) for directory in (directories[::-1] if number % 2 else directories)}
+        rounds.append((rates[directories[0]], rates[directories[1]]))
+    return rounds

@@ -1,0 +1,121 @@
+"""Three servers with a site that stores numbered uploads in two standby volumes, and clients that record its answers."""
+
+from __future__ import annotations
+
+import json
+import threading
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from http.client import HTTPException
+from itertools import count
+from typing import Any
+
+import yaml
+
+from fabfile.chaos.runner.load import LoadTarget, fetch, make_tls_context
+from fabfile.lab import compose
+from tests.e2e.support.lab import Lab, eventually, service_lines
+
+SERVERS = ("m1", "w1", "w2")
+VOLUMES = ("media", "thumbs")
+DIRECTORY = "/var/lib/nexus-volumes"
+SECONDS = 150
+_DOMAIN = "uploads.lab.test"
+_ADDRESSES = [node.ssh for node in compose.NODES if node.name in SERVERS]
+_NUMBERS = count()
+# It never syncs, as most applications do not. A load balancer may repeat a GET.
+_SERVER = """
+import http.server, os
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        if number := self.path.removeprefix("/upload/").strip("/"):
+            for directory in ("/srv/media", "/srv/thumbs"):
+                with open(f"{directory}/{number}.upload", "w") as file:
+                    file.write(number * 100)
+        self.send_response(200)
+        self.end_headers()
+    def log_message(self, *_): pass
+http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
+"""
+
+
+@dataclass
+class Uploads:
+    """The monotonic time at which each upload was acknowledged, by number."""
+
+    acknowledged: dict[int, float] = field(default_factory=dict)
+
+    def wait_for_more(self) -> None:
+        goal = len(self.acknowledged) + 20
+        eventually(lambda: len(self.acknowledged) >= goal, SECONDS)
+
+
+@contextmanager
+def uploading() -> Iterator[Uploads]:
+    """Send numbered uploads to every load balancer while the block runs."""
+    uploads, stopped = Uploads(), threading.Event()
+
+    def send(address: str) -> None:
+        while not stopped.wait(0.1):
+            target = LoadTarget(address, _DOMAIN, f"/upload/{(number := next(_NUMBERS))}")
+            with suppress(OSError, HTTPException):
+                if fetch(target, make_tls_context(target))[0] == 200:
+                    uploads.acknowledged[number] = time.monotonic()
+
+    with ThreadPoolExecutor(len(_ADDRESSES)) as pool:
+        clients = pool.map(send, _ADDRESSES)
+        try:
+            uploads.wait_for_more()
+            yield uploads
+            uploads.wait_for_more()
+        finally:
+            stopped.set()
+        list(clients)
+
+
+@dataclass(frozen=True)
+class Site:
+    """The service `web` with VOLUMES, on a cluster of SERVERS that have all roles."""
+
+    lab: Lab
+
+    def use_three_servers(self, names: Sequence[str] = SERVERS) -> None:
+        """Rewrite hosts.yml of a lab that is not deployed yet."""
+        inventory = yaml.safe_load(self.lab.inventory.read_text())
+        hosts = {name: inventory["hosts"][name] | {"roles": ["manager", "worker", "loadbalancer"]} for name in names}
+        self.lab.inventory.write_text(json.dumps(inventory | {"hosts": hosts, "backups": {"near": {"host": names[0]}}}))
+
+    def configure(self, *, standby: bool = True, **others: Mapping[str, Any]) -> None:
+        """Write services.yml."""
+        backup = {"every": "1d", "keep": "7d"}
+        volumes = [{"source": name, "target": f"/srv/{name}", "standby": standby, "backup": backup} for name in VOLUMES]
+        command = ["python3", "-c", f"exec({_SERVER!r})"]
+        web = {"command": command, "port": 8080, "domain": _DOMAIN, "check": {"http": "/"}, "volumes": volumes}
+        self.lab.inventory.with_name("services.yml").write_text(f"services:\n{service_lines({'web': web, **others})}")
+
+    def standby(self) -> dict[str, Any]:
+        """Return what `status` reports."""
+        [standby] = self.lab.status()["standbys"]
+        return dict(standby)
+
+    def hosts(self) -> tuple[str, str, str]:
+        """Return the active host, the standby and the third server."""
+        standby = self.standby()
+        [third] = set(SERVERS) - {standby["active"], standby["host"]}
+        return standby["active"], standby["host"], third
+
+    def stored(self, host: str, *names: str) -> set[int]:
+        """Return the uploads that are complete in all these directories among the host's volumes."""
+        listings = (self.lab.run(host, f"cd {DIRECTORY}/{name}/ && find . -name '*.upload' -size +0") for name in names)
+        return set.intersection(*({int(path[2:].partition(".")[0]) for path in text.split()} for text in listings))
+
+    def missing(self, uploads: Uploads) -> set[int]:
+        """Return the acknowledged uploads that the active host lacks."""
+        return uploads.acknowledged.keys() - self.stored(self.hosts()[0], *VOLUMES)
+
+    def old_copies(self, host: str, name: str) -> list[str]:
+        """Return the names of a volume's old copies on the host."""
+        return self.lab.run(host, f"cd {DIRECTORY} && ls -d {name}.*", check=False).split()

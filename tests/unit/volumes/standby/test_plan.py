@@ -1,0 +1,133 @@
+"""The plans for standby volumes, from services.yml to the choice of hosts and the kind of a move."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from fabfile.common.errors import InputError, RefusedError
+from fabfile.config.model.service import Services
+from fabfile.config.services.parser import parse_services
+from fabfile.placement.capacity import Workload
+from fabfile.placement.outages import unmovable_services
+from fabfile.volumes.model import Placement
+from fabfile.volumes.standby.hosts import HostImage, Requirement, Storage
+from fabfile.volumes.standby.move import MoveKind, plan_standby_move
+from fabfile.volumes.standby.plan import StandbyState, plan_standby
+from nexus_agents.protocol.network import ClusterHost
+from nexus_agents.protocol.standby import ImageState, Snapshot, StandbyRecord, StandbyReport, evaluate_standby
+
+DATA = "{source: data, target: /data, standby: true}"
+HOSTS = {f"w{n}": ClusterHost(address=f"10.9.{n}.1", roles=("worker",)) for n in (1, 2, 3)}
+RECORD = StandbyRecord(
+    generation=4, active="w1", standby="w2", addresses={"w1": "10.9.1.1", "w2": "10.9.2.1"}, volumes=("data",)
+)
+EMPTY = HostImage(usable=10 << 30)
+PLAIN = replace(EMPTY, volumes={"data": Storage.PLAIN}, sizes={"data": 1 << 30})
+STANDBY = replace(
+    EMPTY, exists=True, is_running=True, state=ImageState(record=RECORD, copy=Snapshot(sequence=7, token="0" * 16, at=100))
+)
+ACTIVE = replace(STANDBY, volumes={"data": Storage.IMAGE}, sizes={"data": 0})
+
+
+def parse(service: str, more: str = "", environment: str = "") -> Services:
+    return parse_services(f"services:\n  web: {{{service}}}\n{more}", Path("services.yml"), environment=environment)
+
+
+def make_state(record: StandbyRecord = RECORD, *, dead: str = "", **images: HostImage) -> StandbyState:
+    spec = parse(f"image: web, volumes: [{DATA}]").service("web").spec()
+    workload = Workload(hosts=HOSTS, specs={"web": spec}, dead=frozenset(dead.split()))
+    return StandbyState(app="default", record=record, images=images, workload=workload)
+
+
+@pytest.mark.parametrize(
+    ("service", "error"),
+    [
+        (f"postgres: 17, volumes: [{DATA}]", "with `postgres`"),
+        (f"image: web, replicas: all, volumes: [{DATA}]", "with `replicas: all`"),
+        (f"image: web, volumes: [{DATA}, 'cache:/cache']", "cache needs `standby: true` too"),
+        ("image: web, volumes: [{source: data, target: /data, shared: true, standby: true}]", "not shared"),
+        ("image: web, volumes: [{source: /srv, target: /data, standby: true}]", "named volume"),
+    ],
+)
+def test_invalid_combinations_are_refused(service: str, error: str) -> None:
+    with pytest.raises(InputError, match=error):
+        parse(service)
+
+
+def test_environment_does_not_inherit_the_key() -> None:
+    service, environments = f"image: web, volumes: [{DATA}]", "environments:\n  staging: {}\n"
+    assert [s.standby_volumes for s in parse(service, environments)] == [("data",)]
+    assert [s.standby_volumes for s in parse(service, environments, "staging")] == [()]
+
+
+def test_existing_volume_stays_and_gets_a_suitable_standby() -> None:
+    no_btrfs = replace(EMPTY, lacks=frozenset({Requirement.BTRFS}))
+    state = make_state(StandbyRecord(), w1=no_btrfs, w2=PLAIN, w3=replace(EMPTY, lacks=frozenset({Requirement.PACKAGE})))
+    plan = plan_standby(state, ["data"])
+    assert (plan.active, plan.standby, plan.installs, list(plan.converted)) == ("w2", "w3", ("w3",), ["data"])
+
+
+@pytest.mark.parametrize(
+    ("images", "error"),
+    [
+        ({"w1": PLAIN}, "w2: it is unavailable"),
+        ({"w1": PLAIN, "w2": replace(EMPTY, usable=1 << 30)}, "w2: it can spare"),
+        ({"w1": replace(PLAIN, usable=1 << 30), "w2": EMPTY}, "w1 cannot store"),
+        ({"w1": PLAIN, "w2": replace(EMPTY, lacks=frozenset({Requirement.LOOP}))}, "no loop devices"),
+        ({"w1": replace(PLAIN, volumes={"data": Storage.OTHER}), "w2": EMPTY}, "mount point"),
+        ({"w1": PLAIN, "w2": replace(EMPTY, volumes={"logs": Storage.PLAIN}, sizes={"logs": 1})}, "must be on one host"),
+    ],
+)
+def test_unsuitable_hosts_are_refused(images: dict[str, Any], error: str) -> None:
+    with pytest.raises(RefusedError, match=error):
+        plan_standby(make_state(StandbyRecord(), **images), ["data", "logs"])
+
+
+def test_volume_whose_data_is_missing_is_not_created_empty() -> None:
+    state = replace(make_state(StandbyRecord(), w1=EMPTY, w2=EMPTY), awaiting_data=frozenset({"data"}))
+    assert not plan_standby(state, ["data"]).has_changes
+    with pytest.raises(RefusedError, match="its standby may have"):
+        plan_standby(make_state(w1=EMPTY, w2=STANDBY), ["data"])
+
+
+def test_standby_that_is_down_stays_and_one_that_has_left_is_replaced() -> None:
+    state = replace(make_state(dead="w2", w1=ACTIVE, w3=EMPTY), placements={"data": Placement("data", "w1")})
+    assert not plan_standby(state, ["data"]).has_changes
+    without = replace(state.workload, hosts={name: HOSTS[name] for name in ("w1", "w3")})
+    assert plan_standby(replace(state, workload=without), ()).standby == "w3"
+
+
+def test_outdated_record_needs_the_operator_to_name_the_current_host() -> None:
+    state = make_state(replace(RECORD, generation=3, active="w2", standby="w1"), w1=ACTIVE, w2=STANDBY)
+    with pytest.raises(RefusedError, match="outdated"):
+        plan_standby(state, ["data"])
+    with pytest.raises(RefusedError, match="outdated"):
+        plan_standby_move(state, "w2")
+    assert plan_standby_move(state, "w1").kind is MoveKind.ADOPT
+
+
+def test_copy_is_promoted_only_if_the_active_host_is_dead_and_as_a_risk() -> None:
+    assert plan_standby_move(make_state(w1=ACTIVE, w2=STANDBY), "w2").risks(now=400) == ()
+    with pytest.raises(RefusedError, match="is alive in the cluster"):
+        plan_standby_move(make_state(w2=STANDBY), "w2")
+    with pytest.raises(RefusedError, match="has no copy"):
+        plan_standby_move(make_state(dead="w1", w2=STANDBY, w3=EMPTY), "w3")
+    [risk] = plan_standby_move(make_state(dead="w1", w2=STANDBY), "w2").risks(now=400)
+    assert (risk.id, "5 min ago" in risk.message) == ("stale-copy:default", True)
+
+
+def test_drain_needs_no_downtime_unless_the_standby_is_down() -> None:
+    workload = make_state().workload
+    assigned = {"w1": {"web": workload.specs["web"]}}
+    workload = replace(workload, standbys={"default": RECORD}, volume_hosts={"data": "w1"}, assignments=assigned)
+    assert unmovable_services(workload, "w1") == []
+    assert [impact.service for impact in unmovable_services(replace(workload, dead=frozenset({"w2"})), "w1")] == ["web"]
+
+
+def test_age_grows_once_the_active_host_stops_reporting() -> None:
+    report = StandbyReport(standby="w2", at=1000, equal_at=997)
+    assert [evaluate_standby("shop", RECORD, report, now).age for now in (1020, 1200)] == [3, 203]
