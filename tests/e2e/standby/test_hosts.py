@@ -1,0 +1,67 @@
+"""New standby volumes with a container, on small disks that fill up, and on hosts that leave the cluster."""
+
+from __future__ import annotations
+
+import pytest
+
+from fabfile.lab.demo_services import BUILD_SCRIPT, DEMO_IMAGE
+from tests.e2e.support.lab import Lab, eventually, service_hosts
+from tests.e2e.support.standby import DIRECTORY, SECONDS, SERVERS, Site, uploading
+
+BOXED = {"image": DEMO_IMAGE, "port": 8081, "volumes": [{"source": "queue", "target": "/queue", "standby": True}]}
+_FILL = f"fallocate -l $(df --output=avail -B1 {DIRECTORY} | tail -n 1) {DIRECTORY}/.ballast"
+
+
+@pytest.fixture(scope="module")
+def site(fresh_lab: Lab) -> Site:
+    """Each disk leaves room for an image of about 1 GB."""
+    site = Site(fresh_lab)
+    site.use_three_servers()
+    site.configure(boxed=BOXED)
+    for host in SERVERS:
+        fresh_lab.run(host, "sh -s", stdin=BUILD_SCRIPT)
+        fresh_lab.run(host, f"mkdir {DIRECTORY} && mount -t tmpfs -o size=1100m,mode=700 disk {DIRECTORY}")
+    fresh_lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=SECONDS)
+    return site
+
+
+def test_full_disks_stop_no_service_and_are_reported(site: Site) -> None:
+    lab, (active, standby, _) = site.lab, site.hosts()
+    with uploading() as uploads:
+        for host in (active, standby):
+            lab.run(host, _FILL)
+            uploads.wait_for_more()
+        lab.run(standby, f"fallocate -l 700M {DIRECTORY}/.standby/default/mnt/ballast")
+        lab.run(active, f"head -c 400M /dev/urandom >{DIRECTORY}/media/large")
+        eventually(lambda: "its disk is full" in (site.standby()["problem"] or ""), SECONDS, site.standby)
+        uploads.wait_for_more()
+        lab.run(active, f"head -c 350M /dev/urandom >{DIRECTORY}/media/larger")
+        eventually(lambda: "almost full" in (site.standby()["problem"] or ""), SECONDS, site.standby)
+        lab.run(active, f"rm {DIRECTORY}/media/large {DIRECTORY}/media/larger {DIRECTORY}/.ballast")
+        lab.run(standby, f"rm {DIRECTORY}/.standby/default/mnt/ballast {DIRECTORY}/.ballast")
+        lab.wait_healthy(SECONDS)
+    assert site.missing(uploads) == set()
+
+
+def test_removing_the_active_host_moves_the_volumes_and_builds_a_new_standby(site: Site) -> None:
+    lab = site.lab
+    if site.hosts()[0] != "w2":  # m1 has the backups
+        lab.inv_ok("volume.move", "queue", "w2", "--yes")
+    _, standby, third = site.hosts()
+    lab.inv_ok("service.exec", "boxed", "--", "/bin/busybox", "touch", "/queue/job")
+    with uploading() as uploads:
+        lab.inv_ok("host.remove", "w2", "--yes", timeout=SECONDS)
+    assert site.hosts()[:2] == (standby, third)
+    assert site.missing(uploads) == set()
+    assert service_hosts(lab, "boxed") == [standby]
+    lab.inv_ok("service.exec", "boxed", "--", "/bin/busybox", "ls", "/queue/job")
+
+
+def test_unused_volume_keeps_its_standby_until_it_is_removed(site: Site) -> None:
+    lab, (active, standby, _) = site.lab, site.hosts()
+    site.configure()
+    lab.deploy_accepting_risks()
+    assert "queue" in site.standby()["volumes"]
+    eventually(lambda: lab.inv("volume.remove", "queue", "--yes").returncode == 0)
+    assert "queue" not in site.standby()["volumes"]
+    assert [lab.run(host, f"ls {DIRECTORY}").split() for host in (active, standby)] == [["media", "thumbs"]] * 2

@@ -1,0 +1,200 @@
+"""Two real btrfs images, with the sender and the receiver between them on loopback addresses."""
+
+from __future__ import annotations
+
+import mmap
+import os
+import shutil
+import socket
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from threading import Thread
+
+import pytest
+
+from nexus_agents.protocol.standby import Snapshot, StandbyRecord
+from nexus_agents.standby import btrfs, contents, receiver
+from nexus_agents.standby.channel import Channel, Reply, Request
+from nexus_agents.standby.image import Image
+from nexus_agents.standby.roles import apply_record, dissolve
+from nexus_agents.standby.sender import Sender
+
+ADDRESSES = {"a": "127.0.8.1", "b": "127.0.8.2"}
+RECORD = StandbyRecord(generation=2, active="a", standby="b", addresses=ADDRESSES, volumes=("data",))
+
+
+@dataclass
+class Pair:
+    images: dict[str, Image]
+    port: int
+
+    def apply(self, record: StandbyRecord, *hosts: str) -> list[str]:
+        return [name for host in hosts or ADDRESSES for name in apply_record(self.images[host], record, host)]
+
+    def send(self, host: str = "a") -> Sender:
+        with closing(Sender(self.images[host], self.port)) as sender:
+            sender.run_cycle(self.images[host].read_state())
+        return sender
+
+    def data(self, host: str) -> Path:
+        return self.images[host].volumes_dir / "data"
+
+    def copy(self, host: str = "b") -> Path:
+        snapshot = self.images[host].read_state().copy
+        assert snapshot
+        return self.images[host].path_of(snapshot) / "data"
+
+    def request(self, source: str, request: Request, stream: bytes = b"") -> Reply:
+        with closing(Channel(socket.create_connection((ADDRESSES["b"], self.port), 10, (source, 0)))) as channel:
+            channel.send(request)
+            with suppress(ConnectionError):
+                for chunk in (stream, b"") if stream else ():
+                    channel.send_chunk(chunk)
+            return channel.receive(Reply)
+
+
+@pytest.fixture
+def pair(tmp_path: Path) -> Iterator[Pair]:
+    """The host `a` is active, and has the empty volume `data`."""
+    if os.geteuid() or not shutil.which("mkfs.btrfs") or "btrfs" not in Path("/proc/filesystems").read_text():
+        pytest.skip("needs root, btrfs and btrfs-progs")
+    images = {host: Image("shop", tmp_path / host, tmp_path / f"run-{host}") for host in ADDRESSES}
+    first = socket.create_server((ADDRESSES["a"], 0))
+    servers = {"a": first, "b": socket.create_server((ADDRESSES["b"], first.getsockname()[1]))}
+
+    def accept(host: str) -> None:
+        with suppress(OSError):
+            while True:
+                receiver.serve(servers[host].accept()[0], lambda app: replace(images[host], app=app))
+
+    try:
+        for host, image in images.items():
+            image.create()
+            image.mount()
+            Thread(target=accept, args=(host,), daemon=True).start()
+        pair = Pair(images, first.getsockname()[1])
+        pair.apply(replace(RECORD, generation=1, volumes=()))
+        contents.stage(images["a"], "data", None)
+        contents.commit(images["a"], "data")
+        pair.apply(RECORD)
+        yield pair
+    finally:
+        for host, image in images.items():
+            servers[host].shutdown(socket.SHUT_RDWR)
+            servers[host].close()
+            image.destroy()
+
+
+def swapped(pair: Pair, **changes: object) -> StandbyRecord:
+    copy = pair.images["b"].read_state().copy
+    assert copy
+    return replace(RECORD, generation=3, active="b", standby="a", promote_from=copy.sequence, **changes)  # type: ignore[arg-type]
+
+
+def test_unsynced_and_mapped_writes_are_copied_and_an_idle_volume_is_not(pair: Pair) -> None:
+    with open(pair.data("a") / "file", "w+b", buffering=0) as file:
+        file.write(b"first")
+        with mmap.mmap(file.fileno(), 5) as mapped:
+            for text in (b"again", b"third"):
+                mapped[:] = text
+                copy = pair.send().status.copy
+                assert (pair.copy() / "file").read_bytes() == text
+    assert pair.send().status.copy == copy
+
+
+def test_confirmed_copy_is_in_the_image_file(pair: Pair, tmp_path: Path) -> None:
+    """`btrfs restore` reads only what has reached the file, which is what a power cut would leave."""
+    (pair.data("a") / "file").write_text("confirmed")
+    pair.send()
+    (restored := tmp_path / "restored").mkdir()
+    btrfs.run("cp", "--sparse=always", pair.images["b"].file, tmp_path / "image")
+    btrfs.run("btrfs", "restore", "--snapshots", tmp_path / "image", restored)
+    assert (restored / pair.copy().relative_to(pair.images["b"].root) / "file").read_text() == "confirmed"
+    assert pair.copy().parent.name.partition("-")[2] in (restored / "state.json").read_text()
+
+
+def test_swapped_roles_continue_incrementally_and_leave_no_old_copy(pair: Pair) -> None:
+    (pair.data("a") / "large").write_bytes(os.urandom(1 << 20))
+    pair.send()
+    assert not pair.data("b").exists()
+    assert pair.apply(swapped(pair)) == []
+    assert not pair.data("a").exists()
+    (pair.data("b") / "new").touch()
+    before = (pair.copy("a") / "large").stat()
+    assert pair.send("b").status.problem == ""
+    assert sorted(os.listdir(pair.copy("a"))) == ["large", "new"]
+    assert (pair.copy("a") / "large").stat().st_ctime_ns == before.st_ctime_ns
+
+
+def test_demoted_host_retains_what_it_has_not_sent(pair: Pair) -> None:
+    pair.send()
+    (pair.data("a") / "unsent").touch()
+    [old] = pair.apply(swapped(pair, retains_copies=True))
+    assert pair.send("b").status.problem == ""
+    contents.delete_unused(pair.images["a"])
+    dissolve(pair.images["a"])
+    assert os.listdir(pair.images["a"].volumes_dir / old) == ["unsent"]
+
+
+def test_copy_that_is_older_than_the_move_is_not_promoted(pair: Pair) -> None:
+    pair.send()
+    with pytest.raises(OSError, match="no current copy"):
+        pair.apply(replace(swapped(pair), promote_from=99), "b")
+
+
+def test_missing_volume_never_overwrites_the_copy(pair: Pair) -> None:
+    (pair.data("a") / "file").touch()
+    pair.send()
+    shutil.rmtree(pair.data("a").resolve())
+    assert "no data" in pair.send().status.problem
+    assert os.listdir(pair.copy()) == ["file"]
+
+
+def test_nested_subvolume_is_reported_instead_of_being_omitted(pair: Pair) -> None:
+    btrfs.run("btrfs", "subvolume", "create", pair.data("a") / "inner")
+    assert "data/inner is a btrfs subvolume" in pair.send().status.problem
+
+
+@pytest.mark.parametrize(
+    ("source", "request_"),
+    [
+        ("127.0.8.3", Request(app="shop", generation=2)),
+        (ADDRESSES["a"], Request(app="shop", generation=1)),
+        (ADDRESSES["a"], Request(app="other", generation=2)),
+        (ADDRESSES["a"], Request(app="../shop", generation=2)),
+    ],
+)
+def test_only_the_active_host_of_the_current_generation_is_served(pair: Pair, source: str, request_: Request) -> None:
+    assert pair.request(source, request_).error
+
+
+def test_stream_cannot_write_outside_the_image(pair: Pair, tmp_path: Path) -> None:
+    """The stream of a real snapshot is changed to create its file through an absolute symlink."""
+    image, snapshot, victim = pair.images["a"], Snapshot(sequence=9, token="0" * 16, at=1), tmp_path / "victim"
+    victim.mkdir()
+    (image.live / "a-link").symlink_to(victim)
+    (image.live / "b-real").mkdir()
+    (image.live / "b-real" / "planted").touch()
+    btrfs.snapshot(image.live, image.path_of(snapshot), read_only=True)
+    stream = subprocess.run(["btrfs", "send", image.path_of(snapshot)], capture_output=True, check=True).stdout
+    forged = with_checksums(stream.replace(b"b-real/planted", b"a-link/planted"))
+    assert forged != stream
+    reply = pair.request(ADDRESSES["a"], Request(app="shop", generation=2, snapshot=snapshot), forged)
+    assert ("a-link/planted" in reply.error, os.listdir(victim)) == (True, []), reply
+
+
+def with_checksums(stream: bytes) -> bytes:
+    """Recompute the CRC-32C of each command. See the send stream format in btrfs's documentation."""
+    result, position = bytearray(stream), 17
+    while position < len(result):
+        end, crc = position + 10 + int.from_bytes(result[position : position + 4], "little"), 0
+        result[position + 6 : position + 10] = bytes(4)
+        for byte in result[position:end]:
+            crc ^= byte
+            for _ in range(8):
+                crc = crc >> 1 ^ (0x82F63B78 if crc & 1 else 0)
+        result[position + 6 : position + 10], position = crc.to_bytes(4, "little"), end
+    return bytes(result)
