@@ -25,7 +25,7 @@ from ..ssh.remote import Remote
 from ..volumes.model import VolumeSurvey, parse_placement
 from ..volumes.standby.hosts import PACKAGE, Requirement, fetch_images
 from ..volumes.standby.operations import StandbyVolumes, apply_plan
-from ..volumes.standby.plan import StandbyPlan, StandbyState, plan_standby
+from ..volumes.standby.plan import DEPLOY_HOLD, StandbyPlan, StandbyState, plan_standby
 from ..volumes.transfer import check_matching_uids
 from .plan.model import DeployPlan
 from .plan.observe import fetch_workload
@@ -45,7 +45,7 @@ def with_standbys(fleet: Fleet, plan: DeployPlan) -> DeployPlan:
     app = application.after.name if application else ""
     wanted = application.services.standby_volumes if application else frozenset()
     others = sorted(name for name, record in records.items() if plan.hosts and record.volumes and name != app)
-    has_own = bool(wanted or records.get(app, StandbyRecord()).volumes)
+    has_own = bool(wanted or records.get(app, StandbyRecord()).active)
     if not (has_own or others):
         return plan
     if (workload := _planned_workload(fleet, plan)) is None:
@@ -58,7 +58,7 @@ def with_standbys(fleet: Fleet, plan: DeployPlan) -> DeployPlan:
         except RefusedError as error:
             print_warnings([f"{error.first_line}; {error.hint}"])
     if application and has_own:
-        mounted = {mount.source for service in application.services for mount in service.volumes}
+        mounted = {mount.source for service in application.services for mount in service.volumes if mount.is_named}
         state = _fetch_state(fleet, plan, workload, app, records.get(app, StandbyRecord()), wanted)
         plans.append(plan_standby(state, wanted, mounted - wanted))
         application = replace(application, standby=plans[-1] if plans[-1].has_changes else None)
@@ -145,4 +145,4 @@ def _open(
     fleet: Fleet, servers: Sequence[Remote], plan: StandbyPlan, specs: Iterable[ServiceSpec], report: Reporter
 ) -> StandbyVolumes:
     survey = VolumeSurvey(specs=tuple(specs))
-    return StandbyVolumes(fleet=fleet, servers=servers, app=plan.app, survey=survey, command="deploy", report=report)
+    return StandbyVolumes(fleet=fleet, servers=servers, app=plan.app, survey=survey, command=DEPLOY_HOLD, report=report)

@@ -117,12 +117,20 @@ def check_removal(removal: Removal) -> None:
 
 
 def _check_volumes(removal: Removal) -> None:
+    workload, name = removal.workload, removal.host.name
+    for record in () if removal.dead or removal.leave_volumes else workload.standbys.values():
+        if record.standby == name and record.active not in workload.hosts.keys() - workload.dead:
+            raise RefusedError(
+                Refusal.HOST_HAS_VOLUMES,
+                f"{name} has the only available copy of {', '.join(record.volumes)}, because {record.active} is down",
+                f"recover {record.active}, or first run inv volume.move {record.volumes[0]} {name}",
+            )
     left = sorted(removal.volumes.keys() - removal.restores.keys())
     if not left or removal.leave_volumes:
         return
     standbys = (record for record in removal.workload.standbys.values() if set(left) & set(record.volumes))
-    if removal.dead and (record := next((record for record in standbys if record.standby), None)):
-        hint = f"continue from the standby's copy: inv volume.move {record.volumes[0]} {record.standby}"
+    if removal.dead and (copied := next((record for record in standbys if record.standby), None)):
+        hint = f"continue from the standby's copy: inv volume.move {copied.volumes[0]} {copied.standby}"
     elif removal.backed_up and not removal.restores:
         hint = f"to restore the newest backup of {', '.join(removal.backed_up)}: --restore"
     elif removal.dead:

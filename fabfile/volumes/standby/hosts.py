@@ -53,6 +53,7 @@ class HostImage:
         is_running: Whether the image's agent is active.
         volumes: The volumes whose data it has. A standby's copy is not listed.
         sizes: Those of the plain directories among them.
+        copied: The volumes that its `copy` has.
     """
 
     usable: int = 0
@@ -63,6 +64,7 @@ class HostImage:
     is_running: bool = False
     volumes: Mapping[str, Storage] = field(default_factory=dict)
     sizes: Mapping[str, int] = field(default_factory=dict)
+    copied: frozenset[str] = frozenset()
 
     @property
     def record(self) -> StandbyRecord:
@@ -91,6 +93,8 @@ def parse_image(lines: Iterable[str]) -> HostImage:
             image = replace(image, used=int(rest))
         elif kind == "running":
             image = replace(image, is_running=True)
+        elif kind == "copied" and image.copy and rest.startswith(f"{image.copy.name} "):
+            image = replace(image, copied=image.copied | {rest.partition(" ")[2]})
         elif kind == "volume":
             name, storage, size = rest.split()
             image = replace(image, volumes={**image.volumes, name: Storage(storage)}, sizes={**image.sizes, name: int(size)})

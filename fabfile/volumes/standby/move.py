@@ -53,6 +53,8 @@ class StandbyMove:
         message = (
             f"the copy of {names} on {self.target} is from {format_second(copy.at)}, {age} ago; later writes are missing"
         )
+        if absent := sorted(set(self.record.volumes) - self.state.images[self.target].copied):
+            message += f". It lacks {', '.join(absent)}, which must be restored from a backup"
         hint = f"if {self.record.active} returns, it retains what it has as an old copy"
         return (DataRisk(RiskKind.STALE_COPY, (self.state.app,), message, hint),)
 
@@ -60,8 +62,8 @@ class StandbyMove:
 def plan_standby_move(state: StandbyState, target: str) -> StandbyMove:
     """Decide how the volumes get to the target. Raises RefusedError if they cannot. This function does no I/O."""
     record = state.record
-    if state.newest_generation > record.generation:
-        return _plan_adoption(state, target)
+    if newest := state.newer_record:
+        return _plan_adoption(state, newest, target)
     if target == record.active:
         if target not in state.images:
             raise _blocked(record, target, "it is unavailable", "inv status")
@@ -76,15 +78,14 @@ def plan_standby_move(state: StandbyState, target: str) -> StandbyMove:
     if record.active not in state.images and record.active in state.workload.hosts.keys() - state.workload.dead:
         problem = f"{record.active} is unreachable from here, but is alive in the cluster and has the current data"
         raise _blocked(record, target, problem, f"fix the connection, or power off {record.active}")
-    if is_new or not state.images[target].copy:
+    if is_new or state.images[target].copied.isdisjoint(record.volumes):
         options = f"inv volume.move {record.volumes[0]} {record.standby}, or " if is_new and record.standby else ""
         problem = f"it has no copy, and {record.active} cannot send one"
         raise _blocked(record, target, problem, f"{options}restore a backup: inv volume.restore NAME --host {target}")
     return StandbyMove(state=state, target=target, kind=MoveKind.PROMOTE)
 
 
-def _plan_adoption(state: StandbyState, target: str) -> StandbyMove:
-    newest = max((image.record for image in state.images.values()), key=lambda record: record.generation)
+def _plan_adoption(state: StandbyState, newest: StandbyRecord, target: str) -> StandbyMove:
     if target not in state.images or state.images[target].record != newest or newest.active not in (target, ""):
         hint = f"inv volume.move {min(newest.volumes)} {newest.active}" if newest.volumes else RUNBOOK
         raise _blocked(state.record, target, "Consul's record is outdated, and another host has the current data", hint)
@@ -130,8 +131,8 @@ def _swap(volumes: StandbyVolumes, move: StandbyMove) -> float:
         install_on_host(volumes.fleet[target], [PACKAGE])
     if target != record.standby:
         volumes.report(f"{target} becomes the standby of {', '.join(record.volumes)} first")
-        addresses = move.state.addresses(record.active, target)
-        record = volumes.change(record, replace(record, standby=target, addresses=addresses, retains_copies=False))
+        addresses = move.state.addresses(record.active, target)  # the former standby retains the only other copy
+        record = volumes.change(record, replace(record, standby=target, addresses=addresses, retains_copies=True))
     volumes.apply(record, (target, record.active))
     flush(source, volumes.app, volumes.report)  # while the services run, so that little remains
     stopped_at = time.monotonic()
@@ -156,10 +157,11 @@ def _promote(volumes: StandbyVolumes, move: StandbyMove) -> None:
             active=move.target,
             standby=standby,
             addresses=state.addresses(move.target, standby),
+            volumes=tuple(name for name in record.volumes if name in state.images[move.target].copied),
             promote_from=copy.sequence if copy else 0,
             retains_copies=True,
         )
-        record = volumes.change(record, promoted, (released(placement, move.target) for placement in held.values()))
+        record = volumes.change(record, promoted, (released(held[name], move.target) for name in promoted.volumes))
     _finish(volumes, record, is_standby_reachable=standby in state.images)
 
 

@@ -26,7 +26,7 @@ from ..model import PERSISTENT_HOLDS, Placement, VolumeSurvey
 from ..store import PlacementStore
 from ..users import VolumeUsers, wait_until_unused
 from .hosts import Storage, apply_on_host, fetch_images, flush, run_standby
-from .plan import StandbyPlan, StandbyState
+from .plan import StandbyPlan, StandbyState, require_current_record
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -123,17 +123,23 @@ class StandbyVolumes:
         placements = (p for p in PlacementStore(self.servers).all().values() if p.name in names)
         self._transact(_put(released(p, p.host)) for p in placements if p.hold not in (None, *PERSISTENT_HOLDS))
 
-    def forget(self, names: Collection[str], *, retain: bool) -> StandbyRecord:
+    def forget(self, names: Collection[str], *, retain: bool, keeps_hosts: bool = False) -> StandbyRecord:
         """Remove volumes from the record, and return the new one. Its reachable hosts apply it at once.
 
         Args:
             retain: Whether the hosts keep what they have of the volumes as old copies.
+            keeps_hosts: Whether they keep their roles even if no volume remains, because others are about to join.
+
+        Raises:
+            RefusedError: A host has a newer record than Consul.
         """
-        before = self.read_record()
-        remotes = (self.fleet[host] for host in before.hosts if host in self.fleet.remotes)
-        hosts = [host for host, image in fetch_images(remotes, self.app, ()).items() if image.exists]
-        record = self.change(before, replace(with_volumes(before, {*before.volumes} - {*names}), retains_copies=retain))
-        self.apply(record, hosts)
+        state = self.fetch_state(Workload(), self.read_record().hosts)
+        require_current_record(state)
+        before = state.record
+        remaining = tuple(name for name in before.volumes if name not in names)
+        after = replace(before, volumes=remaining) if keeps_hosts else with_volumes(before, remaining)
+        record = self.change(before, replace(after, retains_copies=retain))
+        self.apply(record, (host for host, image in state.images.items() if image.exists))
         return record
 
     def wait_until_current(self) -> None:
@@ -195,20 +201,21 @@ def apply_plan(volumes: StandbyVolumes, plan: StandbyPlan, blocked: Collection[s
         if record.generation != plan.before.generation:
             raise OutdatedPlanError(f"the standby volumes of {plan.app}")
         if plan.lost:
-            record = volumes.forget(plan.lost, retain=True)
+            record = volumes.forget(plan.lost, retain=True, keeps_hosts=bool(plan.volumes or plan.exported))
+        volumes.release(plan.released)
         if not (plan.volumes or plan.exported):
             return
-        images = fetch_images((volumes.fleet[host] for host in plan.addresses), plan.app, plan.volumes)
+        images = fetch_images((volumes.fleet[host] for host in plan.addresses), plan.app, ())
         hosts = replace(record, active=plan.active, standby=plan.standby, addresses=plan.addresses, retains_copies=False)
         newest = max((image.record.generation for image in images.values()), default=0)
         record = volumes.change(record, hosts, generation=newest)
         volumes.apply(record, (*(host for host in images if host != plan.active), plan.active))
         if names := (*plan.created, *plan.converted, *plan.exported):
-            with volumes.holding(names, plan.active):
+            with volumes.holding(names, plan.active) as held:
                 _move_data(volumes, plan)
-                record = volumes.change(record, with_volumes(record, plan.volumes))
-                volumes.apply(record, [plan.active])
-            volumes.apply(record, (host for host in images if host != plan.active))
+                placements = (released(placement, plan.active) for placement in held.values())
+                record = volumes.change(record, with_volumes(record, plan.volumes), placements)
+            volumes.apply(record, (plan.active, *images))
 
 
 def _move_data(volumes: StandbyVolumes, plan: StandbyPlan) -> None:
@@ -224,4 +231,5 @@ def _move_data(volumes: StandbyVolumes, plan: StandbyPlan) -> None:
             volumes.run(host, "stage", name, *([name] if name in stored else []))
             volumes.run(host, "commit", name)
     for name in plan.exported:
-        volumes.run(host, "export", name)
+        volumes.run(host, "stage-export", name)
+        volumes.run(host, "commit-export", name)

@@ -16,6 +16,7 @@ from ..model import PERSISTENT_HOLDS, Placement
 from ..risks import DataRisk, RiskKind
 from .hosts import RUNBOOK, HostImage, Requirement, Storage
 
+DEPLOY_HOLD = "deploy"  # the reason of the holds that a deploy sets
 _OBSTACLES = {
     Requirement.BTRFS: "its kernel has no btrfs",
     Requirement.LOOP: "it has no loop devices",
@@ -53,8 +54,11 @@ class StandbyState:
         return {host: self.workload.hosts[host].address for host in hosts if host}
 
     @property
-    def newest_generation(self) -> int:
-        return max([self.record.generation, *(image.record.generation for image in self.images.values())])
+    def newer_record(self) -> StandbyRecord | None:
+        """The newest record of a host, if Consul has an older or a different one, as after the loss of all managers."""
+        newest = max((image.record for image in self.images.values()), key=lambda r: r.generation, default=self.record)
+        is_newer = newest != self.record and newest.generation >= self.record.generation
+        return newest if is_newer and (newest.volumes or self.record.volumes) else None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,6 +71,7 @@ class StandbyPlan:
         created: The new volumes.
         converted: The existing volumes that join, with their sizes in bytes.
         exported: The volumes that become plain directories.
+        released: The volumes that an interrupted deploy has left held.
         repaired: The hosts that keep their role, but whose image or agent is missing.
         installs: The hosts that get btrfs-progs.
     """
@@ -80,6 +85,7 @@ class StandbyPlan:
     created: tuple[str, ...] = ()
     converted: Mapping[str, int] = field(default_factory=dict)
     exported: tuple[str, ...] = ()
+    released: tuple[str, ...] = ()
     repaired: tuple[str, ...] = ()
     installs: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
@@ -108,6 +114,7 @@ class StandbyPlan:
             copy = f", to copy {format_bytes(size)}" if size else ""
             yield f"+ {name} {hosts} (its services stop once{copy})"
         yield from (f"- {name} stays on {self.active}, without a standby (its services stop once)" for name in self.exported)
+        yield from (f"~ {name}: release the hold of an interrupted deploy" for name in self.released)
         if names := ", ".join(name for name in self.volumes if name not in (*self.created, *self.converted)):
             if self.changes_hosts:
                 yield f"~ {names} {hosts}" if self.standby else f"~ {names} on {self.active}, without a standby"
@@ -135,7 +142,8 @@ def plan_standby(state: StandbyState, wanted: Collection[str], unwanted: Collect
     """
     record = state.record
     require_current_record(state)
-    exported = tuple(name for name in record.volumes if name in unwanted)
+    in_image = (name for name in unwanted if state.storage(name, record.active) is Storage.IMAGE)  # it may not have joined
+    exported = tuple(sorted({*in_image, *(name for name in record.volumes if name in unwanted)}))
     if record.volumes and record.active not in state.images.keys() & state.workload.hosts.keys():
         if exported or not set(wanted) <= set(record.volumes):
             problem = f"{record.active}, the host of {', '.join(record.volumes)}, is unavailable"
@@ -143,9 +151,10 @@ def plan_standby(state: StandbyState, wanted: Collection[str], unwanted: Collect
         return StandbyPlan(
             app=state.app, before=record, active=record.active, standby=record.standby, addresses=record.addresses
         )
-    lost = _lost_volumes(state)
+    lost = _lost_volumes(state, exported)
     kept = [name for name in record.volumes if name not in lost]
     created, hosts, waiting = _locate_joining(state, [name for name in sorted(wanted) if name not in kept])
+    held = {name for name, placement in state.placements.items() if placement.hold == DEPLOY_HOLD}
     plan = StandbyPlan(
         app=state.app,
         before=record,
@@ -153,15 +162,17 @@ def plan_standby(state: StandbyState, wanted: Collection[str], unwanted: Collect
         created=created,
         converted={name: state.images[host].sizes[name] for name, host in hosts.items()},
         exported=tuple(name for name in exported if name not in lost),
+        released=tuple(sorted(held.intersection((*record.volumes, *wanted, *unwanted)) - {*created, *hosts, *exported})),
         warnings=tuple(f"{name} gets its standby with the first deploy after its data is restored" for name in waiting),
     )
     if not (plan.volumes or plan.exported):
         return plan
-    hosts = dict.fromkeys(kept, record.active) | hosts
+    hosts = dict.fromkeys((*kept, *plan.exported), record.active) | hosts
     plan = replace(plan, active=_common_host(hosts) if hosts else _choose_active(state, plan))
     if plan.created or plan.converted:
         _require_room(state, plan.active, sum(plan.converted.values()))
-    if plan.exported and state.images[plan.active].usable < state.images[plan.active].used and not plan.volumes:
+    is_copied = all(state.storage(name, plan.active) is Storage.IMAGE for name in plan.exported)
+    if is_copied and not plan.volumes and state.images[plan.active].usable < state.images[plan.active].used:
         problem = f"{plan.active} has too little free space for a plain copy of {', '.join(plan.exported)}"
         raise RefusedError(Refusal.STANDBY_UNSUPPORTED, problem, "free up space; nothing was changed")
     return _with_standby(state, plan)
@@ -169,10 +180,7 @@ def plan_standby(state: StandbyState, wanted: Collection[str], unwanted: Collect
 
 def require_current_record(state: StandbyState) -> None:
     """Raise RefusedError if a host has a newer record than Consul, as after the restore of a snapshot."""
-    if state.newest_generation > state.record.generation:
-        newest = max((image.record for image in state.images.values()), key=lambda record: record.generation)
-        if not (newest.volumes or state.record.volumes):
-            return
+    if newest := state.newer_record:
         name = min(newest.volumes or state.record.volumes)
         raise RefusedError(
             Refusal.VOLUME_AMBIGUOUS,
@@ -181,10 +189,12 @@ def require_current_record(state: StandbyState) -> None:
         )
 
 
-def _lost_volumes(state: StandbyState) -> tuple[str, ...]:
+def _lost_volumes(state: StandbyState, exported: Collection[str]) -> tuple[str, ...]:
     """Return the volumes that are in the record, but not in the active host's image. Raises RefusedError."""
     record = state.record
-    lost = tuple(name for name in record.volumes if state.storage(name, record.active) is not Storage.IMAGE)
+    finished = {name for name in exported if state.storage(name, record.active) is Storage.PLAIN}
+    outside = (name for name in record.volumes if state.storage(name, record.active) is not Storage.IMAGE)
+    lost = tuple(name for name in outside if name not in finished)
     if lost and state.images[record.active].exists and not state.images[record.active].state:
         problem = f"{record.active} has not mounted the image with {', '.join(lost)}"
         raise RefusedError(Refusal.VOLUME_DATA_MISSING, problem, RUNBOOK)

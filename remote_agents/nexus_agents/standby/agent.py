@@ -89,8 +89,8 @@ class StandbyAgent:
         """On the active host, free what is held for a standby that is slow or away. It then needs a full copy."""
         with self._image.locked():
             state = self._image.read_state()
-            if state.record.active == self._host and self._image.live.exists() and state.copy:
-                log("the image is almost full: deleting the snapshot that the standby has")
+            if state.record.active == self._host and self._image.live.exists() and any(self._image.snapshots.iterdir()):
+                log("the image is almost full: deleting the snapshots that are kept for the standby")
                 self._sender.interrupt()
                 self._image.write_state(replace(state, copy=None))
                 self._image.delete_snapshots(keep=None)

@@ -99,10 +99,16 @@ def discard(path: Path) -> None:
 
 def stage(image: Image, name: str, source: Path | None) -> None:
     """Copy a directory into the image, where `commit` makes it the volume. None stages an empty one."""
+    with image.locked(f"copy-{name}"):  # the copy of an interrupted command may still be running
+        _stage(image, name, source)
+
+
+def _stage(image: Image, name: str, source: Path | None) -> None:
     incoming = image.live / f"{_INCOMING}{name}"
     with image.locked():
         if not image.live.exists():
             btrfs.run("btrfs", "subvolume", "create", image.live)
+        btrfs.require_no_nested_subvolume(image.live)  # `commit` would fail, after the services have stopped
         discard(incoming)
     if source is None:
         incoming.mkdir()
@@ -143,30 +149,51 @@ def finish_commits(image: Image) -> None:
             link(image, name)
 
 
-def export(image: Image, name: str) -> None:
-    """Replace the symlink of a volume or an old copy with a plain directory. Nothing may be using it."""
+def stage_export(image: Image, name: str) -> None:
+    """Copy a volume or an old copy out of the image, where `commit_export` puts it in place of the symlink.
+
+    These are two steps, because the copy continues if its command is interrupted and the services start again.
+    """
     if not (source := list_links(image).get(name)):
         return
     if not btrfs.is_directory(source):
         raise OSError(f"this host's image has no data for {name}")
-    # volume.sh knows these two names: it deletes the first, and makes the second the volume if that is missing.
-    incoming, ready = (image.volumes_dir / each for each in (f"{_INCOMING}{name}-export", f"{_READY}{name}"))
-    btrfs.run("rm", "-rf", "--one-file-system", "--", incoming, ready)
-    try:
-        if _disk_usage(source) > image.usable_space():
-            raise OSError(f"{image.volumes_dir} has too little free space for a copy of {name}")
-        btrfs.run("cp", "--archive", "--no-target-directory", source, incoming)
-        btrfs.run("sync", "--file-system", incoming)
-    except BaseException:
-        btrfs.run("rm", "-rf", "--one-file-system", "--", incoming)
-        raise
+    incoming, ready = _export_paths(image, name)
+    with image.locked(f"copy-{name}"):
+        btrfs.run("rm", "-rf", "--one-file-system", "--", incoming, ready)
+        try:
+            if _disk_usage(source) > image.usable_space():
+                raise OSError(f"{image.volumes_dir} has too little free space for a copy of {name}")
+            btrfs.run("cp", "--archive", "--no-target-directory", source, incoming)
+            btrfs.run("sync", "--file-system", incoming)
+        except BaseException:
+            btrfs.run("rm", "-rf", "--one-file-system", "--", incoming)
+            raise
+
+
+def commit_export(image: Image, name: str) -> None:
+    """Replace the symlink with the copy of `stage_export`. Nothing may have used the volume since that began."""
+    incoming, ready = _export_paths(image, name)
     with image.locked():
+        if not (source := list_links(image).get(name)):
+            return
         incoming.rename(ready)
         (image.volumes_dir / name).unlink()
         ready.rename(image.volumes_dir / name)
         btrfs.run("sync", image.volumes_dir)
         if source.parent == image.live:
             discard(source)
+
+
+def _export_paths(image: Image, name: str) -> tuple[Path, Path]:
+    """volume.sh knows both: it deletes the first, and makes the second the volume if that is missing."""
+    return image.volumes_dir / f"{_INCOMING}{name}-export", image.volumes_dir / f"{_READY}{name}"
+
+
+def discard_staged(image: Image) -> None:
+    """Discard what was staged and never committed. The caller holds the lock."""
+    for path in list(image.live.glob(f"{_INCOMING}*")):
+        discard(path)
 
 
 def drop(image: Image, name: str) -> None:

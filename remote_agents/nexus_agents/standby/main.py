@@ -3,7 +3,8 @@
 usage: standby apply APP                  apply the `StandbyRecord` on stdin, and create the image if the host needs one
        standby stage APP NAME [DIRECTORY] copy a directory among the volumes, or nothing, into the image
        standby commit APP NAME            make that copy the volume
-       standby export APP NAME            turn a volume into a plain directory
+       standby stage-export APP NAME      copy a volume out of the image
+       standby commit-export APP NAME     make that copy the volume
        standby drop APP NAME              delete a volume or an old copy
        standby flush APP                  wait until the standby has everything that was written before the call
        standby dissolve APP               turn everything into plain directories, and delete the image
@@ -55,8 +56,10 @@ def _run(verb: str, image: Image, arguments: Sequence[str]) -> Progress:
         case ("commit", name):
             _require_active(image)
             retained = contents.commit(image, name)
-        case ("export", name):
-            contents.export(image, name)
+        case ("stage-export", name):
+            contents.stage_export(image, name)
+        case ("commit-export", name):
+            contents.commit_export(image, name)
         case ("drop", name):
             with image.locked():
                 contents.drop(image, name)

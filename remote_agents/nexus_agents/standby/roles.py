@@ -20,6 +20,7 @@ class Transition:
     Attributes:
         promotes: Whether its copy becomes `live`.
         demotes: Whether it gives up `live`.
+        hands_over: Whether it does so in a planned move, after which its standby has everything.
         dropped: The volumes that it no longer has.
         retains_dropped: Whether they become old copies.
         linked: The volumes that get a symlink, even if a directory is in its place.
@@ -27,6 +28,7 @@ class Transition:
 
     promotes: bool = False
     demotes: bool = False
+    hands_over: bool = False
     dropped: frozenset[str] = frozenset()
     retains_dropped: bool = True
     linked: frozenset[str] = frozenset()
@@ -47,6 +49,7 @@ def plan_transition(state: ImageState, record: StandbyRecord, host: str, *, has_
     return Transition(
         promotes=promotes,
         demotes=has_live and role is not Role.ACTIVE,
+        hands_over=bool(record.active) and record.active == stored.standby and not (record.retains_copies or has_missed_one),
         dropped=before - after,
         retains_dropped=record.retains_copies or has_missed_one or (has_live and role is Role.ACTIVE),
         # On the active host, a directory in place of a symlink is a volume that has left the image.
@@ -64,9 +67,10 @@ def apply_record(image: Image, record: StandbyRecord, host: str) -> list[str]:
     if not (steps := plan_transition(state, record, host, has_live=image.live.exists())):
         return []
     copy = state.copy if state.copy and image.has_snapshot(state.copy) else None
+    contents.discard_staged(image)
     if steps.demotes:
         btrfs.sync(image.root)
-        if copy and not image.has_changed_since(copy):  # the other host has confirmed exactly this state
+        if steps.hands_over and copy and not image.has_changed_since(copy):
             btrfs.delete(image.live)
         else:
             retained += contents.retire_live(image)
@@ -79,6 +83,8 @@ def apply_record(image: Image, record: StandbyRecord, host: str) -> list[str]:
         if not copy or not contents.list_volumes(image.path_of(copy)).issuperset(record.volumes):
             raise OSError(f"{host} cannot become the active host, because its copy lacks a volume")
         btrfs.snapshot(image.path_of(copy), image.live, read_only=False)
+        for path in [path for path in image.live.iterdir() if path.name not in record.volumes]:
+            contents.discard(path)  # it would get a symlink, under a name that the other host has chosen
     for name in sorted(steps.linked):
         retained += contents.link(image, name)
     if record.role_of(host) is Role.NONE:
@@ -100,7 +106,8 @@ def dissolve(image: Image) -> None:
             image.write_state(replace(state, copy=None))
     for name, target in contents.list_links(image).items():
         if btrfs.is_directory(target):
-            contents.export(image, name)
+            contents.stage_export(image, name)
+            contents.commit_export(image, name)
         else:
             (image.volumes_dir / name).unlink()
     with image.locked():

@@ -104,16 +104,15 @@ class Sender:
             sequence = max(remote.sequence if remote else 0, self.status.copy.sequence if self.status.copy else 0) + 1
             snapshot = Snapshot(sequence=sequence, token=secrets.token_hex(8), at=wall_time())
             btrfs.snapshot(image.live, image.path_of(snapshot), read_only=True)
-        try:
-            channel.send(replace(request, snapshot=snapshot))
-            with suppress(ConnectionError):  # the reply has the reason
-                self._send_stream(channel, snapshot, base)
-            if self._receive_copy(channel) != snapshot:
-                raise OSError("the standby has not stored the copy")
-            base, self._bad_streams = snapshot, 0
-        finally:
-            with image.locked():
-                self._keep_only(record, base)
+        # After a failure, the next cycle deletes the snapshot. The standby may have it, if only its reply was lost.
+        channel.send(replace(request, snapshot=snapshot))
+        with suppress(ConnectionError):  # the reply has the reason
+            self._send_stream(channel, snapshot, base)
+        if self._receive_copy(channel) != snapshot:
+            raise OSError("the standby has not stored the copy")
+        self._bad_streams = 0
+        with image.locked():
+            self._keep_only(record, snapshot)
         return snapshot
 
     def _keep_only(self, record: StandbyRecord, copy: Snapshot | None) -> None:

@@ -3,12 +3,13 @@
 #
 # usage: standby.sh ROOT APP NAME...
 #
-# It prints these lines:
+# It reports on the named volumes and on those in the image, with these lines:
 #   space TOTAL FREE        the bytes of the volumes' disk
 #   lacks WHAT              btrfs, loop, btrfs-progs or agents
 #   image                   the application has an image here
 #   state JSON              that image is mounted, and has this `ImageState`
 #   used BYTES              the size of the data in it
+#   copied SNAPSHOT NAME    a snapshot in it has this volume
 #   running                 its agent is active
 #   volume NAME KIND BYTES  KIND is image, plain or other (a mount point or another symlink); only plain ones are measured
 set -eu
@@ -25,6 +26,9 @@ requirements() {
 
 volume() {
   path=$volumes/$1
+  for snapshot in "$volumes/.standby/$app/mnt/snapshots"/*; do
+    if [ -d "$snapshot/$1" ] && [ ! -L "$snapshot/$1" ]; then echo "copied ${snapshot##*/} $1"; fi
+  done
   case $(readlink "$path") in
     ".standby/$app/mnt/live/$1") [ ! -d "$path" ] || echo "volume $1 image 0" ;;
     ?*) echo "volume $1 other 0" ;;
@@ -52,6 +56,9 @@ main() {
   fi
   if systemctl is-active --quiet "nexus-standby@$app.service" 2>/dev/null; then echo running; fi
   for name; do volume "$name"; done
+  for entry in "$volumes/.standby/$app/mnt/live"/*; do
+    if [ -d "$entry" ] && [ -L "$volumes/${entry##*/}" ]; then volume "${entry##*/}"; fi
+  done
 }
 
 main "$@"

@@ -139,6 +139,15 @@ def test_demoted_host_retains_what_it_has_not_sent(pair: Pair) -> None:
     assert os.listdir(pair.images["a"].volumes_dir / old) == ["unsent"]
 
 
+def test_volume_that_has_not_joined_is_retained_but_never_promoted(pair: Pair) -> None:
+    contents.stage(pair.images["a"], "other", None)
+    contents.commit(pair.images["a"], "other")
+    pair.send()
+    assert [name.partition(".")[0] for name in pair.apply(swapped(pair, retains_copies=True))] == ["data", "other"]
+    contents.finish_commits(pair.images["b"])
+    assert not os.path.lexists(pair.images["b"].volumes_dir / "other")
+
+
 def test_copy_that_is_older_than_the_move_is_not_promoted(pair: Pair) -> None:
     pair.send()
     with pytest.raises(OSError, match="no current copy"):

@@ -30,6 +30,7 @@ PLAIN = replace(EMPTY, volumes={"data": Storage.PLAIN}, sizes={"data": 1 << 30})
 STANDBY = replace(
     EMPTY, exists=True, is_running=True, state=ImageState(record=RECORD, copy=Snapshot(sequence=7, token="0" * 16, at=100))
 )
+STANDBY = replace(STANDBY, copied=frozenset({"data"}))
 ACTIVE = replace(STANDBY, volumes={"data": Storage.IMAGE}, sizes={"data": 0})
 
 
@@ -118,6 +119,22 @@ def test_copy_is_promoted_only_if_the_active_host_is_dead_and_as_a_risk() -> Non
         plan_standby_move(make_state(dead="w1", w2=STANDBY, w3=EMPTY), "w3")
     [risk] = plan_standby_move(make_state(dead="w1", w2=STANDBY), "w2").risks(now=400)
     assert (risk.id, "5 min ago" in risk.message) == ("stale-copy:default", True)
+
+
+def test_copy_without_the_volume_is_not_promoted() -> None:
+    with pytest.raises(RefusedError, match="has no copy"):
+        plan_standby_move(make_state(dead="w1", w2=replace(STANDBY, copied=frozenset())), "w2")
+
+
+def test_interrupted_deploy_is_finished_or_undone() -> None:
+    held = {"data": Placement("data", "w1", hold="deploy")}
+    exported = replace(make_state(w1=replace(ACTIVE, volumes=PLAIN.volumes), w2=STANDBY), placements=held)
+    assert (plan := plan_standby(exported, (), ["data"])).exported == ("data",)
+    assert plan.lost == ()
+    unjoined = replace(RECORD, generation=5, volumes=())
+    assert plan_standby(make_state(unjoined, w1=ACTIVE, w2=STANDBY), (), ["data"]).exported == ("data",)
+    uncopied = replace(make_state(unjoined, w1=PLAIN, w2=STANDBY), placements=held)
+    assert plan_standby(uncopied, (), ["data"]).released == ("data",)
 
 
 def test_drain_needs_no_downtime_unless_the_standby_is_down() -> None:
