@@ -197,6 +197,9 @@ def plan_removal(survey: VolumeSurvey, name: str, host: str) -> tuple[VolumeDire
         return (
             copies[0] if copies else VolumeDirectory(name, target or "?")
         ), placement if placement and target == placement.host else None
+    if (standby := survey.standby_of(name)) and standby.record.standby == host:
+        hint = "remove `standby` from the volume in services.yml, then run inv deploy"
+        raise RefusedError(Refusal.VOLUME_REPLICATED, f"{host} has the standby of {name}", hint)
     raise _unknown_volume_error(survey, name)
 
 

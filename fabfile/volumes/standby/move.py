@@ -131,6 +131,8 @@ def _swap(volumes: StandbyVolumes, move: StandbyMove) -> float:
         install_on_host(volumes.fleet[target], [PACKAGE])
     if target != record.standby:
         volumes.report(f"{target} becomes the standby of {', '.join(record.volumes)} first")
+        if record.standby:
+            volumes.report(f"{record.standby} retains its data as old copies; inv volume.list shows them")
         addresses = move.state.addresses(record.active, target)  # the former standby retains the only other copy
         record = volumes.change(record, replace(record, standby=target, addresses=addresses, retains_copies=True))
     volumes.apply(record, (target, record.active))

@@ -106,9 +106,11 @@ class StandbyVolumes:
         held = (p for p in current if p.hold not in PERSISTENT_HOLDS)
         self._transact(_put(replace(p, host=host, hold=self.command, since=since, command=self.command)) for p in held)
         try:
+            if wait and (services := sorted({service for name in names for service in self.survey.services(name)})):
+                self.report(f"{host}: stopping {', '.join(services)}")
             for name in names if wait else ():
                 users = VolumeUsers(self.survey.services(name), self.survey.stop_timeout(name))
-                wait_until_unused(self.fleet[host], name, users, self.report)
+                wait_until_unused(self.fleet[host], name, users, lambda _: None)  # a timeout names what remains
             yield {name: placement for name, placement in store.all().items() if name in names}
         except BaseException:
             try:

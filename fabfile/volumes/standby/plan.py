@@ -274,7 +274,8 @@ def _with_standby(state: StandbyState, plan: StandbyPlan) -> StandbyPlan:
             _require_room(state, standby, size - state.images[standby].used)
     else:
         suitable, obstacles = _find_hosts(state, plan.volumes, size, plan.active)
-        if not suitable and (plan.created or plan.converted):
+        is_given_up = record.standby in state.workload.workers_for()  # because of a label, and not because it has left
+        if not suitable and (plan.created or plan.converted or is_given_up):
             raise _no_host_error(plan, obstacles)
         standby = min(suitable, key=lambda host: _shortages(state, plan.volumes, host), default="")
         if not standby:

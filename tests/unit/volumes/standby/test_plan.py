@@ -102,6 +102,13 @@ def test_standby_that_is_down_stays_and_one_that_has_left_is_replaced() -> None:
     assert plan_standby(replace(state, workload=without), ()).standby == "w3"
 
 
+def test_label_cannot_take_the_standby_away() -> None:
+    state = make_state(w1=ACTIVE, w2=STANDBY, w3=EMPTY)
+    pinned = state.workload.with_spec(replace(state.workload.specs["web"], labels={"host": "w1"}))
+    with pytest.raises(RefusedError, match="w2: it lacks the labels"):
+        plan_standby(replace(state, workload=pinned), ["data"])
+
+
 def test_outdated_record_needs_the_operator_to_name_the_current_host() -> None:
     state = make_state(replace(RECORD, generation=3, active="w2", standby="w1"), w1=ACTIVE, w2=STANDBY)
     with pytest.raises(RefusedError, match="outdated"):
