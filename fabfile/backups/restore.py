@@ -290,7 +290,10 @@ def _commit(context: VolumeContext, restore: Restore, holder: LockHolder) -> Non
 def _replace_data(context: VolumeContext, name: str, host: str, copy_id: str) -> None:
     """Make the staged copy the volume. Unless it replaces a directory in the active image, the volume loses its standby."""
     if app := _image_of(context, name, host):
-        context.standby_volumes(app).run(host, "commit", name)
+        volumes = context.standby_volumes(app)
+        volumes.run(host, "commit", name)
+        record = volumes.read_record()  # in a new generation, the standby cannot take over before it has the restored data
+        volumes.apply(volumes.change(record, replace(record, retains_copies=False)), [host])
         return
     if standby := context.survey.standby_of(name):
         context.standby_volumes(standby.app).forget([name], retain=True)

@@ -118,6 +118,7 @@ def token_rules(name: str, managers: Collection[str]) -> Mapping[str, Any]:
                 keys.assignments_prefix(host): _READ,
                 keys.reports_prefix(host): _WRITE,
                 keys.STANDBY_RECORDS: _READ,
+                keys.FAILOVERS: _READ,
                 keys.standby_report_key(host, ""): _WRITE,
             },
         }

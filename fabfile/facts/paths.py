@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.peers import IMAGES_SCRIPT
+from nexus_agents.protocol.standby import LEASE_SCRIPT
 
 from ..config.model.cluster import Cluster, Host, Role
 
@@ -84,7 +85,7 @@ ROUTER_PATHS = (
 PEER_SOCKET = "nexus-peer.socket"
 PEER_UNIT = "nexus-peer@.service"
 STANDBY_SOCKET = "nexus-standby-receiver.socket"
-STANDBY_UNITS = (STANDBY_SOCKET, "nexus-standby-receiver@.service", "nexus-standby@.service")
+STANDBY_UNITS = (STANDBY_SOCKET, "nexus-standby-receiver@.service", "nexus-standby@.service", "nexus-standby-lease@.service")
 PEER_PATHS = (IMAGES_SCRIPT, SYSTEMD_DIRECTORY + PEER_SOCKET, SYSTEMD_DIRECTORY + PEER_UNIT)
 
 # Agents
@@ -228,6 +229,7 @@ _COMPONENT_PATHS = (
     *ROUTER_PATHS,
     *PEER_PATHS,
     *(SYSTEMD_DIRECTORY + unit for unit in STANDBY_UNITS),
+    LEASE_SCRIPT,
 )
 MANAGED_PATHS = (
     CONSUL_BINARY,

@@ -199,6 +199,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
             environments=environment_names(values),
             unready=frozenset((s.name, i.host) for s in services for i in s.instances) - passing,
             paused=frozenset(hosts if keys.ALL_HOSTS in paused else paused),
+            unsynced=frozenset(standby.app for standby in standbys if not standby.can_take_over),
             stopped=frozenset(idle),
             routes=routes,
         ),

@@ -3,32 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
-from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import try_from_data
-from nexus_agents.protocol.standby import StandbyHealth, StandbyRecord, StandbyReport, evaluate_standbys
+from nexus_agents.protocol.standby import StandbyHealth, evaluate_standbys
 from nexus_agents.protocol.timing import format_duration
 
 from ..common.formatting import sanitize_line
 from .problems import Problem, ProblemKind
 
-T = TypeVar("T")
 STANDBY_COLUMNS = ["standby volumes", "host", "standby", "age of the copy"]
 
 
 def parse_standbys(values: Mapping[str, Any], now: float) -> tuple[StandbyHealth, ...]:
     """Return the health of each application's standby, from Consul's decoded values by key. `now` is in Unix seconds."""
-    records, reports = (
-        _below(StandbyRecord, keys.STANDBY_RECORDS, values),
-        _below(StandbyReport, keys.STANDBY_REPORTS, values),
-    )
-    return evaluate_standbys(records, reports, now)
-
-
-def _below(message_type: type[T], prefix: str, values: Mapping[str, Any]) -> dict[str, T]:
-    messages = ((key, try_from_data(message_type, value)) for key, value in values.items() if key.startswith(prefix))
-    return {key.removeprefix(prefix): message for key, message in messages if message}
+    return evaluate_standbys(values, lambda message_type, key: try_from_data(message_type, values.get(key)), now)
 
 
 def describe_age(standby: StandbyHealth) -> str:
@@ -55,5 +44,6 @@ def standby_json(standby: StandbyHealth) -> dict[str, Any]:
         "active": standby.record.active,
         "host": standby.record.standby or None,
         "age": None if standby.age is None else round(standby.age, 1),
+        "can_take_over": standby.can_take_over,
         "problem": standby.problem or None,
     }

@@ -35,6 +35,7 @@ class Workload:
         unready: The (service, host) where no assigned instance is passing. Like the fields after it, it matters only to
             `outages`, because a forecast is about the settled state.
         paused: The hosts on which placement is paused.
+        unsynced: The applications whose standby cannot take over now.
         stopped: The services and jobs that an operator has stopped.
     """
 
@@ -49,6 +50,7 @@ class Workload:
     environments: frozenset[str] = frozenset()
     unready: frozenset[tuple[str, str]] = frozenset()
     paused: frozenset[str] = frozenset()
+    unsynced: frozenset[str] = frozenset()
     stopped: frozenset[str] = frozenset()
     routes: Sequence[Route] = ()
 
@@ -72,7 +74,7 @@ class Workload:
 
     def settled(self) -> Workload:
         """Return the workload once every host is available, and every instance is placed and passing."""
-        healthy = replace(self.recovered(), unready=frozenset(), paused=frozenset())
+        healthy = replace(self.recovered(), unready=frozenset(), paused=frozenset(), unsynced=frozenset())
         return replace(healthy, assignments=healthy.forecast().assignments)
 
     def with_spec(self, spec: ServiceSpec) -> Workload:

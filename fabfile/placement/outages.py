@@ -41,8 +41,8 @@ class Cause(Enum):
     BALANCER = "no other load balancer is available", "give another host the role loadbalancer in hosts.yml"
     QUORUM = "nothing moves without a quorum of managers", "run three managers: docs/guides/high-availability.md"
     VOLUME = "the volume {} is not replicated", "replicate the data or move it: docs/guides/high-availability.md"
-    NO_STANDBY = "the standby of {} cannot take over", "give it an available worker with enough memory: inv volume.list"
-    STANDBY = "the volume {} must move to its standby", ""
+    NO_STANDBY = "the standby of {} cannot take over", "it needs a current copy, and enough memory: inv volume.list"
+    STANDBY = "the standby of {} must take over", ""
     POSTGRES = "the database is not replicated", "set replicas: 3, as in docs/guides/operate-postgres.md"
     MEMBERS = "no majority of its members would be ready", "inv status"
     WORKER = "no other worker is eligible", "start, undrain or add a worker with matching labels"
@@ -122,8 +122,11 @@ class Outage:
 def predict_outages(workload: Workload, gaps: Collection[Gap] = ()) -> dict[str, Outage]:
     """Return `predict_outage` for each live host, by name."""
     shortages, dependencies = failover_shortages(workload), find_dependencies(workload.specs, workload.routes)
+    active = {record.active for record in workload.standbys.values()}
     return {
-        host: _Failure(workload, frozenset({host}), gaps, shortages.get(host, {}), dependencies).predict()
+        host: predict_outage(workload, [host], gaps)
+        if host in active
+        else _Failure(workload, frozenset({host}), gaps, shortages.get(host, {}), dependencies).predict()
         for host in sorted(workload.hosts.keys() - workload.dead)
     }
 
@@ -135,6 +138,9 @@ def predict_outage(workload: Workload, hosts: Collection[str], gaps: Collection[
         gaps: The artifacts that hosts lack.
     """
     dependencies = find_dependencies(workload.specs, workload.routes)
+    for app, record in movable_standbys(workload, hosts).items():
+        if app not in workload.unsynced and workload.paused.isdisjoint(record.hosts):
+            workload = workload.with_volumes_on(record.standby, record.volumes)
     return _Failure(workload, frozenset(hosts), gaps, shortages_without(workload, *hosts), dependencies).predict()
 
 
@@ -216,7 +222,7 @@ class _Failure:
             record = next((record for record in workload.standbys.values() if volume in record.volumes), None)
             if record and record.active in self.failed:
                 if workload.volume_hosts.get(volume) == record.standby:
-                    return _impact(spec, Effect.FAILOVER, Cause.STANDBY, volume)
+                    return self._find_obstacle(spec) or _impact(spec, Effect.FAILOVER, Cause.STANDBY, volume)
                 return _impact(spec, Effect.DOWN, Cause.NO_STANDBY, volume)
             if is_displaced or workload.volume_hosts.get(volume) in self.failed:
                 return _impact(spec, Effect.DOWN, Cause.POSTGRES if spec.engine else Cause.VOLUME, volume)

@@ -14,7 +14,7 @@
 - `backup-directory`: prepare the backup server's directory (`backups.directory`).
 - `staging`: download and clean up for a restore or a restore drill (`backups.staging`).
 - `standby`, `receive-standby`: change an application's standby volumes, and receive their copy (`standby.main`,
-  `standby.receiver`). `standby-agent SETTINGS.json APP` starts their agent.
+  `standby.receiver`). `standby-agent` and `standby-lease` start their agents, with `SETTINGS.json APP`.
 - `alert-sender`: make an outbound network call for the alerts agent (`alerts.sender`).
 """
 
@@ -132,7 +132,7 @@ def main(argv: list[str]) -> int:
         from .standby import receiver
 
         return receiver.main()
-    is_standby_agent = argv[:1] == ["standby-agent"] and len(argv) == 3
+    is_standby_agent = len(argv) == 3 and argv[0] in ("standby-agent", "standby-lease")
     if not is_standby_agent and (len(argv) != 2 or argv[0] not in AGENTS):
         print(USAGE, file=sys.stderr)
         return 2
@@ -146,8 +146,9 @@ def main(argv: list[str]) -> int:
     token = read_token(settings["token"])
     if is_standby_agent:
         from .standby import agent as standby_agent
+        from .standby import lease
 
-        return standby_agent.main(argv[2], settings, token)
+        return (lease.main if argv[0] == "standby-lease" else standby_agent.main)(argv[2], settings, token)
     if argv[0] == "worker":
         from .worker import agent
 

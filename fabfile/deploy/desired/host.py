@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from nexus_agents.protocol.delivery import PEER_PORT
 from nexus_agents.protocol.peers import IMAGES_SCRIPT
-from nexus_agents.protocol.standby import STANDBY_PORT
+from nexus_agents.protocol.standby import LEASE_SCRIPT, STANDBY_PORT
 from nexus_agents.protocol.timing import LAN, TimingProfile
 
 from ...artifacts.model import AgentProgram, Artifact, Program
@@ -258,7 +258,9 @@ def standby_manifest(cluster: Cluster, address: str) -> Manifest:
     files = {
         unit: text_file(SYSTEMD_DIRECTORY + unit, render_template(f"systemd/{unit}.j2", view)) for unit in STANDBY_UNITS
     }
-    return Manifest(files=(*files.values(),), units=(Unit(STANDBY_SOCKET, compute_stamp((files[STANDBY_SOCKET].sha256,))),))
+    script = text_file(LEASE_SCRIPT, load_shell_script("standby-lease"), "0755")
+    socket = Unit(STANDBY_SOCKET, compute_stamp((files[STANDBY_SOCKET].sha256,)))
+    return Manifest(files=(script, *files.values()), units=(socket,))
 
 
 def firewall_check_manifest(cluster: Cluster) -> Manifest:

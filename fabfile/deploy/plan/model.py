@@ -288,9 +288,12 @@ class DeployPlan:
         return tuple(line for move in self.moves for line in move.lines())
 
     @property
+    def standby_plans(self) -> tuple[StandbyPlan, ...]:
+        return tuple(filter(None, (*self.standbys, self.application.standby if self.application else None)))
+
+    @property
     def standby_changes(self) -> tuple[str, ...]:
-        plans = (*self.standbys, self.application.standby if self.application else None)
-        return tuple(line for plan in plans if plan for line in plan.lines())
+        return tuple(line for plan in self.standby_plans for line in plan.lines())
 
     @property
     def backup_changes(self) -> tuple[str, ...]:

@@ -37,7 +37,7 @@ def check_placement(plan: DeployPlan, after: Published, current: Workload | None
     retries = plan.application.retries if plan.application else {}
     notes: list[str] = []
     if current is not None and specs:
-        planned = replace(current, hosts=hosts, specs=specs, routes=after.routes)
+        planned = _with_standbys(replace(current, hosts=hosts, specs=specs, routes=after.routes), plan)
         forecast = planned.forecast()
         if plan.application and (forecast.shortages or planned != planned.recovered()):
             _refuse_added_shortages(plan, plan.application.services, planned)
@@ -52,6 +52,14 @@ def check_placement(plan: DeployPlan, after: Published, current: Workload | None
         notes += (f"{host}: {text}" for host, text in settled.overcommitted().items())
         notes += (*_revert_notes(current, settled), *_limit_notes(published, planned))
     return tuple(f"! {note}" for note in notes)
+
+
+def _with_standbys(workload: Workload, plan: DeployPlan) -> Workload:
+    for each in plan.standby_plans:
+        record = replace(each.before, active=each.active, standby=each.standby, volumes=each.volumes)
+        workload = replace(workload, standbys={**workload.standbys, each.app: record})
+        workload = workload.with_volumes_on(each.active, each.volumes)
+    return workload
 
 
 def fit_handover(plan: ApplicationPlan, after: Published, current: Workload | None) -> ApplicationPlan:

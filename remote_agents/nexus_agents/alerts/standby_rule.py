@@ -4,20 +4,36 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from ..common.runtime import format_utc
 from ..protocol import keys
 from ..protocol.alerts import Condition
-from ..protocol.standby import StandbyRecord, StandbyReport, evaluate_standbys
+from ..protocol.standby import evaluate_standbys
 from .cluster_state import AlertInputs
 from .messages import single_line
 from .rules import Rules
 
+_TAKEOVER_PERIOD = 120.0  # seconds in which an evaluator notices it
+_OBSTACLE_DELAY = 30.0  # seconds; the services are down meanwhile
+
 
 def standby_conditions(cluster: AlertInputs, rules: Rules, now: float) -> Iterator[Condition]:
-    """Yield a condition for each application whose standby is missing or behind, or whose image is almost full."""
+    """Yield a condition for each application whose standby has a problem, or has just taken over."""
     if "standby" not in rules:
         return
-    records = cluster.values.below(StandbyRecord, keys.STANDBY_RECORDS)
-    for standby in evaluate_standbys(records, cluster.values.below(StandbyReport, keys.STANDBY_REPORTS), now):
+    stored_keys = map(keys.standby_key, cluster.values.names(keys.STANDBY_RECORDS))
+    for standby in evaluate_standbys(stored_keys, cluster.values.get, now):
+        record = standby.record
+        if (takeover := record.takeover) and now - takeover.at < _TAKEOVER_PERIOD:
+            period = f"between {format_utc(takeover.equal_at)} and {format_utc(takeover.at)}"
+            yield Condition(
+                id=f"standby:{standby.app}:{takeover.at:.0f}",
+                rule="standby",
+                text=f"the standby has taken over {', '.join(record.volumes)}; writes {period} may be missing",
+                action=f"when {takeover.host} returns, it retains what it has as an old copy, and becomes the standby",
+                next_command="nexus volume.list; nexus help docs/runbook/standby-errors.md",
+                app=standby.app,
+                once=True,
+            )
         if standby.problem:
             yield Condition(
                 id=f"standby:{standby.app}",
@@ -27,5 +43,5 @@ def standby_conditions(cluster: AlertInputs, rules: Rules, now: float) -> Iterat
                 action="the services keep running, and their host keeps retrying",
                 next_command="nexus volume.list; nexus help docs/runbook/standby-errors.md",
                 app=standby.app,
-                min_duration=0 if standby.is_almost_full else rules["standby"],
+                min_duration=0 if standby.is_almost_full else _OBSTACLE_DELAY if standby.obstacle else rules["standby"],
             )

@@ -5,15 +5,14 @@ from __future__ import annotations
 from ..common.consul import Consul, KvSnapshot
 from ..common.runtime import wall_time
 from ..protocol import keys
-from ..protocol.standby import StandbyRecord, StandbyReport, evaluate_standbys
+from ..protocol.standby import evaluate_standbys
 from .openmetrics import Sample
 
 
 def read_standby_samples(consul: Consul) -> list[Sample]:
     """Return the samples for the local server's state, which needs no quorum. Raises ConsulError."""
     values, samples = KvSnapshot(consul.get(f"/v1/kv/{keys.STANDBY}?recurse&stale")[1] or ()), []
-    records, reports = values.below(StandbyRecord, keys.STANDBY_RECORDS), values.below(StandbyReport, keys.STANDBY_REPORTS)
-    for standby in evaluate_standbys(records, reports, wall_time()):
+    for standby in evaluate_standbys(values.raw_values(), values.get, wall_time()):
         labels = {"app": standby.app, "active": standby.record.active, "standby": standby.record.standby}
         samples.append(Sample("nexus_standby_healthy", not standby.problem, labels))
         if standby.age is not None:

@@ -14,7 +14,7 @@ from ipaddress import IPv4Address, IPv4Network
 from itertools import islice
 from typing import Any, TypeVar
 
-from ..common.consul import Consul, decode_entry
+from ..common.consul import Consul, KvSnapshot, decode_entry
 from ..common.runtime import Event
 from ..common.watch import Watch
 from ..protocol import keys
@@ -53,6 +53,7 @@ _WATCHES = {
     "applications": (f"/v1/kv/{keys.APPLICATIONS}?recurse", False),
     "desired": (f"/v1/kv/{keys.DESIRED}?recurse", False),
     "volumes": (f"/v1/kv/{keys.VOLUMES}?recurse", False),
+    "standby": (f"/v1/kv/{keys.STANDBY}?recurse", False),
     "releases": (f"/v1/kv/{keys.RELEASES}?recurse", False),
     "restarts": (f"/v1/kv/{keys.RESTART_REQUESTS}?recurse", False),
     "rollouts": (f"/v1/kv/{keys.ROLLOUTS}?recurse", False),
@@ -180,6 +181,10 @@ class ClusterView:
     def volume_placements(self) -> dict[str, VolumePlacement]:
         """Return the placement of each volume, by name."""
         return self._decode(read_volume_placements, self._values.get("volumes"))
+
+    def standby_values(self) -> KvSnapshot:
+        """Return the records, reports and decisions of standby volumes."""
+        return self._decode(KvSnapshot, self._values.get("standby"))
 
     def report_keys(self) -> list[str]:
         """Return all keys that the workers have written, including volume markers."""

@@ -52,6 +52,7 @@ from .rollouts.store import RolloutStore
 from .rollouts.tracker import Instances, RolloutInputs, RolloutTracker, assigned_instances
 from .rollouts.versions import network_specs, reverted_specs, route_check_specs
 from .stale_reports import ReportAges, avoid_stale_hosts
+from .volume_failover import FailoverInputs, plan_failovers
 from .volume_store import (
     backfill_operations,
     backup_move_operations,
@@ -176,6 +177,8 @@ class PrimaryLoop:
         drains, pauses = self._view.drains(), self._view.pauses(wall_time())
         in_use = [host for host, assigned in self._assignments.items() if assigned]
         workers = apply_maintenance(self._liveness.workers(hosts.hosts, self._view.health(), now(), in_use), drains, pauses)
+        if self._fail_over_volumes(workers, is_paused=keys.ALL_HOSTS in pauses):
+            return self._plan_again("a standby has taken over")
         failed = {name: hosts.hosts[name].address for name, worker in workers.items() if not worker.reachable}
         offline = self._probes.offline_hosts(failed, self._network.table.offline_hosts if self._network.table else ())
         workers |= {name: replace(workers[name], only_consul_down=True) for name in failed if name not in offline}
@@ -205,6 +208,15 @@ class PrimaryLoop:
             return f"placement is paused {pauses[keys.ALL_HOSTS]}"
         self._publish_maintenance(maintenance_status(drains, pauses, {}, {}))
         return "no services have been published yet"
+
+    def _fail_over_volumes(self, workers: Mapping[str, Worker], *, is_paused: bool) -> bool:
+        """Write the next steps for standby volumes, and return whether placement must be planned again."""
+        values, placements = self._view.standby_values(), self._view.volume_placements()
+        inputs = FailoverInputs(values=values, workers=workers, placements=placements, is_paused=is_paused, now=wall_time())
+        steps = list(plan_failovers(inputs))
+        for step in steps:
+            self._lock.write(step.operations, step.events)
+        return any(step.events for step in steps)
 
     def _place(
         self,

@@ -36,6 +36,7 @@ JOBS = "nexus/jobs/"  # jobs.JobState, and the operator's requests
 VOLUMES = "nexus/volumes/"  # volumes.VolumePlacement
 STANDBY = "nexus/standby/"
 STANDBY_RECORDS = "nexus/standby/records/"  # standby.StandbyRecord, by application
+FAILOVERS = "nexus/standby/failovers/"  # failover.FailoverState, by application
 STANDBY_REPORTS = "nexus/standby/reports/"  # standby.StandbyReport, by host and application
 STALE_REPORTS = "nexus/stale-reports"  # host -> the `at` of a report that its worker has stopped renewing
 ANONYMOUS_VOLUMES = "nexus/anonymous-volumes"  # service -> volumes.AnonymousVolumes
@@ -175,6 +176,16 @@ def standby_key(app: str) -> str:
 def standby_report_key(host: str, app: str) -> str:
     """Return the key of an active host's `StandbyReport`. With an empty `app`, it is the prefix of all its reports."""
     return f"{STANDBY_REPORTS}{host}/{app}"
+
+
+def lease_report_key(host: str, app: str) -> str:
+    """Return the key of a host's `LeaseReport`."""
+    return f"{standby_report_key(host, app)}/lease"
+
+
+def failover_key(app: str) -> str:
+    """Return the key of an application's `FailoverState`."""
+    return FAILOVERS + app
 
 
 def job_key(job: str) -> str:

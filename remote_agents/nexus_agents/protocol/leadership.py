@@ -48,6 +48,7 @@ class EventKind(StrEnum):
     PLACE = "place"
     REMOVE = "remove"
     REPLACE = "replace"
+    PROMOTED = "promoted"  # a standby has taken over its volumes
     SCALE = "scale"
     BLOCKED = "wait"
     ANONYMOUS_VOLUMES = "anonymous-volumes"

@@ -7,20 +7,24 @@ docs/development/standby.md describes the protocol.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field, replace
 from typing import Any
 
+from . import keys
 from .codec import LENIENT, OPTIONAL, TIMESTAMP, StrEnum, short_text, wire, within
+from .failover import FailoverState, LeaseReport
 from .volumes import VOLUME_NAME
 
 STANDBY_PORT = 876  # on each worker's mesh address; privileged, like the other ports of the agents
 STANDBY_DIRECTORY = ".standby"  # among the volumes, with one subdirectory per application
+LEASE_SCRIPT = "/usr/local/lib/nexus/standby-lease.sh"
 APP_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
 CYCLE = 5.0  # seconds from the start of one copy to the start of the next
 BEHIND_AFTER = 30.0  # seconds of age from which a copy is reported as behind
 REPORT_INTERVAL = 30.0  # seconds between reports while nothing changes
 MIN_IMAGE_SIZE = 512 << 20  # bytes
+Reader = Callable[[type[Any], str], Any]
 _MAX_RESERVE = 1 << 30  # bytes
 _COUNTER = wire(clean=within(0, 2**53))
 
@@ -45,6 +49,15 @@ class Role(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Takeover:
+    """An automatic failover away from `host`. What it wrote between the Unix times `equal_at` and `at` may be missing."""
+
+    host: str
+    equal_at: float = field(metadata=TIMESTAMP)
+    at: float = field(metadata=TIMESTAMP)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class StandbyRecord:
     """The hosts of an application's standby volumes, under `keys.standby_key`. Each write is a compare-and-set.
 
@@ -59,6 +72,7 @@ class StandbyRecord:
             standby.
         retains_copies: Whether the volumes or hosts that this generation drops may have the newest data. Their copies
             then become old copies. Otherwise they are deleted.
+        takeover: The last one, if any.
     """
 
     generation: int = field(default=0, metadata=_COUNTER)
@@ -68,6 +82,7 @@ class StandbyRecord:
     volumes: tuple[str, ...] = field(default=(), metadata=wire(clean=_volume_names))
     promote_from: int = field(default=0, metadata=_COUNTER)
     retains_copies: bool = False
+    takeover: Takeover | None = field(default=None, metadata=OPTIONAL)
 
     @property
     def hosts(self) -> tuple[str, ...]:
@@ -132,12 +147,19 @@ class Progress:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StandbyHealth:
-    """The state of one application's standby. `age` is in seconds, or None if the standby has no known copy."""
+    """The state of one application's standby. `age` is in seconds, or None if the standby has no known copy.
+
+    Attributes:
+        can_take_over: Whether the primary has recorded that the two hosts are in sync.
+        obstacle: Why the standby has not taken over from an active host that is down.
+    """
 
     app: str
     record: StandbyRecord
     age: float | None = None
     cause: str = ""
+    can_take_over: bool = False
+    obstacle: str = ""
     is_almost_full: bool = False
 
     @property
@@ -148,6 +170,8 @@ class StandbyHealth:
     def problem(self) -> str:
         """A sentence about what is wrong, or an empty string."""
         record, names = self.record, ", ".join(self.record.volumes)
+        if self.obstacle:
+            return f"{record.standby} does not take over {names} from {record.active}, because {self.obstacle}"
         if self.is_almost_full:
             return f"the image of {names} on {record.active} is almost full, and that host has no room to grow it"
         if not record.standby:
@@ -175,12 +199,26 @@ def evaluate_standby(app: str, record: StandbyRecord, report: StandbyReport | No
     )
 
 
-def evaluate_standbys(
-    records: Mapping[str, StandbyRecord], reports: Mapping[str, StandbyReport], now: float
-) -> tuple[StandbyHealth, ...]:
-    """Return the health of each application that has standby volumes. Both mappings are keyed by what follows the prefix."""
-    return tuple(
-        evaluate_standby(app, record, reports.get(f"{record.active}/{app}"), now)
-        for app, record in sorted(records.items())
-        if record.volumes
-    )
+def evaluate_standbys(stored_keys: Iterable[str], read: Reader, now: float) -> tuple[StandbyHealth, ...]:
+    """Return the health of each application that has standby volumes.
+
+    Args:
+        stored_keys: They include those under `keys.STANDBY`.
+        read: Given a type and a key, it returns the message, or None if that is missing or corrupt.
+    """
+    apps = sorted(key.removeprefix(keys.STANDBY_RECORDS) for key in stored_keys if key.startswith(keys.STANDBY_RECORDS))
+    records = ((app, read(StandbyRecord, keys.standby_key(app))) for app in apps)
+    return tuple(_read_standby(app, record, read, now) for app, record in records if record and record.volumes)
+
+
+def _read_standby(app: str, record: StandbyRecord, read: Reader, now: float) -> StandbyHealth:
+    report = read(StandbyReport, keys.standby_report_key(record.active, app))
+    health = evaluate_standby(app, record, report, now)
+    state = read(FailoverState, keys.failover_key(app))
+    if state is None or state.generation != record.generation:
+        return health
+    if (state.promoting or state.obstacle) and report and health.age is not None:  # the active host is down
+        health = replace(health, age=max(health.age, now - report.equal_at))
+    answer = read(LeaseReport, keys.lease_report_key(record.standby, app))
+    is_answered = state.promoting and answer and (answer.generation, answer.round) == (state.generation, state.round)
+    return replace(health, can_take_over=state.in_sync, obstacle=answer.obstacle if is_answered else state.obstacle)

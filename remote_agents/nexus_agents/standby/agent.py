@@ -1,6 +1,6 @@
 """The agent of one application's image: it mounts and grows it, follows the record in Consul, and runs the sender.
 
-No service depends on it once the image is mounted, and it never stops one.
+No service depends on it once the image is mounted. `lease` decides whether they may run.
 """
 
 from __future__ import annotations

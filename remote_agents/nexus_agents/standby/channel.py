@@ -13,12 +13,15 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TypeVar
 
+from ..common.packet_mark import connect_as_agent
 from ..protocol.codec import ProtocolError, decode, encode, short_text, wire
-from ..protocol.standby import Snapshot
+from ..protocol.failover import LeaseRequest
+from ..protocol.standby import STANDBY_PORT, Snapshot, StandbyRecord
 
 T = TypeVar("T")
 CHUNK_SIZE = 1 << 18  # bytes at most
 TIMEOUT = 300.0  # seconds for one read or write; a standby with a slow disk can need minutes to sync
+_CONNECT_TIMEOUT = 4.0  # seconds
 _LENGTH = struct.Struct("!I")
 _MAX_LINE = 4096  # bytes
 _TCP_OPTIONS = {  # a host that has lost power is given up after 30 s
@@ -31,11 +34,12 @@ _TCP_OPTIONS = {  # a host that has lost power is given up after 30 s
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
-    """Asks which copy the standby has, after it has received `snapshot` if there is one."""
+    """Asks for the standby's copy, after it has received `snapshot` if there is one, or for its confirmation of `lease`."""
 
     app: str
     generation: int
     snapshot: Snapshot | None = None
+    lease: LeaseRequest | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,17 +48,18 @@ class Reply:
 
     copy: Snapshot | None = None
     error: str = field(default="", metadata=wire(clean=short_text))
+    is_confirmed: bool = False
     is_bad_stream: bool = False  # btrfs rejected the stream for another reason than a lack of space
 
 
 class Channel:
     """One end of a connection."""
 
-    def __init__(self, connection: socket.socket) -> None:
+    def __init__(self, connection: socket.socket, timeout: float = TIMEOUT) -> None:
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option, value in _TCP_OPTIONS.items():
             connection.setsockopt(socket.IPPROTO_TCP, option, value)
-        connection.settimeout(TIMEOUT)
+        connection.settimeout(timeout)
         self._connection, self._reader = connection, connection.makefile("rb")
 
     def send(self, message: Request | Reply) -> None:
@@ -91,3 +96,15 @@ class Channel:
         if len(data := self._reader.read(size)) < size:
             raise ConnectionResetError("the other host has closed the connection")
         return data
+
+
+def connect(record: StandbyRecord, port: int = STANDBY_PORT, timeout: float = TIMEOUT) -> Channel:
+    """Connect from the active host to the standby. `timeout` applies to each read or write, in seconds."""
+    connection = socket.socket()
+    try:
+        connection.bind((record.addresses[record.active], 0))
+        connect_as_agent(connection, (record.addresses[record.standby], port), min(timeout, _CONNECT_TIMEOUT))
+    except OSError as error:
+        connection.close()
+        raise OSError(f"cannot connect to it ({error.strerror or error})") from error
+    return Channel(connection, timeout)

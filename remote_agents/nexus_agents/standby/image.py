@@ -5,6 +5,7 @@ In the volumes' directory:
     NAME                    a symlink to .standby/APP/mnt/live/NAME; on the standby it leads nowhere, so nothing can start
     NAME.moved-TIME         a symlink to an old copy
     .standby/APP/image      a preallocated btrfs file system, mounted on mnt
+    .standby/APP/promise    this host's part in the failover protocol
     .standby/APP/received   another mount of mnt/snapshots, to which the receiver is confined
 
 In the image:
@@ -33,6 +34,7 @@ from ..protocol.codec import ProtocolError, decode, encode
 from ..protocol.standby import APP_NAME, MIN_IMAGE_SIZE, STANDBY_DIRECTORY, ImageState, Snapshot, usable_space
 from . import btrfs
 
+WORKER_SETTINGS = "/etc/nexus/worker.json"  # the agents and commands of images use them too
 HEADROOM = 1 << 30  # bytes that stay unallocated; a service cannot write that much between two checks
 _LOW_SPACE = 256 << 20  # bytes
 _MIN_GROWTH = 64 << 20  # bytes
@@ -65,6 +67,10 @@ class Image:
     @property
     def file(self) -> Path:
         return self.directory / "image"
+
+    @property
+    def promise_file(self) -> Path:
+        return self.directory / "promise"
 
     @property
     def root(self) -> Path:
@@ -157,7 +163,7 @@ class Image:
         for path in (self.received, self.root):
             if os.path.ismount(path):
                 btrfs.run("umount", "--lazy", path)
-        for path in (self.file, self.file.with_suffix(".new")):
+        for path in (self.file, self.file.with_suffix(".new"), self.promise_file):
             path.unlink(missing_ok=True)
         for path in (self.received, self.root, self.directory, self.directory.parent):
             with suppress(OSError):

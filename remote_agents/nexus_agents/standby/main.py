@@ -7,6 +7,7 @@ usage: standby apply APP                  apply the `StandbyRecord` on stdin, an
        standby commit-export APP NAME     make that copy the volume
        standby drop APP NAME              delete a volume or an old copy
        standby flush APP                  wait until the standby has everything that was written before the call
+       standby shutdown APP               at a shutdown of the active host, send the last changes
        standby dissolve APP               turn everything into plain directories, and delete the image
 
 It prints `Progress` lines. After an error, the exit code is 1 and stderr has the reason.
@@ -15,6 +16,7 @@ It prints `Progress` lines. After an error, the exit code is 1 and stderr has th
 from __future__ import annotations
 
 import json
+import subprocess
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -24,11 +26,10 @@ from ..protocol.codec import ProtocolError, decode, encode
 from ..protocol.standby import Progress, Role, Snapshot, StandbyRecord
 from . import btrfs, contents
 from .agent import unit_name
-from .image import Image
+from .image import WORKER_SETTINGS, Image
 from .roles import apply_record, dissolve
 from .sender import read_status
 
-_WORKER_SETTINGS = "/etc/nexus/worker.json"
 _STALL_TIMEOUT = 45.0  # seconds in which a flush makes no progress and reports an error
 _SILENT_TIMEOUT = 600.0  # the same without an error, as while the standby writes to a slow disk
 _POLL_INTERVAL = 0.02  # seconds
@@ -64,7 +65,10 @@ def _run(verb: str, image: Image, arguments: Sequence[str]) -> Progress:
             with image.locked():
                 contents.drop(image, name)
         case ("flush",):
+            btrfs.run("systemctl", "start", unit_name(image.app))
             return Progress(copy=_flush(image))
+        case ("shutdown",):
+            return Progress(copy=_flush(image) if _has_last_changes(image) else None)
         case ("dissolve",):
             dissolve(image)
         case _:
@@ -78,7 +82,7 @@ def _print(progress: Progress) -> None:
 
 
 def _own_name() -> str:
-    with open(_WORKER_SETTINGS, encoding="utf-8") as file:
+    with open(WORKER_SETTINGS, encoding="utf-8") as file:
         return str(json.load(file)["host"])
 
 
@@ -108,8 +112,17 @@ def _apply(image: Image, record: StandbyRecord) -> list[str]:
         btrfs.run("systemctl", "enable", "--no-reload", unit)
     if is_new:  # the agent of an image that was just deleted may still be exiting
         btrfs.run("systemctl", "daemon-reload")
-    btrfs.run("systemctl", "restart" if is_new else "start", unit)
+    btrfs.run("systemctl", "restart" if is_new else "start", unit, f"nexus-standby-lease@{image.app}.service")
     return retained
+
+
+def _has_last_changes(image: Image) -> bool:
+    """Return whether this is an active host that is shutting down, and whose standby was reachable."""
+    state = subprocess.run(["systemctl", "is-system-running"], capture_output=True, text=True, check=False).stdout
+    if state.strip() != "stopping":
+        return False
+    record = image.read_state().record
+    return record.active == _own_name() and bool(record.standby and record.volumes) and not read_status(image).problem
 
 
 def _flush(image: Image) -> Snapshot:
@@ -118,12 +131,11 @@ def _flush(image: Image) -> Snapshot:
         linked = contents.list_volumes(image.live) & contents.list_links(image).keys()
     if unfinished := linked.symmetric_difference(record.volumes):
         raise OSError(f"{min(unfinished)} has not finished joining or leaving the standby volumes; deploy {image.app} again")
-    btrfs.run("systemctl", "start", unit_name(image.app))
     _wake_agent(image)
     sent, progressed_at, printed_at = 0, now(), now()
     while True:
         status = read_status(image)
-        if status.copy and status.equal_since_boot >= requested and status.generation == record.generation:
+        if status.copy and status.equal_since_boot >= requested and status.equal_generation == record.generation:
             return status.copy
         if status.sent > sent:  # a transfer that keeps failing at the same point is no progress
             sent, progressed_at = status.sent, now()

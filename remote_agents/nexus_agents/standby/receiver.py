@@ -18,6 +18,7 @@ from ..protocol.standby import ImageState, Snapshot
 from . import btrfs
 from .channel import TIMEOUT, Channel, Reply, Request
 from .image import Image
+from .promises import confirm_lease
 
 
 class BadStreamError(OSError):
@@ -34,7 +35,10 @@ def serve(connection: socket.socket, open_image: Callable[[str], Image] = Image)
                 transfer = _Transfer(open_image(request.app), request.generation, peer=peer, own=own)
                 if request.snapshot:
                     transfer.receive(channel, request.snapshot)
-                channel.send(Reply(copy=transfer.confirm_copy()))
+                copy = transfer.confirm_copy()
+                if request.lease:
+                    confirm_lease(open_image(request.app), request.generation, request.lease)
+                channel.send(Reply(copy=copy, is_confirmed=request.lease is not None))
         except ConnectionError:
             return
         except OSError as error:

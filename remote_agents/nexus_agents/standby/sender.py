@@ -4,20 +4,17 @@ from __future__ import annotations
 
 import os
 import secrets
-import socket
 import subprocess
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from ..common.packet_mark import connect_as_agent
 from ..common.runtime import now, wall_time
 from ..protocol.codec import encode, try_decode
 from ..protocol.standby import STANDBY_PORT, ImageState, Snapshot, StandbyRecord
 from . import btrfs, contents
-from .channel import CHUNK_SIZE, Channel, Reply, Request
+from .channel import CHUNK_SIZE, Channel, Reply, Request, connect
 from .image import Image
 
-_CONNECT_TIMEOUT = 4.0  # seconds
 _MAX_BAD_STREAMS = 3  # then everything is sent; incremental streams can fail for good (kdave/btrfs-progs#606)
 _PROGRESS_INTERVAL = 1.0  # seconds
 
@@ -29,6 +26,7 @@ class SenderStatus:
     Attributes:
         copy: What the standby had when it was last equal.
         equal_since_boot: The `now()` of that moment.
+        equal_generation: That of the record at that moment.
         equal_at: Its Unix time, or 0 if this standby has never had a copy.
         sent: The bytes of the current transfer, or of the last one if that has failed.
     """
@@ -38,6 +36,7 @@ class SenderStatus:
     generation: int = 0
     copy: Snapshot | None = None
     equal_since_boot: float = 0
+    equal_generation: int = 0
     equal_at: float = 0
     sent: int = 0
     problem: str = ""
@@ -74,7 +73,9 @@ class Sender:
             self.close()
             self._update(problem=error.strerror or str(error) or type(error).__name__)
             return False
-        self._update(copy=copy, equal_since_boot=started, equal_at=started_at, sent=0, problem="")
+        self._update(
+            copy=copy, equal_since_boot=started, equal_generation=record.generation, equal_at=started_at, sent=0, problem=""
+        )
         return True
 
     def interrupt(self) -> None:
@@ -89,7 +90,7 @@ class Sender:
 
     def _copy(self, record: StandbyRecord) -> Snapshot:
         image, request = self._image, Request(app=self._image.app, generation=record.generation)
-        channel = self._connect(record)
+        channel = self._channel = self._channel or connect(record, self._port)
         channel.send(request)
         remote = self._receive_copy(channel)
         base = remote if remote and image.has_snapshot(remote) and self._bad_streams < _MAX_BAD_STREAMS else None
@@ -123,18 +124,6 @@ class Sender:
         if state.copy != copy:
             self._image.write_state(replace(state, copy=copy))
         self._image.delete_snapshots(keep=copy)
-
-    def _connect(self, record: StandbyRecord) -> Channel:
-        if self._channel is None:
-            connection = socket.socket()
-            try:
-                connection.bind((record.addresses[record.active], 0))
-                connect_as_agent(connection, (record.addresses[record.standby], self._port), _CONNECT_TIMEOUT)
-            except OSError as error:
-                connection.close()
-                raise OSError(f"cannot connect to it ({error.strerror or error})") from error
-            self._channel = Channel(connection)
-        return self._channel
 
     def _receive_copy(self, channel: Channel) -> Snapshot | None:
         reply = channel.receive(Reply)

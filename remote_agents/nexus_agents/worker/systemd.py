@@ -15,7 +15,7 @@ from pathlib import Path
 from ..common.atomic_files import write_atomically
 from ..protocol.keys import unit_name
 from ..protocol.spec import ServiceSpec
-from ..protocol.standby import STANDBY_DIRECTORY
+from ..protocol.standby import LEASE_SCRIPT
 from .files import staging, temporary
 from .images import anonymous_volumes
 from .images.pulls import (
@@ -30,7 +30,7 @@ from .images.pulls import (
 )
 from .lifecycle import Unit
 from .units.service import RUNTIME_DIR, UNIT_DIR, env_path, parse_address, parse_revision, render_env, render_unit
-from .volumes.mounts import VOLUMES_DIR, create_marker_path, pinned_volumes, volumes_unit
+from .volumes.mounts import VOLUMES_DIR, create_marker_path, pinned_volumes, standby_apps, volumes_unit
 from .volumes.setup_unit import render_volumes_unit
 
 _GLOB = unit_name("*")
@@ -181,14 +181,14 @@ def missing_volumes(spec: ServiceSpec) -> list[str]:
 
 
 def inactive_volumes(spec: ServiceSpec) -> list[str]:
-    """Return the spec's standby volumes whose symlink leads nowhere, because this is not their active host yet."""
-    inactive = []
-    for volume in pinned_volumes(spec):
-        with contextlib.suppress(OSError):  # it is no symlink
-            path = f"{VOLUMES_DIR}/{volume}"
-            if os.readlink(path).startswith(f"{STANDBY_DIRECTORY}/") and not os.path.isdir(path):
-                inactive.append(volume)
-    return inactive
+    """Return the spec's standby volumes that this host may not use now, because it is not active or has no lease."""
+
+    def has_lease(app: str) -> bool:
+        return subprocess.run(["/bin/sh", LEASE_SCRIPT, "check", app], capture_output=True, check=False).returncode == 0
+
+    return [
+        name for name, app in standby_apps(spec).items() if not (os.path.isdir(f"{VOLUMES_DIR}/{name}") and has_lease(app))
+    ]
 
 
 def allow_new_volumes(spec: ServiceSpec) -> None:

@@ -98,7 +98,7 @@ class VolumeHistory(Thread):
             self._due.set()
             return "checking with Consul whether its volumes have moved to another host"
         if inactive := systemd.inactive_volumes(spec):
-            return f"waiting for the standby volume {inactive[0]} to become active on this host"
+            return f"waiting until this host may write to the standby volume {inactive[0]}"
         if missing := systemd.missing_volumes(spec):
             self._missing |= set(missing)
             self._due.set()

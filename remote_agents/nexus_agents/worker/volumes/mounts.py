@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import hashlib
+import os
+from contextlib import suppress
 
 from ...protocol.keys import instance_id
 from ...protocol.spec import ServiceSpec, VolumeMount
+from ...protocol.standby import STANDBY_DIRECTORY
 
 VOLUMES_DIR = "/var/lib/nexus-volumes"  # holds the named volumes
 _HOME_DIRS = ("/home/", "/root/", "/run/user/")  # hidden from command services
@@ -42,6 +45,17 @@ def pinned_volumes(spec: ServiceSpec) -> list[str]:
     return [] if spec.replicas.all else list(spec.pinned_volumes)
 
 
+def standby_apps(spec: ServiceSpec) -> dict[str, str]:
+    """Return the application whose image has it for each of the spec's standby volumes. It reads their symlinks."""
+    apps = {}
+    for volume in pinned_volumes(spec):
+        with suppress(OSError):  # it is no symlink
+            first, _, rest = os.readlink(f"{VOLUMES_DIR}/{volume}").partition("/")
+            if first == STANDBY_DIRECTORY:
+                apps[volume] = rest.partition("/")[0]
+    return apps
+
+
 def persistent_user(spec: ServiceSpec) -> str | None:
     """Return the persistent user of a command service with managed volumes, whose data would outlive a dynamic user.
 
@@ -75,7 +89,8 @@ def unit_dependencies(spec: ServiceSpec) -> str:
     if not spec.volumes:
         return ""
     setup_unit = volumes_unit(spec.instance)
-    return f"RequiresMountsFor={' '.join(paths_on_host(spec))}\nRequires={setup_unit}\nAfter={setup_unit}\n"
+    standby = "".join(f"After=nexus-standby@{app}.service\n" for app in sorted(set(standby_apps(spec).values())))
+    return f"RequiresMountsFor={' '.join(paths_on_host(spec))}\nRequires={setup_unit}\nAfter={setup_unit}\n{standby}"
 
 
 def bind_settings(spec: ServiceSpec) -> str:

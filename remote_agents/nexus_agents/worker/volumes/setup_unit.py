@@ -13,6 +13,7 @@ from __future__ import annotations
 import hashlib
 
 from ...protocol.spec import ServiceSpec
+from ...protocol.standby import LEASE_SCRIPT
 from ..units.service import AGENTS_COMMAND, RUNTIME_DIR, quote_argv
 from .mounts import (
     VOLUMES_DIR,
@@ -25,6 +26,7 @@ from .mounts import (
     paths_on_host,
     persistent_user,
     pinned_volumes,
+    standby_apps,
 )
 
 # The UID range of persistent users. A service has the same UID on every host, so that its data can move. The range lies
@@ -90,7 +92,9 @@ def render_volumes_unit(spec: ServiceSpec) -> str | None:
     after = "" if spec.image is None else "After=docker.service\n"
     text = _UNIT_TEMPLATE.format(name=spec.name, paths=" ".join(paths), after=after, command=quote_argv(argv))
     check = [[*AGENTS_COMMAND, "check-paths", *sources]] if (sources := host_sources(spec)) else []
-    return text + "".join(f"ExecStart=:{quote_argv(command)}\n" for command in (*check, *_volume_owner_commands(spec)))
+    leases = [["/bin/sh", LEASE_SCRIPT, "check", app] for app in sorted(set(standby_apps(spec).values()))]
+    commands = (*check, *_volume_owner_commands(spec), *leases)  # the lease comes last, because the others can take long
+    return text + "".join(f"ExecStart=:{quote_argv(command)}\n" for command in commands)
 
 
 def _volume_owner_commands(spec: ServiceSpec) -> list[list[str]]:

@@ -838,6 +838,7 @@ def test_watches_cover_only_the_required_paths() -> None:
             keys.DESIRED,
             keys.DESIRED_HOSTS,
             keys.CONFIRMATIONS,
+            keys.STANDBY,
             keys.VOLUMES,
             keys.RELEASES,
             keys.ROLLOUTS,

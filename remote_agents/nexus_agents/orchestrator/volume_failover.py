@@ -1,0 +1,107 @@
+"""Turn the decisions of `protocol.failover` into transactions. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+from ..common.consul import KvSnapshot, encode_value
+from ..common.runtime import format_utc
+from ..protocol import keys, volumes
+from ..protocol.codec import to_data
+from ..protocol.failover import FailoverState, LeaseReport, may_promote, next_state
+from ..protocol.leadership import Event, EventKind
+from ..protocol.standby import StandbyRecord, Takeover
+from .placement.model import VolumePlacement, Worker
+
+
+@dataclass(frozen=True, slots=True)
+class FailoverStep:
+    """One transaction. It fails if anything on which it was decided has changed."""
+
+    operations: list[dict[str, Any]]
+    events: tuple[Event, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FailoverInputs:
+    """The state of the cluster. `values` has the keys under `keys.STANDBY`, and `now` is in Unix seconds."""
+
+    values: KvSnapshot
+    workers: Mapping[str, Worker]
+    placements: Mapping[str, VolumePlacement]
+    is_paused: bool
+    now: float
+
+
+def plan_failovers(inputs: FailoverInputs) -> Iterator[FailoverStep]:
+    """Yield the next step of each application that needs one."""
+    values = inputs.values
+    for app, record in values.below(StandbyRecord, keys.STANDBY_RECORDS).items():
+        if not (record.volumes and record.standby):
+            continue
+        record_key, state_key = keys.standby_key(app), keys.failover_key(app)
+        stored = values.get(FailoverState, state_key) or FailoverState()
+        request, answer = (values.get(LeaseReport, keys.lease_report_key(host, app)) for host in record.hosts)
+        is_down = record.active not in inputs.workers or not inputs.workers[record.active].alive
+        state = next_state(
+            _generation(record, stored, request), stored, request, is_down=is_down, obstacle=_find_obstacle(record, inputs)
+        )
+        if state != stored:
+            yield FailoverStep([_check(values, record_key), _replace(state_key, state, values.index(state_key))])
+        elif answer and state.generation == record.generation and may_promote(state, answer):
+            yield _promotion(app, record, answer, inputs)
+
+
+def _generation(record: StandbyRecord, state: FailoverState, request: LeaseReport | None) -> int:
+    """Return the generation to decide on. An active host that has not applied the record yet may need a release."""
+    has_begun = state.generation == record.generation and state.round > 0
+    if request and request.generation < record.generation and not (request.wants_sync or has_begun):
+        return request.generation
+    return record.generation
+
+
+def _find_obstacle(record: StandbyRecord, inputs: FailoverInputs) -> str:
+    active, standby = inputs.workers.get(record.active), inputs.workers.get(record.standby)
+    placements = [inputs.placements.get(name) for name in record.volumes]
+    if inputs.is_paused or any(worker and worker.paused for worker in (active, standby)):
+        return "placement is paused"
+    if not all(placement and placement.host == record.active and placement.hold is None for placement in placements):
+        return "a command is working on the volumes"
+    if not (standby and standby.alive):
+        return "it is down too"
+    return "it is flapping" if standby.flapping else "it is drained" if standby.drained else ""
+
+
+def _promotion(app: str, record: StandbyRecord, answer: LeaseReport, inputs: FailoverInputs) -> FailoverStep:
+    """Swap the hosts, move the placements, and fence the old host, whose clock may have been stopped."""
+    promoted = replace(
+        record,
+        generation=record.generation + 1,
+        active=record.standby,
+        standby=record.active,
+        promote_from=answer.sequence,
+        retains_copies=True,
+        takeover=Takeover(host=record.active, equal_at=answer.equal_at, at=inputs.now),
+    )
+    key = keys.standby_key(app)
+    operations = [_check(inputs.values, keys.failover_key(app)), _replace(key, promoted, inputs.values.index(key))]
+    for name in record.volumes:
+        placement = inputs.placements[name]
+        fenced = tuple(sorted({*placement.fenced, record.active} - {record.standby}))
+        moved = volumes.VolumePlacement(host=record.standby, fenced=fenced)
+        operations.append(_replace(keys.volume_key(name), moved, placement.index))
+    text = (
+        f"{record.standby} takes over {', '.join(record.volumes)} from {record.active}; "
+        f"writes since {format_utc(answer.equal_at)} may be missing"
+    )
+    return FailoverStep(operations, (Event(kind=EventKind.PROMOTED, text=text, target=record.standby, app=app),))
+
+
+def _check(values: KvSnapshot, key: str) -> dict[str, Any]:
+    return {"Verb": "check-index", "Key": key, "Index": values.index(key)}
+
+
+def _replace(key: str, message: object, index: int) -> dict[str, Any]:
+    return {"Verb": "cas", "Key": key, "Value": encode_value(to_data(message)), "Index": index}

@@ -1,0 +1,212 @@
+"""Decide which host may write to standby volumes, and when the standby takes over. This module does no I/O.
+
+In each generation of a `StandbyRecord`, the active host starts by running *alone*: it needs nobody, and nobody can take
+over. Once its standby is current, it *binds* itself to a lease for a new round, and asks the primary to record that the
+two are in sync. From then on it may write only while the standby confirms its lease, or after the primary has released
+it from that round. The standby takes over only after it has durably refused the round, and the lease has ended.
+
+Times are seconds on each host's own monotonic clock, unless they are called Unix times.
+docs/development/standby.md describes the protocol.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field, replace
+
+from .codec import TIMESTAMP, short_text, wire, within
+
+LEASE_BY_PROFILE = {"lan": 25.0, "wan": 30.0}  # from sending a request that the standby confirms
+RENEW_INTERVAL = 1.0
+SILENCE = 5.0  # without contact, after which the active host asks to run alone, and the standby may refuse it
+MARGIN = 5.0  # from the end of a lease to the takeover, for stopping the writers and for clock drift
+REBOOT_WAIT = 300.0  # of a standby that has not heard the active host since its boot; that host has newer data
+BIND_LAG = 15.0  # the lag up to which the active host binds itself
+MAX_LAG = 60.0  # beyond which a copy is not promoted
+_COUNTER = wire(clean=within(0, 2**53))
+_TEXT = wire(omit=True, lenient=True, clean=short_text)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FailoverState:
+    """What the primary has decided, under `keys.failover_key`. It applies only to the record of this generation.
+
+    Attributes:
+        in_sync: Whether the active host is bound in this round. False releases it.
+        promoting: Whether the standby is asked to refuse the round, because the active host is down.
+        obstacle: Why the standby does not take over although the active host is down.
+    """
+
+    generation: int = field(default=0, metadata=_COUNTER)
+    round: int = field(default=0, metadata=_COUNTER)
+    in_sync: bool = False
+    promoting: bool = False
+    obstacle: str = field(default="", metadata=_TEXT)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LeaseReport:
+    """What a host tells the primary about a round, under `keys.lease_report_key`.
+
+    Attributes:
+        wants_sync: From the active host. False asks to run alone.
+        is_ready: From the standby: it has refused the round, and the lease has ended.
+        obstacle: From the standby: why it is not ready.
+        sequence: That of its copy.
+        equal_at: The Unix time at which that copy was last known to be equal.
+    """
+
+    generation: int = field(metadata=_COUNTER)
+    round: int = field(metadata=_COUNTER)
+    wants_sync: bool = False
+    is_ready: bool = False
+    obstacle: str = field(default="", metadata=_TEXT)
+    sequence: int = field(default=0, metadata=_COUNTER)
+    equal_at: float = field(default=0, metadata=TIMESTAMP)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LeaseRequest:
+    """What the active host asks its standby to confirm. `lag` is the time since the copy was last known to be equal."""
+
+    round: int = field(metadata=_COUNTER)
+    duration: float = field(metadata=wire(clean=within(0, 60)))
+    lag: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Promise:
+    """What a host stores on disk for one generation, before it acts on it.
+
+    Attributes:
+        round: The active host's last round, or the last one that the standby has refused.
+        is_bound: Whether the active host needs a lease.
+        is_behind: Whether the standby's copy was too old at the last contact.
+        newest_round: The standby knows that the active host was released from all earlier ones.
+    """
+
+    generation: int = 0
+    round: int = 0
+    is_bound: bool = False
+    is_behind: bool = False
+    newest_round: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ActiveLease:
+    """The active host's side. It may write until `deadline`."""
+
+    promise: Promise
+    deadline: float
+    confirmed_at: float = -math.inf
+    can_be_released: bool = False  # it has read a decision for this generation, so the primary knows of it
+
+    @classmethod
+    def resume(cls, stored: Promise, generation: int, deadline: float = 0) -> ActiveLease:
+        """Return the lease after a start or for a new generation. `deadline` is the last one since the host's boot."""
+        promise = stored if stored.generation == generation else Promise(generation=generation)
+        return cls(promise=promise, deadline=deadline if promise.is_bound else math.inf)
+
+    def request(self, duration: float, lag: float) -> LeaseRequest:
+        return LeaseRequest(round=self.promise.round + (0 if self.promise.is_bound else 1), duration=duration, lag=lag)
+
+    def confirmed(self, request: LeaseRequest, sent_at: float) -> ActiveLease:
+        """Return the lease after the standby's confirmation. A changed promise must be stored before the result is used."""
+        if request.round != self.request(0, 0).round:
+            return self
+        if self.promise.is_bound:
+            return replace(self, deadline=sent_at + request.duration, confirmed_at=sent_at)
+        if request.lag > BIND_LAG or not self.can_be_released:
+            return self
+        # The next confirmation sets the deadline, so that a slow disk cannot use up the first lease.
+        return replace(self, promise=replace(self.promise, round=request.round, is_bound=True), confirmed_at=sent_at)
+
+    def observed(self, state: FailoverState) -> ActiveLease:
+        """Return the lease after reading the primary's decision, which may be outdated."""
+        promise = self.promise
+        if promise.is_bound and (state.generation, state.round, state.in_sync) == (promise.generation, promise.round, False):
+            return replace(self, promise=replace(promise, is_bound=False), deadline=math.inf)
+        return replace(self, can_be_released=state.generation == promise.generation and state.round <= promise.round)
+
+    def report(self, now: float, lag: float) -> LeaseReport | None:
+        """Return what to ask of the primary, or None if that depends on the next confirmation."""
+        wants_sync = self.promise.is_bound and now - self.confirmed_at < SILENCE and lag <= MAX_LAG
+        if wants_sync and self.deadline == math.inf:
+            return None
+        return LeaseReport(generation=self.promise.generation, round=self.promise.round, wants_sync=wants_sync)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Contact:
+    """The standby's last confirmation. It is forgotten at a reboot."""
+
+    generation: int
+    at: float
+    duration: float
+    lag: float
+
+
+def confirm(promise: Promise, request: LeaseRequest, now: float) -> tuple[Promise, Contact] | None:
+    """Return what the standby stores before it confirms a request, or None if it has refused that round."""
+    if request.round <= promise.round:
+        return None
+    contact = Contact(generation=promise.generation, at=now, duration=request.duration, lag=request.lag)
+    newest_round = max(promise.newest_round, request.round)
+    return replace(promise, is_behind=not request.lag <= MAX_LAG, newest_round=newest_round), contact
+
+
+def note_release(promise: Promise, state: FailoverState) -> Promise:
+    """Return what the standby stores after reading a decision, so that a restored Consul snapshot cannot undo it."""
+    is_released = state.generation == promise.generation and state.round and not state.in_sync
+    return replace(promise, newest_round=max(promise.newest_round, state.round + 1)) if is_released else promise
+
+
+def answer_promotion(
+    promise: Promise, contact: Contact | None, state: FailoverState, now: float, started_at: float
+) -> tuple[Promise, LeaseReport]:
+    """Return what the standby stores, and then reports, while `state` asks it to take over.
+
+    Args:
+        started_at: A time since which `contact` would have recorded any confirmation.
+    """
+    report = LeaseReport(generation=state.generation, round=state.round)
+    if state.round < promise.newest_round:
+        return promise, replace(report, obstacle="the active host has run without it since Consul's record")
+    if promise.is_behind:
+        return promise, replace(report, obstacle="its copy was over a minute behind")
+    if contact and now - contact.at < SILENCE:
+        return promise, replace(report, obstacle="it still hears the active host")
+    refused = replace(promise, round=max(promise.round, state.round))
+    if contact is None and now < started_at + REBOOT_WAIT:
+        return refused, replace(report, obstacle="it has rebooted, and waits five minutes for the host with newer data")
+    return refused, replace(report, is_ready=contact is None or now >= contact.at + contact.duration + MARGIN)
+
+
+def next_state(
+    generation: int, state: FailoverState, request: LeaseReport | None, *, is_down: bool, obstacle: str = ""
+) -> FailoverState:
+    """Return the primary's decision for the record of this generation.
+
+    Args:
+        request: The active host's report.
+        is_down: Whether Consul considers that host failed.
+        obstacle: What forbids a takeover now, such as a pause.
+    """
+    if state.generation != generation:
+        state = FailoverState(generation=generation)
+    if request and request.generation == generation and _supersedes(request, state):
+        state = FailoverState(generation=generation, round=request.round, in_sync=request.wants_sync)
+    if is_down and not state.in_sync:
+        obstacle = "its copy was not in sync"
+    return replace(state, promoting=is_down and not obstacle, obstacle=obstacle if is_down else "")
+
+
+def _supersedes(request: LeaseReport, state: FailoverState) -> bool:
+    """A round that was released never returns to being in sync, because its release may have been read already."""
+    return request.round > state.round or (request.round == state.round and not request.wants_sync)
+
+
+def may_promote(state: FailoverState, answer: LeaseReport) -> bool:
+    """Return whether the standby's report completes the takeover that `state` has asked for."""
+    is_same_round = (answer.generation, answer.round) == (state.generation, state.round)
+    return state.promoting and state.in_sync and is_same_round and answer.is_ready

@@ -1,0 +1,80 @@
+"""Store a host's side of `protocol.failover`: its promise on disk, and in memory its deadline or its last contact.
+
+The promise is beside the image and not in it, so that a busy btrfs cannot delay it. Functions raise OSError.
+"""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from pathlib import Path
+
+from ..common.atomic_files import write_atomically
+from ..common.runtime import now
+from ..protocol.codec import ProtocolError, decode, encode, try_decode
+from ..protocol.failover import Contact, LeaseRequest, Promise, confirm
+from .image import Image
+
+_NEVER = 2**53  # the deadline of a host that runs alone, as an integer for standby-lease.sh
+
+
+def read_promise(image: Image, generation: int) -> Promise:
+    """Return the promise for this generation, which is empty at first."""
+    try:
+        stored = decode(Promise, image.promise_file.read_bytes())
+    except FileNotFoundError:
+        stored = Promise()
+    except ProtocolError as error:
+        raise OSError(f"{image.promise_file} {error}") from error
+    return stored if stored.generation == generation else Promise(generation=generation)
+
+
+def write_promise(image: Image, promise: Promise) -> None:
+    """Store the promise so that it survives a power cut."""
+    write_atomically(image.promise_file, encode(promise).decode(), 0o600)
+
+
+def read_deadline(image: Image) -> float:
+    """Return the last deadline since the host's boot, or 0."""
+    with suppress(FileNotFoundError, ValueError):
+        deadline = int(_runtime_file(image, "deadline").read_text())
+        return math.inf if deadline == _NEVER else deadline
+    return 0
+
+
+def write_deadline(image: Image, deadline: float | None) -> None:
+    """Tell standby-lease.sh until when services may write. None means that this is not the active host."""
+    file = _runtime_file(image, "deadline")
+    if deadline is None:
+        file.unlink(missing_ok=True)
+    else:
+        _replace(file, f"{int(min(deadline, _NEVER))}\n".encode())
+
+
+def read_contact(image: Image, generation: int) -> Contact | None:
+    """Return the last confirmation for this generation since the host's boot. The caller holds the lock `lease`."""
+    with suppress(FileNotFoundError):
+        contact = try_decode(Contact, _runtime_file(image, "contact").read_bytes())
+        return contact if contact and contact.generation == generation else None
+    return None
+
+
+def confirm_lease(image: Image, generation: int, request: LeaseRequest) -> None:
+    """Record a confirmation on the standby. Raises PermissionError if it has refused that round."""
+    with image.locked("lease"):
+        promise = read_promise(image, generation)
+        if not (result := confirm(promise, request, now())):
+            raise PermissionError("the standby has been asked to take over")
+        if result[0] != promise:
+            write_promise(image, result[0])
+        _replace(_runtime_file(image, "contact"), encode(result[1]))
+
+
+def _runtime_file(image: Image, kind: str) -> Path:
+    return image.runtime_dir / f"{image.app}.{kind}"
+
+
+def _replace(file: Path, content: bytes) -> None:
+    file.parent.mkdir(mode=0o700, exist_ok=True)
+    (new := file.with_name(f"{file.name}.new")).write_bytes(content)
+    new.replace(file)
