@@ -20,7 +20,7 @@ from ...facts.addresses import HostAddress
 from ...health.postgres.model import Member, find_leader
 from ...health.services import ServicesHealth
 from ...placement.outages import Cause, Effect, Outage
-from ..faults import bad_version, blast_radius, catalog, postgres, targets
+from ..faults import bad_version, blast_radius, catalog, postgres, standbys, targets
 from ..faults.guarantees import GUARANTEES, Expectation, select_expectation
 from ..faults.model import Fault
 from ..faults.targets import Target
@@ -195,6 +195,8 @@ def plan_drill(
         target = _resolve_target(fault, request.target, values, state)
     drops_only_gossip = values.get("mode") == "udp"
     stopped = () if drops_only_gossip else blast_radius.stopped_stateful_services(fault, target, state.services, health)
+    if stopped and not fault.targets_instance and not fault.stops_containers:
+        standbys.require_accepted_loss(health.workload, target.hosts, is_forced=bool(request.force))
     if stopped and fault.injected_by == "wipe":
         raise RefusedError(
             Refusal.HOST_HAS_VOLUMES,
@@ -205,6 +207,9 @@ def plan_drill(
     outage = Outage() if drops_only_gossip else blast_radius.predict(fault, target, health.workload, state.gaps)
     reasons = blast_radius.refusal_reasons(fault, target, cluster, health, state.alive, stopped)
     reasons += blast_radius.outage_reasons(outage, state.passing)
+    if taken_over := {impact.service for impact in outage.caused_by(Cause.STANDBY)}:
+        stopped = tuple(name for name in stopped if name not in taken_over)
+        expectation = standbys.expect_takeover(expectation, state.timing)
     if reasons and not request.force:
         raise RefusedError(
             Refusal.OUTAGE_RISK,
@@ -323,6 +328,8 @@ def _with_failover_target(plan: DrillPlan, table: Mapping[str, DrillGuarantee]) 
     if allowance > 0 and plan.exempt_hosts and guarantee.recover_s:  # a replacement may be waiting for the database
         limit = guarantee.recover_s + allowance
         plan = plan.with_guarantee(f"{limit:g} s with a database failover", replace(guarantee, recover_s=limit))
+    if plan.outage.caused_by(Cause.STANDBY):
+        seconds = max(seconds, guarantee.recover_s or 0.0)
     return replace(plan, failover_s=seconds)
 
 

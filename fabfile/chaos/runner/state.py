@@ -129,6 +129,7 @@ class DrillRun:
         if self.fault_at_s is None or requested_s < self.fault_at_s:
             return
         self._track_stateful_services(observation, received_s)
+        self._track_takeovers(observation, received_s)
         self._track_old_version(observation, received_s)
         self._track_moves(observation, received_s)
         self._track_connections(observation, received_s)
@@ -163,6 +164,16 @@ class DrillRun:
             if misplaced and service.name in self.plan.stopped_services:
                 placement = f"placed on {', '.join(misplaced)}, but its data is on {', '.join(hosts)}"
                 self._add_problem(at_s, f"{service.name} was {placement}")
+
+    def _track_takeovers(self, observation: Observation, at_s: float) -> None:
+        """Add a note when a standby takes over, with the time before the fault from which writes may be missing."""
+        before = self.baseline.services_health.workload.standbys if self.baseline else {}
+        for app, record in observation.services_health.workload.standbys.items():
+            if (takeover := record.takeover) and app in before and takeover != before[app].takeover:
+                lost = max(0.0, takeover.at - takeover.equal_at - (at_s - (self.fault_at_s or 0.0)))
+                subject = f"{record.active} has taken over {', '.join(record.volumes)}"
+                if not any(event.text.startswith(subject) for event in self.events):
+                    self.add_event(at_s, "note", f"{subject}; about {lost:.0f} s of writes before the fault may be missing")
 
     def _track_old_version(self, observation: Observation, at_s: float) -> None:
         """Record a problem if an old instance stops while the new version is failing."""
