@@ -1,4 +1,4 @@
-"""bench.standby: the age of a standby's copy, its cost for a database, and its cost while idle."""
+"""bench.standby: the age of a standby's copy, its cost for a database, its cost while idle, and its failover."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ from tests.bench.harness.measure import Progress
 from tests.bench.harness.report import format_number, goal_line, table
 from tests.bench.lab.replace import new_lab
 from tests.e2e.support.lab import Lab, eventually
-from tests.e2e.support.standby import DIRECTORY, SECONDS, Site
+from tests.e2e.support.postgres import Postgres
+from tests.e2e.support.standby import DIRECTORY, SECONDS, VOLUMES, Site, uploading
 
 _FILES, _FILE_SIZE = 100_000, 10_000
 _SAMPLE_PERIOD = 30.0  # seconds, for the age and for the idle cost
@@ -46,6 +47,7 @@ _NOTES = f"""
 - MariaDB commits single rows from eight clients, as fast as it can. The rounds alternate their order. Both hosts share one
   machine's cores and disk, so the standby's work slows down the active host.
 - The idle cost is that of the agent, its programs and the receiver, on both hosts together.
+- The failover runs once. The active host is the primary, and is powered off during uploads through every load balancer.
 """
 
 
@@ -60,6 +62,8 @@ def measure(runs: int, progress: Progress, *, clouds: bool) -> tuple[list[str], 
             percent, written = _measure_idle(lab, active, standby)
             progress("bench.standby: comparing MariaDB with a plain volume")
             rates = _measure_mariadb(lab, active, 0 if clouds else runs)
+            progress("bench.standby: powering off the active host")
+            pause, lost = _measure_failover(lab, active, standby)
     except AssertionError as error:
         raise NexusError(f"bench.standby failed: {error}") from error
     rows = [
@@ -67,17 +71,21 @@ def measure(runs: int, progress: Progress, *, clouds: bool) -> tuple[list[str], 
         ["age of the copy", "seconds, maximum", format_number(max(ages))],
         ["idle", "percent of a core", format_number(percent)],
         ["idle", "bytes written", str(written)],
+        ["failover", "pause, seconds", format_number(pause)],
+        ["failover", "age of the oldest lost write, seconds", format_number(lost)],
     ]
     for number, (plain, with_standby) in enumerate(rates, 1):
         label = f"round {number}: {with_standby:.0f} and {plain:.0f} commits per s"
         rows.append(["MariaDB, standby and plain", label, format_number(with_standby / plain)])
+    pause_goal = 60 if clouds else 45
     goals = [
+        goal_line("the pause of a failover, in seconds", pause_goal, pause, more_is_better=False),
         goal_line("the copy's maximum age, in seconds", 10, max(ages), more_is_better=False),
         goal_line("the idle cost, in percent of a core", 1, percent, more_is_better=False),
         goal_line("the bytes written while idle", 0, written, more_is_better=False),
     ]
     parts = [f"{machine.size()}.\n", table(("what", "measure", "result"), rows), "".join(f"{g.rstrip()}\n" for g in goals)]
-    return [*parts, _NOTES], max(ages) <= 10 and percent <= 1 and not written
+    return [*parts, _NOTES], max(ages) <= 10 and percent <= 1 and not written and pause <= pause_goal
 
 
 def _deploy(lab: Lab, *, clouds: bool) -> tuple[str, str]:
@@ -140,3 +148,16 @@ def _measure_mariadb(lab: Lab, host: str, runs: int) -> list[tuple[float, float]
         rates = {directory: rate(directory) for directory in (directories[::-1] if number % 2 else directories)}
         rounds.append((rates[directories[0]], rates[directories[1]]))
     return rounds
+
+
+def _measure_failover(lab: Lab, active: str, standby: str) -> tuple[float, float]:
+    """Return the pause of the uploads, and the age of the oldest one that is lost, in seconds."""
+    site = Site(lab)
+    lab.inv("host.promote", active, "--yes")  # it may be the primary already
+    with uploading() as uploads:
+        eventually(lambda: site.standby()["can_take_over"] and _read_age(lab, standby) < 5, SECONDS)
+        time.sleep(4)  # until just before the next copy
+        fault_at = time.monotonic()
+        Postgres(lab).power.power_off(active)
+        lab.eventually(standby, "systemctl is-active nexus-svc-web", SECONDS)
+    return uploads.longest_pause, uploads.oldest(uploads.acknowledged.keys() - site.stored(standby, *VOLUMES), fault_at)

@@ -5,11 +5,12 @@ from __future__ import annotations
 import json
 import platform
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from http.client import HTTPException
 from itertools import count
+from pathlib import Path
 
 import pytest
 import yaml
@@ -21,11 +22,13 @@ from tests.e2e.support.lab import Lab, eventually, service_hosts
 from tests.e2e.support.postgres import CLIENT, DB, SECONDS, WORKERS, Postgres
 from tests.e2e.support.postgres_image import IS_OFFICIAL, VERSION
 from tests.e2e.support.recovery_points import as_option, next_second, wait_for_open_range
+from tests.e2e.support.standby import VOLUMES, Site, upload_service, uploading
 
 pytestmark = pytest.mark.skipif(
     platform.machine() != "x86_64" and not IS_OFFICIAL, reason="the substitute for the image is tested only on amd64"
 )
 
+HAS_BTRFS = "btrfs" in Path("/proc/filesystems").read_text()  # the nodes share this kernel, and cannot load modules
 DOMAIN = "shop.lab.test"
 ADDRESSES = {node.name: node.ssh for node in compose.NODES if node.name in WORKERS}
 # Perl is the only interpreter with sockets in the database's image. A load balancer may repeat a GET.
@@ -60,7 +63,12 @@ def shop(fresh_lab: Lab) -> Postgres:
     lab.inventory.with_name("server.pl").write_text(SERVER)
     database.provide_images()
     extensions, schema = without_pgvector() if IS_OFFICIAL else (EXTENSIONS, SCHEMA)
-    database.configure(db={**DB, "postgres": {"version": VERSION, "extensions": extensions}}, web=WEB, client=None)
+    database.configure(
+        db={**DB, "postgres": {"version": VERSION, "extensions": extensions}},
+        web=WEB,
+        gallery=upload_service() if HAS_BTRFS else None,
+        client=None,
+    )
     lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=4 * SECONDS)
     run_sql(lab, "db-1", f"{schema} SET ROLE app; CREATE TABLE public.orders (number int)")
     return database
@@ -90,6 +98,25 @@ def placing_orders() -> Iterator[list[int]]:
         list(clients)
 
 
+@contextmanager
+def uploads_on(lab: Lab, host: str) -> Iterator[Callable[[], None]]:
+    """Store uploads on the host. Yields a function that waits until its standby has them, and accepts new ones."""
+    if not HAS_BTRFS:
+        yield lambda: None
+        return
+    site = Site(lab)
+    with uploading() as uploads:
+        lab.inv_ok("volume.move", VOLUMES[0], host, "--yes")
+    lab.inv_ok("volume.move", VOLUMES[0], host, "--yes")  # this waits until the standby is current
+    eventually(lambda: site.standby()["can_take_over"], SECONDS, site.standby)
+
+    def check() -> None:
+        with uploading():
+            assert site.missing(uploads) == set()
+
+    yield check
+
+
 def wait_for_more(orders: list[int], database: Postgres) -> None:
     goal = len(orders) + 30
     eventually(lambda: len(orders) >= goal, SECONDS, database.members)
@@ -102,7 +129,8 @@ def test_no_write_is_lost_with_the_leaders_host_and_a_backup_undoes_a_mistake(sh
     assert shop.admin_sql("SHOW wal_compression") == "lz4"
     with placing_orders() as orders:
         wait_for_more(orders, shop)
-        with shop.powered_off(shop.leader()):
+        with uploads_on(lab, leader := shop.leader()) as check_uploads, shop.powered_off(leader):
+            check_uploads()
             wait_for_more(orders, shop)
         shop.wait_ready()
         wait_for_more(orders, shop)

@@ -101,10 +101,12 @@ def test_copy_is_promoted_as_a_data_risk_and_the_returning_host_keeps_its_data(s
     lab.run(standby, "systemctl stop nexus-standby-receiver.socket 'nexus-standby-receiver@*'")
     with uploading() as unsent:
         eventually(lambda: "cannot connect" in site.standby()["problem"] if site.standby()["problem"] else False, SECONDS)
+        eventually(lambda: not site.standby()["can_take_over"])
     lab.run(active, "sync")
     with Postgres(lab).powered_off(active):
         lab.run(standby, "systemctl start nexus-standby-receiver.socket")
         eventually(lambda: "stale-copy:default" in lab.inv("volume.move", "media", standby, "--yes").stderr, SECONDS)
+        eventually(lambda: "its copy was not in sync" in site.standby()["problem"])
         lab.inv_ok("volume.move", "media", standby, "--yes", "--accept-risk", "stale-copy:default")
         with uploading() as uploads:
             pass

@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 import threading
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from http.client import HTTPException
-from itertools import count
+from itertools import count, pairwise
 from typing import Any
 
 import yaml
@@ -42,11 +42,28 @@ http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), Handler).serve_fo
 """
 
 
+def upload_service(*, standby: bool = True) -> dict[str, Any]:
+    """Return the site's entry in services.yml."""
+    backup = {"every": "1d", "keep": "7d"}
+    volumes = [{"source": name, "target": f"/srv/{name}", "standby": standby, "backup": backup} for name in VOLUMES]
+    command = ["python3", "-c", f"exec({_SERVER!r})"]
+    return {"command": command, "port": 8080, "domain": _DOMAIN, "check": {"http": "/"}, "volumes": volumes}
+
+
 @dataclass
 class Uploads:
     """The monotonic time at which each upload was acknowledged, by number."""
 
     acknowledged: dict[int, float] = field(default_factory=dict)
+
+    @property
+    def longest_pause(self) -> float:
+        """The most seconds between two acknowledgements."""
+        return max(after - before for before, after in pairwise(sorted(self.acknowledged.values())))
+
+    def oldest(self, numbers: Iterable[int], at: float) -> float:
+        """Return how many seconds before `at` the first of these uploads was acknowledged, or 0 if there is none."""
+        return max((at - self.acknowledged[number] for number in numbers), default=0)
 
     def wait_for_more(self) -> None:
         goal = len(self.acknowledged) + 20
@@ -90,10 +107,7 @@ class Site:
 
     def configure(self, *, standby: bool = True, **others: Mapping[str, Any]) -> None:
         """Write services.yml."""
-        backup = {"every": "1d", "keep": "7d"}
-        volumes = [{"source": name, "target": f"/srv/{name}", "standby": standby, "backup": backup} for name in VOLUMES]
-        command = ["python3", "-c", f"exec({_SERVER!r})"]
-        web = {"command": command, "port": 8080, "domain": _DOMAIN, "check": {"http": "/"}, "volumes": volumes}
+        web = upload_service(standby=standby)
         self.lab.inventory.with_name("services.yml").write_text(f"services:\n{service_lines({'web': web, **others})}")
 
     def standby(self) -> dict[str, Any]:

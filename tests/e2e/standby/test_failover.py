@@ -1,0 +1,133 @@
+"""The standby takes over from a host that is powered off, isolated or frozen, and from no other."""
+
+from __future__ import annotations
+
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+
+from fabfile.lab import compose
+from fabfile.lab.demo_services import BUILD_SCRIPT, DEMO_IMAGE
+from tests.e2e.support.lab import Lab, eventually, service_hosts
+from tests.e2e.support.postgres import Postgres
+from tests.e2e.support.standby import DIRECTORY, SECONDS, SERVERS, Site, Uploads, uploading
+
+# It appends the time to its volume, whether or not a client can reach it.
+_TICK = "while :; do /bin/busybox date +%s >>/log/ticks; /bin/busybox sleep 0.2; done"
+CLOCK = {
+    "image": DEMO_IMAGE,
+    "command": ["/bin/busybox", "sh", "-c", _TICK],
+    "stop_timeout": "1s",
+    "volumes": [{"source": "log", "target": "/log", "standby": True}],
+}
+_LEASE = "nexus-standby-lease@default"
+_OUTLASTS_A_LEASE = 33  # seconds
+
+
+@pytest.fixture(scope="module")
+def site(fresh_lab: Lab) -> Site:
+    site = Site(fresh_lab)
+    site.use_three_servers()
+    site.configure(clock=CLOCK)
+    for host in SERVERS:
+        fresh_lab.run(host, "sh -s", stdin=BUILD_SCRIPT)
+    fresh_lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=SECONDS)
+    return site
+
+
+def hosts_in_sync(site: Site) -> tuple[str, str, str]:
+    eventually(lambda: site.standby()["can_take_over"], SECONDS, site.standby)
+    return site.hosts()
+
+
+def wait_until_active(site: Site, host: str) -> None:
+    site.lab.eventually(host, "systemctl is-active nexus-svc-web && systemctl is-active nexus-svc-clock", SECONDS)
+
+
+def report(site: Site, uploads: Uploads, fault_at: float) -> set[int]:
+    """Print the pause and the age of the oldest lost upload, and return the lost ones."""
+    missing = site.missing(uploads)
+    pause, oldest = uploads.longest_pause, uploads.oldest(missing, fault_at)
+    print(f"paused for {pause:.1f} s; {len(missing)} uploads are missing, the oldest from {oldest:.1f} s before the fault")
+    return missing
+
+
+@contextmanager
+def dropping(lab: Lab, host: str, match: str) -> Iterator[None]:
+    """Drop the mesh's packets to and from the host that match."""
+    chains = "".join(
+        f"chain {hook} {{ type filter hook {hook} priority -300; {side}ifname nexus-wg {match} drop; }}\n"
+        for hook, side in (("prerouting", "i"), ("postrouting", "o"))
+    )
+    lab.run(host, "nft -f -", stdin=f"table inet test {{\n{chains}}}\n")
+    try:
+        yield
+    finally:
+        lab.run(host, "nft delete table inet test")
+
+
+def test_standby_takes_over_after_a_power_off_and_nothing_is_deleted(site: Site) -> None:
+    lab, (active, standby, _) = site.lab, hosts_in_sync(site)
+    lab.inv("host.promote", active, "--yes")
+    with uploading() as uploads:
+        fault_at = time.monotonic()
+        with Postgres(lab).powered_off(active):
+            wait_until_active(site, standby)
+            uploads.wait_for_more()
+    assert hosts_in_sync(site)[:2] == (standby, active)
+    assert report(site, uploads, fault_at) <= site.stored(active, site.old_copies(active, "media")[-1])
+    assert f"{standby} takes over log, media, thumbs from {active}" in lab.inv_ok("events")
+
+
+def test_isolated_host_stops_writing_before_the_standby_starts_even_without_its_agents(site: Site) -> None:
+    lab, (active, standby, _) = site.lab, hosts_in_sync(site)
+    lab.run(active, f"systemctl kill --signal STOP nexus-worker nexus-standby@default && systemctl stop {_LEASE}")
+    with dropping(lab, active, ""):
+        wait_until_active(site, standby)
+        started = int(lab.run(standby, 'date +%s -d "$(systemctl show -P ExecMainStartTimestamp nexus-svc-clock)"'))
+        assert int(lab.run(active, f"tail -n 1 {DIRECTORY}/log/ticks")) < started
+        lab.run(active, "! systemctl is-active nexus-svc-web")
+    lab.run(active, f"systemctl kill --signal CONT nexus-worker nexus-standby@default; systemctl start {_LEASE}")
+    assert hosts_in_sync(site)[:2] == (standby, active)
+
+
+def test_single_faults_stop_and_move_nothing(site: Site) -> None:
+    lab, (active, standby, _) = site.lab, hosts_in_sync(site)
+    process = "systemctl show -P MainPID nexus-svc-clock"
+    before = lab.run(active, process)
+    lab.run(active, f"systemctl restart nexus-worker && systemctl kill --signal KILL {_LEASE} && systemctl stop consul")
+    time.sleep(_OUTLASTS_A_LEASE)
+    lab.run(active, "systemctl start consul")
+    lab.wait_healthy()
+    hosts_in_sync(site)
+    lab.inv("host.promote", standby, "--yes")
+    with Postgres(lab).powered_off(standby):
+        time.sleep(_OUTLASTS_A_LEASE)
+    assert hosts_in_sync(site)[0] == active
+    assert lab.run(active, process) == before
+
+
+def test_clean_shutdown_loses_nothing(site: Site) -> None:
+    lab, (active, standby, _) = site.lab, hosts_in_sync(site)
+    lab.wait_healthy()
+    with uploading() as uploads:
+        fault_at = time.monotonic()
+        lab.run(active, "systemctl poweroff --no-block", check=False)
+        subprocess.run(["docker", "wait", compose.container_name(active)], capture_output=True, timeout=SECONDS, check=True)
+        wait_until_active(site, standby)
+        Postgres(lab).power.power_on(active)
+    assert report(site, uploads, fault_at) == set()
+    eventually(lambda: service_hosts(lab, "web") == [standby])
+
+
+def test_drill_needs_consent_and_reports_the_takeover(site: Site) -> None:
+    lab, (_, standby, _) = site.lab, hosts_in_sync(site)
+    lab.wait_healthy()
+    drill = ("chaos.lose-volume-host", "--target", "service:web", "--mode", "power-off", "--yes")
+    assert "can lose the last writes" in lab.inv(*drill).stderr
+    output = lab.inv_ok(*drill, "--force", "a test", timeout=2 * SECONDS)
+    print(output)
+    assert f"{standby} has taken over log, media, thumbs" in output
