@@ -1,9 +1,9 @@
 """Decide which host may write to standby volumes, and when the standby takes over. This module does no I/O.
 
-In each generation of a `StandbyRecord`, the active host starts by running *alone*: it needs nobody, and nobody can take
-over. Once its standby is current, it *binds* itself to a lease for a new round, and asks the primary to record that the
-two are in sync. From then on it may write only while the standby confirms its lease, or after the primary has released
-it from that round. The standby takes over only after it has durably refused the round, and the lease has ended.
+In each generation of a `StandbyRecord`, the active host starts by running *alone*: it needs no lease, and the standby
+cannot take over. Once its standby is current, it *binds* itself to a lease for a new round, and asks the primary to
+record that the two are in sync. From then on it may write only while the standby confirms its lease, or after the primary
+has released it from that round. The standby takes over only after it has durably refused the round, and the lease has ended.
 
 Times are seconds on each host's own monotonic clock, unless they are called Unix times.
 docs/development/standby.md describes the protocol.

@@ -39,7 +39,7 @@ class StandbyAgent:
     def __init__(self, image: Image, host: str, consul: Consul) -> None:
         self._image, self._host, self._consul = image, host, consul
         self._desired: StandbyRecord | None = None  # the newest record in Consul
-        self._copy_due, self._upkeep_due, self._report_due, self._is_deleted = Event(), Event(), Event(), Event()
+        self._copy_due, self._maintenance_due, self._report_due, self._is_deleted = Event(), Event(), Event(), Event()
         self._generation, self._is_almost_full = 0, False
         self._errors: dict[str, str] = {}  # the last one of each activity, so that it is logged once
 
@@ -52,7 +52,7 @@ class StandbyAgent:
         self._sender = Sender(self._image)
         notify("READY=1")
         Watch(self._consul, f"/v1/kv/{keys.standby_key(self._image.app)}", self._on_record).start()
-        for loop in (self._copy_forever, self._keep_up_forever, self._report_forever):
+        for loop in (self._copy_forever, self._maintain_forever, self._report_forever):
             Thread(target=loop, daemon=True).start()
         free, checked_at = -1, 0.0
         while not self._is_deleted.is_set():
@@ -65,11 +65,11 @@ class StandbyAgent:
 
     def _wake(self) -> None:
         self._copy_due.set()
-        self._upkeep_due.set()
+        self._maintenance_due.set()
 
     def _on_record(self, entries: Any) -> None:
         self._desired = try_from_data(StandbyRecord, decode_entry(entries[0])) if entries else None
-        self._upkeep_due.set()
+        self._maintenance_due.set()
 
     def _attempt(self, activity: str, action: Callable[[], None]) -> None:
         try:
@@ -95,12 +95,12 @@ class StandbyAgent:
                 self._image.write_state(replace(state, copy=None))
                 self._image.delete_snapshots(keep=None)
 
-    def _keep_up_forever(self) -> None:
+    def _maintain_forever(self) -> None:
         while not self._is_deleted.is_set():
-            self._upkeep_due.clear()
+            self._maintenance_due.clear()
             self._attempt("applying the record", self._apply)
             self._attempt("deleting unused data", self._clean)
-            self._upkeep_due.wait(CYCLE)
+            self._maintenance_due.wait(CYCLE)
 
     def _apply(self) -> None:
         with self._image.locked():

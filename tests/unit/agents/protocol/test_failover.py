@@ -208,6 +208,7 @@ def test_restored_decision_of_an_earlier_round_promotes_nothing(is_link_back: bo
     world.run(100)
     world.inject("link", 999)
     world.inject("active's Consul", 999)
+    world.run(1)  # for the reports that are on their way
     world.state, world.request = snapshot
     world.run(100)
     assert world.promoted_at is None
