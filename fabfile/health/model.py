@@ -118,6 +118,7 @@ class ClusterHealth:
         consul, ownership = self.consul, self.consul.services_health.ownership
         return (
             *_quorum_problems(consul, self.hosts),
+            *standby_problems(consul.services_health.standbys),  # early, because a lost host causes many other problems
             *(problem for host in self.hosts for problem in _host_problems(host)),
             # Without a leader no agent can write, which the quorum problem already covers.
             *(problem for host in self.hosts if consul.leader for problem in _agent_problems(host)),
@@ -126,7 +127,6 @@ class ClusterHealth:
             *ownership_problems(self.cluster, ownership),
             *(dns_problems(consul.services_health) if self.cluster.dns and ownership.is_owner else ()),
             *_listed_problems(consul.services_health),
-            *standby_problems(consul.services_health.standbys),
             *(
                 _missing_instances(name, ServiceVerdict(passing=passing, expected=instances))
                 for name, (passing, instances) in sorted(consul.unmanaged_services.items())

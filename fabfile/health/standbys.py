@@ -33,7 +33,10 @@ def standby_rows(standbys: Iterable[StandbyHealth]) -> list[list[str]]:
 
 def standby_problems(standbys: Iterable[StandbyHealth]) -> Iterator[Problem]:
     """Yield a problem for each standby that is missing or behind, and for each image that is almost full."""
-    return (Problem.plain(ProblemKind.VOLUME_STANDBY, standby.problem) for standby in standbys if standby.problem)
+    for standby in (standby for standby in standbys if standby.problem):
+        record = standby.record
+        hint = f"recover {record.active}, or accept the loss: inv volume.move {record.volumes[0]} {record.standby}"
+        yield Problem(ProblemKind.VOLUME_STANDBY, {"what": standby.problem}, hint=hint if standby.obstacle else "")
 
 
 def standby_json(standby: StandbyHealth) -> dict[str, Any]:

@@ -39,7 +39,8 @@ _PROGRESS_INTERVAL = 5.0  # seconds
 def main(argv: Sequence[str]) -> int:
     """Run a verb, and return the exit code."""
     try:
-        _print(_run(argv[0], Image(argv[1]), argv[2:]))
+        if (result := _run(argv[0], Image(argv[1]), argv[2:])) != Progress():
+            _print(result)
     except (OSError, ProtocolError) as error:
         print(error, file=sys.stderr)
         return 1

@@ -66,6 +66,8 @@ class Sender:
             self.close()
             if self.status.standby != record.standby:
                 self._update(equal_at=state.copy.at if state.copy and not self.status.standby else 0, problem="")
+            elif state.copy:  # the roles may have been swapped twice since this host last sent a copy
+                self._update(equal_at=max(self.status.equal_at, state.copy.at))
         self._update(standby=record.standby, generation=record.generation)
         try:
             copy = self._copy(record)
