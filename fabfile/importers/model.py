@@ -235,6 +235,7 @@ class ProjectDraft:
         internal_networks: The networks without external access, by their names in the input.
         networks: The top-level `networks` of services.yml.
         development_volumes: Where a development server that is not deployed had its volumes.
+        development_env: Its variables.
         from_docker: Whether Docker ran the services, so that its defaults apply.
         unset_is_empty: Whether an unset variable in the input stands for an empty string.
     """
@@ -247,6 +248,7 @@ class ProjectDraft:
     internal_networks: set[str] = field(default_factory=set)
     networks: dict[str, dict[str, bool]] = field(default_factory=dict)
     development_volumes: list[str] = field(default_factory=list)
+    development_env: dict[str, str] = field(default_factory=dict, repr=False)
     from_docker: bool = False
     unset_is_empty: bool = False
 

@@ -15,6 +15,7 @@ from ..importers.formats.procfile import read_procfile
 from ..importers.model import ProjectDraft, ServiceDraft
 from ..importers.mounts import DROPPED_VOLUME_STEP, find_code_mount
 from ..importers.safety import is_console
+from ..importers.values import as_list
 from ..workspace.services_file import SERVICES_FILE
 from . import production, sites, stacks
 from .compose import runs_development_server
@@ -31,6 +32,8 @@ OTHER_MANIFESTS = ("Gemfile", "Cargo.toml", "composer.json", "pom.xml", "build.g
 _DEFAULT_PORT = 8080
 _GENERATED_NAMES = ("Dockerfile", "Dockerfile.production", "Dockerfile.nexus")
 _SERVER_CODE = r"""^(from|import) (flask|fastapi|django)\b|<\?php|(require\(|from )["']express["']"""
+_QUEUES = ("redis", "valkey", "rabbitmq")
+_QUEUE_WORKER = re.compile(r"\b(celery|rq)\b.* worker\b|\bsidekiq\b")  # without a queue, it retries forever
 _KEEPS_CLIENTS_IN_MEMORY = frozenset(("express-session", "socket.io", "flask-socketio"))
 
 
@@ -193,7 +196,11 @@ class CodeReader:
             if draft.is_database or (draft.new_volumes and not (draft.builds_image or is_console(draft))):
                 draft.keys.pop("depends_on", None)
                 databases.append(draft)
-                self.app.steps.append(f"Give the application the address of the service {draft.name}")
+                url = re.compile(rf"\w+://([^/@]*@)?{re.escape(draft.name)}([:/].*)?")
+                if addresses := {n: v for n, v in self.development.development_env.items() if url.fullmatch(v)}:
+                    settings.env |= addresses
+                else:
+                    self.app.steps.append(f"Give the application the address of the service {draft.name}")
             else:
                 self.app.notes.append(f"the Compose file's {draft.name} is not deployed")
         if code.stack is stacks.RAILS and self.repository.has(RAILS_MASTER_KEY):
@@ -208,6 +215,12 @@ class CodeReader:
         settings.volumes[:0] = declared
         production.ask_for_volumes(code, settings, self.app, "web", is_declared=bool(declared))
         _apply(settings, project, databases)
+        has_queue = any(draft.image_name in _QUEUES for draft in databases)
+        for draft in () if has_queue else project.services:
+            if _QUEUE_WORKER.search(" ".join(as_list(draft.keys.get("args")))):
+                self.app.steps.append(
+                    f"Add a queue for {draft.name} to {SERVICES_FILE}, and give the application its address"
+                )
         recipe = replace(recipe, release=recipe.release or production.find_recipe(code)[1].release)
         for web in (draft for draft in project.services if "domain" in draft.keys):
             production.add_release(code, recipe, web, self.app)

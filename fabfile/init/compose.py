@@ -79,7 +79,7 @@ def read_development_services(repository: Repository, name: str) -> ProjectDraft
     for draft in project.services:
         close_development_access(draft)
     others = [draft for draft in project.services if draft is not servers[0]]
-    return ProjectDraft(others, development_volumes=_built_volumes(project))
+    return ProjectDraft(others, development_volumes=_built_volumes(project), development_env=servers[0].variables)
 
 
 def _built_volumes(project: ProjectDraft) -> list[str]:

@@ -21,7 +21,15 @@ from .packages import PYTHON_MANIFESTS, read_dependencies
 from .production import Code
 from .repository import Repository
 from .sources import KAMAL_FILE
-from .variables import LOCAL_URL, Variables, find_fixed_signing_keys, library_values, own_address, read_variables
+from .variables import (
+    LOCAL_URL,
+    Variables,
+    ask_for_empty_examples,
+    find_fixed_signing_keys,
+    library_values,
+    own_address,
+    read_variables,
+)
 
 _NOT_DATA = re.compile(r"/(static\w*|logs?|tmp|run|\.?cache|node_modules)(/|$)")
 _NOT_PUBLIC = re.compile(rf"{LOCAL_URL.pattern}|^localhost:\d|your.?domain|//([\w-]+\.)*example\.(com|org)\b")
@@ -64,7 +72,7 @@ def complete_imported(top: Repository, project: ProjectDraft, domain: str, app: 
             needed = library_values(read_dependencies(repository), domain, app)
             needed |= production.select_django_settings(code, draft.variables)
             draft.env |= {name: value for name, value in needed.items() if name not in draft.variables}
-            _complete_variables(code, draft, project, domain)
+            _complete_variables(code, draft, project, domain, app)
             if not any("SECRET" in name for name in (*draft.variables, *draft.keys.get("secrets", ()))):
                 files = find_fixed_signing_keys(repository, code.settings_module(draft.variables))
                 app.steps += [f"Replace the signing key in {name} with a secret" for name in files]
@@ -92,7 +100,12 @@ def _complete_volumes(code: Code, draft: ServiceDraft, project: ProjectDraft, ap
         elif not (_NOT_DATA.search(path) or find_code_mount("", path, build, code.repository.files)):
             settings.guessed_volumes.append(path)
     production.ask_for_volumes(code, settings, app, draft.name, is_declared=bool(settings.volumes))
-    production.add_volumes(draft, sorted(settings.volumes[len(mounted) :]), draft.name)
+    added = sorted(settings.volumes[len(mounted) :])
+    production.add_volumes(draft, added, draft.name)
+    for other in project.services if _is_served(draft) else ():
+        # Several instances cannot share a volume.
+        if build_paths(other) == build_paths(draft) and not _is_served(other) and str(other.keys.get("replicas", 1)) == "1":
+            production.add_volumes(other, (path for path in added if path not in other.volume_targets), draft.name)
 
 
 def _is_served(draft: ServiceDraft) -> bool:
@@ -122,7 +135,7 @@ def _replace_local_urls(repository: Repository, draft: ServiceDraft, domain: str
         draft.steps.append(f"Check {', '.join(dict.fromkeys(others))}: visitors cannot reach a local or example address")
 
 
-def _complete_variables(code: Code, web: ServiceDraft, project: ProjectDraft, domain: str) -> None:
+def _complete_variables(code: Code, web: ServiceDraft, project: ProjectDraft, domain: str, app: Application) -> None:
     """Set the signing keys that the code reads. Otherwise it would not start, or would use a published default."""
     variables = read_variables(code.repository, code.dockerfile)
     _share_database_variables(variables, web, project)
@@ -132,6 +145,10 @@ def _complete_variables(code: Code, web: ServiceDraft, project: ProjectDraft, do
     web.env |= {name: value for name, text in examples.items() if (value := own_address(name, text, domain))}
     unset = [name for name in unset if name not in web.env]
     keys = {name: name for name in unset if name in variables.generated and is_signing_key(name)}
+    needed = ask_for_empty_examples(variables, [name for name in unset if name not in keys], app)
+    keys |= {name: name for name in needed if is_secret(name, "unset")}
+    if plain := [name for name in needed if name not in keys]:
+        app.steps.append(f"Set {', '.join(plain)} under env in services.yml")
     for draft in (draft for draft in project.services if keys and build_paths(draft) == build_paths(web)):
         draft.keys["secrets"] = {n: n for n in keys if n not in draft.variables} | draft.keys.get("secrets", {})
 

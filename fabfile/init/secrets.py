@@ -5,6 +5,7 @@ from __future__ import annotations
 import posixpath
 import re
 from contextlib import suppress
+from dataclasses import replace
 
 from ..config.services.keys.secrets import decode_secret
 from ..config.yaml.interpolation import InterpolationError, Interpolator
@@ -15,6 +16,7 @@ from ..workspace.git import find_in_index
 from .model import Application
 from .repository import Repository
 
+_OPTIONAL = re.compile(r"\$\{\w+:?-\}")  # Compose's syntax for a variable that may be empty
 _SAMPLE_FILE = re.compile(r"(?i)(?<![a-z])(example|sample|template|dist)(?![a-z])")
 
 
@@ -27,6 +29,8 @@ def collect_secrets(repository: Repository, project: ProjectDraft, app: Applicat
             app.random_secrets.append(name)
             if value:
                 _report_replacement(project, name, app)
+        elif not value and _OPTIONAL.fullmatch(project.secret_values.get(name, "")) and _comment_out(project, name):
+            continue
         elif is_guessable(value, project):
             app.missing_secrets.append(name)
         elif (file := _find_published(repository, value)) and name in signing_keys:
@@ -38,6 +42,25 @@ def collect_secrets(repository: Repository, project: ProjectDraft, app: Applicat
             app.secrets[name] = value
             if file:
                 app.notes.append(f"{name} is published in {file}; unless existing data needs it: inv secrets.set {name}")
+
+
+def _comment_out(project: ProjectDraft, name: str) -> bool:
+    """Replace a secret with a comment, and return whether it was. A database's, or one inside another value, stays."""
+    users = [draft for draft in project.services if name in secret_names(ProjectDraft([draft]))]
+    remaining = [{key: secret for key, secret in draft.keys.get("secrets", {}).items() if secret != name} for draft in users]
+    without = [
+        replace(draft, keys=draft.keys | {"secrets": secrets}) for draft, secrets in zip(users, remaining, strict=True)
+    ]
+    if any(draft.is_database for draft in users) or name in secret_names(ProjectDraft(without)):
+        return False
+    for draft, secrets in zip(users, remaining, strict=True):
+        draft.keys = {
+            key: value for key, value in (draft.keys | {"secrets": secrets}).items() if key != "secrets" or secrets
+        }
+        draft.note_decision(
+            "secrets", f"{name} is optional; to use it, list it under secrets, and run inv secrets.set {name}"
+        )
+    return True
 
 
 def _find_published(repository: Repository, value: str) -> str:

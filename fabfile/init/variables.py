@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
 from ..common.dockerfile import parse_dockerfile
@@ -155,11 +155,14 @@ def choose_values(variables: Variables, domain: str, settings: Settings, app: Ap
         trusts_code: Whether a variable counts as needed if only the code suggests that. A Dockerfile may select other code.
     """
     open_names, optional = [], []
-    for name in (name for name in variables.names if name not in settings.env and name not in settings.secrets):
+    unset = [name for name in variables.names if name not in settings.env and name not in settings.secrets]
+    undecided = [name for name in unset if name not in {*variables.required, *variables.generated}]
+    chosen = ask_for_empty_examples(variables, undecided, app)
+    for name in unset:
         example = variables.examples.get(name, "")
         is_declared = name in variables.examples or name in variables.declared
         is_unusable = _PLACEHOLDER.search(example) or LOCAL_URL.search(example)
-        is_needed = is_unusable or (name in variables.required and (is_declared or trusts_code))
+        is_needed = is_unusable or name in chosen or (name in variables.required and (is_declared or trusts_code))
         if name in variables.generated:
             settings.generate(name)
         elif name.endswith("ALLOWED_HOSTS"):
@@ -187,6 +190,23 @@ def choose_values(variables: Variables, domain: str, settings: Settings, app: Ap
         )
     if optional:
         app.comments.append(f"the application may also read {join_truncated(optional, 20)}: docs/guides/configuration.md")
+
+
+def ask_for_empty_examples(variables: Variables, names: Iterable[str], app: Application) -> list[str]:
+    """Ask which of these variables are needed, among those that the example file leaves empty, and return them."""
+    automatic = re.compile(rf"{_DEBUG.pattern}|\w*ALLOWED_HOSTS")
+    if not (empty := [name for name in names if variables.examples.get(name) == "" and not automatic.fullmatch(name)]):
+        return []
+    if app.questions.prompt is None:
+        app.notes.append(f"the example file has no value for {', '.join(empty)}; set those that the application needs")
+        return []
+
+    def check(answer: str) -> str:
+        unknown = [name for name in answer.replace(",", " ").split() if name not in empty]
+        return f"{unknown[0]} is not one of them" if unknown else ""
+
+    question = f"The example file has no value for {', '.join(empty)}. Which of them does the application need?"
+    return app.questions.ask(question, "", check).replace(",", " ").split()
 
 
 def library_values(dependencies: frozenset[str], domain: str, app: Application) -> dict[str, str]:
