@@ -52,6 +52,7 @@ from .sources import (
     production_candidates,
 )
 from .stacks import loaded_files
+from .standbys import add_standbys
 from .updates import choose_update_order
 
 _HELLO_PORT = 8080
@@ -59,7 +60,7 @@ _NOT_CODE = re.compile(r"\..*|README.*|LICENSE.*|hosts\.yml|hello")
 # Debug modes of Flask and Django. Their error pages show source code and settings, and Flask's has a Python console.
 _DEBUG_SETTING = r"""^DEBUG\s*=\s*True|^[^#\n]*FLASK_DEBUG[=: '"]+(1|[Tt]rue)"""
 _DEBUG_SERVER = r"^[^#\n]*\.run\(.*debug\s*=\s*True"
-_SERVES_UPLOADS = r"django\.views\.static|storages\.backends"  # `static()` in urls.py works only in debug mode
+_SERVES_UPLOADS = r"django\.views\.static"  # `static()` in urls.py works only in debug mode
 _HELLO_PAGE = "<!doctype html>\n<title>Hello</title>\n<h1>Hello from Nexus Ops</h1>\n"
 
 
@@ -74,6 +75,7 @@ def describe_application(
     can_back_up: bool = False,
     is_backup_local: bool = False,
     capacity: Mapping[str, ClusterHost] | None = None,
+    has_standbys: bool = False,
 ) -> Application:
     """Return the files and secrets that the application in `directory` needs.
 
@@ -85,6 +87,7 @@ def describe_application(
         can_back_up: Whether the cluster has or gets a backup repository.
         is_backup_local: Whether that is only a size-limited one on the cluster's only server.
         capacity: The available workers, each with the memory that this application can use.
+        has_standbys: Whether enough servers support standby volumes.
 
     Raises:
         InputError: The application's files are invalid or cannot be converted, or it needs a Dockerfile.
@@ -94,7 +97,7 @@ def describe_application(
         repository, domain or ANY_DOMAIN, workers, parse_source(repository, source), questions or Questions()
     )
     if not os.path.lexists(directory / SERVICES_FILE):
-        return detector.describe(can_back_up, is_backup_local, capacity or {})
+        return detector.describe(can_back_up, is_backup_local, capacity or {}, has_standbys)
     if source:
         raise InputError([f"--from: {SERVICES_FILE} exists, and init does not change it"], "delete it to start again")
     return detector.review(can_back_up, is_backup_local)
@@ -132,7 +135,9 @@ class _Detector:
             app.steps.append(f"Set domain: {self._domain} in {SERVICES_FILE}, which init does not change")
         return app
 
-    def describe(self, can_back_up: bool, is_backup_local: bool, capacity: Mapping[str, ClusterHost]) -> Application:
+    def describe(
+        self, can_back_up: bool, is_backup_local: bool, capacity: Mapping[str, ClusterHost], has_standbys: bool
+    ) -> Application:
         """Return a new services.yml and what it needs."""
         app, repository = self._app, self._repository
         descriptions = list_files(repository, SourceKind.COMPOSE, SourceKind.DOCKERFILE)
@@ -147,6 +152,8 @@ class _Detector:
                 [f"{app.found}: no service can be converted", *app.steps], "fix it, then run this command again"
             )
         convert_databases(repository, project, capacity, app)
+        if has_standbys:
+            add_standbys(repository, project, app)
         app.single_points += service_points(repository.parse(project), app.single_reasons)
         app.steps += list_service_steps(project)
         schedule_backups(repository, project, app, can_back_up=can_back_up, is_local=is_backup_local)
@@ -277,7 +284,10 @@ class _Detector:
         texts = {**repository.sources, **{name: repository.read(name) for name in ("Dockerfile", "Procfile")}, **app.files}
         texts[SERVICES_FILE] = "\n".join(f"{draft.keys} {draft.env}" for draft in services)
         if DJANGO_SETTINGS in texts:
-            if any(repository.search(r"\bmodels\.(File|Image)Field\(")) and not any(repository.search(_SERVES_UPLOADS)):
+            has_uploads = any(repository.search(r"\bmodels\.(File|Image)Field\(")) and any(
+                d.volume_targets for d in services if not d.is_database
+            )
+            if has_uploads and not any(repository.search(_SERVES_UPLOADS)):
                 app.notes.append("no view for MEDIA_URL was found: docs/guides/uploads.md#serve-djangos-uploads")
             return []
         has_server = re.search("gunicorn|uvicorn", texts["Dockerfile"] + texts[SERVICES_FILE])  # so `run()` is not called

@@ -52,6 +52,8 @@ def service_points(services: Services, reasons: Mapping[str, str]) -> Iterator[S
             if service.postgres.members == 1:
                 remedy = f"{'fix that, then ' if reason else ''}set replicas to 3: docs/guides/postgres.md"
                 yield SinglePoint(name, f"one member{reason}", remedy)
+        elif service.pinned_volumes and all(m.source in services.standby_volumes for m in service.volumes if writes_data(m)):
+            continue
         elif paths or service.pinned_volumes:
             yield SinglePoint(name, f"only one host has {', '.join(paths) or 'its volume'}", _volume_remedy(service))
         elif is_web and is_single:
@@ -64,7 +66,7 @@ def _volume_remedy(service: Service) -> str:
     if database is REDIS:
         return f"if it is only a cache, remove its volumes{', backup and restore' if service.backup else ''}"
     if database is POSTGRES:
-        return "deploy a Debian image, adopt it, and replicate it: docs/guides/postgres.md"
+        return "move it to the `postgres` key, and replicate it: docs/guides/postgres.md"
     if database or database_data_directory(service.image or ""):
         return "use a hosted database, or rely on backups: docs/guides/back-up-volumes.md"
     return "keep data in PostgreSQL and uploads in S3, then set replicas to 2: docs/guides/uploads.md"

@@ -67,7 +67,8 @@ def schedule_backups(
         if not can_back_up or mount.shared or owner.replicas.all or (is_local and database is not POSTGRES):
             unprotected.append(volume)
             continue
-        if database is REDIS and not owner.backup:  # often a cache, which does not justify an outage
+        has_snapshots = volume in services.standby_volumes
+        if database is REDIS and not (owner.backup or has_snapshots):  # often a cache, which does not justify an outage
             draft.note_decision("volumes", _REDIS_COMMENT)
             unprotected.append(volume)
             continue
@@ -75,7 +76,9 @@ def schedule_backups(
         if owner.postgres and not is_local:  # a deploy schedules its dumps
             continue
         policy: dict[str, object] = {"every": "1h", "keep": LOCAL_KEEP if is_local else "14d"}
-        if is_upload_volume(volume, services, repository, app):
+        if has_snapshots and not services.dump_service(volume):
+            policy["every"] = "10m"  # it stops nothing, and keeps uploads close in time to their rows
+        elif is_upload_volume(volume, services, repository, app):
             policy["live"] = True
         elif not services.dump_service(volume):
             policy["every"] = "1d"

@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 
 from nexus_agents.protocol.applications import DEFAULT_APP
+from nexus_agents.protocol.standby import MIN_IMAGE_SIZE
 
 from ..common.errors import HostError, InputError, MultipleErrors, NexusError, RefusedError
 from ..common.paths import display_path, home_directory
@@ -31,6 +32,7 @@ from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.openssh import resolve_ssh_settings
 from ..ssh.remote import Remote
 from ..state.operations import ClusterVault, pull_state
+from ..volumes.standby.hosts import Requirement, fetch_images
 from ..workspace.hosts_file import HOSTS_FILE, load_hosts_file, load_hosts_text
 from ..workspace.services_file import load_application
 from ..workspace.state import StateDirectory
@@ -40,6 +42,7 @@ from .application import describe_application
 from .availability import cluster_points, manual_domains
 from .files import plan_ignore_files, writing
 from .model import ANY_DOMAIN, Application, FileChange, Proposal, Questions, Request
+from .standbys import MIN_SERVERS
 
 # The usual hints of these refusals name `trust`, which needs a hosts.yml.
 _TRUST_HINTS = {
@@ -80,7 +83,13 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
         proposed = inventory.propose_hosts(hosts, facts, addresses, excluded)
         capacity = inventory.worker_capacity(proposed, facts, Workload())
         is_local = len(hosts) == 1
-        application = describe(workers=len(hosts), can_back_up=True, is_backup_local=is_local, capacity=capacity)
+        application = describe(
+            workers=len(hosts),
+            can_back_up=True,
+            is_backup_local=is_local,
+            capacity=capacity,
+            has_standbys=_supports_standbys(cluster, hosts),
+        )
         backups = inventory.render_repositories(proposed, facts) if application.has_backups else ""
         files[HOSTS_FILE], cluster = _render(request, proposed, env, backups)
     else:
@@ -96,7 +105,13 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
         workers = len(cluster.hosts_with_role("worker"))
         can_back_up = bool(cluster.backups)
         is_local = can_back_up and len(cluster.hosts) == 1 and all(entry.max_size for entry in cluster.backups.values())
-        application = describe(workers=workers, can_back_up=can_back_up, is_backup_local=is_local, capacity=capacity)
+        application = describe(
+            workers=workers,
+            can_back_up=can_back_up,
+            is_backup_local=is_local,
+            capacity=capacity,
+            has_standbys=_supports_standbys(cluster, cluster.hosts_with_role("worker")),
+        )
     if application.has_backups and len(cluster.hosts) == 1 and not cluster.has_bucket:
         application.notes.append(f"{inventory.LOCAL_BACKUP_LIMIT}; add a bucket: docs/guides/back-up-volumes.md")
     with suppress(InputError):  # the steps list the errors of an existing services.yml
@@ -199,6 +214,16 @@ def _probe(cluster: Cluster, hosts: Sequence[Host]) -> tuple[dict[str, Facts], d
         inventory.check_distinct(hosts, facts)
         check_host_requirements(facts)
         return facts, for_each_host(fleet, list_ports)[0]  # only for advice, so a host may lack ss
+
+
+def _supports_standbys(cluster: Cluster, workers: Sequence[Host]) -> bool:
+    """Return whether enough of the workers have btrfs, loop devices and the space for an image."""
+    if len(workers) < MIN_SERVERS:
+        return False
+    with Fleet(cluster, workers) as fleet:
+        images = fetch_images(fleet, DEFAULT_APP, ()).values()
+    lacking = {Requirement.BTRFS, Requirement.LOOP}  # a deploy installs the rest
+    return sum(lacking.isdisjoint(image.lacks) and image.usable >= MIN_IMAGE_SIZE for image in images) >= MIN_SERVERS
 
 
 def _fetch_workload(cluster: Cluster, facts: Mapping[str, Facts]) -> Workload:

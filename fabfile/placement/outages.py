@@ -40,7 +40,7 @@ class Cause(Enum):
     ONLY_HOST = "there is no other host", "add two hosts: docs/guides/high-availability.md"
     BALANCER = "no other load balancer is available", "give another host the role loadbalancer in hosts.yml"
     QUORUM = "nothing moves without a quorum of managers", "run three managers: docs/guides/high-availability.md"
-    VOLUME = "the volume {} is not replicated", "replicate the data or move it: docs/guides/high-availability.md"
+    VOLUME = "the volume {} is not replicated", "set standby: true on it: docs/guides/standby-volumes.md"
     NO_STANDBY = "the standby of {} cannot take over", "it needs a current copy, and enough memory: inv volume.list"
     STANDBY = "the standby of {} must take over", ""
     POSTGRES = "the database is not replicated", "set replicas: 3, as in docs/guides/operate-postgres.md"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 
@@ -13,6 +14,7 @@ from .postgres import ARCHIVE_RECIPE, recipe_of
 from .service import Services
 
 _DATABASE_DRILL_INTERVAL = 86400.0  # seconds
+_QUEUE_IMAGE = re.compile(r"(.*/)?(redis|valkey|rabbitmq)([:@].*)?")  # they also rewrite their logs, which shrinks them
 _CONTINUOUS_PERIOD = 7 * 86400.0  # seconds
 
 
@@ -37,6 +39,7 @@ def backup_policies(cluster: Cluster, services: Services) -> dict[str, BackupPol
                 load=(owner or service).restore,  # earlier backups may be dumps
                 dump_only=service.group is not None,
                 live=settings.live,
+                is_volatile=volume in services.standby_volumes and bool(_QUEUE_IMAGE.fullmatch(service.image or "")),
                 drill_every=_DATABASE_DRILL_INTERVAL if is_default_drill else settings.drill or None,
                 is_default_drill=is_default_drill,
                 continuous=period if service.engine and recipe_of(service) >= ARCHIVE_RECIPE else 0,

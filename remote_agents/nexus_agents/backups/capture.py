@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from ..common.runtime import Thread, now, sleep, wall_time
 from ..protocol.backup_runs import ExportRequest, ExportResult
-from ..protocol.backups import DUMP_FILE, BackupPolicy, BackupResult, FailureReason, SnapshotInfo, SnapshotKind
+from ..protocol.backups import DUMP_FILE, VOLATILE_TAG, BackupPolicy, BackupResult, FailureReason, SnapshotInfo, SnapshotKind
 from .errors import BackupError
 from .progress import Progress
 from .restic import PROBE_TIMEOUT, Restic, Upload
@@ -157,7 +157,8 @@ class Capture:
             sleep(1)
 
     def _tags(self, kind: SnapshotKind) -> list[str]:
-        return [kind.tag, f"service={self._policy.service}", f"arch={os.uname().machine}"]
+        volatile = [VOLATILE_TAG] if self._policy.is_volatile else []
+        return [kind.tag, f"service={self._policy.service}", f"arch={os.uname().machine}", *volatile]
 
     def _succeed(self, restic: Restic, snapshot: SnapshotInfo, added: int) -> None:
         self._on_result(restic.destination, replace(self._result(), snapshot=snapshot, added=added))

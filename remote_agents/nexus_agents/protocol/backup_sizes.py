@@ -6,7 +6,7 @@ from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from .backups import SnapshotInfo, SnapshotKind
+from .backups import VOLATILE_TAG, SnapshotInfo, SnapshotKind
 
 _WINDOW = 7 * 86400  # seconds; a loss in several steps adds up within this time
 _MIN_LOSS = 1024  # bytes, unless nothing remains
@@ -30,6 +30,8 @@ class Shrink:
 
 def has_shrunk(before: SnapshotInfo, after: SnapshotInfo) -> bool:
     """Return whether `after` lacks most of the data of `before`."""
+    if VOLATILE_TAG in after.tags:
+        return False
     is_significant = before.size - after.size >= _MIN_LOSS or after.size == 0
     return is_significant and after.size < before.size * _MIN_SHARES.get((before.kind, after.kind), 0)
 

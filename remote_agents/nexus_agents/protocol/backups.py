@@ -25,6 +25,7 @@ ARCHIVE_PREFIX = "wal-"  # of the directory of an archive
 STATE_TAG = "cluster-state"  # the tag and file name of the cluster's encrypted state, in the repository of CONSUL
 CONSUL_FILE = "consul.snap"  # the only file in a snapshot of the kind CONSUL
 DUMP_FILE = "dump"  # the only file in a snapshot of the kind DUMP
+VOLATILE_TAG = "volatile"  # of a backup whose size says nothing about a loss of data
 INCOMPLETE_TAG = "incomplete"  # of a snapshot from which a repair has removed damaged data
 CLOCK_TOLERANCE = 300.0  # how far the clocks of two hosts may differ
 
@@ -207,6 +208,7 @@ class BackupPolicy:
     load: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # the service's `restore` command
     dump_only: bool = field(default=False, metadata=OPTIONAL)  # the files of a stopped member may be outdated
     live: bool = field(default=False, metadata=OPTIONAL)
+    is_volatile: bool = field(default=False, metadata=OPTIONAL)  # a queue, which may be empty at any time
     drill_every: float | None = field(default=None, metadata=OPTIONAL)
     is_default_drill: bool = field(default=False, metadata=OPTIONAL)  # it is skipped if the copy does not fit
     limit_kib: int | None = field(default=None, metadata=OPTIONAL)  # the upload rate per second

@@ -1,0 +1,51 @@
+"""Give the volumes of a new services.yml a standby, and make their programs store everything in them."""
+
+from __future__ import annotations
+
+from ..config.model.service import Service, Services
+from ..importers.model import ProjectDraft, ServiceDraft
+from ..importers.mounts import set_mount_keys
+from ..volumes.model import colocated_volumes
+from .databases import REDIS, database_of_image
+from .model import Application
+from .repository import Repository
+
+MIN_SERVERS = 3  # with fewer, the managers lose their quorum with the active host
+_NAMED_BY_HOSTNAME = ("rabbitmq",)  # these images store their data in a directory named after the host
+
+
+def add_standbys(repository: Repository, project: ProjectDraft, app: Application) -> None:
+    """Set `standby` on every volume for which it is valid, and note what a failover can lose."""
+    services, drafts = repository.parse(project), {draft.name: draft for draft in project.services}
+    if not (volumes := _eligible_volumes(services)):
+        return
+    for service in services:
+        draft = drafts[service.name]
+        for n, mount in enumerate(service.volumes):
+            if mount.source in volumes:
+                set_mount_keys(draft, n, standby=True)
+        if not set(volumes).isdisjoint(service.pinned_volumes):
+            _persist_at_once(service, draft, app)
+    app.notes.append(f"a second server has a copy of {', '.join(volumes)}; a failover to it can lose the last seconds")
+
+
+def _eligible_volumes(services: Services) -> list[str]:
+    """Return the volumes of enabled services, unless a service that must be on the same host could not follow them."""
+    specs = [service.spec() for service in services]
+    fixed = {name for s in services if s.postgres or s.replicas.all or s.labels for name in s.pinned_volumes}
+    used = dict.fromkeys(name for s in services if s.is_job or not s.replicas.is_zero for name in s.pinned_volumes)
+    groups = (colocated_volumes(specs, name) for name in used)
+    return list(dict.fromkeys(name for group in groups if fixed.isdisjoint(group) for name in group))
+
+
+def _persist_at_once(service: Service, draft: ServiceDraft, app: Application) -> None:
+    """Add the settings without which the standby's copy would be of no use to the program."""
+    has_settings = service.command or service.options.entrypoint or service.files or service.env or len(service.volumes) > 1
+    if database_of_image(service.image or "") is REDIS and not has_settings and "bitnami" not in str(service.image):
+        draft.keys["args"] = ["--appendonly", "yes"]  # the image's entrypoint puts the server's name first
+        app.notes.append(
+            f"{service.name} writes each change to its volume (--appendonly yes), and ignores a copied dump.rdb"
+        )
+    if draft.image_name in _NAMED_BY_HOSTNAME and "hostname" not in draft.keys:
+        draft.keys["hostname"] = service.name.replace("_", "-")
+        draft.note_decision("hostname", "its data is stored under this name, which must be the same on the standby")

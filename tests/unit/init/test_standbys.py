@@ -1,0 +1,106 @@
+"""With three servers, `init` gives volumes a standby, and background services get what the web service has."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from fabfile.config.model.backups import backup_policies
+from fabfile.config.services.parser import parse_services
+from fabfile.init.model import Application, Questions
+from nexus_agents.protocol.backup_sizes import has_shrunk
+from nexus_agents.protocol.backups import VOLATILE_TAG, SnapshotInfo, SnapshotKind
+from tests.unit.deploy.desired.test_backups import CLUSTER
+from tests.unit.init.test_application import describe
+
+WEB = "web: {build: ., ports: ['8000:8000']}"
+CODE = {
+    "Dockerfile": 'FROM python:3\nWORKDIR /app\nCOPY . .\nEXPOSE 8000\nCMD ["gunicorn", "app:app"]\n',
+    "app.py": 'UPLOAD_FOLDER = "uploads"\n',
+}
+
+
+def propose(directory: Path, services: str, files: dict[str, str] | None = None, **options: Any) -> tuple[Application, Any]:
+    options = {"workers": 3, "can_back_up": True, "has_standbys": True, "domain": "shop.example.org"} | options
+    return describe(directory, {**CODE, "compose.yml": f"services: {{{services}}}", **(files or {})}, **options)
+
+
+def test_every_valid_volume_gets_a_standby_and_frequent_backups(tmp_path: Path) -> None:
+    others = (
+        "queue: {image: 'redis:7', volumes: ['jobs:/data']}, mq: {image: 'rabbitmq:4', volumes: ['mq:/var/lib/rabbitmq']}"
+    )
+    app, services = propose(
+        tmp_path, f"{WEB}, {others}, agent: {{image: agent, deploy: {{mode: global}}, volumes: ['own:/own']}}"
+    )
+    for name in ("web", "queue", "mq"):
+        [volume] = services[name]["volumes"]
+        assert (volume["standby"], volume["backup"]) == (True, {"every": "10m", "keep": "14d"})
+    assert (services["queue"]["args"], services["mq"]["hostname"]) == (["--appendonly", "yes"], "mq")
+    parsed = parse_services(app.files["services.yml"], Path("services.yml"))
+    assert "own" not in parsed.standby_volumes
+    assert not {"queue", "mq"} & {point.subject for point in app.single_points}
+    assert sum("can lose the last seconds" in note for note in app.notes) == 1
+    assert {name for name, policy in backup_policies(CLUSTER, parsed).items() if policy.is_volatile} == {"jobs", "mq"}
+
+
+def test_redis_with_its_own_settings_keeps_them(tmp_path: Path) -> None:
+    _, services = propose(tmp_path, f"{WEB}, queue: {{image: 'redis:7', command: [--save, '1 1'], volumes: ['jobs:/data']}}")
+    assert services["queue"]["args"] == ["--save", "1 1"]
+
+
+def test_fewer_servers_get_no_standby(tmp_path: Path) -> None:
+    assert "standby" not in propose(tmp_path, WEB, has_standbys=False)[0].files["services.yml"]
+
+
+def test_emptied_queue_has_not_shrunk() -> None:
+    before = SnapshotInfo(id="a", at=1, kind=SnapshotKind.FILES, size=1 << 20)
+    assert has_shrunk(before, SnapshotInfo(id="b", at=2, kind=SnapshotKind.FILES))
+    assert not has_shrunk(before, SnapshotInfo(id="b", at=2, kind=SnapshotKind.FILES, tags=(VOLATILE_TAG,)))
+
+
+def test_worker_shares_the_uploads_and_a_scheduler_stops_first(tmp_path: Path) -> None:
+    _, services = propose(
+        tmp_path, f"{WEB}, worker: {{build: ., command: ./work}}, beat: {{build: ., command: celery -A a beat}}"
+    )
+    assert services["worker"]["volumes"][0]["source"] == services["web"]["volumes"][0]["source"]
+    assert (services["beat"]["update"], "update" in services["worker"]) == ("stop-first", False)
+
+
+@pytest.mark.parametrize("services", [WEB, ""])
+def test_example_variables_without_a_value_are_asked_for_once(tmp_path: Path, services: str) -> None:
+    files, asked = {**CODE, ".env.example": "ADMIN_PASSWORD=\nSITE_TITLE=\nCHAT_TOKEN=\n"}, []
+    files |= {"compose.yml": f"services: {{{services}}}"} if services else {}
+
+    def prompt(question: str, default: str) -> str:
+        asked.append(question)
+        return "ADMIN_PASSWORD, SITE_TITLE" if "ADMIN_PASSWORD" in question else default
+
+    app, _ = describe(tmp_path, files, questions=Questions(prompt))
+    assert sum("ADMIN_PASSWORD" in question for question in asked) == 1
+    assert app.missing_secrets == ["ADMIN_PASSWORD"]
+    assert [step for step in app.steps if "SITE_TITLE" in step]
+    app, _ = describe(tmp_path, files)
+    assert app.missing_secrets == []
+    assert [note for note in app.notes if "ADMIN_PASSWORD, SITE_TITLE, CHAT_TOKEN" in note]
+
+
+def test_optional_secret_is_a_comment(tmp_path: Path) -> None:
+    app, services = propose(tmp_path, "web: {build: ., ports: ['8000:8000'], environment: {CHAT_TOKEN: '${CHAT_TOKEN:-}'}}")
+    assert (app.missing_secrets, "secrets" in services["web"]) == ([], False)
+    assert "CHAT_TOKEN is optional" in app.files["services.yml"]
+
+
+def test_address_of_a_kept_queue_is_taken_from_the_development_file(tmp_path: Path) -> None:
+    web = (
+        "web: {build: ., command: flask run, volumes: ['.:/app'], ports: ['8000:8000'], environment: {BROKER: 'amqp://mq'}}"
+    )
+    app, services = propose(tmp_path, f"{web}, mq: {{image: 'rabbitmq:4'}}")
+    assert "is for development" in " ".join(app.notes)
+    assert services["web"]["env"]["BROKER"] == "amqp://mq"
+
+
+def test_worker_without_a_queue_gets_a_step(tmp_path: Path) -> None:
+    files = {"Procfile": "web: gunicorn app:app\nworker: celery -A app worker\n", "requirements.txt": "flask\ncelery\n"}
+    assert [step for step in describe(tmp_path, {**files, "app.py": ""})[0].steps if "Add a queue for worker" in step]
