@@ -196,8 +196,9 @@ class CodeReader:
             if draft.is_database or (draft.new_volumes and not (draft.builds_image or is_console(draft))):
                 draft.keys.pop("depends_on", None)
                 databases.append(draft)
-                url = re.compile(rf"\w+://([^/@]*@)?{re.escape(draft.name)}([:/].*)?")
-                if addresses := {n: v for n, v in self.development.development_env.items() if url.fullmatch(v)}:
+                url = re.compile(rf"\w+://{re.escape(draft.name)}(:\d+)?(/.*)?")  # a login may get another password
+                addresses = {name: value for name, value in self.development.development_env.items() if url.fullmatch(value)}
+                if addresses and draft.image_name in _QUEUES:
                     settings.env |= addresses
                 else:
                     self.app.steps.append(f"Give the application the address of the service {draft.name}")

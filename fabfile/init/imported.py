@@ -102,10 +102,14 @@ def _complete_volumes(code: Code, draft: ServiceDraft, project: ProjectDraft, ap
     production.ask_for_volumes(code, settings, app, draft.name, is_declared=bool(settings.volumes))
     added = sorted(settings.volumes[len(mounted) :])
     production.add_volumes(draft, added, draft.name)
-    for other in project.services if _is_served(draft) else ():
-        # Several instances cannot share a volume.
-        if build_paths(other) == build_paths(draft) and not _is_served(other) and str(other.keys.get("replicas", 1)) == "1":
-            production.add_volumes(other, (path for path in added if path not in other.volume_targets), draft.name)
+    for other in project.services if added and _is_served(draft) else ():
+        if other.keys.get("build") != draft.keys["build"] or _is_served(other):
+            continue
+        can_share = str(other.keys.get("replicas", 1)) == "1"
+        shared = [path for path in added if can_share and path not in other.volume_targets]
+        production.add_volumes(other, shared, draft.name)
+        if missed := [path for path in added if path not in shared]:
+            app.steps.append(f"Check whether {other.name} needs {draft.name}'s files in {', '.join(missed)}: it lacks them")
 
 
 def _is_served(draft: ServiceDraft) -> bool:

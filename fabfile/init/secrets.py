@@ -29,8 +29,8 @@ def collect_secrets(repository: Repository, project: ProjectDraft, app: Applicat
             app.random_secrets.append(name)
             if value:
                 _report_replacement(project, name, app)
-        elif not value and _OPTIONAL.fullmatch(project.secret_values.get(name, "")) and _comment_out(project, name):
-            continue
+        elif not value and _is_optional(repository, project, app, name) and _comment_out(project, name):
+            app.notes.append(f"{name} is optional and stays unset, so the application uses its default, if it has one")
         elif is_guessable(value, project):
             app.missing_secrets.append(name)
         elif (file := _find_published(repository, value)) and name in signing_keys:
@@ -42,6 +42,14 @@ def collect_secrets(repository: Repository, project: ProjectDraft, app: Applicat
             app.secrets[name] = value
             if file:
                 app.notes.append(f"{name} is published in {file}; unless existing data needs it: inv secrets.set {name}")
+
+
+def _is_optional(repository: Repository, project: ProjectDraft, app: Application, name: str) -> bool:
+    """Return whether the input only uses the variable with an empty default. The project records just one of its uses."""
+    if not _OPTIONAL.fullmatch(project.secret_values.get(name, "")):
+        return False
+    text = "\n".join(repository.read(source) for source in (app.found, *app.used_sources) if repository.has(source))
+    return all(map(_OPTIONAL.fullmatch, re.findall(rf"\$\{{?{re.escape(name)}\b(?:[^}}\s]*\}})?", text)))
 
 
 def _comment_out(project: ProjectDraft, name: str) -> bool:

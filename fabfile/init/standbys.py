@@ -40,12 +40,23 @@ def _eligible_volumes(services: Services) -> list[str]:
 
 def _persist_at_once(service: Service, draft: ServiceDraft, app: Application) -> None:
     """Add the settings without which the standby's copy would be of no use to the program."""
-    has_settings = service.command or service.options.entrypoint or service.files or service.env or len(service.volumes) > 1
-    if database_of_image(service.image or "") is REDIS and not has_settings and "bitnami" not in str(service.image):
+    if "redis" in draft.image_name or database_of_image(service.image or "") is REDIS:
+        _make_redis_append(service, draft, app)
+    if draft.image_name in _NAMED_BY_HOSTNAME and "hostname" not in draft.keys:
+        draft.keys["hostname"] = service.name.replace("_", "-")
+        draft.note_decision("hostname", "its data is stored under this name, which must be the same on the standby")
+
+
+def _make_redis_append(service: Service, draft: ServiceDraft, app: Application) -> None:
+    """Turn on the append-only file if the official image has no settings. Otherwise, say what a failover can lose."""
+    is_official = draft.image_name in ("redis", "valkey") and "bitnami" not in str(service.image)
+    has_settings = service.command or service.options.entrypoint or service.files or len(service.volumes) > 1
+    if is_official and not any(mount.target == "/data" and not mount.read_only for mount in service.volumes):
+        app.steps.append(f"Check where {service.name} stores its data: by default that is /data, which has no volume")
+    elif is_official and not has_settings:
         draft.keys["args"] = ["--appendonly", "yes"]  # the image's entrypoint puts the server's name first
         app.notes.append(
             f"{service.name} writes each change to its volume (--appendonly yes), and ignores a copied dump.rdb"
         )
-    if draft.image_name in _NAMED_BY_HOSTNAME and "hostname" not in draft.keys:
-        draft.keys["hostname"] = service.name.replace("_", "-")
-        draft.note_decision("hostname", "its data is stored under this name, which must be the same on the standby")
+    elif "appendonly yes" not in " ".join(service.command or ()):
+        app.notes.append(f"unless {service.name} has appendonly turned on, a failover loses all changes since its last save")

@@ -19,7 +19,11 @@ def choose_update_order(repository: Repository, project: ProjectDraft, app: Appl
     """Set `update`. Start-first also needs the volumes' `writers`, and a database that is another service."""
     services, drafts = repository.parse(project), {draft.name: draft for draft in project.services}
     enabled = [service for service in services if not service.replicas.is_zero]
-    for service in (s for s in enabled if not s.update and _SCHEDULER.search(" ".join(s.command or ()))):
+    for service in (
+        s
+        for s in enabled
+        if not s.update and _SCHEDULER.search(" ".join((*(s.options.entrypoint or ()), *(s.command or ()))))
+    ):
         drafts[service.name].keys["update"] = "stop-first"
         drafts[service.name].note_decision("update", "two schedulers would run each task twice")
     if not any(s.postgres or database_of_image(s.image or "") not in (None, REDIS) for s in enabled):

@@ -104,3 +104,17 @@ def test_address_of_a_kept_queue_is_taken_from_the_development_file(tmp_path: Pa
 def test_worker_without_a_queue_gets_a_step(tmp_path: Path) -> None:
     files = {"Procfile": "web: gunicorn app:app\nworker: celery -A app worker\n", "requirements.txt": "flask\ncelery\n"}
     assert [step for step in describe(tmp_path, {**files, "app.py": ""})[0].steps if "Add a queue for worker" in step]
+
+
+def test_secret_that_another_service_requires_is_kept(tmp_path: Path) -> None:
+    web = "web: {build: ., ports: ['8000:8000'], environment: {API_TOKEN: '${API_TOKEN:-}'}}"
+    app, _ = propose(tmp_path, f"{web}, worker: {{build: ., environment: {{API_TOKEN: '${{API_TOKEN:?needed}}'}}}}")
+    assert app.missing_secrets == ["API_TOKEN"]
+
+
+def test_worker_that_cannot_share_the_uploads_and_an_unprotected_redis_are_reported(tmp_path: Path) -> None:
+    others = "worker: {build: ., deploy: {replicas: 2}}"
+    others += ", queue: {image: 'redis:7', command: [--save, '60 1'], volumes: ['q:/data']}"
+    app, _ = propose(tmp_path, f"{WEB}, {others}")
+    assert [step for step in app.steps if "worker needs web's files" in step]
+    assert [note for note in app.notes if "since its last save" in note]
