@@ -92,6 +92,11 @@ def _deploy(lab: Lab, *, clouds: bool) -> tuple[str, str]:
     """Deploy the site, and return the active host and the standby. With clouds, they are in different ones."""
     site = Site(lab)
     site.use_three_servers(("w1", ORACLE_NODE, "w2") if clouds else ("m1", "w1", "w2"))
+    if clouds:
+        # This host has Oracle Cloud's iptables rules, which the deploy otherwise refuses to work beside.
+        inventory = json.loads(lab.inventory.read_text())
+        inventory["hosts"][ORACLE_NODE]["firewall_coexist"] = True
+        lab.inventory.write_text(json.dumps(inventory))
     site.configure()
     lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=2 * SECONDS)
     standby = site.standby()
