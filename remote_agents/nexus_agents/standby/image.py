@@ -99,6 +99,17 @@ class Image:
     def path_of(self, snapshot: Snapshot) -> Path:
         return self.snapshots / snapshot.name
 
+    def runtime_file(self, kind: str) -> Path:
+        """Return the path of one of the image's files in memory, which last until a reboot."""
+        return self.runtime_dir / f"{self.app}.{kind}"
+
+    def write_runtime_file(self, kind: str, content: bytes) -> None:
+        """Replace such a file atomically. There is nothing to sync."""
+        self.runtime_dir.mkdir(mode=0o700, exist_ok=True)
+        new = self.runtime_file(f"{kind}.new")
+        new.write_bytes(content)
+        new.replace(self.runtime_file(kind))
+
     @contextmanager
     def locked(self, name: str = "state", *, wait: bool = True) -> Iterator[None]:
         """Hold a lock that all processes and threads share. Without `wait`, raise BlockingIOError if it is taken.
@@ -106,7 +117,7 @@ class Image:
         The default one protects the state, the symlinks and the entries of `live`, `snapshots` and `old`.
         """
         self.runtime_dir.mkdir(mode=0o700, exist_ok=True)
-        with open(self.runtime_dir / f"{self.app}.{name}.lock", "ab") as file:
+        with open(self.runtime_file(f"{name}.lock"), "ab") as file:
             fcntl.flock(file, fcntl.LOCK_EX if wait else fcntl.LOCK_EX | fcntl.LOCK_NB)
             yield
 

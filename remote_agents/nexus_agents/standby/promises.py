@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import math
 from contextlib import suppress
-from pathlib import Path
 
 from ..common.atomic_files import write_atomically
 from ..common.runtime import now
@@ -37,24 +36,23 @@ def write_promise(image: Image, promise: Promise) -> None:
 def read_deadline(image: Image) -> float:
     """Return the last deadline since the host's boot, or 0."""
     with suppress(FileNotFoundError, ValueError):
-        deadline = int(_runtime_file(image, "deadline").read_text())
+        deadline = int(image.runtime_file("deadline").read_text())
         return math.inf if deadline == _NEVER else deadline
     return 0
 
 
 def write_deadline(image: Image, deadline: float | None) -> None:
     """Tell standby-lease.sh until when services may write. None means that this is not the active host."""
-    file = _runtime_file(image, "deadline")
     if deadline is None:
-        file.unlink(missing_ok=True)
+        image.runtime_file("deadline").unlink(missing_ok=True)
     else:
-        _replace(file, f"{int(min(deadline, _NEVER))}\n".encode())
+        image.write_runtime_file("deadline", f"{int(min(deadline, _NEVER))}\n".encode())
 
 
 def read_contact(image: Image, generation: int) -> Contact | None:
     """Return the last confirmation for this generation since the host's boot. The caller holds the lock `lease`."""
     with suppress(FileNotFoundError):
-        contact = try_decode(Contact, _runtime_file(image, "contact").read_bytes())
+        contact = try_decode(Contact, image.runtime_file("contact").read_bytes())
         return contact if contact and contact.generation == generation else None
     return None
 
@@ -67,14 +65,4 @@ def confirm_lease(image: Image, generation: int, request: LeaseRequest) -> None:
             raise PermissionError("the standby has been asked to take over")
         if result[0] != promise:
             write_promise(image, result[0])
-        _replace(_runtime_file(image, "contact"), encode(result[1]))
-
-
-def _runtime_file(image: Image, kind: str) -> Path:
-    return image.runtime_dir / f"{image.app}.{kind}"
-
-
-def _replace(file: Path, content: bytes) -> None:
-    file.parent.mkdir(mode=0o700, exist_ok=True)
-    (new := file.with_name(f"{file.name}.new")).write_bytes(content)
-    new.replace(file)
+        image.write_runtime_file("contact", encode(result[1]))

@@ -45,7 +45,7 @@ class SenderStatus:
 def read_status(image: Image) -> SenderStatus:
     """Return what the image's agent has last stored."""
     with suppress(FileNotFoundError):
-        return try_decode(SenderStatus, (image.runtime_dir / f"{image.app}.json").read_bytes()) or SenderStatus()
+        return try_decode(SenderStatus, image.runtime_file("json").read_bytes()) or SenderStatus()
     return SenderStatus()
 
 
@@ -157,6 +157,4 @@ class Sender:
 
     def _update(self, **changes: object) -> None:
         self.status = replace(self.status, **changes)  # type: ignore[arg-type]
-        file = self._image.runtime_dir / f"{self._image.app}.json"
-        file.with_suffix(".new").write_bytes(encode(self.status))
-        file.with_suffix(".new").replace(file)
+        self._image.write_runtime_file("json", encode(self.status))
