@@ -47,7 +47,7 @@ def move_to_standbys(fleet: Fleet, host: str, command: str, *, allow_downtime: b
 
 def _wait_for_services(volumes: StandbyVolumes, names: tuple[str, ...], stopped_at: float) -> None:
     """Wait for the moved services. One that was broken before does not stop the command."""
-    if not (services := sorted({service for name in names for service in volumes.survey.services(name)})):
+    if not (services := volumes.survey.services_of_all(names)):
         return
     timeout = SERVICE_READY_TIMEOUT + max(map(volumes.survey.start_period, names))
     if wait_until_converged(volumes.fleet, set(services), timeout, lambda _: None, lambda _: True):

@@ -196,7 +196,7 @@ def _move_standby_volumes(context: VolumeContext, app: str, name: str, host: str
     accepted = review_risks(planned.risks(time.time()), accept_risk, yes=yes)
     if planned.kind is not MoveKind.STAY:
         check_change_fits(workload, workload.with_volumes_on(host, names))
-        services = sorted({service for volume in names for service in context.survey.services(volume)})
+        services = context.survey.services_of_all(names)
         if planned.kind is MoveKind.SWAP:
             print_message(f"{planned.record.active} becomes the standby; {downtime_note(services)}")
         confirm(f"Move {', '.join(names) or name} to {host}{accepted}?", yes)

@@ -113,6 +113,10 @@ class VolumeSurvey:
     def directory(self, name: str, host: str) -> VolumeDirectory | None:
         return next((d for d in self.directories if (d.name, d.host) == (name, host)), None)
 
+    def services_of_all(self, names: Iterable[str]) -> list[str]:
+        """Return the sorted names of the services that use any of the volumes."""
+        return sorted({service for name in names for service in self.services(name)})
+
     def standby_of(self, name: str) -> StandbyHealth | None:
         """Return the state of the volume's standby, or None if it has none."""
         return next((standby for standby in self.standbys if name in standby.record.volumes), None)

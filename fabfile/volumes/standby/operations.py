@@ -106,7 +106,7 @@ class StandbyVolumes:
         held = (p for p in current if p.hold not in PERSISTENT_HOLDS)
         self._transact(_put(replace(p, host=host, hold=self.command, since=since, command=self.command)) for p in held)
         try:
-            if wait and (services := sorted({service for name in names for service in self.survey.services(name)})):
+            if wait and (services := self.survey.services_of_all(names)):
                 self.report(f"{host}: stopping {', '.join(services)}")
             for name in names if wait else ():
                 users = VolumeUsers(self.survey.services(name), self.survey.stop_timeout(name))
