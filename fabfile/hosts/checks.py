@@ -119,7 +119,7 @@ def check_removal(removal: Removal) -> None:
 def _check_volumes(removal: Removal) -> None:
     workload, name = removal.workload, removal.host.name
     for record in () if removal.dead or removal.leave_volumes else workload.standbys.values():
-        if record.standby == name and record.active not in workload.hosts.keys() - workload.dead:
+        if record.standby == name and record.active not in workload.live_hosts:
             raise RefusedError(
                 Refusal.HOST_HAS_VOLUMES,
                 f"{name} has the only available copy of {', '.join(record.volumes)}, because {record.active} is down",

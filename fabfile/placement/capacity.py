@@ -54,6 +54,11 @@ class Workload:
     stopped: frozenset[str] = frozenset()
     routes: Sequence[Route] = ()
 
+    @property
+    def live_hosts(self) -> set[str]:
+        """The names of the hosts that are not dead."""
+        return self.hosts.keys() - self.dead
+
     def forecast(self) -> Forecast:
         """Return the state in which placement settles if every instance starts."""
         limits = {name: spec.replicas for name, spec in self.specs.items() if spec.replicas.cpu is not None}
@@ -172,7 +177,7 @@ def blocking_environments(workload: Workload) -> tuple[list[str], dict[str, int]
         return has_data and not find_mismatch(spec, name, workload.hosts[name])
 
     held = Counter[str]()
-    for name in sorted(workload.hosts.keys() - workload.dead - workload.drained):
+    for name in sorted(workload.live_hosts - workload.drained):
         if any(could_use(spec, name) for spec in blocked):
             for spec in workload.assignments.get(name, {}).values():
                 held[spec.app] += request_mb(spec)

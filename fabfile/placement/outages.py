@@ -127,7 +127,7 @@ def predict_outages(workload: Workload, gaps: Collection[Gap] = ()) -> dict[str,
         host: predict_outage(workload, [host], gaps)
         if host in active
         else _Failure(workload, frozenset({host}), gaps, shortages.get(host, {}), dependencies).predict()
-        for host in sorted(workload.hosts.keys() - workload.dead)
+        for host in sorted(workload.live_hosts)
     }
 
 

@@ -75,7 +75,7 @@ def plan_standby_move(state: StandbyState, target: str) -> StandbyMove:
         raise _blocked(record, target, obstacle, "inv volume.list")
     if has_data and record.active not in state.workload.dead:
         return StandbyMove(state=state, target=target, kind=MoveKind.SWAP)
-    if record.active not in state.images and record.active in state.workload.hosts.keys() - state.workload.dead:
+    if record.active not in state.images and record.active in state.workload.live_hosts:
         problem = f"{record.active} is unreachable from here, but is alive in the cluster and has the current data"
         raise _blocked(record, target, problem, f"fix the connection, or power off {record.active}")
     if is_new or state.images[target].copied.isdisjoint(record.volumes):
@@ -148,7 +148,7 @@ def _swap(volumes: StandbyVolumes, move: StandbyMove) -> float:
 
 def _promote(volumes: StandbyVolumes, move: StandbyMove) -> None:
     record, state = move.record, move.state
-    copy, is_alive = state.images[move.target].copy, record.active in state.workload.hosts.keys() - state.workload.dead
+    copy, is_alive = state.images[move.target].copy, record.active in state.workload.live_hosts
     with volumes.holding(record.volumes, record.active, wait=is_alive) as held:
         for name in () if is_alive else record.volumes:
             if volumes.survey.services(name):
