@@ -40,12 +40,13 @@ def cluster_points(cluster: Cluster, domains: Sequence[str]) -> Iterator[SingleP
 
 def service_points(services: Services, reasons: Mapping[str, str]) -> Iterator[SinglePoint]:
     """Yield those of the services. `reasons` is `Application.single_reasons`."""
+    backends = {name for service in services if service.all_routes for name in service.depends_on}
     for service in (service for service in services if not service.replicas.is_zero):
         name, paths = (
             service.short_name,
             [mount.target for mount in service.volumes if writes_data(mount) and not mount.shared],
         )
-        is_web = service.all_routes or (service.port and service.image_build)
+        is_web = service.all_routes or (service.port and service.image_build) or service.name in backends
         is_single = service.replicas.min == 1 and not service.replicas.all
         reason = f"; {reasons[name]}" if name in reasons else ""
         if service.postgres:

@@ -151,13 +151,29 @@ class CodeReader:
             self.app.notes.append(
                 f"{code.dockerfile} has no EXPOSE, so the port of web is a guess; it is also passed as $PORT"
             )
-        if self._procfile_name and (others := re.findall(r"(?m)^(?!web:)([\w-]+):", self.repository.read("Procfile"))):
-            self.app.steps.append(
-                f"Add the Procfile's {', '.join(others)} to {SERVICES_FILE}: "
-                "a process is a copy of web with its command as entrypoint, and without port and domain"
-            )
         keys = {"build": self._build_key(code), "port": port or (code.stack.port if code.stack else _DEFAULT_PORT)}
-        return ProjectDraft([ServiceDraft("web", {**keys, "domain": self.domain})], from_docker=not code.is_generated)
+        web = ServiceDraft("web", {**keys, "domain": self.domain})
+        project = ProjectDraft([web], from_docker=not code.is_generated)
+        if self._procfile_name and self.repository.has(self._procfile_name):
+            self._add_procfile_processes(code, project)
+        return project
+
+    def _add_procfile_processes(self, code: Code, project: ProjectDraft) -> None:
+        """Add the Procfile's release command and background processes. The web service keeps the image's own command."""
+        names = re.findall(r"(?m)^(?!web:)([\w-]+):", self.repository.read(self._procfile_name))
+        if code.is_generated and code.stack is stacks.GO:
+            if names:
+                self.app.steps.append(f"Add the Procfile's {', '.join(names)} to {SERVICES_FILE}: only web is built")
+            return
+        for process in self._procfile(code).services:
+            if release := process.keys.pop("release", None):
+                if not production.ignores_arguments(code):
+                    project.services[0].keys["release"] = release
+                else:
+                    self.app.steps.append(f"Add the Procfile's release to {SERVICES_FILE}: the ENTRYPOINT would ignore it")
+            if process.name != "web":
+                project.services.append(process)
+                self.app.notes.append(f"the Procfile's {process.name} runs in the image of web")
 
     def _procfile(self, code: Code | None) -> ProjectDraft:
         """Return one service per process, which runs in the image of `code` or else directly on the workers."""

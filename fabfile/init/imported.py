@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from ..importers.builds import build_paths, read_stage
 from ..importers.convert import read_drafts
-from ..importers.model import ProjectDraft, ServiceDraft
+from ..importers.model import ProjectDraft, ServiceDraft, as_mapping
 from ..importers.mounts import find_code_mount
 from ..importers.safety import is_signing_key
 from ..importers.secrets import is_secret
@@ -102,14 +102,30 @@ def _complete_volumes(code: Code, draft: ServiceDraft, project: ProjectDraft, ap
     production.ask_for_volumes(code, settings, app, draft.name, is_declared=bool(settings.volumes))
     added = sorted(settings.volumes[len(mounted) :])
     production.add_volumes(draft, added, draft.name)
-    for other in project.services if added and _is_served(draft) else ():
-        if other.keys.get("build") != draft.keys["build"] or _is_served(other):
+    if _is_served(draft):
+        for other in project.services:
+            if other.keys.get("build") == draft.keys["build"] and not _is_served(other):
+                _share_volumes(draft, other, app, added=added)
+
+
+def _share_volumes(web: ServiceDraft, worker: ServiceDraft, app: Application, *, added: list[str]) -> None:
+    """Mount the web service's data volumes in a background service of the same build.
+
+    Args:
+        added: The paths of the volumes that `init` gave to `web`. If the worker cannot get one of them, that is a step.
+    """
+    missed = []
+    for mount, path in zip(web.keys.get("volumes", ()), web.volume_targets, strict=True):
+        is_named = not str(as_mapping(mount).get("source", mount)).startswith(("/", "$"))
+        if path not in added and (not is_named or _NOT_DATA.search(path) or path in worker.volume_targets):
             continue
-        can_share = str(other.keys.get("replicas", 1)) == "1"
-        shared = [path for path in added if can_share and path not in other.volume_targets]
-        production.add_volumes(other, shared, draft.name)
-        if missed := [path for path in added if path not in shared]:
-            app.steps.append(f"Check whether {other.name} needs {draft.name}'s files in {', '.join(missed)}: it lacks them")
+        # The instances of a service with a volume must all be on that volume's host.
+        if str(worker.keys.get("replicas", 1)) == "1" and path not in worker.volume_targets:
+            worker.keys["volumes"] = [*worker.keys.get("volumes", ()), mount]
+        else:
+            missed.append(path)
+    if missed:
+        app.steps.append(f"Check whether {worker.name} needs {web.name}'s files in {', '.join(missed)}: it lacks them")
 
 
 def _is_served(draft: ServiceDraft) -> bool:

@@ -29,6 +29,7 @@ _COMMENT_LINE = re.compile(r"(?m)^[ \t]*#.*")
 # The programs are only in its virtual environment.
 _RUNNER = re.compile(r"\b(poetry|uv|pipenv|pdm)\W+run\b((?:\W+--(?:no-sync|no-dev|frozen|locked))*)")
 _CREATES_DATABASE = re.compile(r"\bdb:(prepare|setup|create)\b")
+_SYMBOLIC_LINK = re.compile(r"\bln -\w*s\w* +(/[\w./-]+) +(/[\w./-]*\w)(?![\w./-])")  # the target, then the link
 _RUNS_ARGUMENTS = re.compile(r'(?m)(^|else|\*\))\s*exec "?\$\{?@')
 
 
@@ -181,7 +182,9 @@ def _is_inside(path: str, directories: Iterable[str]) -> bool:
 def ask_for_volumes(code: Code, settings: Settings, app: Application, service: str, *, is_declared: bool) -> None:
     """Add the directories that hold data to `settings.volumes`. Declared ones are the answer, unless the code shows more."""
     workdir = code.stage.workdir or "/"
-    guessed = [path for path in dict.fromkeys(settings.guessed_volumes) if not _is_inside(path, settings.volumes)]
+    links = _symbolic_links(code)  # a volume at a link's own path would prevent its creation, or hide it
+    targets = dict.fromkeys(links.get(path, path) for path in settings.guessed_volumes)
+    guessed = [path for path in targets if not _is_inside(path, settings.volumes)]
     if is_declared and not guessed:
         return
 
@@ -196,6 +199,13 @@ def ask_for_volumes(code: Code, settings: Settings, app: Application, service: s
     guess = f"{service} has {'data in ' + ' '.join(guessed) if guessed else 'no data directory'}{known}"
     answer = app.ask(f"Which directories of {service} hold data{known}?", " ".join(guessed), guess, check)
     settings.volumes += [path for path in paths(answer) if not _is_inside(path, settings.volumes)]
+
+
+def _symbolic_links(code: Code) -> dict[str, str]:
+    """Return the targets of the links that the Dockerfile and its start scripts create, by their absolute paths."""
+    dockerfile = code.repository.read(code.dockerfile) if code.dockerfile else ""
+    text = f"{_COMMENT_LINE.sub('', dockerfile)}\n{with_called_scripts(code.repository, code.stage.command)}"
+    return {link: posixpath.normpath(target) for target, link in _SYMBOLIC_LINK.findall(text)}
 
 
 def add_volumes(draft: ServiceDraft, paths: Iterable[str], owner: str) -> None:
@@ -252,7 +262,10 @@ def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application,
         return
     entrypoint, arguments = (" ".join(as_list(web.keys.get(key))) for key in ("entrypoint", "args"))
     command = f"{entrypoint or code.stage.entrypoint} {arguments}" if entrypoint or arguments else code.stage.command
-    scripts = {name: _with_called_scripts(code, text) for name, text in _named_scripts(code, f"{command} {other_commands}")}
+    scripts = {
+        name: with_called_scripts(code.repository, text)
+        for name, text in _named_scripts(code.repository, f"{command} {other_commands}")
+    }
     migrating = (name for name, text in scripts.items() if _always_migrates(text, command) or _CREATES_DATABASE.search(text))
     if owner := "its command" if migrates(command) else next(migrating, ""):
         app.comments.append(f"{web.name}: {owner} runs the migrations; before you add replicas, use release instead")
@@ -265,7 +278,9 @@ def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application,
             release[:0] = [runner[1], "run", *re.findall(r"--[\w-]+", runner[2])]
         elif environment := re.search(r"(?<![^\s\"'])[\w./-]*venv/bin/", command):  # it may not be on PATH
             release[0] = environment[0] + release[0]
-    runs_arguments = is_runner or any(_RUNS_ARGUMENTS.search(text) for _, text in _named_scripts(code, entrypoint))
+    runs_arguments = is_runner or any(
+        _RUNS_ARGUMENTS.search(text) for _, text in _named_scripts(code.repository, entrypoint)
+    )
     is_exec_form = entrypoint.startswith("[") or len(as_list(web.keys.get("entrypoint"))) == 1
     if release and entrypoint and not (is_exec_form and runs_arguments):
         app.notes.append(f"the ENTRYPOINT of {web.name} may ignore a release command, such as {shlex.join(release)}")
@@ -276,9 +291,9 @@ def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application,
         web.keys["release"] = release if answer == default else to_argv(escape_interpolation(answer), for_shell=True)
 
 
-def _named_scripts(code: Code, command: str) -> Iterator[tuple[str, str]]:
+def _named_scripts(repository: Repository, command: str) -> Iterator[tuple[str, str]]:
     """Yield the name and the text of each script that a command names. Its path in the image may differ."""
-    repository, words = code.repository, {posixpath.basename(word) for word in re.findall(r"[\w./-]+", command)}
+    words = {posixpath.basename(word) for word in re.findall(r"[\w./-]+", command)}
     for name in (name for word in sorted(words) for name in repository.scripts.get(word.removesuffix(".conf"), ())):
         with suppress(InputError):
             if not re.match(r"#!(?!.*sh\b)", text := repository.read(name)):  # such as bin/rails
@@ -289,12 +304,12 @@ def _named_scripts(code: Code, command: str) -> Iterator[tuple[str, str]]:
     )
 
 
-def _with_called_scripts(code: Code, script: str, depth: int = 3) -> str:
+def with_called_scripts(repository: Repository, script: str, depth: int = 3) -> str:
     """Return a script in which each line is followed by the scripts that it calls."""
     if not depth:
         return script
     lines = (
-        (line, *(_with_called_scripts(code, t, depth - 1) for _, t in _named_scripts(code, line)))
+        (line, *(with_called_scripts(repository, t, depth - 1) for _, t in _named_scripts(repository, line)))
         for line in script.splitlines()
     )
     return "\n".join(text for texts in lines for text in texts)
@@ -303,7 +318,7 @@ def _with_called_scripts(code: Code, script: str, depth: int = 3) -> str:
 def ignores_arguments(code: Code) -> bool:
     """Return whether the image's entrypoint is a command line or a script that would run instead of a given command."""
     entrypoint = code.stage.entrypoint
-    scripts = [text for _, text in _named_scripts(code, entrypoint)]
+    scripts = [text for _, text in _named_scripts(code.repository, entrypoint)]
     return bool(entrypoint) and (not entrypoint.startswith("[") or any(not re.search(r"\$\{?[@*1]", t) for t in scripts))
 
 

@@ -118,3 +118,38 @@ def test_worker_that_cannot_share_the_uploads_and_an_unprotected_redis_are_repor
     app, _ = propose(tmp_path, f"{WEB}, {others}")
     assert [step for step in app.steps if "worker needs web's files" in step]
     assert [note for note in app.notes if "since its last save" in note]
+
+
+def test_worker_gets_the_data_volumes_that_the_web_service_declares(tmp_path: Path) -> None:
+    web = "web: {build: ., ports: ['8000:8000'], volumes: ['up:/app/uploads', 'css:/app/static', '/etc/shop:/etc/shop:ro']}"
+    _, services = propose(tmp_path, f"{web}, worker: {{build: ., command: ./work}}")
+    assert [(volume["source"], volume["target"]) for volume in services["worker"]["volumes"]] == [("up", "/app/uploads")]
+
+
+def test_procfile_beside_a_dockerfile_gives_its_worker_the_queue_and_the_uploads(tmp_path: Path) -> None:
+    files = {
+        **CODE,
+        "Procfile": "web: flask run\nworker: rq worker\nrelease: flask seed\n",
+        "requirements.txt": "flask\nrq\nredis\n",
+        "queue.py": 'os.environ["REDIS_URL"]\n',
+    }
+    app, services = describe(tmp_path, files)
+    web, worker = services["web"], services["worker"]
+    assert ("args" in web, web["release"], worker["args"]) == (False, ["flask", "seed"], ["rq", "worker"])
+    assert (worker["env"]["REDIS_URL"], worker["volumes"]) == (web["env"]["REDIS_URL"], ["web-app-uploads:/app/uploads"])
+    assert app.steps == []
+
+
+@pytest.mark.parametrize("declared", ["", "VOLUME /files\n"])
+def test_directory_that_becomes_a_link_gets_its_volume_at_the_target(tmp_path: Path, declared: str) -> None:
+    files = {
+        **CODE,
+        "Dockerfile": f'{CODE["Dockerfile"]}{declared}ENTRYPOINT ["./start.sh"]\n',
+        "start.sh": 'rm -r /app/uploads && ln -s /files /app/uploads\nexec "$@"\n',
+    }
+    assert describe(tmp_path, files)[1]["web"]["volumes"] == ["web-files:/files"]
+
+
+def test_lone_backend_behind_a_proxy_is_a_single_point(tmp_path: Path) -> None:
+    app, _ = propose(tmp_path, "nginx: {image: nginx, ports: ['80:80'], depends_on: [api]}, api: {build: .}", {"app.py": ""})
+    assert {point.subject for point in app.single_points} == {"nginx", "api"}
