@@ -33,11 +33,12 @@ from . import sites
 from .availability import service_points
 from .backups import LOCAL_KEEP, schedule_backups
 from .code import DJANGO_SETTINGS, OTHER_MANIFESTS, CodeReader, require_dockerfile
-from .compose import read_compose_project, read_development_services, runs_development_server
+from .compose import has_other_database, read_compose_project, read_development_services, runs_development_server
 from .ignore import exclude_private_files
 from .imported import complete_imported, read_kamal_project
 from .model import ANY_DOMAIN, Application, Questions
 from .postgres import convert_databases
+from .production import with_called_scripts
 from .repository import Repository
 from .secrets import collect_secrets
 from .sources import (
@@ -60,6 +61,7 @@ _NOT_CODE = re.compile(r"\..*|README.*|LICENSE.*|hosts\.yml|hello")
 # Debug modes of Flask and Django. Their error pages show source code and settings, and Flask's has a Python console.
 _DEBUG_SETTING = r"""^DEBUG\s*=\s*True|^[^#\n]*FLASK_DEBUG[=: '"]+(1|[Tt]rue)"""
 _DEBUG_SERVER = r"^[^#\n]*\.run\(.*debug\s*=\s*True"
+_PRODUCTION_SERVER = re.compile(r"gunicorn|uvicorn|waitress-serve|hypercorn|daphne|granian|uwsgi")
 _SERVES_UPLOADS = r"django\.views\.static"  # `static()` in urls.py works only in debug mode
 _HELLO_PAGE = "<!doctype html>\n<title>Hello</title>\n<h1>Hello from Nexus Ops</h1>\n"
 
@@ -178,11 +180,16 @@ class _Detector:
         return self._find_compose_file()
 
     def _find_compose_file(self) -> str:
-        """One with another name or directory may only show how to run the published image."""
+        """Return the most likely Compose file, or an empty string.
+
+        One with an unusual name or directory counts only if it builds the code or there is a Dockerfile. Otherwise it may
+        just show how to run the published image.
+        """
         repository = self._repository
         others = production_candidates(repository, SourceKind.COMPOSE)
         if self._has_code() and not repository.has("Dockerfile"):
             others = [name for name in others if "build:" in repository.read(name)]
+        others.sort(key=lambda name: ("prod" not in name, has_other_database(repository, name)))
         return next(filter(repository.has, (*BASE_FILE_NAMES, *others)), "")
 
     def _report(self, notes: Sequence[ImportNote], project: ProjectDraft) -> None:
@@ -200,7 +207,9 @@ class _Detector:
     def _read_chosen(self) -> tuple[str, ProjectDraft]:
         repository, source, domain, app = self._repository, self._source, self._domain, self._app
         if source.kind is SourceKind.COMPOSE:
-            project = read_compose_project(repository, source.path, domain, app, is_chosen=True)
+            project = read_compose_project(
+                repository, source.path, domain, app, is_chosen=True, keeps_images=not source.is_answer
+            )
         elif source.kind is SourceKind.KAMAL:
             project = read_kamal_project(repository, domain, app)
         elif found := CodeReader(repository, domain, self._workers, app, ProjectDraft(), source=source).read():
@@ -290,7 +299,9 @@ class _Detector:
             if has_uploads and not any(repository.search(_SERVES_UPLOADS)):
                 app.notes.append("no view for MEDIA_URL was found: docs/guides/uploads.md#serve-djangos-uploads")
             return []
-        has_server = re.search("gunicorn|uvicorn", texts["Dockerfile"] + texts[SERVICES_FILE])  # so `run()` is not called
+        built = (read_stage(draft.keys["build"], repository.files).command for draft in services if draft.builds_image)
+        commands = "\n".join((*built, *app.files.values(), texts[SERVICES_FILE]))
+        has_server = _PRODUCTION_SERVER.search(with_called_scripts(repository, commands))  # so `run()` is not called
         pattern = re.compile(_DEBUG_SETTING if has_server else f"{_DEBUG_SETTING}|{_DEBUG_SERVER}", re.MULTILINE)
         for draft in (draft for draft in services if draft.builds_image and "domain" in draft.keys):
             variables = dict(read_stage(draft.keys["build"], repository.files).env) | draft.variables

@@ -24,8 +24,9 @@ from ..importers.ports import format_port_list, read_nginx_domains
 from ..importers.safety import close_development_access, is_console
 from ..importers.secrets import is_secret
 from ..importers.values import as_list, escape_interpolation, single_variable_name, try_interpolate
+from .databases import SQL_DATABASES, database_of_image
 from .model import ANY_DOMAIN, Application
-from .packages import package_scripts
+from .packages import package_scripts, read_dependencies
 from .repository import Repository
 
 _WEB_NAMES = ("nginx", "proxy", "frontend", "web", "app")  # the outermost layer first
@@ -82,6 +83,14 @@ def read_development_services(repository: Repository, name: str) -> ProjectDraft
     return ProjectDraft(others, development_volumes=_built_volumes(project), development_env=servers[0].variables)
 
 
+def has_other_database(repository: Repository, name: str) -> bool:
+    """Return whether a Compose file runs another SQL server than the one whose driver the project installs."""
+    installed = {*read_dependencies(repository), *re.findall(r"[\w-]+", repository.read("Dockerfile"))}
+    supported = [database for database in SQL_DATABASES if database.drivers.keys() & installed]
+    servers = map(database_of_image, re.findall(r"""\bimage: *["']?([\w./:-]+)""", repository.read(name)))
+    return bool(supported) and any(server in SQL_DATABASES and server not in supported for server in servers)
+
+
 def _built_volumes(project: ProjectDraft) -> list[str]:
     return [path for draft in project.services if draft.builds_image for path in draft.volume_targets]
 
@@ -113,7 +122,9 @@ def _drop_development_tools(repository: Repository, project: ProjectDraft, app: 
         app.notes.append(f"development tools are not deployed: {', '.join(tools)}")
 
 
-def _build_checkout(repository: Repository, project: ProjectDraft, name: str, app: Application) -> None:
+def _build_checkout(
+    repository: Repository, project: ProjectDraft, name: str, app: Application, *, keeps_images: bool
+) -> None:
     """Replace the project's own published image with its Dockerfile. Otherwise no change to the code would be deployed."""
     text = repository.read("Dockerfile")
     stage = parse_dockerfile(text)
@@ -125,7 +136,7 @@ def _build_checkout(repository: Repository, project: ProjectDraft, name: str, ap
     ports = {port.container for draft in own for port in draft.exposed_ports}
     is_same = ports & {*stage.ports} or own[0].image_name in (repository.directory.name.lower(), *_WEB_NAMES)
     has_inputs = all(path == "." or glob(f"./{path}*", root_dir=repository.directory) for path in copied_paths(text))
-    if len(images) == 1 and is_same and has_inputs:
+    if len(images) == 1 and is_same and has_inputs and not keeps_images:
         for draft in own:
             draft.keys = {key: value for key, value in draft.keys.items() if key not in ("image", "pull")} | {"build": "."}
         app.notes.append(f"the Dockerfile is built instead of pulling {images[0]}; --from {name} keeps that image")
@@ -157,11 +168,12 @@ def _remove_reload_option(draft: ServiceDraft) -> None:
 
 
 def read_compose_project(
-    repository: Repository, name: str, domain: str, app: Application, *, is_chosen: bool = False
+    repository: Repository, name: str, domain: str, app: Application, *, is_chosen: bool = False, keeps_images: bool = False
 ) -> ProjectDraft:
     """Read a Compose file with its production override, and give the domain to the web service.
 
-    A file that `is_chosen` with --from gets no override, and keeps its published images.
+    A file that the operator has chosen (`is_chosen`) gets no override. Unless `keeps_images` is set, the project's own
+    published image is built from its Dockerfile.
     Notes and steps are added to `app`. Raises InputError if a file is invalid, or if an environment file is missing.
     """
     names = [name] if is_chosen or name not in BASE_FILE_NAMES else _choose_files(repository, name, app)
@@ -170,8 +182,7 @@ def read_compose_project(
         project.development_volumes = _built_volumes(_read_files(repository, [name]))
     _drop_development_tools(repository, project, app)
     _require_env_files(repository, project)
-    if not is_chosen:
-        _build_checkout(repository, project, name, app)
+    _build_checkout(repository, project, name, app, keeps_images=keeps_images)
     for draft in project.services:
         close_development_access(draft)
         _remove_reload_option(draft)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import posixpath
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 from pathlib import Path
 
@@ -46,10 +46,16 @@ _FILE_NAMES = {
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """A value of `--from`. `path` is relative to the project, and empty unless it names a file."""
+    """A value of `--from`, or the answer to the question about it.
+
+    Attributes:
+        path: Relative to the project, and empty unless the source is a file.
+        is_answer: Whether it was picked from the list. That selects only the file, whereas `--from` also keeps its images.
+    """
 
     kind: SourceKind = SourceKind.AUTOMATIC
     path: str = ""
+    is_answer: bool = False
 
 
 def list_files(repository: Repository, *kinds: SourceKind) -> list[str]:
@@ -87,7 +93,8 @@ def choose_source(repository: Repository, questions: Questions, default: str) ->
         lambda text: "" if text in (*by_number, *choices) else f"Enter a number from 1 to {len(choices)}.",
         intro=f"This project has several descriptions:{listing}",
     )
-    return Source() if (name := by_number.get(answer, answer)) == default else parse_source(repository, name)
+    name = by_number.get(answer, answer)
+    return Source() if name == default else replace(parse_source(repository, name), is_answer=True)
 
 
 def parse_source(repository: Repository, text: str) -> Source:

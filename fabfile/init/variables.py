@@ -50,6 +50,7 @@ _OPTIONAL_BLOCK = re.compile(
     r"""(?m)^([ \t]*)(el)?if [(\s]*(?:["']\w+["'] in (os\.)?environ[^:]{0,500}|os\.(environ\.get|getenv)\(\W\w+\W\)):"""
     r".*(?:\n\1[ \t].*)*"
 )
+_TEST_CLASS = re.compile(r"(?m)^class Test\w*.*(?:\n[ \t].*)*")  # such as the settings in `class TestingConfig`
 _SET_BY_THE_PLATFORM = re.compile(r"PORT|PATH|HOME|HOST|(NODE|RAILS|RACK)_ENV|DJANGO_SETTINGS_MODULE|(NEXUS|HTTP)_\w+")
 _DEBUG = re.compile(r"(\w+_)?DEBUG")
 _OWN_ORIGIN = re.compile(r"(\w+_)?((SITE|BASE|APP|PUBLIC|ROOT|AUTH|NEXTAUTH)_(URL|ROOT)|CSRF_TRUSTED_ORIGINS)|ORIGIN")
@@ -236,5 +237,6 @@ def find_fixed_signing_keys(repository: Repository, settings_module: str) -> lis
     names = {match[1] for _, match in repository.search(rf"{_TAKES_SIGNING_KEY}(?:\[\]byte\()?(?:\w+\.)*(\w+)\s*[,)]")}
     constant = rf"^[ \t]*(?:(?:export|const|var|let) )*(?:{'|'.join(names)}) *:?= *{_LITERAL}"
     patterns = (*_FIXED_SIGNING_KEYS, constant) if names else _FIXED_SIGNING_KEYS
-    files = dict.fromkeys(path for pattern in patterns for path, _ in repository.search(pattern))
+    texts = {path: _TEST_CLASS.sub("", text) for path, text in repository.sources.items()}
+    files = dict.fromkeys(path for pattern in patterns for path in texts if re.search(pattern, texts[path], re.MULTILINE))
     return loaded_files(repository, files, settings_module)

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from fabfile.common.errors import InputError
+from fabfile.init.model import Questions
 from tests.unit.init.test_application import describe
 from tests.unit.init.test_code import DJANGO, FLASK, PLAIN, node
 
@@ -171,3 +172,41 @@ def test_migration_does_not_keep_a_tool(tmp_path: Path) -> None:
     services = describe(tmp_path, compose("build: {context: ., args: [A=b]}, ports: ['80:80']", others))[1]
     assert "css" not in services
     assert "migrate" in str(services)
+
+
+def test_answer_selects_only_the_file(tmp_path: Path) -> None:
+    files = compose("image: 'example/shop:latest', ports: ['80:8000']")
+    files["compose-b.yml"] = files["compose.yml"]
+    questions = Questions(lambda question, default: "compose-b.yml" if "describes production" in question else default)
+    assert describe(tmp_path, files, questions=questions)[1]["web"]["build"] == "."
+    assert "is not deployed" in str(describe(tmp_path, files, source="compose-b.yml")[0].notes)
+
+
+@pytest.mark.parametrize(("driver", "scheme"), [("psycopg2", "postgresql"), ("pymysql", "mysql")])
+def test_installed_driver_selects_the_development_database(tmp_path: Path, driver: str, scheme: str) -> None:
+    web = "web: {build: ., command: flask run, volumes: ['.:/app'], ports: ['8000:8000']}"
+    files = {f"compose-{name}.yml": f"services: {{{web}, db: {{image: {name}}}}}" for name in ("mysql", "postgres")}
+    files["Dockerfile"] = f'FROM python\nRUN pip install {driver}\nCOPY . /app\nEXPOSE 8000\nCMD ["gunicorn", "app:app"]'
+    services = describe(tmp_path, {**files, "app.py": 'os.environ["DATABASE_URL"]'})[1]
+    assert services["web"]["env"]["DATABASE_URL"].startswith(scheme)
+
+
+@pytest.mark.parametrize(
+    ("command", "is_step"), [("waitress-serve app:app", False), ("./start.sh", False), ("python app.py", True)]
+)
+def test_code_that_never_runs_is_no_step(tmp_path: Path, command: str, is_step: bool) -> None:
+    files = {
+        "Dockerfile": f"FROM python\nRUN pip install gunicorn\nEXPOSE 8000\nCMD {command}",
+        "start.sh": "exec gunicorn app:app",
+        "app.py": 'class TestingConfig:\n    SECRET_KEY = "x"\nif __name__ == "__main__":\n    app.run(debug=True)\n',
+    }
+    assert ["debug mode" in step for step in describe(tmp_path, files)[0].steps] == ([True] if is_step else [])
+
+
+def test_optional_s3_backend_does_not_silence_the_note_about_uploads(tmp_path: Path) -> None:
+    files = {
+        **DJANGO,
+        "shop/models.py": "picture = models.FileField()\n",
+        "shop/s3.py": 'if os.environ.get("S3"):\n    BACKEND = "storages.backends.s3.S3Storage"\n',
+    }
+    assert "MEDIA_URL" in str(describe(tmp_path, files)[0].notes)
