@@ -33,7 +33,7 @@ from . import sites
 from .availability import service_points
 from .backups import LOCAL_KEEP, schedule_backups
 from .code import DJANGO_SETTINGS, OTHER_MANIFESTS, CodeReader, require_dockerfile
-from .compose import has_other_database, read_compose_project, read_development_services, runs_development_server
+from .compose import read_compose_project, read_development_services, runs_development_server, runs_supported_database
 from .ignore import exclude_private_files
 from .imported import complete_imported, read_kamal_project
 from .model import ANY_DOMAIN, Application, Questions
@@ -189,7 +189,7 @@ class _Detector:
         others = production_candidates(repository, SourceKind.COMPOSE)
         if self._has_code() and not repository.has("Dockerfile"):
             others = [name for name in others if "build:" in repository.read(name)]
-        others.sort(key=lambda name: ("prod" not in name, has_other_database(repository, name)))
+        others.sort(key=lambda name: ("prod" not in name, not runs_supported_database(repository, name)))
         return next(filter(repository.has, (*BASE_FILE_NAMES, *others)), "")
 
     def _report(self, notes: Sequence[ImportNote], project: ProjectDraft) -> None:
@@ -300,19 +300,29 @@ class _Detector:
                 app.notes.append("no view for MEDIA_URL was found: docs/guides/uploads.md#serve-djangos-uploads")
             return []
         built = (read_stage(draft.keys["build"], repository.files).command for draft in services if draft.builds_image)
-        commands = "\n".join((*built, *app.files.values(), texts[SERVICES_FILE]))
-        has_server = _PRODUCTION_SERVER.search(with_called_scripts(repository, commands))  # so `run()` is not called
-        pattern = re.compile(_DEBUG_SETTING if has_server else f"{_DEBUG_SETTING}|{_DEBUG_SERVER}", re.MULTILINE)
+        commands = with_called_scripts(repository, "\n".join((*built, *app.files.values(), texts[SERVICES_FILE])))
         for draft in (draft for draft in services if draft.builds_image and "domain" in draft.keys):
             variables = dict(read_stage(draft.keys["build"], repository.files).env) | draft.variables
             selected = f"{variables.get('DJANGO_SETTINGS_MODULE', '').replace('.', '/')}.py"
             texts = {n: texts[n] for n in loaded_files(repository, texts, variables.get("DJANGO_SETTINGS_MODULE", ""))}
             if re.search(r"(?m)^DEBUG *= *False", texts.get(selected, "")):  # it overrides the modules that it imports
                 texts = {n: text for n, text in texts.items() if n == selected or Path(n).parent != Path(selected).parent}
-        if files := [name for name, text in texts.items() if pattern.search(text) and not re.search("dev|local", name)]:
+        if files := [
+            name
+            for name, text in texts.items()
+            if _runs_in_debug_mode(name, text, commands) and not re.search("dev|local", name)
+        ]:
             steps.append(f"Turn off debug mode in {', '.join(files)}: it shows your code and settings to visitors")
         if any(runs_development_server(repository, draft) for draft in services if not draft.is_database):
             steps.append(f"Set args in {SERVICES_FILE} to a production server: a development server can expose your code")
         if app.domains == [ANY_DOMAIN] and any(repository.search(r"^\s*config\.force_ssl = true")):
             steps.append(f"Set a domain in {SERVICES_FILE}: config.force_ssl requires HTTPS")
         return steps
+
+
+def _runs_in_debug_mode(name: str, text: str, commands: str) -> bool:
+    """Return whether a file turns on a debug mode. `run(debug=True)` does not count under a production server."""
+    is_script = re.search(rf"python\S*\W+(\S*/)?{re.escape(Path(name).name)}\b", commands)
+    if (is_script or not _PRODUCTION_SERVER.search(commands)) and re.search(_DEBUG_SERVER, text, re.MULTILINE):
+        return True
+    return bool(re.search(_DEBUG_SETTING, text, re.MULTILINE))

@@ -34,6 +34,7 @@ _GENERATED_NAMES = ("Dockerfile", "Dockerfile.production", "Dockerfile.nexus")
 _SERVER_CODE = r"""^(from|import) (flask|fastapi|django)\b|<\?php|(require\(|from )["']express["']"""
 _QUEUES = ("redis", "valkey", "rabbitmq")
 _QUEUE_WORKER = re.compile(r"\b(celery|rq)\b.* worker\b|\bsidekiq\b")  # without a queue, it retries forever
+_BACKGROUND_PROCESS = re.compile(r"worker|celery|sidekiq|huey|jobs|consumer|scheduler|beat|clock")  # by its name
 _KEEPS_CLIENTS_IN_MEMORY = frozenset(("express-session", "socket.io", "flask-socketio"))
 
 
@@ -159,21 +160,22 @@ class CodeReader:
         return project
 
     def _add_procfile_processes(self, code: Code, project: ProjectDraft) -> None:
-        """Add the Procfile's release command and background processes. The web service keeps the image's own command."""
-        names = re.findall(r"(?m)^(?!web:)([\w-]+):", self.repository.read(self._procfile_name))
-        if code.is_generated and code.stack is stacks.GO:
-            if names:
-                self.app.steps.append(f"Add the Procfile's {', '.join(names)} to {SERVICES_FILE}: only web is built")
-            return
-        for process in self._procfile(code).services:
-            if release := process.keys.pop("release", None):
-                if not production.ignores_arguments(code):
-                    project.services[0].keys["release"] = release
-                else:
-                    self.app.steps.append(f"Add the Procfile's release to {SERVICES_FILE}: the ENTRYPOINT would ignore it")
-            if process.name != "web":
+        """Add the Procfile's release command, workers and schedulers. Any other process may be only for development."""
+        skipped = re.findall(r"(?m)^(?!web:)([\w-]+):", self.repository.read(self._procfile_name))
+        has_only_server = code.is_generated and code.stack is stacks.GO
+        for process in () if has_only_server else self._procfile(code).services:
+            if (release := process.keys.pop("release", None)) and not production.ignores_arguments(code):
+                project.services[0].keys["release"] = release
+                skipped = [name for name in skipped if name != "release"]
+            if _BACKGROUND_PROCESS.search(process.name):
                 project.services.append(process)
+                skipped = [name for name in skipped if name.lower().replace("_", "-") != process.name]
                 self.app.notes.append(f"the Procfile's {process.name} runs in the image of web")
+        if skipped:
+            self.app.steps.append(
+                f"Add the Procfile's {', '.join(skipped)} to {SERVICES_FILE}, if production needs that: "
+                "a process is a copy of web with its command as entrypoint, and without port and domain"
+            )
 
     def _procfile(self, code: Code | None) -> ProjectDraft:
         """Return one service per process, which runs in the image of `code` or else directly on the workers."""

@@ -83,12 +83,11 @@ def read_development_services(repository: Repository, name: str) -> ProjectDraft
     return ProjectDraft(others, development_volumes=_built_volumes(project), development_env=servers[0].variables)
 
 
-def has_other_database(repository: Repository, name: str) -> bool:
-    """Return whether a Compose file runs another SQL server than the one whose driver the project installs."""
+def runs_supported_database(repository: Repository, name: str) -> bool:
+    """Return whether a Compose file runs an SQL server whose driver the project installs."""
     installed = {*read_dependencies(repository), *re.findall(r"[\w-]+", repository.read("Dockerfile"))}
-    supported = [database for database in SQL_DATABASES if database.drivers.keys() & installed]
-    servers = map(database_of_image, re.findall(r"""\bimage: *["']?([\w./:-]+)""", repository.read(name)))
-    return bool(supported) and any(server in SQL_DATABASES and server not in supported for server in servers)
+    servers = list(map(database_of_image, re.findall(r"""\bimage: *["']?([\w./:-]+)""", repository.read(name))))
+    return any(database in servers and database.drivers.keys() & installed for database in SQL_DATABASES)
 
 
 def _built_volumes(project: ProjectDraft) -> list[str]:

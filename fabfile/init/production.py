@@ -29,6 +29,7 @@ _COMMENT_LINE = re.compile(r"(?m)^[ \t]*#.*")
 # The programs are only in its virtual environment.
 _RUNNER = re.compile(r"\b(poetry|uv|pipenv|pdm)\W+run\b((?:\W+--(?:no-sync|no-dev|frozen|locked))*)")
 _CREATES_DATABASE = re.compile(r"\bdb:(prepare|setup|create)\b")
+_WRAPPER = re.compile(r"entrypoint|\.sh\b|\b(tini|dumb-init|env|exec)\b")  # these run their arguments
 _SYMBOLIC_LINK = re.compile(r"\bln -\w*s\w* +(/[\w./-]+) +(/[\w./-]*\w)(?![\w./-])")  # the target, then the link
 _RUNS_ARGUMENTS = re.compile(r'(?m)(^|else|\*\))\s*exec "?\$\{?@')
 
@@ -182,9 +183,8 @@ def _is_inside(path: str, directories: Iterable[str]) -> bool:
 def ask_for_volumes(code: Code, settings: Settings, app: Application, service: str, *, is_declared: bool) -> None:
     """Add the directories that hold data to `settings.volumes`. Declared ones are the answer, unless the code shows more."""
     workdir = code.stage.workdir or "/"
-    links = _symbolic_links(code)  # a volume at a link's own path would prevent its creation, or hide it
-    targets = dict.fromkeys(links.get(path, path) for path in settings.guessed_volumes)
-    guessed = [path for path in targets if not _is_inside(path, settings.volumes)]
+    guessed = [path for path in dict.fromkeys(settings.guessed_volumes) if not _is_inside(path, settings.volumes)]
+    guessed = _without_links(code, guessed, app, service)
     if is_declared and not guessed:
         return
 
@@ -201,11 +201,21 @@ def ask_for_volumes(code: Code, settings: Settings, app: Application, service: s
     settings.volumes += [path for path in paths(answer) if not _is_inside(path, settings.volumes)]
 
 
-def _symbolic_links(code: Code) -> dict[str, str]:
-    """Return the targets of the links that the Dockerfile and its start scripts create, by their absolute paths."""
+def _without_links(code: Code, directories: list[str], app: Application, service: str) -> list[str]:
+    """Omit the directories that the image replaces with a link into a VOLUME, because a mount there would break the link.
+
+    A link to any other place is a step: the script may create it only on some platforms.
+    """
     dockerfile = code.repository.read(code.dockerfile) if code.dockerfile else ""
     text = f"{_COMMENT_LINE.sub('', dockerfile)}\n{with_called_scripts(code.repository, code.stage.command)}"
-    return {link: posixpath.normpath(target) for target, link in _SYMBOLIC_LINK.findall(text)}
+    links = {link: target for target, link in _SYMBOLIC_LINK.findall(text) if link in directories}
+    omitted = [link for link, target in links.items() if _is_inside(target, code.stage.volumes)]
+    for link, target in links.items():
+        if link in omitted:
+            app.notes.append(f"{service} gets no volume at {link}, because the image links it to {target}")
+        else:
+            app.steps.append(f"Check whether {service} needs its volume at {target} instead of {link}, which may be a link")
+    return [path for path in directories if path not in omitted]
 
 
 def add_volumes(draft: ServiceDraft, paths: Iterable[str], owner: str) -> None:
@@ -316,10 +326,13 @@ def with_called_scripts(repository: Repository, script: str, depth: int = 3) -> 
 
 
 def ignores_arguments(code: Code) -> bool:
-    """Return whether the image's entrypoint is a command line or a script that would run instead of a given command."""
+    """Return whether the image's entrypoint would run instead of a given command."""
     entrypoint = code.stage.entrypoint
-    scripts = [text for _, text in _named_scripts(code.repository, entrypoint)]
-    return bool(entrypoint) and (not entrypoint.startswith("[") or any(not re.search(r"\$\{?[@*1]", t) for t in scripts))
+    if not entrypoint.startswith("["):
+        return bool(entrypoint)
+    if scripts := [text for _, text in _named_scripts(code.repository, entrypoint)]:
+        return any(not re.search(r"\$\{?[@*1]", text) for text in scripts)
+    return not (_WRAPPER.search(entrypoint) or _RUNNER.search(entrypoint))
 
 
 def _always_migrates(script: str, command: str) -> bool:

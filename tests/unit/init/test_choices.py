@@ -192,12 +192,14 @@ def test_installed_driver_selects_the_development_database(tmp_path: Path, drive
 
 
 @pytest.mark.parametrize(
-    ("command", "is_step"), [("waitress-serve app:app", False), ("./start.sh", False), ("python app.py", True)]
+    ("command", "is_step"),
+    [("waitress-serve app:app", False), ("./start.sh", False), ("python app.py", True), ("./either.sh", True)],
 )
 def test_code_that_never_runs_is_no_step(tmp_path: Path, command: str, is_step: bool) -> None:
     files = {
         "Dockerfile": f"FROM python\nRUN pip install gunicorn\nEXPOSE 8000\nCMD {command}",
         "start.sh": "exec gunicorn app:app",
+        "either.sh": 'if [ "$ENV" = prod ]; then exec gunicorn app:app; else exec python app.py; fi',
         "app.py": 'class TestingConfig:\n    SECRET_KEY = "x"\nif __name__ == "__main__":\n    app.run(debug=True)\n',
     }
     assert ["debug mode" in step for step in describe(tmp_path, files)[0].steps] == ([True] if is_step else [])

@@ -140,14 +140,26 @@ def test_procfile_beside_a_dockerfile_gives_its_worker_the_queue_and_the_uploads
     assert app.steps == []
 
 
-@pytest.mark.parametrize("declared", ["", "VOLUME /files\n"])
-def test_directory_that_becomes_a_link_gets_its_volume_at_the_target(tmp_path: Path, declared: str) -> None:
+def test_other_processes_of_a_procfile_are_a_step_and_a_server_entrypoint_is_replaced(tmp_path: Path) -> None:
+    files = {
+        "Dockerfile": 'FROM python:3\nCOPY . .\nEXPOSE 8000\nENTRYPOINT ["gunicorn", "app:app"]\n',
+        "Procfile": "worker: python work.py\nredis: redis-server\npostdeploy: flask reset\nrelease: flask seed\n",
+    }
+    app, services = describe(tmp_path, files)
+    assert (list(services), services["worker"]["entrypoint"]) == (["web", "worker"], ["env"])
+    assert [step for step in app.steps if "redis, postdeploy, release" in step]
+
+
+@pytest.mark.parametrize(("declared", "target"), [("", "/app/uploads"), ("VOLUME /files\n", "/files")])
+def test_directory_that_becomes_a_link_to_a_volume_gets_none(tmp_path: Path, declared: str, target: str) -> None:
     files = {
         **CODE,
         "Dockerfile": f'{CODE["Dockerfile"]}{declared}ENTRYPOINT ["./start.sh"]\n',
         "start.sh": 'rm -r /app/uploads && ln -s /files /app/uploads\nexec "$@"\n',
     }
-    assert describe(tmp_path, files)[1]["web"]["volumes"] == ["web-files:/files"]
+    app, services = describe(tmp_path, files)
+    assert [volume.partition(":")[2] for volume in services["web"]["volumes"]] == [target]
+    assert ("may be a link" in str(app.steps)) == (not declared)
 
 
 def test_lone_backend_behind_a_proxy_is_a_single_point(tmp_path: Path) -> None:
