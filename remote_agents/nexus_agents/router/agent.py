@@ -18,7 +18,7 @@ from ..common.runtime import now
 from ..common.watch import watch_ticks
 from ..protocol.codec import encode, try_decode
 from .dataplane import Dataplane
-from .model import Flows, RouterSettings, Routing, dead_destinations, plan_routing, stale_flows
+from .model import Connection, Flows, RouterSettings, Routing, dead_destinations, plan_routing, stale_flows
 
 POLL_INTERVAL = 0.5  # seconds; bounds the time to notice a flushed ruleset or a one-off run's lease
 REFRESH_INTERVAL = 30.0  # seconds between unconditional fetches, in case a change was missed
@@ -40,6 +40,7 @@ class RouterAgent:
         self._applied: tuple[NetworkState | None, Mapping[str, str]] | None = None  # with the leases
         self._routing = Routing()
         self._stale_flows: set[Flows] = set()
+        self._stale_clients: list[Connection] = []
         self._fetch_at = 0.0  # the latest time for the next fetch
         self._table_is_older = False
         self.error = ""
@@ -100,12 +101,15 @@ class RouterAgent:
             return
         routing = plan_routing(self._settings, *inputs)
         self._stale_flows |= stale_flows(self._routing, routing)
-        if self._settings.balancer and self._state is not None:
-            self._dataplane.reset_connections(dead_destinations(self._routing, routing, self._state.live_hosts))
+        dead = dead_destinations(self._routing, routing, self._state.live_hosts) if self._state else set()
+        if self._settings.balancer:
+            self._dataplane.reset_connections(dead)
+        self._stale_clients += self._dataplane.list_clients(dead)
         self._routing, self._applied = routing, None
         self._dataplane.apply(routing)
         self._dataplane.delete_flows(self._stale_flows)
-        self._stale_flows = set()
+        self._dataplane.reset_clients(self._stale_clients)  # only now, so that they reconnect under the new rules
+        self._stale_flows, self._stale_clients = set(), []
         self._dataplane.mark_routed(routing)
         self._applied = inputs
 

@@ -8,8 +8,9 @@ import re
 import socket
 import struct
 import subprocess
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import astuple
+from ipaddress import IPv4Address
 from pathlib import Path
 
 from ..common.notify import log, notify
@@ -19,7 +20,7 @@ from ..common.runtime import now
 from ..protocol.applications import DEFAULT_APP
 from ..protocol.network import APP_DNS_PORTS, DNS_PORT, INTERNAL_DNS_PORT, ONE_OFF_OCTETS
 from .dns import render_hosts, render_resolv_conf
-from .model import Flows, RouterSettings, Routing
+from .model import Connection, Flows, RouterSettings, Routing
 from .resolvers import SERVERS_DIR, AppResolvers, start_servers
 from .rules import render_reset, render_rules
 
@@ -30,6 +31,8 @@ _FORWARDING_MARKER = Path(ROUTER_DIR, "enabled-forwarding")
 _HOST_RESOLV_CONF = Path("/etc/resolv.conf")
 _CONNTRACK_OPTIONS = ("--proto", "--orig-src", "--orig-dst", "--orig-port-dst", "--reply-src")  # the fields of `Flows`
 _CONNTRACK_ENTRY = re.compile(r"(\w+) .*?src=(\S+) dst=(\S+) (?:sport=\d+ dport=(\d+) )?.*?src=(\S+)")
+_TCP_ENTRY = re.compile(r"ESTABLISHED src=([\d.]+) dst=([\d.]+) sport=(\d+) dport=(\d+) .*?src=([\d.]+) \S+ sport=(\d+)")
+_MAX_FILTER_TERMS = 200  # connections in one filter of `ss`, which the kernel limits to 64 kB
 _MAX_BLIND_DELETIONS = 6  # each scans the kernel's table; for more, it is faster to list the table first
 _NETLINK_NETFILTER, _NFT_GET_GENERATION, _NFT_NEW_GENERATION = 12, 0x0A10, 0x0A0F  # linux/netfilter/nf_tables.h
 
@@ -95,6 +98,39 @@ class Dataplane:
         except OSError as error:
             log(f"Cannot reset the connections to a dead host: {error}")
 
+    def list_clients(self, destinations: Collection[str]) -> list[Connection]:
+        """Return the TCP connections to a service address that this host forwards to each ADDRESS or ADDRESS:PORT.
+
+        A failure is only logged, because the host must still follow the table.
+        """
+        if not destinations:
+            return []
+        try:
+            entries = _TCP_ENTRY.findall(_run("conntrack", "--dump", "--family", "ipv4", "--proto", "tcp"))
+        except OSError as error:
+            log(f"Cannot list the connections to a dead host: {error}")
+            return []
+        return [
+            Connection(client=f"{source}:{source_port}", server=f"{destination}:{port}")
+            for source, destination, source_port, port, target, target_port in entries
+            if IPv4Address(destination) in self._settings.service_range
+            if target in destinations or f"{target}:{target_port}" in destinations
+        ]
+
+    def reset_clients(self, connections: Sequence[Connection]) -> None:
+        """Abort these connections, in whichever network namespace their client is. A failure is only logged.
+
+        A client that only waits for a reply, as a queue's worker does, sends nothing that could be answered with a reset.
+        """
+        try:
+            for start in range(0, len(connections), _MAX_FILTER_TERMS):
+                batch = connections[start : start + _MAX_FILTER_TERMS]
+                matches = " or ".join(f"( src {each.client} and dst {each.server} )" for each in batch)
+                # The router's own sandbox cannot enter a namespace.
+                _run("systemd-run", "--quiet", "--collect", "/bin/sh", self._script, "reset-clients", matches)
+        except OSError as error:
+            log(f"Cannot reset the clients of a dead host: {error}")
+
     def mark_routed(self, routing: Routing) -> None:
         """Let the instances and one-off runs of an applied routing start."""
         _write_resolv_conf(Path(RESOLV_CONF), self._settings.resolver)
@@ -156,16 +192,15 @@ def _in_use(filters: set[tuple[str | None, ...]]) -> set[tuple[str | None, ...]]
     return filters if listing.returncode else used
 
 
-def _run(*argv: str, stdin: str = "", harmless: str | None = None) -> None:
-    """Run a program. Raises OSError if it fails, unless its error output contains `harmless`."""
+def _run(*argv: str, stdin: str = "", harmless: str | None = None) -> str:
+    """Run a program and return its output. Raises OSError if it fails, unless its error output contains `harmless`."""
     try:
-        result = subprocess.run(
-            argv, input=stdin, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, timeout=_TIMEOUT, check=False
-        )
+        result = subprocess.run(argv, input=stdin, capture_output=True, text=True, timeout=_TIMEOUT, check=False)
     except subprocess.TimeoutExpired as error:
         raise OSError(f"{argv[0]} timed out after {_TIMEOUT:g} s") from error
     if result.returncode and not (harmless and harmless in result.stderr):
         raise OSError(f"{argv[0]} failed: {result.stderr.strip()[:400]}")
+    return result.stdout
 
 
 def _identity(path: Path) -> tuple[int, int] | None:

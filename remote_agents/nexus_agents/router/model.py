@@ -160,6 +160,14 @@ class Flows:
     target: str | None = None  # the destination after DNAT
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Connection:
+    """A TCP connection as its client sees it. Both ends are ADDRESS:PORT."""
+
+    client: str
+    server: str
+
+
 def plan_routing(settings: RouterSettings, state: NetworkState | None, leases: Mapping[str, str]) -> Routing:
     """Return the host's routing. An invalid host, service or lease is left out, so that it cannot block the others.
 
@@ -215,6 +223,7 @@ def dead_destinations(old: Routing, new: Routing, live_hosts: Collection[str]) -
     """Return the ADDRESS or ADDRESS:PORT of the endpoints on dead hosts that a change has given up on.
 
     Caddy would wait for their responses until the route's timeout. After a reset, it sends the GETs to another instance.
+    Other clients could wait forever.
     """
 
     def destinations(routing: Routing) -> set[str]:

@@ -23,6 +23,9 @@ CLOCK = {
     "stop_timeout": "1s",
     "volumes": [{"source": "log", "target": "/log", "standby": True}],
 }
+# It connects to the site and only waits, as the worker of a queue does.
+_WAIT = "while :; do /bin/busybox nc web 8080 -e /bin/busybox cat; /bin/busybox sleep 1; done"
+READER = {"image": DEMO_IMAGE, "command": ["/bin/busybox", "sh", "-c", _WAIT], "stop_timeout": "1s", "replicas": "all"}
 _LEASE = "nexus-standby-lease@default"
 _OUTLASTS_A_LEASE = 33  # seconds
 
@@ -31,7 +34,7 @@ _OUTLASTS_A_LEASE = 33  # seconds
 def site(fresh_lab: Lab) -> Site:
     site = Site(fresh_lab)
     site.use_three_servers()
-    site.configure(clock=CLOCK)
+    site.configure(clock=CLOCK, reader=READER)
     for host in SERVERS:
         fresh_lab.run(host, "sh -s", stdin=BUILD_SCRIPT)
     fresh_lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=SECONDS)
@@ -45,6 +48,13 @@ def hosts_in_sync(site: Site) -> tuple[str, str, str]:
 
 def wait_until_active(site: Site, host: str) -> None:
     site.lab.eventually(host, "systemctl is-active nexus-svc-web && systemctl is-active nexus-svc-clock", SECONDS)
+
+
+def reader_address(lab: Lab, host: str) -> str:
+    """Return the local ADDRESS:PORT of the reader's open connection on a host, once it has one."""
+    netstat = 'docker exec "$(docker ps --quiet --filter name=reader)" /bin/busybox netstat -tn | grep ESTABLISHED'
+    lab.eventually(host, netstat)
+    return lab.run(host, netstat).split()[3]
 
 
 def report(site: Site, uploads: Uploads, fault_at: float) -> set[int]:
@@ -70,13 +80,15 @@ def dropping(lab: Lab, host: str, match: str) -> Iterator[None]:
 
 
 def test_standby_takes_over_after_a_power_off_and_nothing_is_deleted(site: Site) -> None:
-    lab, (active, standby, _) = site.lab, hosts_in_sync(site)
+    lab, (active, standby, third) = site.lab, hosts_in_sync(site)
     lab.inv("host.promote", active, "--yes")
+    connection = reader_address(lab, third)
     with uploading() as uploads:
         fault_at = time.monotonic()
         with Postgres(lab).powered_off(active):
             wait_until_active(site, standby)
             uploads.wait_for_more()
+            eventually(lambda: reader_address(lab, third) != connection)
     assert hosts_in_sync(site)[:2] == (standby, active)
     assert report(site, uploads, fault_at) <= site.stored(active, site.old_copies(active, "media")[-1])
     assert f"{standby} takes over log, media, thumbs from {active}" in lab.inv_ok("events")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from nexus_agents.protocol.spec import ServiceSpec
-from nexus_agents.router.model import Routing
+from nexus_agents.router.model import Connection, Routing
 
 from . import runtime
 
@@ -29,6 +29,11 @@ class Dataplane:
     def delete_flows(self, flows: object) -> None: ...
 
     def reset_connections(self, destinations: object) -> None: ...
+
+    def list_clients(self, _destinations: object) -> list[Connection]:
+        return []
+
+    def reset_clients(self, connections: object) -> None: ...
 
     def mark_routed(self, routing: Routing) -> None:
         self._host.routed = {address: source.owner for address, source in routing.sources.items()}

@@ -490,3 +490,22 @@ def test_load_balancer_aborts_connections_to_a_dead_host_but_not_to_a_draining_i
         cluster.h1.tick(replace(network_state(services, cluster.serial), live_hosts=("h1",)))
         with pytest.raises(ConnectionAbortedError):
             client.sendall(b"x")
+
+
+@pytest.mark.parametrize("is_on_host", [False, True])
+def test_client_that_only_waits_is_reset_once_its_server_on_a_dead_host_is_replaced(
+    cluster: Cluster, is_on_host: bool
+) -> None:
+    node = cluster.h1 if is_on_host else cluster.instances["app"]
+    with cluster.instances["db.2"].open() as remote, cluster.instances["db"].open() as local:
+        for server in (remote, local):
+            server.bind(("", 6379))
+            server.listen()
+        with node.open() as to_dead, node.open() as to_live:
+            for client, failing in ((to_dead, DB_1), (to_live, DB_2)):
+                cluster.apply(SERVICES, failing=[failing])
+                client.connect((DB, 6379))
+            cluster.h1.tick(replace(network_state(SERVICES, cluster.serial), live_hosts=("h1",)))
+            with pytest.raises(ConnectionAbortedError):
+                to_dead.recv(1)
+            to_live.sendall(b"x")

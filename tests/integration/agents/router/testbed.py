@@ -36,6 +36,7 @@ SCRIPT = SCRIPTS_DIR / "instance-network.sh"
 INTERNET, METADATA, RESOLVER = "198.18.9.9", "169.254.169.254", "198.19.0.53"
 TCP, UDP = socket.SOCK_STREAM, socket.SOCK_DGRAM
 SILENCE = 0.2  # seconds to wait for a reply that must not arrive
+_SYSTEMD_RUN = '#!/bin/sh\nwhile [ "${1#--}" != "$1" ]; do shift; done; exec "$@"'  # these hosts have no systemd
 HOSTS = {
     f"h{n}": ClusterHost(address=f"198.19.{n}.1", roles=("worker",), external_addresses=(f"198.18.{n}.2",)) for n in (1, 2)
 }
@@ -131,6 +132,7 @@ class RouterHost(Machine):
             ip address add {self.external}/24 dev eth0; ip link set eth0 up; ip route add default via 198.18.{number}.1
             cd /proc/sys/net; echo 0 >ipv4/ip_forward
             [ ! -d bridge ] || echo {bridge_netfilter:d} >bridge/bridge-nf-call-iptables
+            mkdir /run/bin; echo {quote(_SYSTEMD_RUN)} >/run/bin/systemd-run; chmod +x /run/bin/systemd-run
             mkdir /run/state /run/nexus-worker; echo nameserver {INTERNET} >/run/resolv.conf
             target=$(readlink -m /etc/resolv.conf); case $target in /run/*) install -D /dev/null $target ;; esac
             mount --bind /run/resolv.conf /etc/resolv.conf
@@ -141,7 +143,7 @@ class RouterHost(Machine):
         """Start a new router process. An earlier one gets no more ticks."""
         driver = [sys.executable, str(Path(__file__).with_name("driver.py"))]
         argv = [*self.namespace.prefix, *driver, json.dumps(asdict(self._settings)), str(SCRIPT)]
-        env, pipe = {"PATH": PATH, "PYTHONPATH": str(AGENT_SOURCES_DIR.parent)}, subprocess.PIPE
+        env, pipe = {"PATH": f"/run/bin:{PATH}", "PYTHONPATH": str(AGENT_SOURCES_DIR.parent)}, subprocess.PIPE
         self._router = self.stack.enter_context(subprocess.Popen(argv, stdin=pipe, stdout=pipe, env=env, umask=0o022))
 
     def tick(self, state: NetworkState | None = None) -> tuple[str, int | None]:
