@@ -36,9 +36,9 @@ _PLACEHOLDER_WORD = re.compile(
     r"|mongo|redis|minio|rabbitmq)[\W_]*)+[0-9]{0,6}!?",
     re.IGNORECASE,
 )
-# Data stores, brokers, mail catchers and debuggers. Compose files publish them for development, often without a password.
+# Data stores, brokers, consoles and debuggers. Compose files publish them for development, often without a password.
 _DATA_STORE_PORTS = (1433, 1521, 2181, 2379, 3306, 5432, 5672, 6379, 7687, 9042, 9092, 9200, 11211, 26257, 27017, 29092)
-_DEVELOPMENT_PORTS = (*_DATA_STORE_PORTS, 1025, 5005, 8025, 9229, 9230, 15672)
+_DEVELOPMENT_PORTS = (*_DATA_STORE_PORTS, 1025, 5005, 5555, 8025, 9229, 9230, 15672)
 _DATA_STORE_IMAGE = re.compile(r"redis|postgres|mysql|mariadb|mongo|cockroach")
 _CONSOLE_IMAGE = re.compile(
     r"adminer(evo)?|phpmyadmin|(php)?pgadmin4?|pgweb|cloudbeaver|dbgate|mongo-express|redis-commander|redis-?insight"

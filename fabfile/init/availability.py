@@ -46,7 +46,8 @@ def service_points(services: Services, reasons: Mapping[str, str]) -> Iterator[S
             service.short_name,
             [mount.target for mount in service.volumes if writes_data(mount) and not mount.shared],
         )
-        is_web = service.all_routes or (service.port and service.image_build) or service.name in backends
+        is_built_server = service.image_build and (service.port or not service.command)
+        is_web = service.all_routes or is_built_server or service.name in backends
         is_single = service.replicas.min == 1 and not service.replicas.all
         reason = f"; {reasons[name]}" if name in reasons else ""
         if service.postgres:

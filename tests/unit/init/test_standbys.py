@@ -162,6 +162,13 @@ def test_directory_that_becomes_a_link_to_a_volume_gets_none(tmp_path: Path, dec
     assert ("may be a link" in str(app.steps)) == (not declared)
 
 
-def test_lone_backend_behind_a_proxy_is_a_single_point(tmp_path: Path) -> None:
-    app, _ = propose(tmp_path, "nginx: {image: nginx, ports: ['80:80'], depends_on: [api]}, api: {build: .}", {"app.py": ""})
-    assert {point.subject for point in app.single_points} == {"nginx", "api"}
+@pytest.mark.parametrize(("proxy", "api"), [("", "build: ."), (", depends_on: [api]", "image: team/api")])
+def test_lone_backend_behind_a_proxy_is_a_single_point(tmp_path: Path, proxy: str, api: str) -> None:
+    services = f"nginx: {{image: nginx, ports: ['80:80']{proxy}}}, api: {{{api}}}, beat: {{build: ., command: ./beat}}"
+    assert {point.subject for point in propose(tmp_path, services, {"app.py": ""})[0].single_points} == {"nginx", "api"}
+
+
+def test_example_pin_and_the_console_of_a_queue_do_not_go_public(tmp_path: Path) -> None:
+    web = "web: {build: ., ports: ['8000:8000'], environment: {DROP_PIN: 123456}}"
+    app, services = propose(tmp_path, f"{web}, jobs: {{build: ., command: celery flower, ports: ['5556:5555']}}")
+    assert ("DROP_PIN" in app.missing_secrets, "publish" in services["jobs"]) == (True, False)
