@@ -36,6 +36,7 @@ from .plan.resolve import resolve_rollback
 from .plan.saved import SavedPlan
 from .progress_views import JsonProgress, create_progress
 from .rollout.execute import refuse_unlisted_primary, roll_out
+from .standby import check_rollback_keeps_standbys
 from .views import plan_json, show_plan
 
 
@@ -247,6 +248,7 @@ def rollback(
             if agents and find_outdated([fleet[name]], STORE_DIRECTORY + agents.sha256):
                 message = f"the previous agents of {name} are too old for this cluster; nothing was changed"
                 raise RefusedError(Refusal.ROLLBACK_UNSUPPORTED, message, "fix the cause, then run inv deploy")
+        check_rollback_keeps_standbys(fleet, deploy_plan)
         risks = tuple(host_rollback_risks(deploy_plan.host_plans.values()))
         progress.plan(DeployPlan(cluster, Observation(facts, errors), deploy_plan, data_risks=risks), diffs=True)
         accept_risks(risks, parse_comma_list("--accept-risk", accept_risk), yes=yes)

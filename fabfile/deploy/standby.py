@@ -9,10 +9,11 @@ from functools import partial
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.spec import ServiceSpec
-from nexus_agents.protocol.standby import StandbyRecord
+from nexus_agents.protocol.standby import LEASE_SCRIPT, StandbyRecord
 
 from ..common.errors import RefusedError
 from ..common.formatting import Reporter
+from ..common.refusals import Refusal
 from ..config.model.application import with_application
 from ..config.model.service import Published
 from ..console.output import print_message, print_warnings
@@ -20,14 +21,14 @@ from ..consul_client.kv import KvStore
 from ..facts.managers import reachable_managers, running_managers
 from ..network.packages import require_available
 from ..placement.capacity import Workload
-from ..ssh.fleet import Fleet
+from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
 from ..volumes.model import VolumeSurvey, parse_placement
-from ..volumes.standby.hosts import PACKAGE, Requirement, fetch_images
+from ..volumes.standby.hosts import PACKAGE, Requirement, fetch_images, list_applications
 from ..volumes.standby.operations import StandbyVolumes, apply_plan
 from ..volumes.standby.plan import DEPLOY_HOLD, StandbyPlan, StandbyState, plan_standby
 from ..volumes.transfer import check_matching_uids
-from .plan.model import DeployPlan
+from .plan.model import ClusterPlan, DeployPlan
 from .plan.observe import fetch_workload
 from .plan.planner import published_after
 from .progress_views import ConsoleProgress
@@ -113,6 +114,35 @@ def _find_marked(servers: Sequence[Remote], volumes: Collection[str]) -> frozens
     """Return the volumes for which a worker has a marker, which forbids an empty start."""
     stored = KvStore(servers).list_keys(keys.REPORTS) if volumes else ()
     return frozenset(name for name in volumes for key in stored if key == keys.volume_marker_key(keys.host_of(key), name))
+
+
+def check_rollback_keeps_standbys(fleet: Fleet, plan: ClusterPlan) -> None:
+    """Refuse a rollback to agents without standby volumes, on a host that such volumes depend on.
+
+    Those are their two hosts, whose services would stop, and the managers, which decide a failover.
+
+    Raises:
+        RefusedError: A reachable host has standby volumes.
+    """
+    losing = {
+        name
+        for name, host_plan in plan.host_plans.items()
+        if any(change.path == LEASE_SCRIPT and change.desired is None for change in host_plan.files)
+    }
+    if not losing:
+        return
+    managers = {host.name for host in plan.cluster.hosts_with_role("manager")}
+    remotes = [fleet[name] for name in plan.facts]
+    applications = {app for apps in for_each_host(remotes, list_applications)[0].values() for app in apps}
+    for app in sorted(applications):
+        for image in fetch_images(remotes, app, ()).values():
+            if image.record.volumes and (needed := losing & {*managers, *image.record.hosts}):
+                raise RefusedError(
+                    Refusal.ROLLBACK_UNSUPPORTED,
+                    f"the previous agents of {', '.join(sorted(needed))} do not support the standby of "
+                    f"{', '.join(image.record.volumes)}; nothing was changed",
+                    "remove `standby` from these volumes and run inv service.deploy, then roll back",
+                )
 
 
 def apply_standby(
