@@ -72,10 +72,12 @@ DNS_UNIT = "nexus-dns.service"
 UPSTREAMS_UNIT = "nexus-upstreams.service"  # the DNS server in which Caddy looks up instances
 NAMESPACE_UNIT = "nexus-netns@.service"
 INSTANCE_NETWORK_SCRIPT = "/usr/local/lib/nexus/instance-network.sh"
+RESET_CLIENTS_SCRIPT = "/usr/local/lib/nexus/reset-clients.sh"  # the router expects it beside that one
 ROUTER_SETTINGS_FILE = "/etc/nexus/router.json"
 ROUTER_TOKEN_FILE = "/etc/nexus/secret-router-token"
 ROUTER_PATHS = (
     INSTANCE_NETWORK_SCRIPT,
+    RESET_CLIENTS_SCRIPT,
     ROUTER_SETTINGS_FILE,
     ROUTER_TOKEN_FILE,
     *(SYSTEMD_DIRECTORY + unit for unit in (ROUTER_UNIT, DNS_UNIT, NAMESPACE_UNIT)),

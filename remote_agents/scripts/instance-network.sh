@@ -7,7 +7,6 @@
 #        instance-network.sh release ID                        free the address of a one-off run
 #        instance-network.sh configure-host 0|1                set routes and sysctls; 1 if the host has published ports
 #        instance-network.sh rebind-resolver                   mount resolv.conf into the running commands again
-#        instance-network.sh reset-clients FILTER              abort the TCP connections that match this filter of `ss`
 #        instance-network.sh dns                               become dnsmasq
 # ID is an instance's address, or the name of a one-off run, which gets a free address.
 # RESOLVER is `recursive`, `internal` or `none`. On the host network, `:APP` after it selects a named application's server.
@@ -261,13 +260,6 @@ rebind_resolver() {
   done
 }
 
-# A client's socket is in the network namespace of its instance. A process may exit before its namespace is entered.
-reset_clients() {
-  for pid in $(lsns --type net --noheadings --output PID); do
-    nsenter --target "$pid" --net ss --kill --tcp --numeric "$1" >/dev/null || :
-  done
-}
-
 # `become_dnsmasq recursive|internal DIRECTORY PORT`. An internal server has no upstream.
 become_dnsmasq() {
   if [ "$1" = internal ]; then options=--no-resolv; else options='--cache-size=1000 --dns-forward-max=1000'; fi
@@ -317,7 +309,6 @@ main() {
     release) release "$1" ;;
     configure-host) configure_host "$1" ;;
     rebind-resolver) rebind_resolver ;;
-    reset-clients) reset_clients "$1" ;;
     dns) run_dns ;;
     *) exit 64 ;;
   esac

@@ -19,6 +19,7 @@ from ...facts.paths import (
     NAMESPACE_UNIT,
     NETWORK_SCRIPT,
     NETWORK_UNIT,
+    RESET_CLIENTS_SCRIPT,
     ROUTER_SETTINGS_FILE,
     ROUTER_TOKEN_FILE,
     ROUTER_UNIT,
@@ -66,6 +67,7 @@ def router_manifest(view: NetworkView, host: Host, token: str, program: AgentPro
     router_files = (
         text_file(ROUTER_SETTINGS_FILE, json.dumps(settings, indent=1) + "\n"),
         text_file(ROUTER_TOKEN_FILE, token + "\n", "0600"),
+        text_file(RESET_CLIENTS_SCRIPT, load_shell_script("reset-clients"), "0755"),
         _unit_file(ROUTER_UNIT, view),
     )
     dns_files = (

@@ -122,12 +122,13 @@ class Dataplane:
 
         A client that only waits for a reply, as a queue's worker does, sends nothing that could be answered with a reset.
         """
+        script = str(Path(self._script).with_name("reset-clients.sh"))
         try:
             for start in range(0, len(connections), _MAX_FILTER_TERMS):
                 batch = connections[start : start + _MAX_FILTER_TERMS]
                 matches = " or ".join(f"( src {each.client} and dst {each.server} )" for each in batch)
                 # The router's own sandbox cannot enter a namespace.
-                _run("systemd-run", "--quiet", "--collect", "/bin/sh", self._script, "reset-clients", matches)
+                _run("systemd-run", "--quiet", "--collect", "/bin/sh", script, matches)
         except OSError as error:
             log(f"Cannot reset the clients of a dead host: {error}")
 

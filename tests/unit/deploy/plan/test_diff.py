@@ -221,6 +221,7 @@ def test_first_deploy_action_list() -> None:
         ["put", "/etc/systemd/system/nexus-upstreams.service"],
         ["put", "/etc/nexus/router.json"],
         ["put", "/etc/nexus/secret-router-token"],
+        ["put", "/usr/local/lib/nexus/reset-clients.sh"],
         ["put", "/etc/systemd/system/nexus-router.service"],
         ["put", "/usr/local/lib/nexus/instance-network.sh"],
         ["put", "/etc/systemd/system/nexus-dns.service"],
