@@ -127,7 +127,7 @@ def measure(
     Args:
         seconds: The duration of each run of pgbench.
         gigabytes: The size of the database that is backed up and restored.
-        reuse: The hosts.yml of a running cluster of this benchmark or of tests/e2e/postgres. None replaces the lab.
+        reuse: The hosts.yml of a running cluster of this benchmark or of a `postgres` part. None replaces the lab.
     """
     setup = f"{machine.size()}. PostgreSQL {DB['postgres']}. Rounds: {runs}, with {seconds} s for each run of pgbench.\n"
     setup += f"The database that is backed up and restored has {gigabytes} GB.\n"

@@ -15,7 +15,7 @@ import pytest
 
 from fabfile.config.model.postgres import SERVER
 from fabfile.facts.paths import AGENT_ZIPAPP
-from tests.e2e.postgres.test_backups import report
+from tests.e2e.postgres_backups.test_backups import report
 from tests.e2e.support.lab import Lab, eventually
 from tests.e2e.support.postgres import CLIENT, SECONDS, Postgres, Writer
 from tests.e2e.support.recovery_points import Single, as_option, next_second, ranges, single_server, wait_for_open_range

@@ -16,7 +16,7 @@ import pytest
 from fabfile.lab.compose import container_name
 from nexus_agents.backups.restic import BINARY
 from nexus_agents.protocol.backups import tag_value
-from tests.e2e.postgres.test_backups import report
+from tests.e2e.postgres_backups.test_backups import report
 from tests.e2e.support.lab import ROOT, eventually
 from tests.e2e.support.postgres import SECONDS, Postgres, Writer, lab_docker
 from tests.e2e.support.postgres_shell import make_shell

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.postgres.test_rolling import taking_turns
+from tests.e2e.postgres_updates.test_rolling import taking_turns
 from tests.e2e.support.instances import instances
 from tests.e2e.support.lab import UNWRAPPED, Lab
 from tests.e2e.support.moving_registry import MovingRegistry, moving_registry

@@ -1,0 +1,1 @@
+"""Dumps of PostgreSQL, and their restores."""

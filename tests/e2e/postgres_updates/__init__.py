@@ -1,0 +1,1 @@
+"""Updates of PostgreSQL, and changes to its members."""

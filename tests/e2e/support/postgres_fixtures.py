@@ -1,0 +1,35 @@
+"""The fixtures of the `postgres` parts. Each part has one cluster, because building the members' image takes minutes.
+
+NEXUS_TEST_POSTGRES_HOSTS names the hosts.yml of a run with NEXUS_LAB_KEEP=1, and reuses its cluster.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.support.lab import Lab
+from tests.e2e.support.postgres import SECONDS, Postgres
+
+
+@pytest.fixture(scope="package")
+def postgres_cluster(request: pytest.FixtureRequest) -> Postgres:
+    if existing := os.environ.get("NEXUS_TEST_POSTGRES_HOSTS"):
+        database = Postgres(Lab(Path(existing)))
+    else:
+        database = Postgres(request.getfixturevalue("baseline").new_nodes())
+        with database.lab.inventory.open("a") as file:
+            file.write("backups:\n  local: {host: m2, path: /srv/backups}\n")
+        database.provide_images()
+    database.configure()
+    database.lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=4 * SECONDS)
+    return database
+
+
+@pytest.fixture
+def database(postgres_cluster: Postgres) -> Postgres:
+    """The six hosts, with three ready members of `db` on m1, w1 and w2, and the repository `local` on m2."""
+    postgres_cluster.wait_ready()
+    return postgres_cluster
