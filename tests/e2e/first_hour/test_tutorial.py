@@ -42,7 +42,9 @@ def run_until_shown(user: NewUser, command: Command, exit_code: int) -> str:
 
 
 def power_off_during(user: NewUser, command: Command) -> str:
-    """Power off the first server while the command runs. It has the database's leader, which is the worst case."""
+    """Power off the first server while the command runs. It has the database's leader and the upload: the worst case."""
+    eventually(lambda: '"can_take_over": true' in user.attempt("nexus status --json")[1])
+    assert service(user, "files")["hosts"] == ["host1"]
     assert web_hosts(user) == ["host1", "host2", "host3"]
     database = service(user, "db")["database"]
     [member] = (member["name"] for member in database["members"] if member["host"] == "host1")
@@ -65,6 +67,8 @@ def perform(user: NewUser, command: Command) -> str:
             return ""
         case ("power-off",):
             return power_off_during(user, command)
+        case ("await-standby",):
+            return run_until_shown(user, command, exit_code=0)
         case ("await-replacement",):
             eventually(lambda: sum(host != "host1" for host in web_hosts(user)) == 3, 120)
             return run_until_shown(user, command, exit_code=1)
