@@ -25,7 +25,7 @@ def test_ci_runs_the_readme_test_command() -> None:
 
 def test_recovery_figures_are_recorded_in_the_benchmarks() -> None:
     benchmarks = (RESOURCES_DIR / "benchmarks/results.md").read_text(encoding="utf-8")
-    figures = re.findall(r"\| ([\d.]+) s \| (\d+ of \d+) \|", README)
+    figures = re.findall(r"\| ([\d.]+) s \| (\d+ of \d+) requests \|", README)
     assert figures
     for seconds, failed in figures:
         assert re.search(rf"\| {re.escape(seconds)} \| \S+ \| {failed} \|", benchmarks)
