@@ -69,7 +69,8 @@ def remove(
         _show_removal(removal)
         risks = operations.removal_risks(removal.application, deploy.data_risks if deploy else (), delete_volumes=volumes)
         accepted = review_risks(risks, accept_risk, yes=yes)
-        confirm_by_name(f"Remove {name}{' and its data' * volumes} from cluster {cluster.name}{accepted}?", name, yes)
+        subject = f"{name} and its data" if volumes else name
+        confirm_by_name(f"Remove {subject} from cluster {cluster.name}{accepted}?", name, yes)
         operations.remove_application(fleet, removal, deploy)
     remainder = "" if removal.is_complete else f"; to delete its volumes and secrets: inv app.remove {name} --volumes"
     print_message(f"removed {name}{remainder}")

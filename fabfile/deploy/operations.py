@@ -282,5 +282,6 @@ def _describe_result(plan: DeployPlan, findings: Collection[UrlFinding]) -> str:
     if problem:
         return f"nothing changed, {problem}"
     if plan.hosts:
-        return f"nothing changed: {pluralize(count, 'host')} match{'es' * (count == 1)} {plan.cluster.source.name}"
+        verb = "matches" if count == 1 else "match"
+        return f"nothing changed: {pluralize(count, 'host')} {verb} {plan.cluster.source.name}"
     return "nothing changed: the cluster matches services.yml"

@@ -92,14 +92,14 @@ def check_plan_current(file: str, saved_plan: saved.SavedPlan, current_plan: Dep
     if lines := saved.changes_since(saved_plan, outline_plan(current_plan), current_plan.flows[0].secrets):
         saved_at = format_local_time(saved_plan.at)
         headline = f"{file}, saved by {saved_plan.operator} at {saved_at}, is out of date; nothing was changed"
-        built = _locally_built_services(current_plan)
-        push_hint = (
-            f". {built}: each machine builds a different image; to deploy from another machine, push it to a registry"
-        )
+        hint = _REPLAN_HINT.format(f"{file} --pull" if saved_plan.pulled_at else file)
+        if built := _locally_built_services(current_plan):
+            hint += f". {built}: each machine builds a different image; "
+            hint += "to deploy from another machine, push it to a registry"
         raise RefusedError(
             Refusal.PLAN_OUTDATED,
             "\n".join((headline, *(f"  {line}" for line in lines))),
-            _REPLAN_HINT.format(file + " --pull" * bool(saved_plan.pulled_at)) + push_hint * bool(built),
+            hint,
         )
 
 

@@ -143,13 +143,15 @@ def resolve_cluster_id(cluster: Cluster, local_id: str | None, identities: Mappi
             "but no reachable manager has its state",
             _NO_STATE_HINT,
         )
+    hint = _rename_hint(cluster, identities)
+    hint += f"remove {name} from {cluster.source.name}; to move it to this cluster, run on the host: rm {IDENTITY_FILE}"
+    if identity.cluster == cluster.name:
+        hint += f"; if the cluster was destroyed and created again, delete {cluster.state}"
     raise RefusedError(
         Refusal.OTHER_CLUSTER,
         f"{name} belongs to another cluster: {identity.cluster} (id {identity.id}), "
         f"not to {cluster.name} (id {local_id or 'new'})",
-        _rename_hint(cluster, identities)
-        + f"remove {name} from {cluster.source.name}; to move it to this cluster, run on the host: rm {IDENTITY_FILE}"
-        + f"; if the cluster was destroyed and created again, delete {cluster.state}" * (identity.cluster == cluster.name),
+        hint,
     )
 
 

@@ -68,11 +68,10 @@ class DrainedHost:
             f"{self.reason} ({self.requested_by})" if self.reason and self.requested_by else self.reason or self.requested_by
         )
         remaining = "; remaining: " + ", ".join(f"{s.name} ({s.reason})" for s in self.remaining) if self.remaining else ""
-        return (
-            f"{self.host} is drained since {format_local_time(self.since, '%Y-%m-%d %H:%M')}"
-            + f": {detail}" * bool(detail)
-            + remaining
-        )
+        summary = f"{self.host} is drained since {format_local_time(self.since, '%Y-%m-%d %H:%M')}"
+        if detail:
+            summary += f": {detail}"
+        return summary + remaining
 
     def json(self) -> dict[str, Any]:
         """Return the stable `--json` representation."""
@@ -150,4 +149,5 @@ def parse_drill_hold(values: Mapping[str, Any]) -> str:
     reason, requested_by = sanitize_line(hold.reason), sanitize_line(hold.requested_by)
     detail = f"{reason} ({requested_by})" if reason and requested_by else reason or requested_by
     since = f" since {format_local_time(hold.since, '%Y-%m-%d %H:%M')}" if hold.since else ""
-    return f"drills are on hold{since}" + f": {detail}" * bool(detail)
+    summary = f"drills are on hold{since}"
+    return f"{summary}: {detail}" if detail else summary

@@ -47,7 +47,8 @@ class RecentRestarts:
 
     @property
     def text(self) -> str:
-        return f"{self.count} restart{'s' * (self.count != 1)} in the last 15 min ({self.causes})"
+        noun = "restart" if self.count == 1 else "restarts"
+        return f"{self.count} {noun} in the last 15 min ({self.causes})"
 
 
 @dataclass(frozen=True, slots=True)
@@ -305,13 +306,16 @@ class ServiceHealth:
         """Return the known reasons why the service has not converged, one line each."""
         by_place = dict(self.backoff_hosts) | {note.places: note.text for note in self.explanations()}
         outdated_hosts = ", ".join(summarize_places(i.host for i in self.instances if i.passing and not i.current))
-        return [
-            *[f"{self.name} {self.waiting_reason}"] * bool(self.waiting_reason),
-            *self.delay_notes,
-            *[f"{self.name} is waiting for {', '.join(self.awaits)}"] * bool(self.awaits and not self.waiting_reason),
-            *(f"{self.name} on {place}: {reason}" for place, reason in by_place.items()),
-            *[f"{self.name}: the previous version is still running on {outdated_hosts}"] * bool(outdated_hosts),
-        ]
+        lines = []
+        if self.waiting_reason:
+            lines.append(f"{self.name} {self.waiting_reason}")
+        lines.extend(self.delay_notes)
+        if self.awaits and not self.waiting_reason:
+            lines.append(f"{self.name} is waiting for {', '.join(self.awaits)}")
+        lines.extend(f"{self.name} on {place}: {reason}" for place, reason in by_place.items())
+        if outdated_hosts:
+            lines.append(f"{self.name}: the previous version is still running on {outdated_hosts}")
+        return lines
 
     def is_preferred(self, instance: InstanceHealth) -> bool:
         """Return whether load balancers send requests to this instance first, because of `near`."""
@@ -420,14 +424,17 @@ class CrashDetector:
 
 def maintenance_lines(health: ServicesHealth) -> list[str]:
     """Describe the pauses, the drains, the overrides, the services that lack instances for now, and the hold on drills."""
-    paused = [f"{text}; inv resume" + f" --host {host}" * (host != keys.ALL_HOSTS) for host, text in health.paused.items()]
+    paused = [
+        f"{text}; inv resume" if host == keys.ALL_HOSTS else f"{text}; inv resume --host {host}"
+        for host, text in health.paused.items()
+    ]
     shortfalls = [
         f"{s.name} is running {s.expected} of {s.desired} instances: no other worker is available"
         for s in health.services
         if s.shortfall
     ]
     shortfalls += [note for service in health.services for note in service.delay_notes]
-    held = [f"{health.drill_hold}; inv chaos.unhold"] * bool(health.drill_hold)
+    held = [f"{health.drill_hold}; inv chaos.unhold"] if health.drill_hold else []
     drained = [f"{host.text}; inv host.undrain {host.host}" for host in health.drained]
     overrides = dict.fromkeys(override.text for service in health.services for override in service.overrides)
     deferred = [f"{service.name}: {service.deferral_note}" for service in health.services if service.deferral_note]

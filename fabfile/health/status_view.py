@@ -159,7 +159,7 @@ def _print_details(health: ClusterHealth) -> None:
     rows = [
         [
             host.host.name,
-            " ".join(host.host.roles) + " (drained)" * (host.host.name in drained),
+            " ".join(host.host.roles) + (" (drained)" if host.host.name in drained else ""),
             host.arch or "-",
             "yes" if host.reachable else "no",
             host.consul,

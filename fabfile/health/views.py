@@ -12,7 +12,7 @@ from ..common.formatting import format_local_time
 from ..console.output import print_table
 from .jobs import JobHealth
 from .postgres.status import DatabaseHealth, listed_services
-from .services import HOST_DOWN_LABEL, ServiceHealth, ServicesHealth, summarize_places
+from .services import HOST_DOWN_LABEL, InstanceHealth, ServiceHealth, ServicesHealth, summarize_places
 from .usage import Usage
 
 _TIME_FORMAT = "%Y-%m-%d %H:%M"
@@ -39,7 +39,8 @@ def job_run_lines(health: ServicesHealth) -> list[str]:
 
 def describe_name(service: ServiceHealth, database: DatabaseHealth | None) -> str:
     """Return the name, with a mark if the previous version runs in place of the desired one."""
-    return service.name + " (reverted)" * any(s.is_reverted for s in (database.services if database else (service,)))
+    services = database.services if database else (service,)
+    return f"{service.name} (reverted)" if any(s.is_reverted for s in services) else service.name
 
 
 def describe_placement(service: ServiceHealth, database: DatabaseHealth | None = None) -> str:
@@ -107,6 +108,15 @@ def _counts(service: ServiceHealth, database: DatabaseHealth | None) -> tuple[st
     return "all" if service.desired is None else str(service.desired), str(service.passing)
 
 
+def _instance_label(service: ServiceHealth, instance: InstanceHealth) -> str:
+    label = instance.label
+    if instance.passing and instance.current == service.is_reverted:
+        label += " (previous version)"
+    if service.is_preferred(instance):
+        label += " (preferred)"
+    return label
+
+
 def print_instance_table(service: ServiceHealth, *members: ServiceHealth) -> None:
     """Print a service's address, and one row for each instance, including those of a database's members."""
     if service.address:
@@ -116,9 +126,7 @@ def print_instance_table(service: ServiceHealth, *members: ServiceHealth) -> Non
             f"{i.host}/{i.slot}",
             keys.instance_name(s.name, i.slot),
             i.address or "-",
-            i.label
-            + " (previous version)" * (i.passing and i.current == s.is_reverted)
-            + " (preferred)" * s.is_preferred(i),
+            _instance_label(s, i),
             "yes" if i.passing else "no",
         ]
         for s in (service, *members)

@@ -193,7 +193,9 @@ def _own_services(scope: NameScope) -> tuple[str, ...]:
     """Return the application's deployed services. Raises InputError if there are none."""
     if names := tuple(name for name, owner in scope.owners.items() if owner == scope.app):
         return names
-    problem = f"{scope.app} is not deployed" + ", or no manager responds" * (not scope.owners)
+    problem = f"{scope.app} is not deployed"
+    if not scope.owners:
+        problem += ", or no manager responds"
     raise InputError([problem], "name a service, or show all logs: inv host.logs all")
 
 

@@ -150,7 +150,8 @@ def plan_switchover(database: DatabaseHealth, to: str) -> tuple[MemberHealth, Me
         choices = ", ".join(f"{m.short_name} on {m.host}" for m in members)
         raise InputError([f"--to {quote_value(to)}: not a member of {database.name} or its host"], f"members: {choices}")
     reasons = [m.reason for m in members if m.state is not MemberState.READY]
-    reasons += ["automatic failover is paused"] * database.is_paused
+    if database.is_paused:
+        reasons.append("automatic failover is paused")
     synchronous = next((m for m in members if m.standby and m.standby.is_synchronous), None)
     if reasons or not (leader and synchronous and database.is_writable):
         why = "; ".join(reasons) or database.unknown_roles_note or "it has no writable leader with a synchronous standby"

@@ -85,7 +85,8 @@ def with_password_changes(fleet: Fleet, changes: DatabaseChanges, services: Serv
             message = f"cannot check the changed secrets of {plan.name}: {error.first_line}"
             if stays_replicated and any(member.status for member in plan.state.members):
                 raise RefusedError(Refusal.CLUSTER_UNHEALTHY, message, "deploy once inv status is healthy") from error
-            print_warnings([message] * stays_replicated)
+            if stays_replicated:
+                print_warnings([message])
             continue
         if is_admin_rejected:
             raise RefusedError(

@@ -133,7 +133,7 @@ def deploy(
         message = with_suggestion(f"{name} is not in {SERVICES_FILE}", name, [service.short_name for service in services])
         raise InputError([message], "inv service.list")
     request = DeployRequest(
-        command=f"service.deploy{f' --name {name}' if name else ''}{' --pull' * pull}",
+        command=f"service.deploy{f' --name {name}' if name else ''}{' --pull' if pull else ''}",
         services=services.with_pull(time.time()) if pull else replace(services, updates_databases=update_databases),
         awaited=awaited,
         yes=yes,
@@ -175,7 +175,8 @@ def scale(
                 changes.publish_service(fleet, name, application, scaled, f"service.scale {name} {count}")
         # The cluster has the new count, so a failed wait must not revert the file.
         wait_for_services(fleet, read_deployed_services(servers), {name})
-    print_message(f"{name}: {instances}" + f" after inv service.start {name}" * find_service(health, name).is_stopped)
+    when = f" after inv service.start {name}" if find_service(health, name).is_stopped else ""
+    print_message(f"{name}: {instances}{when}")
 
 
 @command(positional=["name"], help={"name": "service or job name"})
@@ -234,7 +235,8 @@ def restart(
         workload = fetch_services_health(manager_remotes(fleet)).workload
         accepted = review_risks(fetch_instance_risks(fleet, workload, service=name), accept_risk, yes=yes)
         members = "".join(f"{member}, " for member in state.members if member != name)
-        confirm(f"Restart {members}{'then ' * bool(members)}{name} on {hosts or 'no host'}, one at a time{accepted}?", yes)
+        order = f"{members}then {name}" if members else name
+        confirm(f"Restart {order} on {hosts or 'no host'}, one at a time{accepted}?", yes)
         restart_service(fleet, state, print_message)
 
 
@@ -267,7 +269,8 @@ def _resume(fleet: Fleet, service: ServiceHealth, *, detach: bool) -> None:
         deferred = [name] if service.is_release_deferred else []
         upload_before_release(fleet, manager_remotes(fleet), application, deferred, print_message)
         stops.resume_services(fleet, application, names, f"service.start {name}")
-        print_message(f"{name} is resumed" + "; it runs at its next scheduled time" * bool(service.job))
+        schedule_note = "; it runs at its next scheduled time" if service.job else ""
+        print_message(f"{name} is resumed{schedule_note}")
     elif service.desired != 0:
         print_message(f"{name} is not stopped")
     if service.job:

@@ -138,7 +138,8 @@ def _describe(task: Task[Any], entry: Entry, topic: Topic, program: str) -> Comm
         optional = declared.pop(option.removeprefix("--"))
         value = _value_name(optional, entry)
         arguments.append(Parameter(f"[{value}]", f"{parameter(value, optional).help}; same as {option} {value}"))
-    usage = [program, entry.name, *(argument.label for argument in arguments), "[OPTIONS]" * bool(declared), entry.remainder]
+    options_label = "[OPTIONS]" if declared else ""
+    usage = [program, entry.name, *(argument.label for argument in arguments), options_label, entry.remainder]
     if entry.remainder:
         arguments.append(Parameter(*entry.remainder_help))
     own = [argument for name, argument in declared.items() if not argument.positional and name not in _TRAILING_OPTIONS]

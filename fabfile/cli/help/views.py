@@ -69,7 +69,8 @@ def _summaries(commands: Iterable[CommandHelp]) -> list[Parameter]:
 
 def _option_columns(options: Sequence[Parameter], width: int) -> list[str]:
     """Align the long names of options with and without a short name."""
-    return _columns([Parameter("    " * o.label.startswith("--") + o.label, o.help) for o in options], width)
+    rows = [Parameter(f"    {o.label}" if o.label.startswith("--") else o.label, o.help) for o in options]
+    return _columns(rows, width)
 
 
 def _columns(rows: Sequence[Parameter], width: int) -> list[str]:

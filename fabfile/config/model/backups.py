@@ -105,7 +105,8 @@ def _changes(before: BackupPolicies, after: BackupPolicies, with_standby: Collec
         if (old := before.volumes.get(volume)) is None:
             yield f"+ volume {volume}: {_describe(policy, has_standby=volume in with_standby)}"
         elif old != policy:
-            commands = "; new backup or restore command" * ((old.dump, old.load) != (policy.dump, policy.load))
+            has_new_commands = (old.dump, old.load) != (policy.dump, policy.load)
+            commands = "; new backup or restore command" if has_new_commands else ""
             yield f"~ volume {volume}: {_describe(policy, has_standby=volume in with_standby)}{commands}"
     for volume in before.volumes:
         if volume not in after.volumes:

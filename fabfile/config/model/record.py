@@ -59,7 +59,7 @@ class Commit:
     @property
     def label(self) -> str:
         """The ID, followed by `+` if there were uncommitted changes."""
-        return self.id + "+" * self.is_dirty
+        return f"{self.id}+" if self.is_dirty else self.id
 
     def is_from_other_repository(self, other: Commit) -> bool:
         """Compare the roots, or else the origins. False if neither are known."""

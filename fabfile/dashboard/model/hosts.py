@@ -142,7 +142,8 @@ def _build_meters(diagnostics: Diagnostics | None, name: str, vitals: HostDiagno
         return
     cpus = diagnostics.facts[name].cpus if diagnostics and name in diagnostics.facts else 0
     if vitals.load is not None and cpus:
-        yield Meter("load", min(vitals.load / cpus, 1.0), f"{vitals.load:.1f} on {cpus} CPU{'s' * (cpus > 1)}")
+        unit = "CPUs" if cpus > 1 else "CPU"
+        yield Meter("load", min(vitals.load / cpus, 1.0), f"{vitals.load:.1f} on {cpus} {unit}")
     if vitals.memory:
         used = vitals.memory - vitals.available_memory
         yield Meter("RAM", used / vitals.memory, f"{format_bytes(used)} of {format_bytes(vitals.memory)}")

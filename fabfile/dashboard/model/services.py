@@ -145,9 +145,10 @@ def _database_row(database: DatabaseHealth) -> ServiceRow:
     level, state = min(statuses, key=lambda status: status[0] == "ok")
     if any(database.problems()):
         level, state = "bad", ServiceState.DEGRADED if database.is_writable else ServiceState.DOWN
+    pause_notes = ["automatic failover is paused"] if database.is_paused else []
     notes = (
         *(f"{m.name} on {m.host}: {m.label}" if m in ready else m.reason for m in database.members),
-        *["automatic failover is paused"] * database.is_paused,
+        *pause_notes,
         *(f"{member.name}: {note}" for member in ready for note in _service_notes(member.service)),
         *(f"proxy: {note}" for note in _service_notes(database.proxy)),
     )

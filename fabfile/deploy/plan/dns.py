@@ -49,7 +49,8 @@ def diff_records(cluster: Cluster, published: Published, planned: Published) -> 
             if domain not in before:
                 yield f"! {domain} is outside dns.zones, so its records are not updated"
         elif domain not in before:
-            yield f"+ {domain} → {addresses}" + " (replaces its existing records)" * (domain in cluster.dns.adopt)
+            note = " (replaces its existing records)" if domain in cluster.dns.adopt else ""
+            yield f"+ {domain} → {addresses}{note}"
         elif addresses != old_addresses:
             yield f"~ {domain} → {addresses}"
     yield from (f"- {domain}" for domain in managed_domains(before, cluster.dns.zones) if domain not in managed)

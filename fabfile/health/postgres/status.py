@@ -45,7 +45,8 @@ class MemberHealth(Member):
     def label(self) -> str:
         """Its role and lag, if it is ready and they are known. Otherwise its state."""
         if self.state is MemberState.READY and self.standby:
-            return f"{'sync ' * self.standby.is_synchronous}standby, lag {format_bytes(self.standby.lag)}"
+            role = "sync standby" if self.standby.is_synchronous else "standby"
+            return f"{role}, lag {format_bytes(self.standby.lag)}"
         return "leader" if self.state is MemberState.READY and self.is_leader else self.state.value
 
     @property

@@ -221,7 +221,7 @@ def update(
         if fatal := [error for error in errors if error.host in plan.diagnostics]:
             raise MultipleErrors(fatal)
         if not plan.order:
-            caveat = " (some package lists are outdated)" * any(status.warning for status in statuses.values())
+            caveat = " (some package lists are outdated)" if any(status.warning for status in statuses.values()) else ""
             print_message(
                 f"nothing to do: all packages are up to date on {', '.join(host.name for host in selected)}{caveat}"
             )

@@ -173,9 +173,8 @@ def rolling_notes(fleet: Fleet, plan: RollingPlan) -> Iterator[str]:
     if plan.resumed and plan.order:
         started_at = format_local_time(plan.state.since, "%Y-%m-%d %H:%M")
         done = ", ".join(plan.state.done)
-        yield f"resuming the run that {plan.state.started_by} started at {started_at}" + f"; already done: {done}" * bool(
-            done
-        )
+        note = f"resuming the run that {plan.state.started_by} started at {started_at}"
+        yield f"{note}; already done: {done}" if done else note
     if plan.unhealthy and plan.order:
         yield f"already unhealthy, so not waiting for: {join_truncated(plan.unhealthy, _MAX_LISTED_SERVICES)}"
     for host in plan.order:

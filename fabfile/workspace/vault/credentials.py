@@ -35,14 +35,19 @@ def token_names(host: Host, cluster: Cluster | None = None) -> tuple[str, ...]:
     `cluster` adds those of its optional features: alerts, DNS records and backups.
     """
     kinds = ("agent", *(AGENT_BY_ROLE[role] for role in host.roles), "metrics")
-    kinds += ("router", "delivery") * (host.has_role("worker") or host.has_role("loadbalancer"))
-    kinds += ("snapshot", "files") * host.has_role("manager")
+    if host.has_role("worker") or host.has_role("loadbalancer"):
+        kinds += ("router", "delivery")
+    if host.has_role("manager"):
+        kinds += ("snapshot", "files")
     if cluster and cluster.alerts:
         kinds += ("alerts",)
-    if cluster and cluster.dns:
-        kinds += ("records",) * host.has_role("manager")
+    if cluster and cluster.dns and host.has_role("manager"):
+        kinds += ("records",)
     if cluster and cluster.backups:
-        kinds += ("backup",) * host.has_role("worker") + ("backup-manager",) * host.has_role("manager")
+        if host.has_role("worker"):
+            kinds += ("backup",)
+        if host.has_role("manager"):
+            kinds += ("backup-manager",)
     return tuple(f"{kind}/{host.name}" for kind in kinds)
 
 

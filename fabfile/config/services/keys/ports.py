@@ -263,7 +263,7 @@ def declared_tcp_ports(service: Mapping[str, Any]) -> frozenset[int]:
 
 
 def _conflict_message(first: _Claim, name: str) -> str:
-    number = str(first.port.host) + "/udp" * (first.port.protocol == "udp")
+    number = f"{first.port.host}/udp" if first.port.protocol == "udp" else str(first.port.host)
     if first.service != name:
         return f"{number} is already used by {first.service}; both services could run on the same host"
     return f"{number} is already listed in {first.path[0]}"

@@ -424,7 +424,7 @@ def _find_volume_conflicts(
             if volume.shared != other_volume.shared:
                 yield tree.error_at(
                     (*path, "volumes", n),
-                    f"{volume.source} is {'not ' * other_volume.shared}shared here, "
+                    f"{volume.source} is {'not ' if other_volume.shared else ''}shared here, "
                     f"but {'' if other_volume.shared else 'not '}in {other}",
                 )
             elif volume.is_pinned and (_max_replicas(service) is None) != (_max_replicas(services[other]) is None):
