@@ -128,12 +128,13 @@ def inspect_image(image: str, image_id: str = "") -> Any:
 def is_from_registry(image: Any, name: str, registry_has: Callable[[str], bool]) -> bool:
     """Return whether an image was pulled or pushed, as opposed to built or loaded. Raises LookupError or TypeError.
 
-    Only the classic image store records that, in `RepoDigests`. The containerd store lists every image's own ID there, so
-    only the registry can confirm it. An image that the registry does not confirm counts as local, and is never replaced.
+    Only Docker's classic image store records an image's origin, in `RepoDigests`. The containerd store lists every image's
+    own ID there, so only the registry can confirm the origin. An image that the registry does not confirm counts as local,
+    and is never replaced.
 
     Args:
-        image: Its entry from `docker image inspect`.
-        name: Its tag.
+        image: The image's entry from `docker image inspect`.
+        name: The image's tag.
         registry_has: Returns whether the registry serves `TAG@DIGEST`.
     """
     digests = {reference.rpartition("@")[2] for reference in image.get("RepoDigests") or ()}

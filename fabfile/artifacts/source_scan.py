@@ -1,7 +1,7 @@
 """Scan a service's source, and record it as a version in the source store.
 
 The source is a directory or a tar file, and `source_entries` defines what is included. A file is read only if its status
-differs from that in the `FileIndex` of the last scan.
+has changed since the last scan, according to the `FileIndex`.
 
 An invalid source raises a ValueError that names the offending path. OSErrors propagate unchanged.
 """
