@@ -1,4 +1,4 @@
-"""Adapt a drill that takes down the active host of standby volumes. Their services then move instead of waiting."""
+"""Adapt a drill that takes down the active host of standby volumes, whose services fail over instead of waiting."""
 
 from __future__ import annotations
 

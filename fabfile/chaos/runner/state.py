@@ -166,7 +166,7 @@ class DrillRun:
                 self._add_problem(at_s, f"{service.name} was {placement}")
 
     def _track_takeovers(self, observation: Observation, at_s: float) -> None:
-        """Add a note when a standby takes over, with the time before the fault from which writes may be missing."""
+        """Add a note when a standby takes over. The note estimates how many seconds of writes may have been lost."""
         before = self.baseline.services_health.workload.standbys if self.baseline else {}
         for app, record in observation.services_health.workload.standbys.items():
             if (takeover := record.takeover) and app in before and takeover != before[app].takeover:
