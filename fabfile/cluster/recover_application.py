@@ -50,10 +50,11 @@ _COMMAND = "recover"
 
 @dataclass(frozen=True, slots=True)
 class VolumeRecovery:
-    """What a volume starts from: the data that its host already has, a restore, or nothing.
+    """The recovery plan for one volume: keep the data on its host, restore a backup, or start empty.
 
     Attributes:
-        refusal: Why the operator must choose its backup. That is raised after the deploy, because a restore needs the image.
+        refusal: Set if the operator must choose the backup. This error is raised only after the deploy, because the
+            operator's restore needs the service's image.
     """
 
     name: str
@@ -63,16 +64,19 @@ class VolumeRecovery:
 
     @property
     def is_lost(self) -> bool:
+        """Whether the volume has neither data nor a backup, and so starts empty."""
         return not (self.has_data or self.plan or self.refusal)
 
     @property
     def risks(self) -> tuple[DataRisk, ...]:
+        """The data risks that the operator must accept for this volume."""
         if self.is_lost:
             hint = f"if you have a copy of its data: inv volume.restore {self.name} FILE"
             return (DataRisk(RiskKind.EMPTY, (self.name,), f"{self.name} has no backup, so it starts empty", hint),)
         return self.plan.risks if self.plan else ()
 
     def row(self) -> list[str]:
+        """Return the table row: the volume's name, the time of the backup, and the source of the data."""
         if self.plan:
             source = self.plan.source
             kind = "continuous backup" if isinstance(source, RecoveryPoint) else f"{source.snapshot.kind} {source.short_id}"
@@ -123,7 +127,10 @@ def _fetch_recovery_stops(fleet: Fleet, app: str) -> list[str]:
 
 
 def _forget_versions(fleet: Fleet, services: Collection[str]) -> None:
-    """The earlier versions' images were lost with the hosts, and the data may predate the last release command."""
+    """Delete the services' records of earlier versions and of release commands from Consul.
+
+    The earlier versions' images were lost with the hosts, and the restored data may predate the last release command.
+    """
     for name in services:
         versions = (keys.previous_version_key(name), keys.approved_version_key(name))
         releases = (keys.release_key(name), keys.UNDONE_RELEASES + name)
@@ -131,7 +138,7 @@ def _forget_versions(fleet: Fleet, services: Collection[str]) -> None:
 
 
 def _plan_volumes(fleet: Fleet, plan: ApplicationPlan) -> list[VolumeRecovery]:
-    """Plan each volume's restore. Raises RefusedError if an unreadable repository may have its only backup."""
+    """Plan each volume's restore. Raises RefusedError if a volume's only backup may be in an unreadable repository."""
     specs, servers, found = plan.after.specs.values(), manager_remotes(fleet), []
     names = sorted({name for spec in specs for name in (*spec.pinned_volumes, *named_volumes(spec, "per-host"))})
     stops = fetch_published_services(servers).stops
@@ -183,7 +190,7 @@ def _confirm(
 
 
 def _recover_volume(cluster: Cluster, volume: VolumeRecovery) -> None:
-    """Give a volume exactly what was confirmed."""
+    """Apply the confirmed plan of one volume. Raises the volume's `refusal` if the operator must choose a backup."""
     name = volume.name
     if volume.refusal:
         volume.refusal.hint += "\nthen run inv recover again"
@@ -201,7 +208,10 @@ def _recover_volume(cluster: Cluster, volume: VolumeRecovery) -> None:
 
 
 def _create_standby(fleet: Fleet, request: DeployRequest, plan: ApplicationPlan) -> None:
-    """Give the restored volumes their standby while the services are still stopped. A failure must not delay them."""
+    """Create the standby of the restored volumes while the services are still stopped.
+
+    A failure is only a warning, because it must not delay the start of the services.
+    """
     if not plan.services.standby_volumes:
         return
     try:

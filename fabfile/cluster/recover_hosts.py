@@ -122,7 +122,7 @@ def _is_production(fleet: Fleet) -> bool:
 def restore_cluster(cluster: Cluster, services: Services, accepted: Collection[str], *, yes: bool) -> None:
     """Deploy the hosts and restore the newest snapshot, or finish an interrupted attempt. Raises NexusError.
 
-    `accepted` has the IDs in `--accept-risk`.
+    `accepted` contains the risk IDs that the operator passed to `--accept-risk`.
     """
 
     def review(risks: Sequence[DataRisk]) -> None:
@@ -142,7 +142,10 @@ def restore_cluster(cluster: Cluster, services: Services, accepted: Collection[s
 
 
 def _deploy_hosts(fleet: Fleet, services: Services) -> None:
-    """The application is planned too, so that a failed build or a missing secret changes no host."""
+    """Deploy the hosts without the application.
+
+    The application is planned too, so that a failed build or a missing secret stops the command before any host changes.
+    """
     application = services if services.source else None
     request = DeployRequest(command="recover", hosts=fleet.cluster.hosts, services=application, plans_standbys=False)
     while True:

@@ -45,7 +45,8 @@ def download_repository_snapshot(
     """Return the unencrypted snapshot with this name, or the newest for LATEST_SNAPSHOT.
 
     Args:
-        review: Called with a risk for each unreadable repository, before the newest of the others' snapshots is used.
+        review: For LATEST_SNAPSHOT, called before the download with one risk for each unreadable repository, which may
+            contain a newer snapshot.
 
     Raises:
         NexusError: No manager is reachable, no readable repository has the snapshot, or the download failed.
