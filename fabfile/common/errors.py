@@ -179,9 +179,10 @@ def parsing_host_data(host: str, subject: str, hint: str = "inv status") -> Iter
 
 @contextmanager
 def after_changes(done: str) -> Iterator[None]:
-    """Run a later step of a command that has already changed something, and say so in the errors of the block.
+    """Amend any NexusError from the block to report that earlier steps of the command have already made changes.
 
-    Most steps also run alone, so their errors say `nothing was changed`. `done` describes the earlier changes.
+    Most steps can also run alone, so their errors contain `nothing was changed`. This phrase is replaced with `this step
+    changed nothing`. `done` describes the earlier changes, and is appended to the hint.
     """
     try:
         yield

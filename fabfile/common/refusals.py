@@ -115,7 +115,7 @@ class Refusal(Enum):
     VOLUME_NOT_PLACED = auto()
     VOLUME_AMBIGUOUS = auto()  # there is not exactly one copy
     VOLUME_DATA_MISSING = auto()
-    VOLUME_NEVER_BACKED_UP = auto()  # every repository was read, and none has anything
+    VOLUME_NEVER_BACKED_UP = auto()  # every repository was read, and none has a backup of the volume
     VOLUME_BACKUP_NOT_FOUND = auto()
     VOLUME_BACKUP_SUSPECT = auto()  # the operator must choose a backup
     VOLUME_SHARED = auto()
