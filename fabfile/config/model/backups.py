@@ -14,7 +14,8 @@ from .postgres import ARCHIVE_RECIPE, recipe_of
 from .service import Services
 
 _DATABASE_DRILL_INTERVAL = 86400.0  # seconds
-_QUEUE_IMAGE = re.compile(r"(.*/)?(redis|valkey|rabbitmq)([:@].*)?")  # they also rewrite their logs, which shrinks them
+# These servers also rewrite their logs, so their volumes can shrink in normal operation.
+_QUEUE_IMAGE = re.compile(r"(.*/)?(redis|valkey|rabbitmq)([:@].*)?")
 _CONTINUOUS_PERIOD = 7 * 86400.0  # seconds
 
 
@@ -90,7 +91,10 @@ def _start_time(old: BackupPolicy | None, new: BackupPolicy, now: float) -> floa
 def diff_policies(
     before: BackupPolicies | None, after: BackupPolicies | None, with_standby: Collection[str] = ()
 ) -> tuple[str, ...]:
-    """Return one line per change, such as `+ volume data: every 10m to offsite, …`. `with_standby` names volumes."""
+    """Return one line per change, such as `+ volume data: every 10m to offsite, …`.
+
+    `with_standby` contains the names of the volumes that have a standby.
+    """
     if before == after and not (before and before.rejected):
         return ()
     return tuple(_changes(before or BackupPolicies(), after or BackupPolicies(), with_standby)) or ("~ settings",)

@@ -27,7 +27,7 @@ SOURCES = "postgres"  # the directory in remote_agents/
 # `image` or its number of members. 0.4.0 had the first, and did not record it.
 RECIPE = 4
 ARCHIVE_RECIPE = 3  # the first whose servers retain their write-ahead log for continuous backups
-TCP_RETRIES_RECIPE = 4  # the first whose members limit their retransmissions to a lost host
+TCP_RETRIES_RECIPE = 4  # the first recipe whose members limit their TCP retransmissions to a lost host
 UPDATE_COMMAND = "inv service.deploy --update-databases"
 MIN_MEMBER_MEMORY_MB = 256  # an idle member uses about 175
 MEMBER_OVERHEAD = 192 << 20  # bytes besides the data: etcd allocates two logs of 64 MB, and PostgreSQL needs its own

@@ -116,7 +116,7 @@ class Service(ServiceSpec):
     backup: tuple[str, ...] = ()  # a backup runs it in the instance instead of copying files
     restore: tuple[str, ...] = ()  # the counterpart for `volume.restore`
     volume_backups: Mapping[str, VolumeBackup | None] = field(default_factory=dict)  # None for `backup: false`
-    standby_volumes: tuple[str, ...] = ()  # those of its entries that have `standby: true`
+    standby_volumes: tuple[str, ...] = ()  # the names of the volumes that it mounts with `standby: true`
     volume_writers: Mapping[str, tuple[str, ...]] = field(default_factory=dict)  # `writers`, by target
     postgres: PostgresSettings | None = None  # of a single server, or of a database that has no layout yet
     database: str = ""  # as in services.yml; `secret_env` and `depends_on` have its effects

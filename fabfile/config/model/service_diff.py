@@ -110,7 +110,7 @@ def _describe_order(spec: ServiceSpec, service: Service) -> str:
 
 
 def _keeps_rolled_back_digest(old: ServiceSpec, new: ServiceSpec) -> bool:
-    """Return whether a rollback rejected only the digest of an image's tag, and the new version still avoids it."""
+    """Return whether a rollback changed only the digest of the image's tag, and `new` keeps the restored image."""
     return bool(old.rolled_back_from and differs_only_in_digest(old, old.rolled_back_from)) and old.image == new.image
 
 

@@ -32,7 +32,8 @@ YAML_KEYS = {
     "restart_after": "check.restart_after",
     "internal": "networks",
 }
-# The `rolled_back_from` of a version that a failed deploy has restarted. It matches none, so the next deploy tries again.
+# The `rolled_back_from` of a previous version that a failed deploy has restarted. This marker matches no version, so the
+# next deploy retries the version that failed.
 NO_REJECTED_VERSION = RolledBackVersion(version="")
 
 
@@ -54,7 +55,7 @@ def build_rollback_spec(current: ServiceSpec, before: ServiceSpec) -> ServiceSpe
 
 
 def differs_only_in_digest(spec: ServiceSpec, other: RolledBackVersion) -> bool:
-    """Return whether the other version is the same, except that its registry tag stood for another image."""
+    """Return whether two versions are identical, except that their registry tag is pinned to different images."""
     if not has_moved_tag(spec, other):
         return False
     return version_digest(replace(spec, image=other.image, image_ids=other.image_ids)) == other.version
@@ -66,7 +67,7 @@ def has_moved_tag(spec: ServiceSpec, other: ServiceSpec | RolledBackVersion) -> 
 
 
 def is_same_tag(image: str | None, other: str | None) -> bool:
-    """Return whether two pinned images have the same tag. The tag of a built image is its digest, so it never moves."""
+    """Return whether two pinned images have the same tag. A built image's tag is its digest, so that tag never moves."""
     return bool(image and other and image.partition("@")[0] == other.partition("@")[0])
 
 

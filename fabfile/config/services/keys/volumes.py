@@ -282,14 +282,14 @@ def declared_writers(entries: Sequence[Any]) -> dict[str, tuple[str, ...]]:
 
 
 def declared_standbys(entries: Sequence[Any]) -> tuple[str, ...]:
-    """Return the volumes with `standby: true` in the valid entries of `volumes`. That is not part of the spec."""
+    """Return the volumes with `standby: true` in the valid entries of `volumes`. The setting is not part of the spec."""
     return tuple(
         e["source"] for e in entries if isinstance(e, dict) and validators.validate_boolean(e.get("standby", False))
     )
 
 
 def find_standby_errors(services: Services) -> Iterator[ValidationError]:
-    """Yield errors between the `standby` settings of volumes and other keys or services."""
+    """Yield an error for each conflict between a volume's `standby` setting and other keys or services."""
     with_standby = services.standby_volumes
     for service in services:
         if not (own := [name for name in service.pinned_volumes if name in with_standby]):
