@@ -81,7 +81,10 @@ def print_warnings(*groups: Iterable[str]) -> None:
 
 
 def print_colored(lines: Iterable[str], wrap: bool) -> None:
-    """Print the lines of a plan in the color of their sign. Only a terminal wraps them, so that a log can be searched."""
+    """Print the lines of a plan, each colored according to its leading sign, such as `+` or `-`.
+
+    Colors and `wrap` apply only on a terminal, so that the lines in a log stay searchable.
+    """
     terminal = create_console()
     if not terminal.is_terminal:
         for line in lines:
