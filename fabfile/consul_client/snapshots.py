@@ -1,9 +1,10 @@
 """Take, encrypt, store and restore Consul snapshots.
 
-Snapshots are taken through Consul's API and stored on the operator's machine and on the managers. Each passes through a
-temporary file on the manager, because Consul 1.22.4 and later end a request after 30 s, which a slow uplink can exceed.
+Snapshots are taken through Consul's API and stored on the operator's machine and on the managers. Each snapshot passes
+through a temporary file on the manager, because Consul 1.22.4 and later end a request after 30 s, and a transfer over a slow
+uplink can take longer.
 
-They contain every token and key of the cluster, so they are encrypted with `age`. The private key is `snapshots` in
+Snapshots contain every token and key of the cluster, so they are encrypted with `age`. The private key is `snapshots` in
 secrets.json, and is included in every export of the secrets.
 """
 
@@ -184,7 +185,7 @@ def restore_snapshot(server: Remote, archive: bytes) -> None:
 
 
 def transfer_through_file(server: Remote, method: str, body: bytes) -> HttpResponse:
-    """Send a request to the snapshot endpoint from a file on the host, and fetch the response from another.
+    """Send a request to Consul's snapshot endpoint, buffering the request and the response in files on the host.
 
     Raises:
         HostError: SSH failed, or the token must not be sent to this host.
