@@ -74,7 +74,7 @@ class BasePuller:
     def _is_local(self, name: str, arch: str) -> bool:
         def registry_has(reference: str) -> bool:
             try:
-                docker.pull_image(reference, arch)  # by its digest, so this cannot replace it
+                docker.pull_image(reference, arch)  # a pull by digest cannot replace the local image
             except NexusError:
                 self.report(
                     f"warning: the base image {name} is not updated: its registry does not confirm this machine's copy"

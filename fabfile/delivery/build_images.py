@@ -130,7 +130,10 @@ class ImageBuilder:
         return built
 
     def _find_bases(self, jobs: Sequence[_Job]) -> set[str]:
-        """Return the repositories of the jobs whose image may be the base of one of them."""
+        """Return the repositories of the jobs whose image may be a base image of any of these jobs.
+
+        If a Dockerfile is unreadable, or a base image's name has an unresolved variable, return every job's repository.
+        """
         repositories, used = {_repository(job.service) for job in jobs}, set[str]()
         for _, build, _ in jobs:
             try:
@@ -146,7 +149,7 @@ class ImageBuilder:
     def _build(
         self, service: Service, build: ImageBuild, architectures: Collection[str], *, is_base: bool
     ) -> dict[str, str]:
-        """Return the ID of the build for each architecture, or for this machine's if there is none.
+        """Return the build's ID for each architecture. If `architectures` is empty, use this machine's architecture.
 
         `is_base` means that another build may need the image in this machine's Docker.
         """
@@ -176,7 +179,7 @@ class ImageBuilder:
     def _find_unchanged(
         self, service: Service, build: ImageBuild, context: BuildContext, architectures: Collection[str]
     ) -> dict[str, str]:
-        """Return a known build with the same inputs for each architecture, or nothing unless all have one."""
+        """Return the ID of a known build with the same inputs, by architecture. Empty if any architecture has none."""
         builds = {}
         for arch in architectures:
             inputs = self._read_inputs(service.image or "", build, context, arch) if self.inputs else None
@@ -186,7 +189,10 @@ class ImageBuilder:
         return builds
 
     def _read_inputs(self, reference: str, build: ImageBuild, context: BuildContext, arch: str) -> BuildInputs | None:
-        """Return None if the build may have other inputs, so that only its result shows whether it has changed."""
+        """Return the inputs of a build, or None if they cannot all be determined.
+
+        In that case, only the result of the build shows whether the image has changed.
+        """
         names, bases = _base_names(build, context, arch), []
         digest = content_hash([model.worker_repository(reference, self.app), arch, context.digest])[:32]
         fresh = {name for name in names if self.puller and self.puller.pulled.get(name)}
@@ -374,6 +380,6 @@ def _repository(service: Service) -> str:
 
 
 def _have_own_tags(jobs: Sequence[_Job]) -> bool:
-    """Return whether there are several builds, and none can move a tag that another one uses."""
+    """Return whether there are several builds, and no build can move a tag that another build uses."""
     repositories, architectures = {_repository(job.service) for job in jobs}, {a for job in jobs for a in job.architectures}
     return len(repositories) >= max(len(jobs), 2) and len(architectures) <= 1

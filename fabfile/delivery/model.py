@@ -90,7 +90,11 @@ def with_rolled_back_versions(services: Services, published: Published) -> Servi
 
 
 def _keeps_digest(service: Service, rolled_back: ServiceSpec) -> bool:
-    """Return whether a rollback has only restored the digest of the service's tag, which then lasts until `--pull`."""
+    """Return whether the service keeps the image digest that a rollback has restored.
+
+    This applies if the rollback changed only the digest of the tag, unless the service has `pull: always`. The service then
+    keeps that digest until a deploy with `--pull`.
+    """
     rejected = rolled_back.rolled_back_from
     return service.pull != "always" and rejected is not None and differs_only_in_digest(rolled_back, rejected)
 

@@ -103,10 +103,10 @@ def pin_tags(
 
 
 def without_rejected_digests(published: Published, services: Services) -> Published:
-    """Return the published state as if each rejected move of a tag had never been deployed.
+    """Return the published state as if the image digests that a rollback or a revert rejected had never been deployed.
 
-    services.yml does not name a digest, so the operator cannot take such a change back there. A service with `pull: always`
-    asks for the tag's current image, so it is left as it is.
+    services.yml specifies a tag and not its digest, so the operator cannot undo a change of the digest by editing that file.
+    A service with `pull: always` requests the tag's current image, so its spec is left unchanged.
     """
     versions = published.versions or ServiceVersions()
     followers = {service.name for service in services if service.pull == "always"}
@@ -115,7 +115,8 @@ def without_rejected_digests(published: Published, services: Services) -> Publis
     for name, spec in specs.items():
         if accepted := _version_before_digest(spec, versions):
             restored[name] = replacements[spec.app, (spec.rolled_back_from or spec).image] = accepted
-    # Another service with that tag may have been waiting for the rejected one, and would start as soon as that is healthy.
+    # Another service with the same image may still be waiting for the rejected service. Restore its image too, or it would
+    # start with the rejected image as soon as the service that it waits for is healthy.
     started = {(spec.name, spec.revision) for spec in versions.started}
     for name, spec in specs.items():
         if (accepted := replacements.get((spec.app, spec.image))) and (name, spec.revision) not in started:
@@ -124,9 +125,10 @@ def without_rejected_digests(published: Published, services: Services) -> Publis
 
 
 def _version_before_digest(spec: ServiceSpec, versions: ServiceVersions) -> ServiceSpec | None:
-    """Return the version that runs because a rollback or a revert has rejected only the digest of its tag, or None.
+    """Return the version that runs after a rollback or a revert rejected only the digest of its tag. Otherwise None.
 
-    A reverted database counts whatever else has changed: `--pull` also updates its programs, and each retry would stop it.
+    For a reverted database, other differences are ignored: `--pull` also updates the database's programs, and each retry
+    would stop the database.
     """
     if spec.rolled_back_from and differs_only_in_digest(spec, spec.rolled_back_from):
         return without_rollback_marker(spec)
