@@ -135,7 +135,7 @@ def apply_application(
         awaited: The services that must be ready in the end. By default, those of the application if it changes.
 
     Returns:
-        What the wait has observed, for `check_application_works`.
+        The observations made while waiting for the services, for `check_application_works`.
 
     Raises:
         OutdatedPlanError: Another command has changed the application since the plan. Nothing was published.
@@ -303,7 +303,7 @@ def _wait(
 ) -> Readings:
     """Wait for this application's services, including those that it removes. Raises Exit if one is not ready.
 
-    If time remains in which a new version is only watched, that time is used to call `prune` and to request the URLs.
+    To save time, `prune` and the URL checks run near the end of the period in which a new version is watched for failures.
     """
     if not (awaited or plan.affects_services):
         return Readings()
@@ -315,7 +315,7 @@ def _wait(
         watch_end = deadline
         # After a revert, nothing may delay the restart that gives the previous version its new password.
         if not plan.databases.password_changes:
-            with suppress(HostError):  # it is repeated after the wait, which outlasts an election
+            with suppress(HostError):  # pruning is retried after the wait, which outlasts a leader election
                 prune()
         if (seconds := deadline - time.monotonic()) > 0:
             working_urls.extend(find_working_urls(urls_to_check(fleet.cluster, plan, awaited, health), seconds))
@@ -330,7 +330,7 @@ def _wait(
         allow_postponed=not awaited,
         during_watch=during_watch,
     )
-    StateDirectory(fleet.cluster.state).save_verified_at(time.time())  # log lines until now belong to the deploy
+    StateDirectory(fleet.cluster.state).save_verified_at(time.time())  # earlier log lines are attributed to the deploy
     return Readings(health=health, read_at=min(time.monotonic(), watch_end), working_urls=tuple(working_urls))
 
 

@@ -69,7 +69,7 @@ class DeployRequest:
         awaited: The only services to retry and wait for, even if nothing changes. By default, all that change.
         yes: Skip the confirmation prompt.
         accepted_risks: The IDs in `--accept-risk`. None refuses every data risk, for commands without that option.
-        plans_standbys: False leaves standby volumes as they are, for a recovery that restores their data first.
+        plans_standbys: Whether to plan changes to standby volumes. A recovery passes False, to restore their data first.
     """
 
     command: str

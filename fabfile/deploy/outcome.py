@@ -27,17 +27,18 @@ from .plan.dns import route_domains
 from .plan.model import ApplicationPlan
 from .wait import ROUTE_CHECK_HINT, wait_for_services
 
-_MAX_READING_AGE = 2.0  # seconds; about what a deploy needs after its wait, unless it waits for something else
+# Older `Readings` are discarded. A deploy usually reaches its final check within this time after the services are ready.
+_MAX_READING_AGE = 2.0  # seconds
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Readings:
-    """What a deploy has observed while it waited, so that the final check need not repeat it.
+    """The observations that a deploy made while waiting for its services. The final check reuses them.
 
     Attributes:
-        health: The reading that ended the wait, or None if there was no wait.
-        read_at: The `time.monotonic()` value at which the wait ended, or the watch if that was earlier.
-        working_urls: The URLs that passed at the end of the watch.
+        health: The services' health at the end of the wait, or None if the deploy did not wait.
+        read_at: The `time.monotonic()` value at the end of the wait or of the watch period, whichever was earlier.
+        working_urls: The URLs that passed their check at the end of the watch period.
     """
 
     health: ServicesHealth | None = None
@@ -144,7 +145,7 @@ def is_failure(plan: ApplicationPlan, finding: UrlFinding) -> bool:
 
     A service's other routes fail only with 500 or 502, and if it is unchanged, an explicit check takes precedence.
     Every other problem can be intended, or depend on where the operator is, and must not fail each deploy of a pipeline.
-    For that reason, the host's own firewall fails only the deploy that adds the route.
+    For the same reason, a URL that the host's own firewall blocks fails only the deploy that adds or changes the route.
     """
     if finding.blocked_by and finding.target.is_new:
         return True

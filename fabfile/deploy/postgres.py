@@ -129,10 +129,12 @@ def reconnect_previous_versions(
 
 
 def with_new_secrets(failed: ServiceSpec, versions: ServiceVersions) -> ServiceSpec | None:
-    """Return the version that runs in place of a failed one, with the secrets of the failed one. None if that cannot help.
+    """Return the version that runs in place of `failed`, updated with the secrets of `failed`.
 
-    That is not always the version that was published before, which may have failed too. The primary treats the
-    result as a rollback, and skips its release command: the schema may now be newer than its code.
+    Return None if there is no such version, if it cannot be restored, or if the new secrets do not affect it.
+
+    The running version is not always the previously published version, which may have failed too. The primary treats the
+    result as a rollback and skips its release command, because the schema may now be newer than its code.
     """
     running = versions.running_instead_of(failed)
     if running is None or failed.engine or find_rollback_blocker(failed, running):

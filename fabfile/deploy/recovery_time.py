@@ -1,4 +1,7 @@
-"""Keep the time before a release command restorable, and print it after a failed deploy. No revert undoes a migration."""
+"""Keep databases restorable to the time before a release command, and print that time after a failed deploy.
+
+A revert does not undo a migration, so the operator may need a point-in-time restore.
+"""
 
 from __future__ import annotations
 
@@ -36,13 +39,13 @@ _GUIDE = "docs/guides/point-in-time.md"
 def upload_before_release(
     fleet: Fleet, servers: Sequence[Remote], application: ApplicationState, services: Collection[str], report: Reporter
 ) -> None:
-    """Upload the WAL of the application's databases, if the release command of any of `services` is about to start.
+    """Upload the WAL of the application's databases before the release commands of `services` start.
 
-    A migration can write more WAL than its server retains, and so displace the WAL from before it. A failed upload is
-    only reported.
+    A migration can write more WAL than the database server retains, which would discard older WAL that is not yet uploaded.
+    Does nothing if `services` is empty. A failed upload is reported, and does not raise an error.
 
     Raises:
-        HostError: No server responds.
+        HostError: No Consul server responds.
     """
     policies = {volume: policy for volume, policy in application.policies.items() if policy.continuous}
     if not (services and policies):
@@ -75,10 +78,10 @@ def print_time_before_release(fleet: Fleet, plan: ApplicationPlan) -> None:
         print_message(f"note: the release command may have changed {', '.join(volumes)}, and nothing has undone that")
         if plan.failed_releases or (plan.retries and not plan.undone_releases):
             print_message("note: this was a retry; the first attempt has printed an earlier time")
-        before = int(min(times)) - 1  # the database has another host's clock
+        before = int(min(times)) - 1  # a margin, because the database's host has a different clock
         for volume in volumes:
             archives, unreadable = _read_archives(fleet, plan, volume)
-            if nearest_times(archives, before)[0] != before and not unreadable:  # it started a while after the upload
+            if nearest_times(archives, before)[0] != before and not unreadable:  # the command started after the last upload
                 upload_before_release(fleet, servers, plan.after, plan.releasing_services, print_message)
                 archives, unreadable = _read_archives(fleet, plan, volume)
             for line in describe_time_before(volume, archives, unreadable, before):
@@ -93,7 +96,7 @@ def _read_archives(fleet: Fleet, plan: ApplicationPlan, volume: str) -> tuple[Ar
 
 
 def describe_time_before(volume: str, archives: Archives, unreadable: Sequence[Unreadable], at: float) -> list[str]:
-    """Return the lines that name the last restorable time up to `at`, or say that there is none."""
+    """Return lines that report the last restorable time up to the Unix time `at`, or that there is no such time."""
     nearest, _ = nearest_times(archives, at)
     lines = [] if nearest == at else [f"warning: {each.text}" for each in unreadable]
     if nearest is None or last_restore_between(archives, nearest, at):

@@ -42,7 +42,7 @@ class FailedReleaseCommand:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Undone:
-    """What a restore has recorded about a service, and its current release record, each with its ModifyIndex."""
+    """A service's undone-release marker, which a restore wrote, and its release record, each with its ModifyIndex."""
 
     marker: UndoneRelease
     marker_index: int
@@ -106,7 +106,7 @@ def find_failed_releases(servers: Sequence[Remote], services: Iterable[Service])
 
 
 def fetch_undone_releases(servers: Sequence[Remote], services: Iterable[Service], published: Published) -> tuple[str, ...]:
-    """Return the services whose release command must run because of a restore, or none if Consul cannot be queried."""
+    """Return the services whose release command must run again after a restore. Empty if Consul cannot be queried."""
     names = [service.name for service in services if service.release]
     # `recover` runs every release command anyway.
     if not (names := [name for name in names if not ((stop := published.stops.get(name)) and stop.for_recovery)]):
@@ -119,16 +119,18 @@ def fetch_undone_releases(servers: Sequence[Remote], services: Iterable[Service]
 
 
 def plan_repeats(servers: Sequence[Remote], specs: Sequence[ServiceSpec], report: Reporter) -> list[Put | Delete]:
-    """Return the writes that make the primary run these versions' release commands, unless one has succeeded meanwhile.
+    """Return the KV writes that make the primary run these versions' release commands again.
 
-    They belong in the transaction that publishes the versions, so that the primary never sees one without the other.
+    A command that has succeeded since the restore, or is still running, is skipped. Apply the writes in the transaction that
+    publishes the versions, so that the primary sees the requests and the versions at the same time.
 
     Raises:
         HostError: No server responds.
     """
     if not specs:
         return []
-    undone, writes = _read_undone(KvStore(servers), [spec.name for spec in specs]), list[Put | Delete]()
+    undone = _read_undone(KvStore(servers), [spec.name for spec in specs])
+    writes: list[Put | Delete] = []
     is_supported = all(release >= _FIRST_RELEASE_WITH_REPEATS for release in fetch_releases(servers).values())
     for spec in (spec for spec in specs if spec.name in undone and not undone[spec.name].is_repaired):
         key, each = keys.release_key(spec.name), undone[spec.name]
@@ -144,9 +146,11 @@ def plan_repeats(servers: Sequence[Remote], specs: Sequence[ServiceSpec], report
 
 
 def forget_repaired_releases(servers: Sequence[Remote], names: Collection[str]) -> None:
-    """Delete the restores' records of these services, if their release command has succeeded since. Raises HostError."""
+    """Delete the undone-release marker of each service whose release command has since succeeded. Raises HostError."""
     store = KvStore(servers)
-    for name, each in _read_undone(store, names).items() if names else ():
+    if not names:
+        return
+    for name, each in _read_undone(store, names).items():
         if each.is_repaired:
             store.delete(keys.UNDONE_RELEASES + name, index=each.marker_index)
 

@@ -36,10 +36,12 @@ from .supply import install_packages
 
 
 def with_standbys(fleet: Fleet, plan: DeployPlan) -> DeployPlan:
-    """Add the changes to standby volumes: those of the plan's application, and with the cluster flow, of all others.
+    """Return the plan with the changes to standby volumes added.
+
+    This covers the plan's application. If the plan also deploys hosts, it covers all other applications too.
 
     Raises:
-        RefusedError: The application's volumes cannot get their standby. A problem of another one is only a warning.
+        RefusedError: The volumes of the plan's application cannot get a standby. For other applications, this is a warning.
         InputError: A host cannot download btrfs-progs.
     """
     application, records = plan.application, _parse_records(plan.observed.values)
@@ -67,8 +69,9 @@ def with_standbys(fleet: Fleet, plan: DeployPlan) -> DeployPlan:
     for each in plans:
         print_warnings(each.warnings)
         require_available(fleet, dict.fromkeys(each.installs, (PACKAGE,)))
-        for name in each.volumes if each.has_changes and each.standby in plan.observed.facts else ():
-            check_matching_uids(survey, name, fleet[each.active], fleet[each.standby])
+        if each.has_changes and each.standby in plan.observed.facts:
+            for name in each.volumes:
+                check_matching_uids(survey, name, fleet[each.active], fleet[each.standby])
     return replace(plan, application=application, standbys=tuple(p for p in plans if p.app != app and p.has_changes))
 
 
@@ -111,18 +114,19 @@ def _fetch_state(
 
 
 def _find_marked(servers: Sequence[Remote], volumes: Collection[str]) -> frozenset[str]:
-    """Return the volumes for which a worker has a marker, which forbids an empty start."""
+    """Return the volumes that a worker has marked as having had data. These volumes must not start empty."""
     stored = KvStore(servers).list_keys(keys.REPORTS) if volumes else ()
     return frozenset(name for name in volumes for key in stored if key == keys.volume_marker_key(keys.host_of(key), name))
 
 
 def check_rollback_keeps_standbys(fleet: Fleet, plan: ClusterPlan) -> None:
-    """Refuse a rollback to agents without standby volumes, on a host that such volumes depend on.
+    """Refuse a host rollback to agents that do not support standby volumes, if such volumes depend on the host.
 
-    Those are their two hosts, whose services would stop, and the managers, which decide a failover.
+    Standby volumes depend on their active and standby hosts, where their services would stop, and on the managers, which
+    decide on a failover. Only the records on reachable hosts are checked.
 
     Raises:
-        RefusedError: A reachable host has standby volumes.
+        RefusedError: The rollback would remove standby support from such a host.
     """
     losing = {
         name
@@ -157,7 +161,7 @@ def apply_standby(
 
 
 def apply_other_standbys(fleet: Fleet, plan: DeployPlan, progress: ConsoleProgress) -> None:
-    """Apply the plans of the applications that only the cluster flow affects, and wait for their copies."""
+    """Apply the standby plans of applications other than the deployed application, and wait for their copies."""
     servers = fleet.select(reachable_managers(fleet.cluster, plan.observed.facts))
     for each in plan.standbys:
         with progress.running():
@@ -166,7 +170,7 @@ def apply_other_standbys(fleet: Fleet, plan: DeployPlan, progress: ConsoleProgre
 
 
 def wait_for_standby(fleet: Fleet, servers: Sequence[Remote], plan: StandbyPlan | None) -> None:
-    """Wait until the standby of an applied plan has its copy. A failure is only a warning."""
+    """Wait until the standby host of an applied plan has a current copy. A failure is only a warning."""
     if plan and plan.volumes:
         _open(fleet, servers, plan, (), print_message).warn_unless_current()
 

@@ -33,8 +33,10 @@ from .failure_log import print_failure_log
 from .previous_versions import can_roll_back
 from .release_commands import show_failed_release_commands
 
-WATCH_PERIOD = 5.0  # seconds from a new version's first healthy instance; the primary watches it for longer
-_FINAL_WATCH = 1.5  # seconds at the end of the watch in which other work is done; an earlier check would miss late errors
+# How long a deploy watches a new version for failures, from its first healthy instance. The primary watches for longer.
+WATCH_PERIOD = 5.0  # seconds
+# `during_watch` is called this long before the watch period ends. An earlier URL check would miss late errors.
+_FINAL_WATCH = 1.5  # seconds
 ROUTE_CHECK_HINT = (
     "if that page is meant to fail, set check.route to another path or false; if it is slow, raise check.start_period"
 )
@@ -98,17 +100,17 @@ def wait_for_services(
     allow_postponed: bool = True,
     during_watch: Callable[[ServicesHealth, float], None] | None = None,
 ) -> ServicesHealth:
-    """Wait until the services are ready, and return the last reading.
+    """Wait until the services are ready, and return their last observed health.
 
-    After a revert, they are ready when the previous version serves again.
+    After a revert, a service is ready when the previous version serves again.
 
     Args:
         names: The services to wait for.
         new: The services that are new to the cluster.
         updated: The services of which this command rolls out a version. Other reverted services count as ready.
         allow_postponed: Whether a service that is not in `updated` may keep its old version behind a reverted dependency.
-        during_watch: Called shortly before the watch ends, if all instances are ready, with the reading and that end
-            as a `time.monotonic()` value. The version can still fail afterwards.
+        during_watch: Called shortly before the watch period ends, if all instances are ready. It receives the current
+            health, and the end of the period as a `time.monotonic()` value. The version can still fail afterwards.
 
     Raises:
         Exit: With code 1 on timeout, if a version failed, or if a ready instance crashed, even if it is ready again.
@@ -196,7 +198,10 @@ def _converge(fleet: Fleet, names: set[str], seconds: float, desired: set[str], 
 
 
 def _stays_ready(fleet: Fleet, observer: _Observer, deadline: float) -> bool:
-    """Watch the services until the monotonic time `deadline`. The last reading begins no earlier than that."""
+    """Poll the services until the monotonic time `deadline`, and return whether they are ready and none has failed.
+
+    Unless a version fails first, the last poll starts at or after the deadline.
+    """
     is_last = False
     while not (is_last or observer.failed):
         remaining = max(0.0, deadline - time.monotonic())

@@ -163,7 +163,11 @@ def _agent_ports(cluster: Cluster, host: Host) -> tuple[int, ...]:
 
 
 def known_chains(facts: Mapping[str, Facts]) -> dict[str, tuple[UnmanagedChain, ...]]:
-    """Return the blocking chains of other firewalls, by host. Those that nft could not list are assumed to be unchanged."""
+    """Return the blocking chains of other firewalls, by host.
+
+    If nft could not list a host's rules, use the chains that iptables has listed and the chains in the deployed coexist
+    file.
+    """
 
     def chains_of(fact: Facts) -> tuple[UnmanagedChain, ...]:
         unlisted = deployed_chains(fact.files) if fact.unmanaged_chains is None else ()

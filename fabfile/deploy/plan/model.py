@@ -168,7 +168,7 @@ class ApplicationPlan:
         ancestry: How the checkout relates to the deployed commit.
         handover: The routes that move to another service.
         absent_paths: The host paths that the deploy unmounts, and that no worker has.
-        standby: None if its standby volumes do not change.
+        standby: The changes to the application's standby volumes, or None if there are none.
     """
 
     release: Release
@@ -261,7 +261,7 @@ class DeployPlan:
         placement_notes: Lines that describe how memory and architectures restrict the services.
         data_risks: The changes that the operator must accept by ID. The deploy publishes no others.
         moves: The databases of other applications than `application` whose members change hosts.
-        standbys: The changes to the standby volumes of those applications.
+        standbys: The changes to the standby volumes of applications other than `application`.
     """
 
     cluster: Cluster
@@ -289,10 +289,12 @@ class DeployPlan:
 
     @property
     def standby_plans(self) -> tuple[StandbyPlan, ...]:
+        """The standby plans of all applications, including `application`."""
         return tuple(filter(None, (*self.standbys, self.application.standby if self.application else None)))
 
     @property
     def standby_changes(self) -> tuple[str, ...]:
+        """The lines that describe `standby_plans`."""
         return tuple(line for plan in self.standby_plans for line in plan.lines())
 
     @property
