@@ -25,7 +25,7 @@ _TABLE = re.compile(r"table (ip6?|inet) ([\w./-]{1,60}) \{")
 _CHAIN = re.compile(r"\tchain ([\w./-]{1,60}) \{")
 _HOOK = re.compile(r"type filter hook input .*?(?:policy (\w+))?;?$")
 _QUOTED = re.compile(r'"(?:[^"\\]|\\.)*"')  # a comment, or the prefix of a log line
-# A line of `iptables -S`. Its first word names the backend: `iptables` is nf_tables, on a host without nft.
+# A line of `iptables -S`. The first word names the backend. `iptables` means nf_tables, on a host without nft.
 _IPTABLES_RULE = re.compile(r"((?:iptables|legacy)6?) (-[PA]) (\S{1,60}) ?(.*)")
 # Expressions that can precede a verdict without excluding any new TCP connection.
 _UNCONDITIONAL_MATCH = re.compile(
@@ -104,7 +104,7 @@ def find_default_deny_chains(lines: Iterable[str]) -> tuple[UnmanagedChain, ...]
 
 
 def find_iptables_chains(lines: Iterable[str]) -> tuple[UnmanagedChain, ...]:
-    """Return those default-deny chains that iptables itself has listed. They are known even without nft."""
+    """Return the default-deny chains in the output of `iptables -S`, which is available even without nft."""
     return _default_deny_chains([line for line in _rule_lines(lines) if _IPTABLES_RULE.match(line)])
 
 

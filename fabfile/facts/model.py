@@ -230,7 +230,7 @@ class Facts:
         unmanaged_firewalls: Other firewalls that block packets, or None if unknown because nft is not installed.
         noexec: The mount point of each directory that must hold executables but is mounted with noexec.
         unmanaged_chains: The chains that need managed accept rules, or None if unknown.
-        iptables_chains: Those of them that are known without nft.
+        iptables_chains: The chains that need managed accept rules according to iptables. Known even without nft.
         coexist_rules: The state of the managed accept rules in other firewalls, or None if their file does not exist.
         source_archives: The service sources on the host, as `SERVICE/CHECKSUM`.
         firewall_rollback_armed: Whether the host will revert its firewall rules because no deploy has confirmed them.
