@@ -50,7 +50,7 @@ def backup_problems(health: BackupHealth) -> Iterator[Problem]:
 
 
 def backup_notes(health: BackupHealth) -> Iterator[Problem]:
-    """Yield a note for each default drill whose copy did not fit, and for each gap that ended within the last day."""
+    """Yield a note for each default drill skipped for lack of capacity, and each recovery gap that ended within a day."""
     for volume in health.volumes.values():
         if volume.drill.state is BackupState.SKIPPED:
             yield _problem(ProblemKind.DRILL_SKIPPED, volume.drill, health.at)

@@ -19,10 +19,13 @@ _SETTLE_TIME = 5.0  # seconds for the load balancer to apply a new route
 
 
 def with_blocked_paths(fleet: Fleet, facts: Mapping[str, Facts], findings: Sequence[UrlFinding]) -> list[UrlFinding]:
-    """Set `blocked_by` in each finding whose DNS record is right, and whose load balancer answers only on its own host.
+    """Return the findings, with `blocked_by` set where a firewall appears to block the URL.
+
+    A URL counts as blocked if it has no DNS problem, and its load balancer responds to a request from the load balancer's
+    own host but not from this machine.
 
     Args:
-        facts: Those of the reachable hosts, from before the deploy.
+        facts: The facts of the reachable hosts, gathered before the deploy.
     """
     misdirected = [finding.target for finding in findings if finding.problem in _DNS_PROBLEMS]
     blocked: dict[tuple[str, int], bool] = {}  # by address and port, which is all that a firewall distinguishes
@@ -36,7 +39,7 @@ def with_blocked_paths(fleet: Fleet, facts: Mapping[str, Facts], findings: Seque
         if (key := (target.balancer, target.port)) not in blocked:
             blocked[key] = is_still_unanswered(target)  # otherwise, the application was only slow to start
         host = fleet.cluster.host(target.balancer_host)
-        is_opened = fleet.cluster.firewall and host.firewall_coexist  # this deploy may have changed that
+        is_opened = fleet.cluster.firewall and host.firewall_coexist  # this deploy may have opened the ports
         others = (replace(other, has_managed_rules=False) for other in facts[host.name].unmanaged_firewalls or ())
         firewalls = () if is_opened else blocking_firewalls(others)
         return replace(finding, blocked_by=firewalls) if blocked[key] else finding

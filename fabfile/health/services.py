@@ -142,7 +142,7 @@ class RunningRelease:
     """A release command that is running. Times are Unix seconds.
 
     Attributes:
-        times_out_at: Its earliest timeout, or 0 if that is unknown. The timeout does not include an image pull.
+        times_out_at: The earliest time at which the command times out, or 0 if unknown. An image pull postpones the timeout.
         is_current: Whether it is the command of the desired version.
     """
 
@@ -161,7 +161,7 @@ class ServiceHealth:
         backoff_hosts: (host, reason) for each worker where it failed. Placement avoids these for a few minutes.
         waiting_reason: Why it cannot run yet, such as the host of its volume being down. Otherwise empty.
         release_command_host: The host that is running the release command of its new version, or empty.
-        running_release: The release command that its new version waits for, which can be an earlier version's.
+        running_release: The release command that its new version waits for. The command can belong to an earlier version.
         job: Set if the service has a schedule. A job has runs instead of instances.
         is_static: Whether it is a static site, which the load balancers serve without instances.
         shortfall: How many desired instances cannot be placed while hosts are drained.
@@ -176,7 +176,7 @@ class ServiceHealth:
         has_drained_hosts: Whether any host of the cluster is drained.
         is_stop_applied: Whether the primary treats it as stopped.
         is_release_deferred: Whether it is stopped, and the release command of its version has yet to succeed.
-        is_release_repeating: Whether a deploy has requested its release command again, which has yet to succeed.
+        is_release_repeating: Whether a deploy has requested another run of its release command, which has yet to succeed.
         deferred_by: The stopped service that its new version waits for, or empty.
         server_errors: Its recent responses, if most of them had a 5xx status.
         has_disposable_volume: Whether one of its volumes has `backup: false`.

@@ -82,7 +82,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
     Args:
         entries: The KV entries under `KV_PREFIXES`.
         checks: All health checks.
-        now: The Unix time, for the age of standbys. Without it, that is the age at their last report.
+        now: The current Unix time, for the age of standby copies. If omitted, each age is as of the last report.
     """
     entries = list(entries)
     values = json_by_key(entries)
@@ -237,7 +237,10 @@ def _hosts_by_service(
 
 
 def _is_repeating(spec: ServiceSpec | None, release: ReleaseRecord | None) -> bool:
-    """Return whether the primary is about to repeat the release command. Without replicas, it waits for a scale-up."""
+    """Return whether the primary is about to repeat the release command.
+
+    For a service with zero replicas, the primary repeats the command only after a scale-up.
+    """
     is_enabled = spec is not None and (spec.is_job or not spec.replicas.is_zero)
     return bool(is_enabled and spec and release and release.awaits_repeat(spec))
 

@@ -32,7 +32,7 @@ def standby_rows(standbys: Iterable[StandbyHealth]) -> list[list[str]]:
 
 
 def standby_problems(standbys: Iterable[StandbyHealth]) -> Iterator[Problem]:
-    """Yield a problem for each standby that is missing or behind, and for each image that is almost full."""
+    """Yield a problem for each standby that is missing or behind, and for each disk image that is almost full."""
     for standby in (standby for standby in standbys if standby.problem):
         record = standby.record
         hint = f"recover {record.active}, or accept the loss: inv volume.move {record.volumes[0]} {record.standby}"

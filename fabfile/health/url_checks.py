@@ -74,7 +74,7 @@ class UrlTarget:
 
     Attributes:
         balancer: The address to connect to if DNS does not lead to a load balancer.
-        balancer_host: The name of the host that has that address.
+        balancer_host: The name of the host that has the address `balancer`.
         addresses: All known addresses of the load balancers.
         is_new: Whether the route has just been added or changed, so that it is worth waiting for.
         has_public_ca: Whether the certificate is verified. A public CA issues it only once DNS is correct.
@@ -120,8 +120,9 @@ class UrlFinding:
 
     Attributes:
         detail: The status, address or error that the message names.
-        is_unanswered: Whether the request went to the target's `balancer`, and nothing came back.
-        blocked_by: None unless the load balancer answers on its own host. Then that host's other firewalls, if it has any.
+        is_unanswered: Whether the request went to the target's `balancer`, and got no response.
+        blocked_by: The names of the unmanaged firewalls that block traffic on the load balancer's host. Empty if the path
+            is blocked elsewhere. None unless the load balancer responds on its own host but not to this machine.
     """
 
     target: UrlTarget
@@ -235,7 +236,7 @@ def find_working_urls(
 
 
 def is_still_unanswered(target: UrlTarget) -> bool:
-    """Request a URL once more at its load balancer, and return whether nothing comes back within a few seconds."""
+    """Request a URL once more from its load balancer, and return whether there is no response within a few seconds."""
     finding = _request(replace(target, start_period=_TIMEOUT), target.balancer, probe_context(verify=False))
     return bool(finding and finding.is_unanswered)
 

@@ -35,7 +35,7 @@ _FETCH_GRACE = 60.0  # seconds after a fetch in which a host tries another origi
 _ROUTING_NOTICE_DELAY = 3.0  # seconds before that wait is reported
 _CHECK_NOTICE_DELAY = 5.0  # seconds before a failing check is reported; it fails briefly during every start
 _CHECK_NOTICE_INTERVAL = 15.0  # seconds between such reports, because the output may differ each time
-_OWN_RELEASE_AGE = 30.0  # seconds; a release command that is older when it is first seen is another deploy's
+_OWN_RELEASE_AGE = 30.0  # seconds; a release command that is older than this when first seen belongs to another deploy
 _MAX_LISTED_SERVICES = 4  # about as many as fit in 80 columns
 
 
@@ -79,10 +79,13 @@ class _CheckNotices:
 
 
 class _EarlierReleases:
-    """Reports each release command that another deploy has started. It may be migrating, so it is never ended unasked."""
+    """A tracker that reports, once each, the running release commands that another deploy has started.
+
+    Such a command may be running a migration, so the deploy never stops it. The operator decides whether to stop it.
+    """
 
     def __init__(self) -> None:
-        self._seen: set[tuple[str, float]] = set()  # (service, its start)
+        self._seen: set[tuple[str, float]] = set()  # (service name, start time of the command)
 
     def update(self, services: list[ServiceHealth], now: float) -> Iterator[str]:
         """Yield the new lines. `now` is the Unix time in seconds."""
