@@ -47,7 +47,7 @@ def plan_restores(
         workload = replace(removal.workload, dead=removal.workload.dead | {name})
         available = workload.live_hosts
         newer = {name for record in workload.standbys.values() if record.standby in available for name in record.volumes}
-        for volume in (volume for volume in backed_up if volume not in newer):  # `check_removal` names their standby
+        for volume in (volume for volume in backed_up if volume not in newer):  # `check_removal` suggests the standby
             restores[volume] = name if is_replaced else _choose_worker(workload, volume)
             workload = workload.with_volumes_on(restores[volume], colocated_volumes(workload.specs.values(), volume))
     return replace(removal, backed_up=tuple(backed_up), restores=restores)

@@ -179,7 +179,10 @@ def remove_from_cluster(
 
 
 def _move_standby_volumes(fleet: Fleet, removal: Removal, others: Sequence[Remote]) -> None:
-    """Move them to their standbys. Raises RefusedError if one stays that the operator has not agreed to leave behind."""
+    """Move the host's standby volumes to their standby hosts.
+
+    Raises RefusedError if a volume stays on the host, and the operator has not agreed to leave it behind.
+    """
     name = removal.host.name
     move_to_standbys(fleet, name, removal.arguments, allow_downtime=False)
     placed = {placement.name for placement in PlacementStore(others).all().values() if placement.host == name}

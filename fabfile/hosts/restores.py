@@ -1,6 +1,6 @@
 """Restore the volumes of a lost host, as a step of `host.remove` and `host.replace`.
 
-The backups are selected before the command's one confirmation, and exactly those are restored after it.
+The command selects the backups before its single confirmation prompt, and then restores exactly those backups.
 """
 
 from __future__ import annotations
@@ -24,10 +24,11 @@ def plan_host_restores(cluster: Cluster, restores: Mapping[str, str], lost_host:
 
     Args:
         restores: The host on which to restore each volume.
-        lost_host: The host that is about to be replaced. A repository on it is lost too, so it is no risk to accept.
+        lost_host: The host that is about to be replaced. A repository on that host is lost too, so it causes a warning
+            instead of a risk that the operator must accept.
 
     Raises:
-        RefusedError: A volume has no backup, or the operator must choose one.
+        RefusedError: A volume has no backup, or the operator must choose the backup.
     """
     if not restores:
         return []

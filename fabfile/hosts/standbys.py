@@ -1,4 +1,4 @@
-"""Move standby volumes off a host that is drained, and wait for their copies after it has returned."""
+"""Move standby volumes off a drained host, and wait for the host's copies to catch up after it returns."""
 
 from __future__ import annotations
 
@@ -19,13 +19,15 @@ from ..volumes.standby.operations import StandbyVolumes
 
 
 def move_to_standbys(fleet: Fleet, host: str, command: str, *, allow_downtime: bool) -> None:
-    """Swap the roles of each application whose volumes are active on the host, if its standby can take them.
+    """Move the standby volumes that are active on the host to their standby hosts, by swapping the hosts' roles.
+
+    An application is skipped if its standby host cannot run its services.
 
     Args:
-        allow_downtime: Only warn if a move fails. Its services then stop with the host.
+        allow_downtime: Only warn if a move fails. The services that use those volumes then stop with the host.
 
     Raises:
-        RefusedError: A move failed. Those volumes have not moved.
+        RefusedError: A move failed. The volumes of that application have not moved.
     """
     workload = fetch_services_health(manager_remotes(fleet)).workload
     for app, record in movable_standbys(workload, {host}).items():
@@ -46,7 +48,7 @@ def move_to_standbys(fleet: Fleet, host: str, command: str, *, allow_downtime: b
 
 
 def _wait_for_services(volumes: StandbyVolumes, names: tuple[str, ...], stopped_at: float) -> None:
-    """Wait for the moved services. One that was broken before does not stop the command."""
+    """Wait for the moved services. A service that is not ready only causes a warning: it may have been broken before."""
     if not (services := volumes.survey.services_of_all(names)):
         return
     timeout = SERVICE_READY_TIMEOUT + max(map(volumes.survey.start_period, names))
@@ -57,7 +59,7 @@ def _wait_for_services(volumes: StandbyVolumes, names: tuple[str, ...], stopped_
 
 
 def wait_for_standbys(fleet: Fleet, host: str, command: str, *, allow_downtime: bool) -> None:
-    """Wait until the host has the current copy of each application whose standby it is.
+    """Wait until the host has a current copy of all volumes for which it is the standby.
 
     Raises:
         HostError: A copy makes no progress, and downtime is not allowed.
