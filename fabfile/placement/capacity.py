@@ -134,7 +134,10 @@ def shortages_without(workload: Workload, *hosts: str) -> dict[str, Shortage]:
 
 
 def movable_standbys(workload: Workload, hosts: Collection[str]) -> dict[str, StandbyRecord]:
-    """Return the applications whose volumes are active on one of these hosts, and whose standby can run their services."""
+    """Return the standby records of the applications whose volumes can move off these hosts, by application.
+
+    Volumes can move if they are active on one of `hosts`, and their standby host is available and can run their services.
+    """
     movable, unavailable = {}, {*hosts, *workload.dead, *workload.drained}
     for app, record in sorted(workload.standbys.items()):
         if record.active in hosts and record.standby in workload.hosts.keys() - unavailable:
