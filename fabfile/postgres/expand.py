@@ -17,8 +17,9 @@ from ..config.services.postgres import member_names_of
 
 _PROXY_MEMORY_MB = 128
 _SHARED_MEMORY_MB = 256  # with Docker's 64, concurrent parallel queries fail
-# A WAL sender that is terminated blocks on its last message to a lost standby, and the checkpoint waits for it. With six
-# retransmissions, that takes 25 s instead of 15 minutes. PostgreSQL's tcp_user_timeout would also end slow readers.
+# A WAL sender that is terminated blocks on its last message to a lost standby, and the checkpoint waits for the sender.
+# A limit of six retransmissions shortens this wait from 15 minutes to 25 s. PostgreSQL's tcp_user_timeout is not used,
+# because it would also disconnect slow readers.
 _MEMBER_SYSCTLS = {"net.ipv4.tcp_retries2": "6"}
 _GROUP_CHECK = HealthCheck(
     kind=CheckKind.HTTP, path=postgres.READY_PATH, port=postgres.STATUS_PORT, timeout=2.0, readiness_only=True
