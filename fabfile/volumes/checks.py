@@ -179,7 +179,8 @@ def plan_removal(survey: VolumeSurvey, name: str, host: str) -> tuple[VolumeDire
         refuse_replicated(survey, name, "be removed", "remove the database from services.yml, then run inv deploy")
     if users and (not placement or target == placement.host):
         hint = f"remove {_join_names(users)} from services.yml, then run inv deploy"
-        raise RefusedError(Refusal.VOLUME_IN_USE, f"{_join_names(users)} use{'s' * (len(users) == 1)} {name}", hint)
+        verb = "uses" if len(users) == 1 else "use"
+        raise RefusedError(Refusal.VOLUME_IN_USE, f"{_join_names(users)} {verb} {name}", hint)
     if target in survey.unreachable:
         raise RefusedError(
             Refusal.HOST_UNREACHABLE,

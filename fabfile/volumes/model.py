@@ -352,11 +352,9 @@ def _unplaced_copy_state(survey: VolumeSurvey, directory: VolumeDirectory) -> Vo
         origin = "from a failed restore" if copy["why"] == "failed" else f"from before it was {copy['why']}"
         state = f"copy of {copy['name']} {origin}"
     elif (placement := survey.placements.get(directory.name)) and placement.host:
-        adopt_hint = f", which is gone; inv volume.move {directory.name} {directory.host} adopts this copy"
-        state, ok = (
-            f"leftover: the volume is on {placement.host}{adopt_hint * survey.can_adopt(placement, directory.host)}",
-            False,
-        )
+        state, ok = f"leftover: the volume is on {placement.host}", False
+        if survey.can_adopt(placement, directory.host):
+            state += f", which is gone; inv volume.move {directory.name} {directory.host} adopts this copy"
     else:
         state, ok = "no placement is recorded", not services
     return VolumeState(
