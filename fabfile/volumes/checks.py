@@ -53,7 +53,7 @@ def target_host_errors(survey: VolumeSurvey, name: str, host: Host) -> list[str]
 
 
 def free_space_errors(free: int, host: str, needed: int) -> list[str]:
-    """Return an error if `free` bytes are not enough for `needed` bytes plus a margin."""
+    """Return a list with one error if `free` bytes are less than `needed` bytes plus a margin, or else an empty list."""
     if free >= needed + _FREE_SPACE_MARGIN:
         return []
     return [
@@ -69,15 +69,15 @@ def check_volume_name(name: str) -> None:
 
 
 def plan_move(survey: VolumeSurvey, cluster: Cluster, name: str, host: str) -> list[Placement]:
-    """Return the placements of the volume and of those that must move with it.
+    """Return the placements of the volume and of the volumes that must move with it.
 
-    Some may already be on the host, or may be adopted there (see `VolumeSurvey.can_adopt`).
+    Some of the volumes may already be on the host, or may be adopted there (see `VolumeSurvey.can_adopt`).
 
     Raises:
         RefusedError: The volumes cannot move to the host.
     """
     held = survey.placements.get(name)
-    if not (held and held.hold is not None and held.host == host):  # that only releases the hold
+    if not (held and held.hold is not None and held.host == host):  # such a move only releases the hold
         refuse_replicated(survey, name, "be moved", "inv host.remove HOST gives that host's member to a spare worker")
     placement, target = require_placement(survey, name), require_host(cluster, host)
     others = [other for volume in colocated_volumes(survey.specs, name)[1:] if (other := survey.placement(volume))]
@@ -128,8 +128,8 @@ def select_dump_loader(
 ) -> tuple[ServiceSpec, tuple[str, ...]]:
     """Return the deployed service that loads a dump of the volume, and its `restore` command.
 
-    How the volume is backed up now does not matter. The command comes from services.yml, or else from the deployed
-    policy. It never comes from the backup, which a compromised worker may have written.
+    The volume's current backup method does not matter. The command comes from services.yml, or else from the deployed
+    policy. The command never comes from the backup, which a compromised worker may have written.
 
     Raises:
         RefusedError: There is no such service, or there are several.
@@ -214,7 +214,10 @@ def require_placement(survey: VolumeSurvey, name: str) -> Placement:
 
 
 def require_no_rename(survey: VolumeSurvey, name: str) -> None:
-    """Raise RefusedError while a rename holds this name and another one, because either may have the data."""
+    """Raise RefusedError if an unfinished rename holds both this name and another one.
+
+    Until the rename is committed, the data may be under either name.
+    """
     commands = {p.name: p.command for p in survey.placements.values() if p.hold == RENAMING}
     if name in commands and list(commands.values()).count(commands[name]) > 1:
         hint = f"finish it: inv {sanitize_line(commands[name])}"
@@ -222,7 +225,7 @@ def require_no_rename(survey: VolumeSurvey, name: str) -> None:
 
 
 def require_single_host(survey: VolumeSurvey, name: str) -> None:
-    """Raise RefusedError if the volume is shared, or every worker has its own."""
+    """Raise RefusedError if the volume is shared, or if each worker has a separate copy (`replicas: all`)."""
     if users := survey.services(name, "shared"):
         raise RefusedError(
             Refusal.VOLUME_SHARED,
@@ -236,14 +239,14 @@ def require_single_host(survey: VolumeSurvey, name: str) -> None:
 
 
 def refuse_replicated(survey: VolumeSurvey, name: str, action: str, hint: str) -> None:
-    """Raise RefusedError if a group replicates the volume. `action` follows "it cannot"."""
+    """Raise RefusedError if a group replicates the volume. `action` completes "it cannot ...", as in "be moved"."""
     if group := survey.group(name):
         problem = f"{name} is replicated by the members of {group}, so it cannot {action}"
         raise RefusedError(Refusal.VOLUME_REPLICATED, problem, hint)
 
 
 def refuse_standby(survey: VolumeSurvey, name: str, action: str) -> None:
-    """Raise RefusedError if the volume has a standby. `action` follows "it cannot"."""
+    """Raise RefusedError if the volume has a standby. `action` completes "it cannot ...", as in "be renamed"."""
     if survey.standby_of(name):
         hint = "remove `standby` from its services' volumes and deploy; run this again; then add it again and deploy"
         raise RefusedError(Refusal.VOLUME_REPLICATED, f"{name} has a standby, so it cannot {action}", hint)
@@ -282,18 +285,18 @@ class LayoutFeature(Enum):
     """How a volume differs from a plain directory. The values are the first words of `volume.sh layout`."""
 
     SYMLINK = "symlink"
-    IMAGE = "image"  # it is in an application's standby image
+    IMAGE = "image"  # the volume is in an application's standby image
     LINKED = "linked"  # another volume is a symlink into this one, or a bind mount from it
     DISK = "disk"
     DISK_MISSING = "disk-missing"
-    RESERVED = "reserved"  # the name of the store for old copies is taken
+    RESERVED = "reserved"  # something other than a directory has the path that is reserved for old copies
     MOUNT = "mount"
     OVERLAP = "overlap"  # a mount elsewhere has its source or its mount point in this volume
 
 
 @dataclass(frozen=True, slots=True)
 class LayoutFinding:
-    """A feature, and the path that it concerns if that is not the volume itself."""
+    """A layout feature of a volume. `path` is the affected path, or empty if the feature concerns the volume itself."""
 
     feature: LayoutFeature
     path: str = ""
@@ -319,6 +322,7 @@ def check_layout(name: str, host: str, findings: Iterable[LayoutFinding], change
 
 
 def _layout_obstacle(name: str, finding: LayoutFinding, change: VolumeChange) -> tuple[str, str] | None:
+    """Return the problem and the steps that fix it, or None if the finding does not prevent the change."""
     volume, path = f"{VOLUMES_DIRECTORY}/{name}", finding.path
     match finding.feature, change:
         case LayoutFeature.MOUNT, _:

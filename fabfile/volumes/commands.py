@@ -65,7 +65,8 @@ def wait_for_services(context: VolumeContext, name: str, stopped_at: float | Non
     """Wait until the volume's services are ready, and print their downtime since `stopped_at`. Exits with 1 on timeout.
 
     Args:
-        others: Further volumes whose services were stopped at the same time.
+        stopped_at: The monotonic time at which the services began to stop. With None, no downtime is printed.
+        others: Other volumes whose services were stopped at the same time.
     """
     services = sorted({service for volume in (name, *others) for service in affected_services(context.survey, volume)})
     if not services or lacks_quorum(context.survey, name):
@@ -84,12 +85,12 @@ def wait_for_services(context: VolumeContext, name: str, stopped_at: float | Non
 
 
 def affected_services(survey: VolumeSurvey, name: str) -> tuple[str, ...]:
-    """Return the services that use a volume. A replicated database counts as one."""
+    """Return the services that use a volume. A replicated database counts as a single service."""
     return (group,) if (group := survey.group(name)) else survey.services(name)
 
 
 def downtime_note(services: Sequence[str]) -> str:
-    """Describe the stop of these services, for a confirmation."""
+    """Return the part of a confirmation prompt that names the services that will be stopped."""
     return f"{', '.join(services)} will be stopped temporarily" if services else "no service uses it"
 
 

@@ -1,8 +1,8 @@
-"""Cut off the services that an unavailable host may still run on its copy of a volume.
+"""Fence an unavailable host: isolate the services that it may still run on its copy of a volume.
 
-The volume's hold removes them from the host's assignment, so the host stops them as soon as it reaches a manager. The fence
-also removes them from the network table without a drain, which ends their established connections. Neither step needs the
-host's cooperation. Its data is never deleted.
+The volume's hold removes these services from the host's assignment, so the host stops them as soon as it reaches a manager.
+The fence also removes them from the network table without a drain, which ends their established connections. Neither step
+needs the host's cooperation. The host's data is never deleted.
 """
 
 from __future__ import annotations
@@ -40,7 +40,8 @@ class FenceState:
     """How far a fence has taken effect.
 
     Attributes:
-        withdrawn_in: A version of the network table without the stale instances. None while they are listed or assigned.
+        withdrawn_in: A version of the network table without the stale instances. None while these instances are still
+            in the table or in the host's assignment.
         pending: The agents of other live hosts that have not applied that version.
         down: The other hosts that have not applied it because they are down.
         is_running: Whether the fenced host is alive and still reports an instance.
@@ -53,6 +54,7 @@ class FenceState:
 
     @property
     def is_effective(self) -> bool:
+        """Whether the stale instances are withdrawn, and all other live hosts have applied that network table."""
         return self.withdrawn_in is not None and not self.pending
 
 
@@ -92,7 +94,7 @@ def evaluate_fence(
     Args:
         values: Consul's decoded KV values by key.
         live: The hosts that are up.
-        previous: The last result. Its version is reused, so that later changes of the table do not prolong the wait.
+        previous: The last result. Its table version is reused, so that later table changes do not prolong the wait.
     """
     host, network = placement.host, parse_network_health(values, live)
     assignment = try_from_data(Assignment, values.get(keys.assignment_key(host)))
@@ -117,7 +119,7 @@ def evaluate_fence(
 def fence_volume(
     servers: Sequence[Remote], survey: VolumeSurvey, held: Placement, report: Callable[[str], None]
 ) -> Placement:
-    """Fence the host of a held volume, wait until the other hosts enforce it, and return the new placement.
+    """Fence the host of a held volume, wait until the other hosts enforce the fence, and return the new placement.
 
     Safe to repeat. Releasing the hold on the same host lifts the fence.
 
@@ -137,7 +139,7 @@ def fence_volume(
 
 
 def _wait_for_fence(servers: Sequence[Remote], survey: VolumeSurvey, placement: Placement) -> FenceState:
-    """Wait until the fence is effective. A host that is alive also gets the time to stop its services."""
+    """Wait until the fence is effective. If the fenced host is alive, also give it time to stop its services."""
     state, started = FenceState(), time.monotonic()
 
     def observe(consul: Consul) -> FenceState:

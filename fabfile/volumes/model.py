@@ -36,11 +36,11 @@ class Placement:
 
     Attributes:
         host: Empty if the entry is corrupt.
-        hold: Why the volume's services must not run now. None if they may.
+        hold: The reason why the volume's services must stay stopped. None if the volume is not held.
         since: The Unix time at which the hold was set.
         index: The ModifyIndex of the KV entry. 0 if there is no entry.
         command: The command that set the hold.
-        fenced: The hosts that may still run its services on a stale copy; see `fence`.
+        fenced: The hosts that may still run the volume's services on a stale copy; see the `fence` module.
     """
 
     name: str
@@ -66,7 +66,7 @@ class VolumeDirectory:
         changed: The Unix time of the last change.
         mounted: Whether a separate disk is mounted at the directory.
         free: The bytes available on that disk.
-        image: The application whose standby image has the directory, if any.
+        image: The application whose standby image contains the directory, or an empty string.
     """
 
     name: str
@@ -85,7 +85,7 @@ class VolumeSurvey:
     Attributes:
         specs: The specs of the deployed services, followed by those from services.yml.
         free: The free bytes on each reachable host.
-        unreachable: The reason for each host that is unreachable.
+        unreachable: The error message of each unreachable host, by host name.
         dead: The hosts that Consul does not report as alive.
     """
 
@@ -106,11 +106,15 @@ class VolumeSurvey:
         }
 
     def can_adopt(self, placement: Placement, host: str) -> bool:
-        """Return whether the host's copy can become the active one, because the recorded host is unknown or was removed."""
+        """Return whether the copy on `host` can become the active copy.
+
+        The copy must exist, and the volume's recorded host must be unknown or removed from the cluster.
+        """
         removed = placement.host not in self.free and placement.host not in self.unreachable and placement.host in self.dead
         return (removed or not placement.host) and self.directory(placement.name, host) is not None
 
     def directory(self, name: str, host: str) -> VolumeDirectory | None:
+        """Return the volume's directory on the host, or None if the survey did not find one there."""
         return next((d for d in self.directories if (d.name, d.host) == (name, host)), None)
 
     def services_of_all(self, names: Iterable[str]) -> list[str]:
@@ -144,11 +148,11 @@ class VolumeSurvey:
         return members_by_host(self.specs, name)
 
     def available_members(self, name: str) -> dict[str, ServiceSpec]:
-        """Return those of the `members` whose host is alive and reachable."""
+        """Return the members that replicate the volume and whose host is alive and reachable, by host."""
         return {host: spec for host, spec in self.members(name).items() if host in self.free and host not in self.dead}
 
     def applications_with_uploads(self, name: str) -> list[str]:
-        """Return the applications that use the volume and have a source or an image that only a deploy provides."""
+        """Return the applications that use the volume and depend on source code or an image that a deploy uploads."""
         users = {spec.app for spec in self.specs if spec.name in self.services(name)}
         uploaded = (spec for spec in self.specs if spec.source_sha256 or (spec.image or "").startswith(LOCAL_IMAGE_REGISTRY))
         return sorted(users & {spec.app for spec in uploaded})
@@ -177,7 +181,11 @@ class VolumeSurvey:
         return tuple(sorted({spec.image for spec in running.values() if spec.image}))
 
     def placement(self, name: str) -> Placement | None:
-        """Return the volume's placement. If none is recorded (the KV store was lost), infer it from the only copy."""
+        """Return the volume's placement, or None if it is unknown.
+
+        If no placement is recorded, as after the loss of the KV store, it is inferred from the volume's directory.
+        That requires that all hosts are reachable and that exactly one of them has the directory.
+        """
         if name in self.placements:
             return self.placements[name]
         copies = [d for d in self.directories if d.name == name]
@@ -213,8 +221,8 @@ def named_volumes(spec: ServiceSpec, kind: VolumeKind = "pinned") -> set[str]:
     """Return the service's named volumes of one kind.
 
     Args:
-        kind: `pinned` for volumes on a single host, `shared` for those that all workers share, `per-host` for those
-            of which every worker has its own (`replicas: all`), or `replicated` for those of a group's member.
+        kind: `pinned` (on a single host), `shared` (one directory for all workers), `per-host` (a separate directory
+            on each worker, with `replicas: all`), or `replicated` (a copy for each member of a group).
     """
     own_kind = "replicated" if spec.is_member else "per-host" if spec.replicas.all else "pinned"
     names = set()
@@ -238,7 +246,10 @@ def colocated_volumes(specs: Iterable[ServiceSpec], name: str) -> tuple[str, ...
 
 
 def volume_owners(name: str, published: Published, configured: Iterable[ServiceSpec]) -> set[str]:
-    """Return the applications that have a volume or its old copy, or else those whose deploy may claim it. Never empty.
+    """Return the applications that own a volume. The result is never empty.
+
+    An old copy also belongs to the owners of the original volume. If no deployed application has the volume, the result
+    is the applications that could claim it in a deploy, based on the prefix of its name.
 
     Args:
         configured: Specs from services.yml, whose application may not be deployed yet.
@@ -253,7 +264,10 @@ def volume_owners(name: str, published: Published, configured: Iterable[ServiceS
 
 
 def parse_placement(key: str, value: bytes | str | None, index: int) -> Placement:
-    """Parse a KV entry under `keys.VOLUMES`. A corrupt entry has no host, which is also how the primary reads it."""
+    """Parse a KV entry under `keys.VOLUMES`.
+
+    A corrupt entry results in a placement with an empty host. The primary interprets such an entry in the same way.
+    """
     placement = try_decode(VolumePlacement, value) or VolumePlacement()
     hold = placement.hold or VolumeHold()
     reason = sanitize_line(hold.reason) if placement.hold else None
@@ -318,7 +332,7 @@ def _placed_volume_state(survey: VolumeSurvey, placement: Placement) -> VolumeSt
 
 
 def _replicated_volume_state(survey: VolumeSurvey, name: str) -> VolumeState:
-    """Return one row for the copies of all members. Its host is the one that takes the backups."""
+    """Return a single row for the copies of all members. The row shows the host that takes the backups."""
     placement, hosts = survey.placements.get(name, Placement(name, "")), sorted(survey.members(name))
     copies = {host: copy for host in survey.available_members(name) if (copy := survey.directory(name, host))}
     missing = ", ".join(host for host in hosts if host not in copies)
@@ -343,7 +357,9 @@ def _waiting_note(services: tuple[str, ...]) -> str:
 
 
 def _unplaced_copy_state(survey: VolumeSurvey, directory: VolumeDirectory) -> VolumeState:
-    services, per_host_services, ok = survey.services(directory.name), survey.services(directory.name, "per-host"), True
+    services = survey.services(directory.name)
+    per_host_services = survey.services(directory.name, "per-host")
+    ok = True
     if per_host_services:
         state = "in use: every worker has its own"
     elif group := survey.group(directory.name):
@@ -366,10 +382,11 @@ def describe_volume_users(name: str, services: Iterable[str], lines: Iterable[st
     """Describe what may still write to the volume, or return "" if nothing can.
 
     Args:
-        services: The services that are known to use the volume. Their units count regardless of the host's assignment.
+        services: The services that are known to use the volume. Their running units are reported even if the host's
+            assignment no longer lists the services.
         lines: The output of `volume.sh users`.
     """
-    prefixes = tuple(f"{keys.instance_id(service)}." for service in services)  # of the units in all slots
+    prefixes = tuple(f"{keys.instance_id(service)}." for service in services)  # match the units of all slots
     users = []
     for kind, _, rest in (line.partition(" ") for line in lines):
         if kind == "assignments":

@@ -1,7 +1,7 @@
 """Hold, move and remove volumes.
 
-An operation first quiesces the volume: it locks its application, sets a hold, and waits until nothing on the host uses
-the data. If it is interrupted at any point, the recorded host still has a complete copy.
+An operation first quiesces the volume: it locks the volume's application, sets a hold, and waits until nothing on the host
+uses the data. If the operation is interrupted at any point, the recorded host still has a complete copy.
 See docs/development/operations.md.
 """
 
@@ -61,9 +61,10 @@ class VolumeContext:
 
     @contextmanager
     def locked(self, *names: str) -> Iterator[LockHolder]:
-        """Hold the locks of the applications that own the volumes, after any running deploys of those applications.
+        """Hold the locks of the applications that own the volumes. Waits for running deploys of these applications.
 
-        A host cannot check a Consul session, so each command and request in the block first confirms the locks.
+        A host cannot check a Consul session, so each command and request in the block first verifies that the locks
+        are still held.
 
         Raises:
             LockBusyError: A command is changing the hosts, or a volume of the same application.
@@ -96,8 +97,14 @@ class VolumeContext:
             yield held, holder.id
 
     def hold(self, placement: Placement, holder: LockHolder, *, wait: bool) -> AbstractContextManager[Placement]:
-        """Hold the volume under the lock of `holder`. With `wait`, its host must confirm that it is unused."""
-        remote, users = self.fleet[placement.host] if wait else None, self.users(placement.name)
+        """Return a context manager that holds the volume. See `hold_volume`.
+
+        Args:
+            holder: The holder of the application's lock, which the caller has acquired.
+            wait: Whether to wait until the volume's host confirms that the volume is unused.
+        """
+        remote = self.fleet[placement.host] if wait else None
+        users = self.users(placement.name)
         reason = f"{self.command} ({holder.owner})"
         return hold_volume(self.placements, replace(placement, command=self.command), remote, reason, users, self.report)
 
@@ -108,6 +115,7 @@ class VolumeContext:
         )
 
     def users(self, name: str) -> VolumeUsers:
+        """Return the services and database members that use the volume, with their longest stop timeout."""
         services = self.survey.services(name) + self.survey.services(name, "replicated")
         return VolumeUsers(services, self.survey.stop_timeout(name))
 
@@ -122,12 +130,15 @@ def require_safe_layout(context: VolumeContext, name: str, host: str, change: Vo
 
 
 def fetch_layout(context: VolumeContext, name: str, host: str) -> list[LayoutFinding]:
+    """Return how the volume on the host differs from a plain directory. Raises HostError."""
     with parsing_host_data(host, f"the layout of {name}"):
         return parse_layout(run_volume_script(context.fleet[host], "layout", name, repeat=True))
 
 
 def move_volumes(context: VolumeContext, placements: Sequence[Placement], host: str) -> bool:
-    """Move the volumes to the host one at a time, and clean up after interrupted commands for those already on it.
+    """Move the volumes to the host, one at a time.
+
+    For a volume that is already on the host, clean up after any interrupted command instead.
 
     Returns:
         Whether there was anything to clean up.
@@ -182,7 +193,11 @@ def adopt_volume(context: VolumeContext, placement: Placement, host: str) -> Pla
 
 
 def clean_up_interrupted(context: VolumeContext, placement: Placement) -> bool:
-    """Clean up after an interrupted command, leaving the volume on its recorded host. Return whether that was needed."""
+    """Clean up after an interrupted command, leaving the volume on its recorded host.
+
+    Returns:
+        Whether there was a hold to release, a placement to record, or a stale copy to rename.
+    """
     active = {placement.host, *context.survey.members(placement.name)}
     stale_hosts = [d.host for d in context.survey.directories if d.name == placement.name and d.host not in active]
     with context.locked(placement.name):
@@ -271,7 +286,10 @@ def _verify_copy(source: Remote, target: Remote, name: str, copy_id: str) -> Non
 
 
 def rename_old_copies(context: VolumeContext, name: str, remotes: Iterable[Remote]) -> None:
-    """Rename copies that are no longer active. If that fails, the next `volume.move` to the same host retries it."""
+    """Rename the volume's directory on these hosts to an old copy.
+
+    A failure is only reported. The next `volume.move` to the volume's current host retries the rename.
+    """
     for remote in remotes:
         try:
             lines = run_volume_script(remote, "retire", name, old_copy_suffix("moved"))
@@ -299,10 +317,10 @@ def hold_volume(
 ) -> Iterator[Placement]:
     """Hold the volume while the block runs, and release it afterwards. Only PERSISTENT_HOLDS outlast a failure.
 
-    An existing hold is taken over. The caller has the application's lock, so no other command can be relying on it.
+    An existing hold is taken over. The caller has the application's lock, so no other command can be relying on that hold.
 
     Args:
-        remote: The volume's host, or None if it is dead.
+        remote: The volume's host, which must confirm that the volume is unused. None if the host is dead.
     """
     held = store.write(placement, placement.host, placement.hold if placement.hold in PERSISTENT_HOLDS else reason)
     try:

@@ -1,7 +1,8 @@
-"""Choose the copy from which a database continues, and set the others aside.
+"""Choose the copy of a volume from which a database continues, and rename the other copies to old copies.
 
-A member starts a generation only from a volume that has that generation's seed. Everything else ignores the seed, so a
-command that is interrupted before it publishes has changed nothing.
+A seed is a marker in the volume that names a generation. A member starts a generation only from a volume that has that
+generation's seed. Nothing else acts on the seed, so a command that is interrupted before it publishes the new specs has
+no effect.
 
 A restored copy starts a new generation, which the other members join. An absent member needs no fence: it cannot commit
 alone, no proxy of the new generation uses it, and it sets its data aside when it returns.
@@ -32,19 +33,19 @@ from .operations import VolumeContext, old_copy_suffix
 from .transfer import run_volume_script
 from .users import VolumeUsers, wait_until_unused
 
-_MAX_ATTEMPTS = 10  # to write the specs, whose key all applications share
+_MAX_ATTEMPTS = 10  # attempts to write the specs; writes can conflict, because all applications share the key
 
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """What a host has in a database's volume.
+    """The PostgreSQL data in one host's copy of a database volume.
 
     Attributes:
-        versions: The major versions of its data directories. Empty if it has no data.
-        generation: 0 unless it belongs to a member.
+        versions: The major versions of the data directories. Empty if the copy has no data.
+        generation: The generation of the member that owns the copy. 0 if no member owns it.
         member: The name of that member without its application, such as `db-2`.
-        left: The last generation that it has left.
-        seed: The generation that was to start from it, and has not.
+        left: The last generation that the copy has left, or 0.
+        seed: The generation that the copy is seeded for and that has not started yet, or 0.
     """
 
     versions: frozenset[str]
@@ -76,7 +77,7 @@ def _read_copy(remote: Remote, volume: str) -> Copy:
 
 @dataclass(frozen=True, slots=True)
 class Disk:
-    """The bytes that a volume uses on a host, and those that are available to it."""
+    """The disk usage of a volume on a host, and the free space available to the volume, in bytes."""
 
     used: int
     free: int
@@ -90,9 +91,10 @@ def read_disk(remote: Remote, volume: str) -> Disk:
 
 
 def load_command(services: Services, name: str) -> tuple[str, ...]:
-    """Return this release's `restore` command of a database, which also works before the cluster is upgraded.
+    """Return the `restore` command of a database from this release of Nexus Ops.
 
-    It gets the checkout's extensions, because the spec lists only those with which the database last started.
+    The command includes its script, so it also works before the cluster is upgraded. Its arguments are the extensions in
+    `services`, because the spec lists only the extensions with which the database last started.
     """
     extensions = (extension for s in services if s.name == name and s.postgres for extension in s.postgres.extensions)
     return ("bash", "-c", (REMOTE_DIR / BACKUP_SCRIPT).read_text(), "backup.sh", "load", *extensions)
@@ -104,7 +106,7 @@ def next_generation(now: float, *known: int) -> int:
 
 
 def write_seed(remote: Remote, volume: str, generation: int, *, may_create: bool = False) -> None:
-    """Let a generation start from this host's copy. Generation 0 is a single server.
+    """Mark this host's copy as the one from which `generation` starts. Generation 0 means a single server.
 
     Args:
         may_create: Allow an empty database if the host has no data.
@@ -140,7 +142,10 @@ def fetch_unchanged_database(context: VolumeContext, volume: str) -> Database:
 
 
 def start_generation(context: VolumeContext, volume: str, host: str) -> None:
-    """Make the host's copy the only current one. The caller holds the application's lock and the volume."""
+    """Start a new generation of the database from the host's copy, and retire the other members' copies.
+
+    The caller must hold the application's lock, and must have set a hold on the volume.
+    """
     database = fetch_unchanged_database(context, volume)
     assert database.layout is not None  # noqa: S101  the volume has members
     layout = replace(database.layout, generation=next_generation(time.time(), database.layout.generation))

@@ -19,11 +19,16 @@ from .rename_plan import Rename, RenameStage, Values, plan_rename, record_prefix
 from .transfer import run_volume_script
 from .users import VolumeUsers, wait_until_unused
 
-_MAX_ATTEMPTS = 10  # to write the records
+_MAX_ATTEMPTS = 10  # attempts to write the records if other writes conflict
 
 
 def prepare_rename(context: VolumeContext, old: str, new: str) -> Rename | None:
-    """Check the rename, or return None if it is complete. Changes nothing. Raises RefusedError or InputError."""
+    """Check and plan a rename without changing anything. Return None if the rename is already complete.
+
+    Raises:
+        RefusedError: The volume cannot be renamed now, or the new name is taken.
+        InputError: The volume does not exist, or its application cannot use the new name.
+    """
     plan = plan_rename(context.survey, _read_records(context, old, new), old=old, new=new, command=context.command)
     if plan is None or plan.stage is not RenameStage.NOT_STARTED:
         return plan
@@ -36,19 +41,19 @@ def prepare_rename(context: VolumeContext, old: str, new: str) -> Rename | None:
 def renaming(context: VolumeContext, plan: Rename, copy_backups: Callable[[], None]) -> Iterator[float | None]:
     """Rename the volume, and yield the monotonic time at which its services began to stop, or None if resuming.
 
-    The block waits for the services. The old name stays held until then, so that a primary that has not yet read the
-    new specs cannot create an empty volume.
+    The caller waits for the services inside the `with` block. The old name stays held until the block ends, so that a
+    primary that has not yet read the new specs cannot create an empty volume under the old name.
 
     Args:
-        copy_backups: Called under the lock before the services stop, unless the rename resumes after that.
+        copy_backups: Called under the lock before the services stop. Not called if the names are already held.
 
     Raises:
         RefusedError: Another command has changed the volume since it was planned.
-        HostError: A step failed. The same command resumes.
+        HostError: A step failed. Running the same command again resumes the rename.
     """
     old, stopped_at = plan.source.name, None
     with context.locked(old, plan.new):
-        # The operator confirmed without the lock.
+        # Plan again, because the lock was not held while the operator confirmed.
         survey = replace(context.survey, placements=context.placements.all())
         current = plan_rename(survey, _read_records(context, old, plan.new), old=old, new=plan.new, command=context.command)
         if current != plan:
@@ -67,10 +72,13 @@ def renaming(context: VolumeContext, plan: Rename, copy_backups: Callable[[], No
 
 
 def _stop_services(context: VolumeContext, plan: Rename) -> None:
-    """Hold both names, and wait until the volume is unused. A failure cancels a rename that this command started."""
+    """Hold both names, and wait until the volume is unused.
+
+    On failure, the holds are undone, unless this command is resuming an earlier rename.
+    """
     source, remote = plan.source, context.fleet[plan.source.host]
     held = replace(source, hold=RENAMING, since=round(time.time(), 3), command=context.command).value()
-    # With the marker, the worker never creates the directory, even if a restored snapshot drops the hold.
+    # The marker stops the worker from creating an empty directory, even if a restored Consul snapshot drops the hold.
     added = {keys.volume_key(plan.new): held, keys.volume_marker_key(source.host, plan.new): True}
     users = VolumeUsers(plan.services, context.survey.stop_timeout(source.name))
     try:
@@ -105,7 +113,11 @@ def _read_records(context: VolumeContext, old: str, new: str) -> Values:
 
 
 def _write(context: VolumeContext, messages: Mapping[str, object], based_on: list[KvEntry] | None = None) -> None:
-    """Write the messages atomically, unless one of their keys has changed since `based_on` was read. None deletes a key."""
+    """Write the messages, given by KV key, in one transaction. A message of None deletes its key.
+
+    Raises:
+        KvConflictError: A key to write has changed since `based_on` was read. By default, the keys are read now.
+    """
     entries = context.kv_store.get_prefixes(messages.keys()) if based_on is None else based_on
     indexes = {entry.key: entry.index for entry in entries}
     context.kv_store.transact(

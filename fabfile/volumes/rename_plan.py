@@ -40,7 +40,7 @@ class RenameStage(Enum):
     """How far a rename has progressed, according to the placements of both names."""
 
     NOT_STARTED = auto()
-    HELD = auto()  # both names are held, and the directory has either one
+    HELD = auto()  # both names are held, and the directory may have the old or the new name
     COMMITTED = auto()  # only the old name is still held
 
 
@@ -50,7 +50,7 @@ class Rename:
 
     Attributes:
         source: The placement of the old name.
-        specs: The published services that use the volume, with its new name.
+        specs: The specs of the published services that use the volume, rewritten to use the new name.
     """
 
     source: Placement
@@ -85,8 +85,8 @@ def plan_rename(survey: VolumeSurvey, values: Values, *, old: str, new: str, com
     """Return the rename that `command` starts or resumes, or None if only the new name exists.
 
     Raises:
-        InputError: The volume does not exist, or the new name is outside the application that uses it.
-        RefusedError: It cannot be renamed now, or the new name is taken.
+        InputError: The volume does not exist, or the new name lacks the prefix of the application that uses the volume.
+        RefusedError: The volume cannot be renamed now, or the new name is taken.
     """
     published = tuple(_desired(values).services.values())
     survey = replace(survey, specs=published)  # services.yml may have either name
@@ -107,7 +107,7 @@ def plan_rename(survey: VolumeSurvey, values: Values, *, old: str, new: str, com
         if survey.services(old) and survey.services(new):
             problem = f"{old} and {new} have both been deployed since the rename began, and would become one volume"
             raise RefusedError(Refusal.VOLUME_NAME_TAKEN, problem, "deploy with only one of the names, then run it again")
-        renamed_records(values, old, new)  # to refuse before any service stops
+        renamed_records(values, old, new)  # raises any refusal before a service is stopped
         published = tuple(_renamed_spec(spec, old, new) for spec in published)
     return Rename(source=source, new=new, stage=stage, specs=tuple(s for s in published if new in s.pinned_volumes))
 
@@ -142,12 +142,14 @@ def _check_start(survey: VolumeSurvey, values: Values, old: str, new: str) -> Pl
 def renamed_records(values: Values, old: str, new: str) -> dict[str, object]:
     """Return the messages to write, by key, so that every version of every service and the backup policy use `new`.
 
-    Each version gets the revision that a deploy would compute, and its release command does not run again.
+    Each version gets the revision that a deploy would compute. The release records get the same revisions, so that no
+    release command runs again.
 
     Raises:
         RefusedError: A record cannot be rewritten safely.
     """
-    desired, records = _desired(values), dict[str, object]()
+    desired = _desired(values)
+    records: dict[str, object] = {}
     for prefix in (keys.PREVIOUS_VERSIONS, keys.APPROVED_VERSIONS):
         stored = _below(values, prefix, ServiceSpec).items()
         records |= {prefix + name: _renamed_spec(spec, old, new) for name, spec in stored if old in spec.pinned_volumes}
@@ -173,9 +175,13 @@ def renamed_records(values: Values, old: str, new: str) -> dict[str, object]:
 
 
 def _inherited_status(status: RepositoryStatus) -> RepositoryStatus:
-    """Return what the primary cannot learn from the copies: which shrinks are closed, and whether backups were lost.
+    """Return the repository status with which the new name starts.
 
-    A finding can open during the rename. A shrink is then detected again, so that it retains the copies by their new IDs.
+    The status has only what the primary cannot derive from the copied backups: the size baseline, which records the
+    shrinks that are closed, and the findings about lost backups.
+
+    If a shrink finding has opened during the rename, the baseline is reset. The primary then detects the shrink again,
+    and the new finding retains the copied backups under their new IDs.
     """
     lost = tuple(finding for finding in status.findings if finding.kind is FindingKind.LOST)
     return RepositoryStatus(findings=lost, size_baseline=0 if status.finding(FindingKind.SHRUNK) else status.size_baseline)
@@ -187,8 +193,9 @@ def _renamed_spec(spec: ServiceSpec, old: str, new: str) -> ServiceSpec:
 
 
 def _renamed_progress(values: Values, spec: ServiceSpec, old: str, new: str) -> dict[str, object]:
-    """Return the records of the service's rollout and release command, if they change."""
-    revisions, records = {spec.revision: _renamed_spec(spec, old, new).revision}, dict[str, object]()
+    """Return the rewritten records of the service's rollout and release command, by key, if the rename affects them."""
+    revisions = {spec.revision: _renamed_spec(spec, old, new).revision}
+    records: dict[str, object] = {}
     if rollout := try_decode(Rollout, values.get(key := keys.rollout_key(spec.name))):
         revision = revisions.get(rollout.revision, rollout.revision)
         if (renamed := replace(rollout, revision=revision, previous=_renamed_spec(rollout.previous, old, new))) != rollout:
@@ -203,7 +210,10 @@ def _renamed_progress(values: Values, spec: ServiceSpec, old: str, new: str) -> 
 
 
 def _rejected_version(values: Values, spec: ServiceSpec) -> ServiceSpec:
-    """Return the version that was rolled back. The next deploy must still recognize it, or would start it again."""
+    """Return the spec of the version that was rolled back. Raises RefusedError if that spec is no longer stored.
+
+    The next deploy must still recognize the rejected version after the rename. Otherwise it would start that version again.
+    """
     stored = try_decode(ServiceSpec, values.get(keys.previous_version_key(spec.name)))
     if stored and spec.rolled_back_from and version_digest(stored) == spec.rolled_back_from.version:
         return stored

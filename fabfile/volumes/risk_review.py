@@ -15,11 +15,11 @@ from .risks import DataRisk, RiskKind
 
 
 def show_risks(risks: Sequence[DataRisk]) -> None:
-    """Print the data risks to stdout, if there are any. They end a plan, so that they stay on the screen."""
+    """Print the data risks to stdout, if there are any. Call this at the end of a plan, so that they stay on the screen."""
     lines = []
     for risk in risks:
         lines += [f"  ! {risk.id}", f"      {risk.message}"]
-        if risk.hint:  # its command or setting gets a line of its own, so that it can be copied
+        if risk.hint:  # print the hint's command or setting on a separate line, so that it is easy to copy
             advice, _, code = substitute_program_name(risk.hint).partition(": ")
             lines += [f"      hint: {advice}:", f"        {code}"] if code else [f"      hint: {advice}"]
     if lines:
@@ -27,19 +27,23 @@ def show_risks(risks: Sequence[DataRisk]) -> None:
 
 
 def may_not_occur(risk_id: str) -> bool:
-    """Return whether the ID may be accepted in advance. A scan or a listing can fail once and then succeed."""
+    """Return whether `--accept-risk` may name this ID even if the change has no such risk.
+
+    These risks result from a failed scan or listing, which may succeed in the next run.
+    """
     return risk_id.partition(":")[0] in (RiskKind.UNSCANNED.value, RiskKind.UNREADABLE.value)
 
 
 def accept_risks(risks: Sequence[DataRisk], named: Collection[str] | None, *, yes: bool) -> None:
-    """Return once the operator has named every risk, in `--accept-risk` or at a prompt.
+    """Require the operator to accept every risk by its ID, in `--accept-risk` or at a prompt.
 
     Args:
-        named: The IDs in `--accept-risk`. None for a command that has another purpose, and therefore accepts no risk.
+        named: The IDs in `--accept-risk`. None if the command does not allow any risk to be accepted.
         yes: The value of `--yes`, which disables the prompts and accepts nothing.
 
     Raises:
-        InputError: An ID matches no risk, so a script cannot accept future ones. See `may_not_occur`.
+        InputError: An ID matches no risk. This prevents a script from accepting future risks in advance.
+            See `may_not_occur` for the exceptions.
         RefusedError: A risk was not accepted.
     """
     ids = [risk.id for risk in risks]
@@ -59,7 +63,11 @@ def accept_risks(risks: Sequence[DataRisk], named: Collection[str] | None, *, ye
 def review_risks(
     risks: Sequence[DataRisk], accept_risk: str, *, yes: bool, json: bool = False, dry_run: bool = False
 ) -> str:
-    """Show the risks and call `accept_risks`, given a command's options. Returns the result of `describe_accepted`."""
+    """Show the risks, require the operator to accept them, and return the suffix from `describe_accepted`.
+
+    `accept_risk`, `yes`, `json` and `dry_run` are the command's options. With `json`, the risks are printed to stderr.
+    With `dry_run`, they are only shown. Raises the same errors as `accept_risks`.
+    """
     with redirect_stdout(sys.stderr if json else sys.stdout):
         show_risks(risks)
     if not dry_run:
@@ -68,7 +76,7 @@ def review_risks(
 
 
 def describe_accepted(risks: Sequence[DataRisk]) -> str:
-    """Return a suffix for a confirmation question, through which the accepted risks reach the audit log."""
+    """Return a suffix that lists the accepted risks in a confirmation prompt, so that the audit log records them."""
     return f", accepting {', '.join(risk.id for risk in risks)}" if risks else ""
 
 

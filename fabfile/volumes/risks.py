@@ -59,9 +59,9 @@ class DataRisk:
     """A change that the operator must accept by its `id`.
 
     Attributes:
-        subject: The names of what it affects, such as (service, volume).
+        subject: The names of the affected objects, such as (service, volume).
         message: The consequence, for display only.
-        hint: How to avoid it, or an empty string.
+        hint: How to avoid the risk, or an empty string.
     """
 
     kind: RiskKind
@@ -85,7 +85,7 @@ class DataState:
 
     Attributes:
         workers: The labels of each worker.
-        volume_hosts: Each volume that has a record -> its host, which is empty if the record is corrupt.
+        volume_hosts: The host of each volume that has a placement. The host is empty if the placement is corrupt.
         assigned_hosts: The hosts that currently have an instance, by service.
         writers: The services that may write to the same data, by host path. Only services.yml declares them.
         absent_paths: The host paths that are known to exist on no worker.
@@ -101,7 +101,7 @@ class DataState:
     absent_paths: frozenset[str] = frozenset()
 
     def possible_hosts(self, spec: ServiceSpec) -> set[str]:
-        """Return the workers that may run a service. The host of its volume overrides its labels."""
+        """Return the workers that may run a service. The placement of its volume takes precedence over its labels."""
         pinned = {host for name in spec.pinned_volumes if (host := self.volume_hosts.get(name))}
         if pinned and not spec.replicas.all:
             return pinned
@@ -109,7 +109,10 @@ class DataState:
 
 
 def parse_data_state(values: Mapping[str, bytes]) -> DataState:
-    """Parse KV values by key. If a service's published spec is lost or corrupt, the one that it runs with is used."""
+    """Build a `DataState` from the KV values under STATE_PREFIXES, given by key.
+
+    If a service's published spec is lost or corrupt, the spec in a host's assignment is used instead.
+    """
     desired = try_decode(DesiredServices, values.get(keys.DESIRED_SERVICES))
     listed = try_decode(DesiredHosts, values.get(keys.DESIRED_HOSTS))
     specs = dict(desired.services) if desired else {}
@@ -136,7 +139,7 @@ def parse_data_state(values: Mapping[str, bytes]) -> DataState:
 
 
 def with_cluster(current: DataState, cluster: Cluster) -> DataState:
-    """Return the state once the workers and repositories of hosts.yml are published."""
+    """Return the state after the workers and repositories of hosts.yml are published."""
     return replace(
         current,
         backups=with_repositories(cluster, current.backups, now=0) or BackupPolicies(),
@@ -145,7 +148,7 @@ def with_cluster(current: DataState, cluster: Cluster) -> DataState:
 
 
 def with_services(current: DataState, cluster: Cluster, services: Services) -> DataState:
-    """Return the state once an application's services are published. The other applications stay."""
+    """Return the state after an application's services are published. Other applications are unchanged."""
     others = {name: spec for name, spec in current.specs.items() if spec.app != services.app}
     return replace(
         current,
@@ -179,10 +182,11 @@ def _without_members(state: DataState) -> DataState:
 
 
 def _data_mounts(spec: ServiceSpec, state: DataState) -> Iterator[VolumeMount]:
-    """Yield the mounts that hold a service's data. A volume that it only reads counts if no service writes to it."""
+    """Yield the mounts that contain a service's data. A read-only named volume counts if no service writes to it."""
     for mount in (mount for mount in spec.volumes if mount.source not in state.absent_paths):
         if mount.is_pinned and not (spec.replicas.all or _is_stopped(spec)) and mount.source not in state.volume_hosts:
-            continue  # never placed, so it has no data; a stopped service may have had `replicas: all`
+            # A volume that was never placed has no data. A stopped service is exempt: it may have had `replicas: all`.
+            continue
         others = (m for other in state.specs.values() for m in other.volumes if m.source == mount.source)
         if writes_data(mount) or (mount.is_named and not any(map(writes_data, others))):
             yield mount
@@ -202,7 +206,7 @@ def _removed_services(before: DataState, after: DataState) -> Iterator[DataRisk]
         if renamed is None:
             yield DataRisk(RiskKind.REMOVE, (name,), f"{name} is removed, and leaves its data behind in {sources}")
         elif name in before.assigned_hosts or not (_is_stopped(old) or name in before.stopped):
-            # Stop-first orders only the instances of one service.
+            # A stop-first update orders the instances of one service, but not those of two different services.
             message = f"{name} is removed, and may still be using {sources} when {renamed.name} starts"
             hint = f"to rename it safely, first stop it under its old name: inv service.stop {name}"
             yield DataRisk(RiskKind.REMOVE, (name,), message, hint)
@@ -256,7 +260,7 @@ def _hosts_left(old: ServiceSpec, new: ServiceSpec, before: DataState, after: Da
     previous, possible = before.possible_hosts(old) & workers, after.possible_hosts(new) & workers
     if (assigned := before.assigned_hosts.get(old.name)) and not old.is_job:
         return (assigned & previous) - possible
-    # No running instance keeps it in place, so any additional host may get the next one.
+    # No running instance ties the service to its host, so the next instance may start on any newly eligible host.
     return previous if len(previous) == 1 and possible != previous else previous - possible
 
 
@@ -270,7 +274,10 @@ def _rename_hint(mount: VolumeMount, new: ServiceSpec, after: DataState) -> str:
 
 
 def _concurrent_writers(state: DataState) -> Iterator[tuple[VolumeMount, frozenset[str]]]:
-    """Yield a mount with each pair of services that can write to it at once, or with one whose own instances can."""
+    """Yield (mount, service names) for each pair of services that can write to the same data at the same time.
+
+    The set has a single name if two instances of the same service can do so.
+    """
     by_path: dict[str, dict[str, VolumeMount]] = {}
     for name, spec in sorted(state.specs.items()):
         for mount in filter(writes_data, spec.volumes):
@@ -306,7 +313,10 @@ def _new_writers(before: DataState, after: DataState) -> Iterator[DataRisk]:
 
 
 def _reduced_backups(before: BackupPolicies, after: BackupPolicies) -> Iterator[DataRisk]:
-    """Repositories are compared by location, so that renaming one is not a risk."""
+    """Yield a risk for each change that removes a repository or weakens a volume's backup policy.
+
+    Repositories are compared by location, so that renaming a repository is not a risk.
+    """
     remaining = set(after.locations.values())
     for name, location in before.locations.items():
         if location not in remaining:

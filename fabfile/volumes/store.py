@@ -37,7 +37,10 @@ from .transfer import run_volume_script
 
 
 class PlacementStore:
-    """The placements in Consul's KV store. Methods use the first reachable manager, and raise HostError without one."""
+    """The volume placements in Consul's KV store.
+
+    Each method uses the first reachable manager, and raises HostError if no manager is reachable.
+    """
 
     def __init__(self, servers: Sequence[Remote]) -> None:
         self._kv = KvStore(servers)
@@ -52,7 +55,13 @@ class PlacementStore:
         return self.all().get(name)
 
     def write(self, before: Placement, host: str, hold: str | None) -> Placement:
-        """Replace the entry, preserving `restoring` and `command`. Raises RefusedError if it changed since it was read."""
+        """Set the host and the hold of a placement, and return the stored result.
+
+        The placement's `command` is preserved. A `hold` of None releases the hold and lifts any fence of `host`.
+
+        Raises:
+            RefusedError: Another process has changed the entry since `before` was read.
+        """
         after = replace(before, host=host, hold=hold, since=round(time.time(), 3) if hold is not None else 0)
         if hold is None:  # the host's copy becomes the active one
             after = replace(after, fenced=tuple(other for other in after.fenced if other != host))
@@ -68,9 +77,10 @@ class PlacementStore:
         self._kv.delete(keys.volume_key(placement.name), index=placement.index)
 
     def delete_data_markers(self, name: str, host: str = "") -> None:
-        """Allow the volume to start empty on the host, or on all hosts.
+        """Delete the volume's data marker for `host`, or for all hosts, so that the volume may start empty.
 
-        While its marker exists, a worker refuses to create an empty directory in place of data that it once had.
+        A marker records that a worker has had the volume's data. While the marker exists, the worker refuses to create
+        an empty directory for the volume.
         """
         for key in self._kv.list_keys(keys.REPORTS):
             if key.count("/") > 2 and key == keys.volume_marker_key(host or keys.host_of(key), name):
@@ -80,15 +90,16 @@ class PlacementStore:
 def survey_volumes(
     fleet: Fleet, services: Services, name: str = "", read_only: bool = False, *, app: str = ""
 ) -> tuple[VolumeSurvey, list[Remote]]:
-    """Survey the volumes, and return the result with the reachable managers.
+    """Collect the state of the volumes from Consul and the hosts. Return the survey and the reachable managers.
 
     Args:
         name: Limit the survey to this volume and those colocated with it, excluding old copies. Empty means all.
         read_only: If no manager is reachable, return only the hosts' directories and no managers, instead of raising.
-        app: Without `name`, the only application whose volumes the caller changes.
+        app: The only application whose volumes the caller changes. Ignored if `name` is given.
 
     Raises:
-        HostError: No manager is reachable or a service of a volume's application has no spec, so it may be in use.
+        HostError: No manager is reachable, or a spec of a volume's application is missing or corrupt. In both cases,
+            it is unknown whether the volume is in use. With `read_only`, neither case is an error.
     """
 
     managers = fleet.select(fleet.cluster.hosts_with_role("manager"))
@@ -133,17 +144,20 @@ def survey_volumes(
 
 
 def _applications_without_specs(published: Published, volume: str, app: str) -> set[str]:
-    """Return the applications with an unreadable spec that own the volume, or are `app`. With neither, return all."""
+    """Return the applications that have an unreadable spec.
+
+    The result is limited to the owners of `volume` if that is given, and otherwise to `app` if that is given.
+    """
     unreadable = published.unreadable
     owners = volume_owners(volume, published, ()) if volume else {app} if app else {*unreadable.values()}
-    # A corrupt spec may have lost its `app`, which its name still starts with.
+    # A corrupt spec may have lost its `app` field, but the service's name still starts with the application's name.
     return owners & {*unreadable.values(), *(name.partition("_")[0] for name in unreadable if "_" in name)}
 
 
 def record_discovered_volumes(
     store: PlacementStore, workers: Sequence[Remote], services: Services, step: Callable[[str, str], None]
 ) -> None:
-    """Place each unplaced volume on the worker that already has its data, before the primary can choose an empty one.
+    """Place each unplaced volume on the worker that already has its data, before the primary can choose another worker.
 
     Only workers with the labels that the services require are considered. If several have the data, the primary chooses,
     and a warning is reported through `step`.

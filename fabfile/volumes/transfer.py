@@ -1,7 +1,7 @@
 """Run remote_agents/scripts/volume.sh on hosts, prepare a target host, and stream a volume to it.
 
 The data passes through the operator's machine a few chunks at a time, and is never written to its disk. The target host
-is prepared while the services are still running on the old one.
+is prepared while the services are still running on the source host.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _PACK_LIMIT = CommandLimits(idle_timeout=900, total_timeout=math.inf, max_output
 _UNPACK_LIMIT = CommandLimits(idle_timeout=1200, total_timeout=math.inf)
 _SCRIPT_TIMEOUT = 86400  # seconds without output; allows for a checksum of terabytes
 _PULL_TIMEOUT = 1800.0  # seconds without output from an image pull
-_STALL_TIMEOUT = 900.0  # seconds in which the receiver accepts no data
+_STALL_TIMEOUT = 900.0  # maximum seconds to wait for the receiver to accept more data
 _PROGRESS_INTERVAL = 5.0  # initial seconds between progress lines; grows to a minute during a long copy
 _MAX_BUFFERED_CHUNKS = 64  # of 128 KiB each
 _DECOMPRESS_SIZE = 1 << 20
@@ -87,6 +87,7 @@ class TransferProgress:
         self._unpacker = zlib.decompressobj(31)
 
     def add(self, chunk: bytes) -> None:
+        """Count a compressed chunk, and report the progress if enough time has passed since the last report."""
         while chunk:
             self.done += len(self._unpacker.decompress(chunk, _DECOMPRESS_SIZE))
             chunk = self._unpacker.unconsumed_tail
@@ -135,7 +136,8 @@ class ChunkPipe:
 
 def copy_volume(source: Remote, target: Remote, name: str, copy_id: str, progress: TransferProgress) -> None:
     """Copy the volume into a staged copy on the target host. Raises the HostError of the host that failed."""
-    pipe, errors = ChunkPipe(), list[BaseException]()
+    pipe = ChunkPipe()
+    errors: list[BaseException] = []
 
     def on_chunk(chunk: bytes) -> None:
         progress.add(chunk)
@@ -166,7 +168,10 @@ def copy_volume(source: Remote, target: Remote, name: str, copy_id: str, progres
 
 
 def check_matching_uids(survey: VolumeSurvey, name: str, source: Remote, target: Remote) -> None:
-    """Raise RefusedError if an account that owns the files has another UID on the target, and could not read them there."""
+    """Raise RefusedError if an account that writes to the volume has different UIDs on the two hosts.
+
+    Files are copied with numeric owners, so the account could not read its files on the target.
+    """
     for account in survey.accounts(name):
         source_uid, target_uid = _lookup_uid(source, account), _lookup_uid(target, account)
         if source_uid != target_uid:
@@ -184,7 +189,10 @@ def _lookup_uid(remote: Remote, account: str) -> str:
 
 
 def pull_missing_image(remote: Remote, image: str) -> CommandResult:
-    """Pull an image that the host lacks, with the login that a deploy has installed. The caller checks the exit code."""
+    """Pull an image that the host lacks, using the registry credentials that a deploy has installed.
+
+    The caller must check the exit code of the result.
+    """
     argv = ["sh", "-s", "--", "", "pull", image, docker_auth_key(image_registry(image))]
     return remote.run(argv, [load_shell_script("images").encode()], timeout=_PULL_TIMEOUT, repeat=True)
 

@@ -12,7 +12,7 @@ from .model import describe_volume_users
 from .transfer import run_volume_script
 
 STOP_GRACE_PERIOD = 60.0  # seconds to wait in addition to the services' stop timeout
-_POLL_INTERVAL = 0.2  # seconds; the services are stopped meanwhile
+_POLL_INTERVAL = 0.2  # seconds; short, because the wait adds to the services' downtime
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +24,13 @@ class VolumeUsers:
 
 
 def wait_until_unused(remote: Remote, name: str, users: VolumeUsers, report: Callable[[str], None]) -> None:
-    """Wait until nothing on the host uses the volume, or would after a reboot. Raises HostError on timeout."""
+    """Wait until nothing on the host uses the volume, and no service that uses it is assigned to the host.
+
+    An assigned service would start again after a reboot.
+
+    Raises:
+        HostError: The volume is still in use after the stop timeout plus STOP_GRACE_PERIOD.
+    """
     timeout, reported = users.stop_timeout + STOP_GRACE_PERIOD, ""
     for _ in Attempts(timeout, _POLL_INTERVAL):
         if not (usage := find_volume_users(remote, name, users.services)):

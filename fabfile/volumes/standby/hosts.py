@@ -52,17 +52,18 @@ class Requirement(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HostImage:
-    """What one host has of an application's standby volumes. Sizes are in bytes.
+    """The state of an application's standby image and volumes on one host. Sizes are in bytes.
 
     Attributes:
-        usable: The space that its disk can spare.
-        exists: Whether it has an image.
-        state: None unless that image is mounted.
+        usable: The disk space that the host can use for standby volumes.
+        lacks: The requirements that the host does not meet.
+        exists: Whether the host has an image for the application.
+        state: The state of the image. None unless the image is mounted.
         used: The size of the data in the image.
         is_running: Whether the image's agent is active.
-        volumes: The volumes whose data it has. A standby's copy is not listed.
-        sizes: Those of the plain directories among them.
-        copied: The volumes that its `copy` has.
+        volumes: How the host stores each volume whose data it has. A standby's copy is not listed.
+        sizes: The sizes of the volumes that are plain directories, by name.
+        copied: The volumes that the snapshot `copy` contains.
     """
 
     usable: int = 0
@@ -82,6 +83,7 @@ class HostImage:
 
     @property
     def copy(self) -> Snapshot | None:
+        """The snapshot that the host has received as a standby, or None."""
         return self.state.copy if self.state else None
 
 
@@ -111,7 +113,7 @@ def parse_image(lines: Iterable[str]) -> HostImage:
 
 
 def fetch_images(remotes: Iterable[Remote], app: str, volumes: Collection[str]) -> dict[str, HostImage]:
-    """Return what the hosts have, by name. A host that does not respond is omitted."""
+    """Return the state of the application's image and of `volumes`, by host name. Hosts that fail are omitted."""
 
     def fetch(remote: Remote) -> HostImage:
         result = remote.run_script(load_shell_script("standby"), "", app, *volumes, timeout=_SIZE_TIMEOUT, repeat=True)
@@ -131,7 +133,7 @@ def run_standby(remote: Remote, verb: str, app: str, *arguments: str, report: Re
     """Run a verb of the agents' `standby` subcommand, report its progress and any old copies, and return its result.
 
     Raises:
-        HostError: It has failed.
+        HostError: The subcommand failed, or the connection was lost.
     """
     host, last = remote.host.name, Progress()
 
@@ -153,12 +155,15 @@ def run_standby(remote: Remote, verb: str, app: str, *arguments: str, report: Re
 
 
 def apply_on_host(remote: Remote, app: str, record: StandbyRecord, report: Reporter) -> None:
-    """Make the host follow the record now. It creates its image if it needs one. Raises HostError."""
+    """Apply the record on the host immediately. The host creates its image if it needs one. Raises HostError."""
     run_standby(remote, "apply", app, report=report, stdin=encode(record))
 
 
 def flush(remote: Remote, app: str, report: Reporter) -> Snapshot:
-    """Wait until the standby has all that the active host has written so far, and return its copy. Raises HostError."""
+    """Wait until the standby has received all writes so far, and return the standby's copy.
+
+    `remote` must be the active host. Raises HostError.
+    """
     if copy := run_standby(remote, "flush", app, report=report).copy:
         return copy
     raise HostError(remote.host.name, "did not report the standby's copy", RUNBOOK)

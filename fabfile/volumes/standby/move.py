@@ -26,10 +26,10 @@ from .plan import StandbyState, find_obstacle
 class MoveKind(Enum):
     """How the target becomes the active host."""
 
-    STAY = auto()  # it is that already; an interrupted command is finished
-    SWAP = auto()  # it gets the last changes first, so nothing is lost
+    STAY = auto()  # the target is already active; the move only finishes an interrupted command
+    SWAP = auto()  # the target first receives the latest changes, so no data is lost
     PROMOTE = auto()  # the active host has no data to send, so the target continues from its copy
-    ADOPT = auto()  # it is active according to a record that is newer than Consul's
+    ADOPT = auto()  # the target is active according to a host's record that is newer than Consul's
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,7 +46,7 @@ class StandbyMove:
         return self.state.images[self.target].record if self.kind is MoveKind.ADOPT else self.state.record
 
     def risks(self, now: float) -> tuple[DataRisk, ...]:
-        """Return the risk of a promotion. `now` is in Unix seconds."""
+        """Return the risk of a stale copy if the move is a promotion, and no risk otherwise. `now` is in Unix seconds."""
         if self.kind is not MoveKind.PROMOTE or not (copy := self.state.images[self.target].copy):
             return ()
         names, age = ", ".join(self.record.volumes), format_duration(now - copy.at)
@@ -60,7 +60,7 @@ class StandbyMove:
 
 
 def plan_standby_move(state: StandbyState, target: str) -> StandbyMove:
-    """Decide how the volumes get to the target. Raises RefusedError if they cannot. This function does no I/O."""
+    """Decide how to move the volumes to the target, without any I/O. Raises RefusedError if they cannot move there."""
     record = state.record
     if newest := state.newer_record:
         return _plan_adoption(state, newest, target)
@@ -100,7 +100,8 @@ def _blocked(record: StandbyRecord, target: str, reason: str, hint: str) -> Refu
 def apply_standby_move(volumes: StandbyVolumes, move: StandbyMove) -> float | None:
     """Move the volumes, and return the monotonic time at which their services began to stop, or None if they did not.
 
-    One transaction changes the record and the placements. Before it, a failure leaves the services on their old host.
+    One transaction changes the record and the placements. A failure before that transaction leaves the services on their
+    old host.
 
     Raises:
         NexusError: A step failed, or another command has changed the volumes since the plan.
@@ -136,7 +137,7 @@ def _swap(volumes: StandbyVolumes, move: StandbyMove) -> float:
         addresses = move.state.addresses(record.active, target)  # the former standby retains the only other copy
         record = volumes.change(record, replace(record, standby=target, addresses=addresses, retains_copies=True))
     volumes.apply(record, (target, record.active))
-    flush(source, volumes.app, volumes.report)  # while the services run, so that little remains
+    flush(source, volumes.app, volumes.report)  # send most of the data now, to shorten the downtime
     stopped_at = time.monotonic()
     with volumes.holding(record.volumes, record.active) as held:
         copy = flush(source, volumes.app, volumes.report)
@@ -148,11 +149,13 @@ def _swap(volumes: StandbyVolumes, move: StandbyMove) -> float:
 
 def _promote(volumes: StandbyVolumes, move: StandbyMove) -> None:
     record, state = move.record, move.state
-    copy, is_alive = state.images[move.target].copy, record.active in state.workload.live_hosts
+    copy = state.images[move.target].copy
+    is_alive = record.active in state.workload.live_hosts
     with volumes.holding(record.volumes, record.active, wait=is_alive) as held:
-        for name in () if is_alive else record.volumes:
-            if volumes.survey.services(name):
-                held[name] = fence_volume(volumes.servers, volumes.survey, held[name], volumes.report)
+        if not is_alive:
+            for name in record.volumes:
+                if volumes.survey.services(name):
+                    held[name] = fence_volume(volumes.servers, volumes.survey, held[name], volumes.report)
         standby = record.active if record.active in state.workload.hosts else ""
         promoted = replace(
             record,

@@ -1,7 +1,7 @@
 """Change an application's `StandbyRecord`, and move volumes into and out of its image.
 
-A volume joins the record after its data is in the image, and leaves it after its data is out. An interrupted command
-therefore leaves a state from which the next plan continues.
+A volume is added to the record only after its data is in the image, and is removed from the record only after its data
+has been copied out. The next plan can therefore continue from the state that an interrupted command leaves.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class StandbyVolumes:
 
     @contextmanager
     def locked(self) -> Iterator[ApplicationLock]:
-        """Hold the application's lock, and confirm it before each request. Every change needs it."""
+        """Hold the application's lock, and verify before each request that it is still held. Every change needs the lock."""
         acquired = application_lock(self.servers, self.app, self.command, self.report, changes_volumes=True)
         with acquired as lock, guarded_by(lock.check):
             yield lock
@@ -58,7 +58,7 @@ class StandbyVolumes:
         return KvStore(self.servers).read(keys.standby_key(self.app), StandbyRecord) or StandbyRecord()
 
     def fetch_state(self, workload: Workload, hosts: Iterable[str], volumes: Collection[str] = ()) -> StandbyState:
-        """Read the record and the placements, and inspect these hosts. `volumes` are inspected too."""
+        """Read the record and the placements, and inspect the recorded volumes and any further `volumes` on `hosts`."""
         record = self.read_record()
         remotes = (self.fleet[host] for host in hosts if host in self.fleet.remotes)
         images = fetch_images(remotes, self.app, sorted({*record.volumes, *volumes}))
@@ -68,10 +68,14 @@ class StandbyVolumes:
     def change(
         self, before: StandbyRecord, after: StandbyRecord, placements: Iterable[Placement] = (), *, generation: int = 0
     ) -> StandbyRecord:
-        """Write the next generation of the record together with the placements, and return it.
+        """Write `after` as the next generation of the record, in one transaction with the placements.
 
         Args:
-            generation: That of a host, if it is newer than Consul's.
+            before: The record on which the change is based.
+            generation: The highest generation that a host has applied, in case it is higher than Consul's.
+
+        Returns:
+            The record that was written.
 
         Raises:
             RefusedError: The record or a placement has changed since it was read.
@@ -84,7 +88,7 @@ class StandbyVolumes:
         return after
 
     def apply(self, record: StandbyRecord, hosts: Iterable[str]) -> None:
-        """Make these hosts follow the record now. The agents of all others do so when they read it."""
+        """Apply the record on these hosts immediately. The agents on other hosts apply it when they read it from Consul."""
         for host in dict.fromkeys(filter(None, hosts)):
             apply_on_host(self.fleet[host], self.app, record, self.report)
 
@@ -94,11 +98,11 @@ class StandbyVolumes:
 
     @contextmanager
     def holding(self, names: Collection[str], host: str, *, wait: bool = True) -> Iterator[dict[str, Placement]]:
-        """Stop the services of all these volumes at once, and release them after the block. Yields the placements.
+        """Hold all these volumes at once while the block runs, which stops their services. Yield the placements by name.
 
         Args:
-            host: Where the volumes are.
-            wait: Whether the host must confirm that they are unused.
+            host: The host that has the volumes.
+            wait: Whether to wait until the host confirms that the volumes are unused.
         """
         store, since = PlacementStore(self.servers), round(time.time(), 3)
         stored = store.all()
@@ -106,11 +110,13 @@ class StandbyVolumes:
         held = (p for p in current if p.hold not in PERSISTENT_HOLDS)
         self._transact(_put(replace(p, host=host, hold=self.command, since=since, command=self.command)) for p in held)
         try:
-            if wait and (services := self.survey.services_of_all(names)):
-                self.report(f"{host}: stopping {', '.join(services)}")
-            for name in names if wait else ():
-                users = VolumeUsers(self.survey.services(name), self.survey.stop_timeout(name))
-                wait_until_unused(self.fleet[host], name, users, lambda _: None)  # a timeout names what remains
+            if wait:
+                if services := self.survey.services_of_all(names):
+                    self.report(f"{host}: stopping {', '.join(services)}")
+                for name in names:
+                    users = VolumeUsers(self.survey.services(name), self.survey.stop_timeout(name))
+                    # No progress is reported, because the timeout error lists the remaining users.
+                    wait_until_unused(self.fleet[host], name, users, lambda _: None)
             yield {name: placement for name, placement in store.all().items() if name in names}
         except BaseException:
             try:
@@ -121,16 +127,16 @@ class StandbyVolumes:
         self.release(names)
 
     def release(self, names: Collection[str]) -> None:
-        """Release the holds of the volumes, except those that only their own command may release."""
+        """Release the holds of the volumes, except PERSISTENT_HOLDS, which belong to an unfinished restore or rename."""
         placements = (p for p in PlacementStore(self.servers).all().values() if p.name in names)
         self._transact(_put(released(p, p.host)) for p in placements if p.hold not in (None, *PERSISTENT_HOLDS))
 
     def forget(self, names: Collection[str], *, retain: bool, keeps_hosts: bool = False) -> StandbyRecord:
-        """Remove volumes from the record, and return the new one. Its reachable hosts apply it at once.
+        """Remove volumes from the record, apply the new record on its reachable hosts, and return it.
 
         Args:
-            retain: Whether the hosts keep what they have of the volumes as old copies.
-            keeps_hosts: Whether they keep their roles even if no volume remains, because others are about to join.
+            retain: Whether the hosts retain their data of these volumes as old copies.
+            keeps_hosts: Whether the hosts keep their roles even if no volume remains, because other volumes will be added.
 
         Raises:
             RefusedError: A host has a newer record than Consul.
@@ -150,7 +156,10 @@ class StandbyVolumes:
             flush(self.fleet[record.active], self.app, self.report)
 
     def warn_unless_current(self) -> None:
-        """Call `wait_until_current`, and only warn if it fails. A standby never keeps a service from running."""
+        """Wait until the standby has caught up, and report a failure as a warning.
+
+        A problem with the standby must never prevent a service from running.
+        """
         try:
             self.wait_until_current()
         except HostError as error:
@@ -175,20 +184,28 @@ def _put(placement: Placement) -> Put:
 
 
 def released(placement: Placement, host: str) -> Placement:
-    """Return the placement on a host that has the data. Only a persistent hold remains."""
+    """Return the placement moved to `host`, which must have the data.
+
+    Any fence of that host is lifted. The hold is released, unless it is one of PERSISTENT_HOLDS.
+    """
     moved = replace(placement, host=host, fenced=tuple(other for other in placement.fenced if other != host))
     return moved if placement.hold in PERSISTENT_HOLDS else replace(moved, hold=None, since=0, command="")
 
 
 def with_volumes(record: StandbyRecord, volumes: Collection[str]) -> StandbyRecord:
-    """Return the record with other volumes. Without any, it has no hosts either, which then delete their images."""
+    """Return the record with its volumes replaced by `volumes`.
+
+    If `volumes` is empty, the record has no hosts either, which makes the former hosts delete their images.
+    """
     if not volumes:
         return StandbyRecord(generation=record.generation)
     return replace(record, volumes=tuple(sorted(volumes)), retains_copies=False)
 
 
 def apply_plan(volumes: StandbyVolumes, plan: StandbyPlan, blocked: Collection[str] = ()) -> None:
-    """Apply a plan whose packages are installed. Safe to plan and apply again if it is interrupted.
+    """Apply a plan. The caller must have installed the packages on the hosts in `plan.installs`.
+
+    If this is interrupted, it is safe to plan and apply again.
 
     Args:
         blocked: The new volumes that have turned out to have backups, and must not start empty.
@@ -221,7 +238,10 @@ def apply_plan(volumes: StandbyVolumes, plan: StandbyPlan, blocked: Collection[s
 
 
 def _move_data(volumes: StandbyVolumes, plan: StandbyPlan) -> None:
-    """Copy the held volumes into or out of the image. The host is inspected again, because nothing changes it now."""
+    """Copy the held volumes into or out of the image.
+
+    The host is inspected again first: its state may have changed since the plan, but cannot change during the hold.
+    """
     host = plan.active
     if not (image := fetch_images([volumes.fleet[host]], plan.app, plan.volumes).get(host)):
         raise HostError(host, "cannot inspect its volumes", "run the same command again")

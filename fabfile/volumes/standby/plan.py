@@ -29,10 +29,10 @@ class StandbyState:
     """What is known about one application's standby volumes.
 
     Attributes:
-        record: The one in Consul, or an empty one.
-        images: By reachable worker.
-        workload: As it will be after the command.
-        awaiting_data: The volumes that a worker has had, or that have backups. They never start empty.
+        record: The record in Consul, or an empty record if Consul has none.
+        images: The state of the image on each reachable worker, by host name.
+        workload: The cluster's workload as it will be after the command.
+        awaiting_data: The volumes that once had data on a worker, or that have backups. They must not start empty.
     """
 
     app: str
@@ -51,11 +51,16 @@ class StandbyState:
         return self.images[host].volumes.get(volume) if host in self.images else None
 
     def addresses(self, *hosts: str) -> dict[str, str]:
+        """Return the addresses of the hosts, by host name. Empty names are skipped."""
         return {host: self.workload.hosts[host].address for host in hosts if host}
 
     @property
     def newer_record(self) -> StandbyRecord | None:
-        """The newest record of a host, if Consul has an older or a different one, as after the loss of all managers."""
+        """The newest record that a host has applied, or None unless it supersedes the record in Consul.
+
+        A host's record supersedes Consul's if the two differ, its generation is not lower, and either record has volumes.
+        This can happen after the loss of all managers.
+        """
         newest = max((image.record for image in self.images.values()), key=lambda r: r.generation, default=self.record)
         is_newer = newest != self.record and newest.generation >= self.record.generation
         return newest if is_newer and (newest.volumes or self.record.volumes) else None
@@ -69,7 +74,7 @@ class StandbyPlan:
         before: The record in Consul.
         lost: The volumes in that record that the active host's image lacks. Any copy of them becomes an old copy.
         created: The new volumes.
-        converted: The existing volumes that join, with their sizes in bytes.
+        converted: The existing volumes that get a standby, with their sizes in bytes.
         exported: The volumes that become plain directories.
         released: The volumes that an interrupted deploy has left held.
         repaired: The hosts that keep their role, but whose image or agent is missing.
@@ -92,11 +97,12 @@ class StandbyPlan:
 
     @property
     def volumes(self) -> tuple[str, ...]:
-        """The standby volumes afterwards."""
+        """The standby volumes after the plan is applied."""
         return tuple(sorted({*self.before.volumes} - {*self.lost, *self.exported} | {*self.created, *self.converted}))
 
     @property
     def changes_hosts(self) -> bool:
+        """Whether the plan changes the active host, the standby or their addresses."""
         before = self.before
         return (before.active, before.standby, before.addresses) != (self.active, self.standby, self.addresses)
 
@@ -123,6 +129,7 @@ class StandbyPlan:
 
     @property
     def risks(self) -> tuple[DataRisk, ...]:
+        """A data risk for each volume that the plan turns into a plain directory without a standby."""
         hint = "to keep it, set this in the volume's entry: standby: true"
         return tuple(
             DataRisk(RiskKind.STANDBY_OFF, (name,), f"{name} loses its standby, and is then only on {self.active}", hint)
@@ -131,18 +138,19 @@ class StandbyPlan:
 
 
 def plan_standby(state: StandbyState, wanted: Collection[str], unwanted: Collection[str] = ()) -> StandbyPlan:
-    """Plan the changes. A volume that is in neither collection keeps the standby that it has.
+    """Plan the changes to the standby volumes. A volume in neither `wanted` nor `unwanted` keeps any standby that it has.
 
     Args:
         wanted: The volumes with `standby: true`.
-        unwanted: The volumes that services use without it.
+        unwanted: The volumes that services use without `standby: true`.
 
     Raises:
-        RefusedError: The volumes cannot get a standby, or an operator must first say which host has their data.
+        RefusedError: The volumes cannot get a standby, or an operator must first specify which host has their data.
     """
     record = state.record
     require_current_record(state)
-    in_image = (name for name in unwanted if state.storage(name, record.active) is Storage.IMAGE)  # it may not have joined
+    # After an interrupted command, a volume can be in the image without being in the record.
+    in_image = (name for name in unwanted if state.storage(name, record.active) is Storage.IMAGE)
     exported = tuple(sorted({*in_image, *(name for name in record.volumes if name in unwanted)}))
     if record.volumes and record.active not in state.images.keys() & state.workload.hosts.keys():
         if exported or not set(wanted) <= set(record.volumes):
@@ -210,7 +218,11 @@ def _lost_volumes(state: StandbyState, exported: Collection[str]) -> tuple[str, 
 
 
 def _locate_joining(state: StandbyState, names: Collection[str]) -> tuple[tuple[str, ...], dict[str, str], list[str]]:
-    """Divide the volumes into new ones, existing ones with their hosts, and those that wait for a restore."""
+    """Classify the volumes that join the image. Raises RefusedError if a volume cannot get a standby.
+
+    Returns:
+        The new volumes, the host of each existing volume, and the volumes that must be restored first.
+    """
     created, hosts, waiting = [], {}, []
     for name in names:
         placement = state.placements.get(name)
@@ -239,7 +251,11 @@ def _locate_joining(state: StandbyState, names: Collection[str]) -> tuple[tuple[
 
 
 def _common_host(hosts: Mapping[str, str]) -> str:
-    """Return the host of all volumes, or raise RefusedError. The first volume is the one that should stay."""
+    """Return the host that all the volumes are on, given the host of each volume.
+
+    Raises:
+        RefusedError: The hosts differ. The hint suggests moving the other volumes to the host of the first volume.
+    """
     target = next(iter(hosts.values()))
     if others := [name for name, host in hosts.items() if host != target]:
         places = ", ".join(f"{name} on {host}" for name, host in hosts.items())
@@ -263,7 +279,10 @@ def _choose_active(state: StandbyState, plan: StandbyPlan) -> str:
 
 
 def _with_standby(state: StandbyState, plan: StandbyPlan) -> StandbyPlan:
-    """Keep the standby while it is a suitable worker, even if it is down. Otherwise choose another."""
+    """Return the plan with its standby host, and with the hosts that need a repair or a package.
+
+    The current standby keeps its role while it is a suitable worker, even if it is down. Otherwise another is chosen.
+    """
     record, standby = state.record, state.record.standby
     is_eligible = standby in state.workload.workers_for(*state.specs(plan.volumes)) - {plan.active}
     size = sum(plan.converted.values()) + state.images[plan.active].used
@@ -274,7 +293,8 @@ def _with_standby(state: StandbyState, plan: StandbyPlan) -> StandbyPlan:
             _require_room(state, standby, size - state.images[standby].used)
     else:
         suitable, obstacles = _find_hosts(state, plan.volumes, size, plan.active)
-        is_given_up = record.standby in state.workload.workers_for()  # because of a label, and not because it has left
+        # A former standby that is still a worker loses its role because of a label, not because it has left the cluster.
+        is_given_up = record.standby in state.workload.workers_for()
         if not suitable and (plan.created or plan.converted or is_given_up):
             raise _no_host_error(plan, obstacles)
         standby = min(suitable, key=lambda host: _shortages(state, plan.volumes, host), default="")
@@ -291,7 +311,7 @@ def _with_standby(state: StandbyState, plan: StandbyPlan) -> StandbyPlan:
 
 
 def _find_hosts(state: StandbyState, volumes: Collection[str], size: int, active: str = "") -> tuple[list[str], list[str]]:
-    """Return the workers that can take the volumes, with the most free space first, and why the others cannot."""
+    """Return the workers that can store the volumes, most free space first, and a reason for each worker that cannot."""
     workers = (host for host in sorted(state.workload.workers_for()) if host != active)
     obstacles = {host: find_obstacle(state, volumes, host, size) for host in workers}
     suitable = sorted((host for host in obstacles if not obstacles[host]), key=lambda host: -state.images[host].usable)
@@ -299,7 +319,7 @@ def _find_hosts(state: StandbyState, volumes: Collection[str], size: int, active
 
 
 def find_obstacle(state: StandbyState, volumes: Collection[str], host: str, size: int) -> str:
-    """Return why the host cannot get the volumes with `size` more bytes, or an empty string."""
+    """Return why the host cannot store the volumes, which need `size` more bytes, or an empty string if it can."""
     if host not in state.workload.workers_for():
         return "it is not a worker"
     if host not in state.workload.workers_for(*state.specs(volumes)):
