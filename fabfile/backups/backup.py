@@ -22,7 +22,12 @@ from .repositories import fetch_policy, load_keyring, select_destinations
 
 
 def prepare_backup(context: VolumeContext, name: str, *, destination: str, live: bool, files: bool) -> BackupRequest:
-    """Apply the options of `volume.backup` to the volume's deployed policy. Raises RefusedError if it has none."""
+    """Return the request for a backup: the volume's deployed policy, with the options of `volume.backup` applied.
+
+    Raises:
+        RefusedError: The volume has no deployed policy, or this cluster does not own the repositories.
+        InputError: The destination is unknown.
+    """
     keyring, policy = load_keyring(context.fleet.cluster), fetch_policy(context.servers, name)
     known = [other for other in policy.destinations if other in keyring.destinations] if policy else []
     if policy is None or not known:
@@ -42,7 +47,10 @@ def prepare_backup(context: VolumeContext, name: str, *, destination: str, live:
 def back_up_to_repositories(
     context: VolumeContext, placement: Placement, request: BackupRequest
 ) -> Mapping[str, BackupResult]:
-    """Return the result for each destination. Each can have failed."""
+    """Run the backup on the volume's host, and return the result by destination.
+
+    A failure in a destination is not raised. The caller must check the `failure` of each result.
+    """
     return run_on_host(context.fleet[placement.host], "run", placement.name, request, BackupReport, context.report).results
 
 
@@ -51,11 +59,12 @@ def back_up_to_file(
 ) -> tuple[int, ExportResult]:
     """Write a gzipped dump or tar archive with a checksum trailer. Return its uncompressed size and the host's result."""
     progress = TransferProgress(0 if request.dump else context.survey.size(placement), context.report)
-    for finding in () if request.dump else fetch_layout(context, placement.name, placement.host):
-        if finding.feature is LayoutFeature.MOUNT:
-            context.report(
-                f"warning: the backup includes the mount {finding.path}; a restore writes its files into the volume"
-            )
+    if not request.dump:
+        for finding in fetch_layout(context, placement.name, placement.host):
+            if finding.feature is LayoutFeature.MOUNT:
+                context.report(
+                    f"warning: the backup includes the mount {finding.path}; a restore writes its files into the volume"
+                )
     kind = SnapshotKind.DUMP if request.dump else SnapshotKind.FILES
     # An old copy has no services to stop, and its host may no longer run a worker agent.
     sent = request if context.survey.services(placement.name) else replace(request, live=True)

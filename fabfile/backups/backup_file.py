@@ -1,8 +1,8 @@
 """Read and write backup files with a checksum trailer.
 
-The trailer is an empty gzip member, which gzip ignores, with the SHA-256 of all preceding bytes in its comment. It is
-missing or wrong if the backup was truncated, modified, or written by a command that failed. On the operator's machine,
-a backup is a file, or stdin or stdout.
+The trailer is an empty gzip member, which gzip ignores, with the SHA-256 of all preceding bytes in its comment. The
+trailer is missing or wrong if the backup was truncated, modified, or written by a command that failed. On the operator's
+machine, a backup is a file, or stdin or stdout.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def checksum_trailer(digest: str, kind: SnapshotKind = SnapshotKind.FILES) -> by
 
 
 def as_backup(chunks: Iterable[bytes], kind: SnapshotKind) -> Iterator[bytes]:
-    """Compress other data, and add the trailer."""
+    """Convert uncompressed chunks to the backup file format: yield each chunk gzipped, followed by the trailer."""
     digest = hashlib.sha256()
     for chunk in chunks:
         digest.update(member := gzip.compress(chunk, compresslevel=1))
@@ -56,7 +56,7 @@ class BackupReader:
     """An iterator over the chunks of a backup, without its trailer.
 
     Attributes:
-        kind: Set after the last chunk. None if the trailer is missing or wrong.
+        kind: The kind of the backup, set after the last chunk. None if the trailer is missing or wrong.
     """
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
@@ -104,7 +104,7 @@ def open_backup_for_writing(name: str) -> Iterator[Callable[[bytes], object]]:
     else:
         with atomic_writer(Path(name).absolute()) as out:
             yield out.write
-            check_backup_target(name)  # it may have been created during the transfer
+            check_backup_target(name)  # another process may have created the file during the transfer
 
 
 def verify_backup(name: str) -> tuple[int, SnapshotKind]:
@@ -157,7 +157,11 @@ class BackupWriter:
         self._error: OSError | None = None
 
     def write(self, kind: SnapshotKind, read: Callable[[Callable[[bytes], None]], T]) -> T:
-        """Write the chunks that `read` passes to its argument, and the trailer if it succeeds. Return its result."""
+        """Write a backup followed by its trailer, and return the result of `read`.
+
+        Args:
+            read: Produces the backup by calling its argument with each gzipped chunk. If it raises, no trailer is written.
+        """
         try:
             result = read(self._write_chunk)
         except HostError:

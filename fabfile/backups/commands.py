@@ -103,7 +103,7 @@ def _reject_with_file(options: dict[str, object], file: str) -> None:
 
 @contextmanager
 def _confirmed_stop(context: VolumeContext, placement: Placement, stops: bool, yes: bool) -> Iterator[None]:
-    """If the backup stops services, prompt before it and wait for them afterwards."""
+    """Prompt before a backup that stops services, and wait after the block until these services are ready again."""
     services = context.survey.services(placement.name) if stops and not context.survey.standby_of(placement.name) else ()
     if services:
         confirm(f"Back up {placement.name} on {placement.host}? {downtime_note(services)}.", yes)
@@ -246,7 +246,10 @@ def restore(
 def run_restore(
     context: VolumeContext, prepared: Restore, yes: bool, content: Iterable[bytes] = (), *, accept_risk: str = ""
 ) -> dict[str, Any]:
-    """Show a restore, prompt, and call `apply_restore`. `yes` and `accept_risk` are the command's options."""
+    """Describe a restore, prompt for confirmation, and apply it. Return the record for `--json`.
+
+    `yes` and `accept_risk` are the command's options. `content` has the chunks of the backup if it comes from a file.
+    """
     name, plan, survey = prepared.placement.name, prepared.plan, context.survey
     if plan:
         print_message(plan.describe())
@@ -263,7 +266,8 @@ def run_restore(
 
 def apply_restore(context: VolumeContext, prepared: Restore, content: Iterable[bytes] = ()) -> dict[str, Any]:
     """Apply a confirmed restore, and wait for the services. Return the record for `--json`."""
-    name, plan, survey, stopped_at = prepared.placement.name, prepared.plan, context.survey, None
+    name, plan, survey = prepared.placement.name, prepared.plan, context.survey
+    stopped_at = None
     if plan and plan.is_in_place:
         print_message(f"{name}: already restored on {prepared.host}")
     else:
@@ -318,12 +322,13 @@ def check(
         for repository in repositories:
             if accept:
                 integrity.accept(context, integrity.fetch_review(context, repository, destinations), yes=yes)
-            for destination in () if accept else destinations:
-                try:
-                    integrity.check(context, repository, destination, repair=repair, yes=yes)
-                except integrity.RequestError as error:
-                    print_errors(error)
-                    errors[destination] = error.message
+            else:
+                for destination in destinations:
+                    try:
+                        integrity.check(context, repository, destination, repair=repair, yes=yes)
+                    except integrity.RequestError as error:
+                        print_errors(error)
+                        errors[destination] = error.message
             reviews.append(integrity.fetch_review(context, repository, destinations))
     lines = [line for review in reviews for line in review.lines]
     if json:

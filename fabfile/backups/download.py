@@ -35,7 +35,9 @@ from .target import BackupId, Newest, Target
 
 
 def plan_download(context: VolumeContext, name: str, target: Target, destination: str) -> Selection:
-    """Select what to download, and report it. Without `--at`, that is a stored backup, which needs no worker.
+    """Select the source to download, and report the selection.
+
+    Without `--at`, the source is always a stored backup. Unlike a recovery point, it can be downloaded without a worker.
 
     Raises:
         RefusedError: There is no such backup.
@@ -80,7 +82,10 @@ def download_backup(context: VolumeContext, name: str, source: Source, file: str
 
 
 def _write_point(context: VolumeContext, name: str, source: StoredBackup, write: Callable[[bytes], object]) -> None:
-    """Only PostgreSQL can turn a recovery point into a dump, so this needs a worker."""
+    """Recover a database to a recovery point on a worker, and write a dump of the result.
+
+    This needs a worker, because only a running PostgreSQL server can turn a recovery point into a dump.
+    """
     try:
         host, request = plan_copy(context, fetch_services_health(context.servers).workload, name, source)
     except RefusedError as error:
@@ -95,7 +100,7 @@ def _write_point(context: VolumeContext, name: str, source: StoredBackup, write:
 def restic_environment(cluster: Cluster, name: str, destination: str) -> dict[str, str]:
     """Return restic's variables for a volume: its password and, for a `destination`, the location and any S3 key.
 
-    The location in a repository host is a path on that host.
+    If the destination is a repository host, the location is a local path on that host.
 
     Raises:
         RefusedError: The secrets are missing.

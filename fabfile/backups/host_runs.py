@@ -31,12 +31,12 @@ _RUN_LIMITS = CommandLimits(idle_timeout=300, total_timeout=math.inf, max_output
 # Only data counts as output here, and reading a sparse file of a terabyte produces none for a long time.
 _EXPORT_LIMITS = CommandLimits(idle_timeout=900, total_timeout=math.inf, max_output_bytes=0)
 _REPLAY_TIMEOUT = 86400.0  # seconds for a database's recovery, before its dump begins
-_EXIT_NO_PROGRAM = 2  # of Python, if the zipapp is missing
+_EXIT_NO_PROGRAM = 2  # Python's exit code if the zipapp is missing
 _PROGRESS_INTERVAL = 5.0  # initial seconds between progress lines; grows to a minute during a long run
 
 
 class HostRunError(HostError):
-    """A run reported a `failure`."""
+    """The failure that a run on a host has reported. The attribute `failure` has the details."""
 
     def __init__(self, host: str, failure: Failure) -> None:
         hint = BACKUP_RUNBOOK
@@ -58,7 +58,7 @@ class MissingAgentsError(HostError):
 
 
 def describe_failure(failure: Failure) -> str:
-    """Return the details, followed by the reason under which the runbook lists them."""
+    """Return the failure's details, followed by the reason code under which the runbook lists the failure."""
     detail = sanitize_line(failure.detail) or "failed"
     return detail if failure.reason is FailureReason.OTHER else f"{detail} ({failure.reason.value})"
 
@@ -72,7 +72,9 @@ def run_on_host(
     report: Callable[[str], None] = lambda _: None,
     content: Iterable[bytes] = (),
 ) -> T:
-    """Send the request, followed by `content`, and return the result. `report` receives the progress.
+    """Run a `backups` verb on the host, and return its result as `result_type`.
+
+    The process reads `request` from stdin, followed by `content`. `report` receives the progress messages.
 
     Raises:
         HostRunError: The run failed.
@@ -125,7 +127,7 @@ class _EventReader:
 
     def result(self, result_type: type[T], ended: CommandResult) -> T:
         host = self._host.name
-        # Even after a result: it travels separately from the data, whose end may be missing.
+        # A lost connection is an error even after a result. The result is sent separately, so the data may be truncated.
         if ended.connection_lost:
             raise HostError(host, "the connection was lost", "run the same command again")
         if self._last and self._last.error:

@@ -1,6 +1,6 @@
-"""Request checks and repairs of repositories from the primary, and accept what it has found.
+"""Request checks and repairs of repositories from the primary, and accept the primary's findings.
 
-The primary does the work, because only it knows that no prune is running.
+The primary does the work, because only the primary can ensure that no prune runs at the same time.
 """
 
 from __future__ import annotations
@@ -62,12 +62,13 @@ class Review:
 
     @property
     def failed_drills(self) -> dict[str, str]:
-        """The error by destination."""
+        """The error message of each failed restore drill, by destination."""
         failures = {r.destination: self.drills.failure([r.destination]) for r in self.repositories}
         return {destination: describe_failure(failure) for destination, failure in failures.items() if failure}
 
     @property
     def lines(self) -> list[str]:
+        """A line of text for each open finding and each failed drill."""
         drills = (f"the restore drill from {source} failed: {error}" for source, error in self.failed_drills.items())
         return [*(problem.text for r in self.repositories for problem in finding_problems(r)), *drills]
 
@@ -78,7 +79,7 @@ class Review:
 
 
 def fetch_review(context: VolumeContext, name: str, destinations: Sequence[str]) -> Review:
-    """Return what is open in these destinations."""
+    """Return the open findings and the drill record of the repository `name` in these destinations."""
     volume = volume_of(name)
     repositories = tuple(
         RepositoryHealth(
@@ -90,9 +91,14 @@ def fetch_review(context: VolumeContext, name: str, destinations: Sequence[str])
 
 
 def maintained_repositories(context: VolumeContext, name: str, only: str) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Return the `repository_names` of a volume or of CONSUL, and its destinations or `only` that one.
+    """Return the repository names and the destinations that the primary maintains for a volume or for CONSUL.
 
-    Raises RefusedError or InputError.
+    Args:
+        only: The only destination to return. Empty means all destinations of the backup policy.
+
+    Raises:
+        RefusedError: There are no scheduled backups, or this cluster does not own the repositories.
+        InputError: The destination `only` is unknown.
     """
     require_owner(context.servers)  # otherwise the primary ignores requests
     policies = context.kv_store.read(keys.BACKUP_POLICIES, BackupPolicies)
@@ -108,7 +114,7 @@ def _label(name: str) -> str:
 
 
 def fetch_status(context: VolumeContext, name: str, destination: str) -> RepositoryStatus:
-    """Return what the primary has observed in a repository, which can be nothing."""
+    """Return the status that the primary has recorded for a repository, or an empty status."""
     key = keys.repository_status_key(name, destination)
     return context.kv_store.read(key, RepositoryStatus) or RepositoryStatus()
 
@@ -121,7 +127,12 @@ def fetch_drills(context: VolumeContext, name: str) -> DrillRecord:
 def request(
     context: VolumeContext, name: str, destination: str, action: RepositoryAction, findings: Sequence[Finding] = ()
 ) -> RepositoryStatus:
-    """Send a request to the primary, and return the status after it. Raises NexusError if it fails or gets no response."""
+    """Send a request to the primary, wait until it is processed, and return the repository's new status.
+
+    Raises:
+        RequestError: The primary reported that the request failed.
+        RefusedError: The primary does not respond, or another command has replaced the request.
+    """
     key, step = keys.repository_request_key(name, destination), _STEPS[action]
     sent = RepositoryRequest(id=secrets.token_hex(8), action=action, findings=tuple(findings))
     context.report(f"{_label(name)} in {destination}: {step}")
@@ -173,13 +184,13 @@ def _repair(context: VolumeContext, name: str, destination: str, *, yes: bool) -
 
 
 def accept(context: VolumeContext, review: Review, *, yes: bool) -> None:
-    """Prompt, and accept everything in the review except damage. Whatever has changed meanwhile stays open."""
-    name, repositories = (
-        review.name,
-        tuple(
-            replace(r, findings=tuple(f for f in r.findings if f.kind is not FindingKind.DAMAGED))
-            for r in review.repositories
-        ),
+    """Prompt the operator, then accept the review's findings and failed drills.
+
+    Damage cannot be accepted. A finding or a drill that has changed since the review stays open.
+    """
+    name = review.name
+    repositories = tuple(
+        replace(r, findings=tuple(f for f in r.findings if f.kind is not FindingKind.DAMAGED)) for r in review.repositories
     )
     if repositories != review.repositories:
         context.report("damage cannot be accepted, because new backups reuse the damaged data; use --repair")
@@ -196,7 +207,10 @@ def accept(context: VolumeContext, review: Review, *, yes: bool) -> None:
 
 
 def report_restore(context: VolumeContext, name: str) -> None:
-    """Let the primary close a shrink of this volume when a backup shows that the data is back."""
+    """Notify the primary that the volume was restored, for each destination with an open shrink finding.
+
+    The primary closes the finding when a later backup shows that the data is back.
+    """
     for destination in context.fleet.cluster.backups:
         if shrunk := fetch_status(context, name, destination).finding(FindingKind.SHRUNK):
             message = RepositoryRequest(id=secrets.token_hex(8), action=RepositoryAction.RESTORED, findings=(shrunk,))

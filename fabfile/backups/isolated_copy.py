@@ -21,7 +21,17 @@ from .repositories import fetch_policy
 
 
 def choose_worker(workload: Workload, survey: VolumeSurvey, spec: ServiceSpec, holder: str, requested: str = "") -> str:
-    """Prefer a worker other than the volume's `holder`, then its architecture. Raises RefusedError if none is suitable."""
+    """Return the worker on which to run an isolated copy of the service.
+
+    Workers other than `holder` are preferred. Among them, workers with the same architecture as `holder` are preferred.
+
+    Args:
+        holder: The volume's host.
+        requested: The only worker to consider. Empty means all workers.
+
+    Raises:
+        RefusedError: No worker is suitable.
+    """
     members = survey.members(spec.pinned_volumes[0]) if spec.is_member else {}
     spec = replace(spec, memory_mb=drill_request_mb(spec))
 
@@ -57,7 +67,14 @@ def require_scheduled(volume: str, policy: BackupPolicy | None, workload: Worklo
 def plan_copy(
     context: VolumeContext, workload: Workload, volume: str, source: StoredBackup, host: str = ""
 ) -> tuple[str, DrillRequest]:
-    """Return the worker and its request. Raises RefusedError if the volume has no deployed service, or no worker fits."""
+    """Return the worker that runs an isolated copy restored from `source`, and the request to send to that worker.
+
+    Args:
+        host: The worker to use. By default, `choose_worker` selects one.
+
+    Raises:
+        RefusedError: The volume has no deployed backup policy or service, or no worker is suitable.
+    """
     holder = require_placement(context.survey, volume).host
     policy, spec = require_scheduled(volume, fetch_policy(context.servers, volume), workload)
     members = context.survey.members(volume)  # they differ only in their names and hosts

@@ -1,4 +1,4 @@
-"""What a volume can be restored from: its stored backups, and the recovery points of a database. Times are Unix seconds."""
+"""The sources of a restore: a volume's stored backups, and a database's recovery points. Times are Unix seconds."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from nexus_agents.protocol.timing import format_duration
 
 from ..common.formatting import format_bytes, format_exact_time, format_second, sanitize_line
 
-Archives = Mapping[str, ArchiveContents]  # by destination; of equal choices, the last is preferred
+Archives = Mapping[str, ArchiveContents]  # by destination; if several are equally suitable, the last is preferred
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +63,10 @@ class Backup:
 
 @dataclass(frozen=True, slots=True)
 class RecoveryPoint:
-    """A database with every commit from before the time `at`: a base backup, and the write-ahead log that follows it."""
+    """The state of a database with every commit before the time `at`.
+
+    The state is recovered from the base backup `base` and the write-ahead log that follows it.
+    """
 
     destination: str
     base: SnapshotInfo
@@ -71,12 +74,12 @@ class RecoveryPoint:
 
     @property
     def snapshot(self) -> SnapshotInfo:
-        """Its form in messages to the agents and in Consul. See `source_from_message`."""
+        """The recovery point as represented in messages to the agents and in Consul. See `source_from_message`."""
         return replace(self.base, at=self.at)
 
     @property
     def machine(self) -> str:
-        """The architecture on which it was written, as `uname -m` prints it. No other can recover it."""
+        """The architecture that wrote the base backup, as `uname -m` prints it. Recovery needs the same architecture."""
         return tag_value(self.base.tags, "arch")
 
     def describe(self, now: float) -> str:
@@ -93,7 +96,10 @@ Source = Backup | RecoveryPoint
 
 
 def source_from_message(destination: str, snapshot: SnapshotInfo) -> Source:
-    """Return the source that has this `snapshot`. Messages describe a recovery point as its base with the point's time."""
+    """Return the backup or recovery point that a `snapshot` in a message represents.
+
+    Messages represent a recovery point as its base backup, with `at` set to the time of the recovery point.
+    """
     if snapshot.kind is SnapshotKind.BASE:
         return RecoveryPoint(destination, snapshot, snapshot.at)
     return Backup(destination, snapshot)
@@ -101,7 +107,7 @@ def source_from_message(destination: str, snapshot: SnapshotInfo) -> Source:
 
 @dataclass(frozen=True, slots=True)
 class Unreadable:
-    """A repository that exists or may exist, and could not be listed. A missing one is empty instead."""
+    """A repository that could not be listed. A repository that is known not to exist counts as empty instead."""
 
     destination: str
     error: str
@@ -118,18 +124,18 @@ class Unreadable:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackupListing:
-    """Everything from which a source is selected for one volume.
+    """The backups of one volume, and the state that is needed to select a source among them.
 
     Attributes:
         now: The cluster's time before the listing. The operator's clock may be wrong.
-        backups: Oldest first.
-        archives: Those of a database, if they were requested.
-        policy: None if the volume has no schedule, or Consul has no quorum.
-        is_continuous: The volume is meant to be restorable to any second.
-        is_live: Its database runs, and this cluster writes to its archives.
+        backups: The stored backups, oldest first.
+        archives: The database's continuous archives, if the caller requested them.
+        policy: The deployed backup policy. None if the volume has no schedule, or Consul has no quorum.
+        is_continuous: Whether the volume is expected to be restorable to any second.
+        is_live: Whether the volume's database is running, and this cluster writes to its archives.
         following: The destinations whose archive receives the running database's writes without a failure.
         statuses: What the primary has observed, by repository name and destination.
-        drills: By repository name.
+        drills: The records of the restore drills, by repository name.
     """
 
     now: float = 0
@@ -144,5 +150,5 @@ class BackupListing:
     drills: Mapping[str, DrillRecord] = field(default_factory=dict)
 
     def status(self, repository: str, destination: str) -> RepositoryStatus:
-        """Return what the primary has observed in a repository, which can be nothing."""
+        """Return the status that the primary has recorded for a repository, or an empty status."""
         return self.statuses.get((repository, destination), RepositoryStatus())

@@ -13,12 +13,18 @@ from nexus_agents.protocol.backups import CLOCK_TOLERANCE
 from ..common.formatting import format_exact_time
 from .model import Archives, BackupListing, RecoveryPoint
 
-_UPLOAD_GRACE = 60.0  # seconds in which a due upload starts and finishes
+_UPLOAD_GRACE = 60.0  # seconds allowed for a scheduled upload to start and finish
 
 
 @dataclass(frozen=True, slots=True)
 class Period:
-    """Whole Unix seconds, inclusive, to which a destination can restore. `is_open` if new WAL would extend it."""
+    """A range of times to which a database can be restored from one destination.
+
+    Attributes:
+        start: The first restorable time, in whole Unix seconds.
+        end: The last restorable time, in whole Unix seconds.
+        is_open: Whether new write-ahead log would extend the period.
+    """
 
     destination: str
     start: int
@@ -26,7 +32,7 @@ class Period:
     is_open: bool = False
 
     def is_current(self, listing: BackupListing) -> bool:
-        """Return whether uploads keep extending it, so that a restore can expect to reach the present."""
+        """Return whether uploads keep extending the period, so that a restore can expect to reach the present."""
         is_recent = listing.now - self.end <= WAL_INTERVAL + _UPLOAD_GRACE
         return self.is_open and is_recent and self.destination in listing.following
 
@@ -42,7 +48,7 @@ class Period:
 
 
 def list_periods(archives: Archives) -> list[Period]:
-    """Merge the ranges of each destination's bases."""
+    """Return the restorable periods of each destination, merging the overlapping or adjacent ranges of its base backups."""
     periods: list[Period] = []
     for destination, contents in archives.items():
         for each in sorted(contents.ranges, key=lambda each: each.start):
@@ -55,7 +61,7 @@ def list_periods(archives: Archives) -> list[Period]:
 
 
 def describe_gaps(archives: Archives) -> Iterator[str]:
-    """Yield a line for each time between two periods, and for the time after a period that has ended."""
+    """Yield a line for each gap between two periods, and for the time after a destination's last period if it is closed."""
     periods = list_periods(archives)
     for period, following in zip(periods, [*periods[1:], None], strict=False):
         line = f"{period.destination} cannot restore the time after {format_exact_time(period.end)}"
@@ -75,14 +81,17 @@ def points_at(archives: Archives, at: float) -> list[RecoveryPoint]:
 
 
 def newest_points(archives: Archives, now: float) -> list[RecoveryPoint]:
-    """Return the end of each range, oldest first. One that is dated in the future would hide all later ones."""
+    """Return the recovery point at the end of each range, oldest first.
+
+    A range that ends in the future is omitted, because it would take precedence over points that are really newer.
+    """
     ranges = ((destination, each) for destination, contents in archives.items() for each in contents.ranges)
     points = [RecoveryPoint(to, each.base, each.end) for to, each in ranges if each.end <= now + CLOCK_TOLERANCE]
     return sorted(points, key=lambda point: point.at)
 
 
 def nearest_times(archives: Archives, at: float) -> tuple[float | None, float | None]:
-    """Return the last restorable time up to `at`, and the first one after it. Each is None if there is none."""
+    """Return the last restorable time up to `at`, and the first one after `at`. Either is None if no such time exists."""
     ranges = [each for contents in archives.values() for each in contents.ranges]
     before = max((min(each.end, at) for each in ranges if each.start <= at), default=None)
     return before, min((each.start for each in ranges if each.start > at), default=None)

@@ -19,7 +19,7 @@ from ..volumes.operations import VolumeContext
 
 
 def dependent_services(volume: str, specs: Collection[ServiceSpec]) -> set[str]:
-    """Return the services that mount a volume, and those that use one of these, directly or through others."""
+    """Return the services that mount a volume, and the services that depend on them, directly or indirectly."""
     found = {(spec.app, name) for spec in specs if volume in spec.pinned_volumes for name in (spec.name, spec.entry_name)}
     while more := {(spec.app, spec.name) for spec in specs if _uses(spec, found)} - found:
         found |= more
@@ -27,9 +27,10 @@ def dependent_services(volume: str, specs: Collection[ServiceSpec]) -> set[str]:
 
 
 def _uses(spec: ServiceSpec, services: Collection[tuple[str, str]]) -> bool:
-    """Return whether a service depends on one of these, or names it in its settings, as in a hand-written URL.
+    """Return whether `spec` depends on one of `services`, or names one in its settings, as in a hand-written URL.
 
-    `services` has pairs of an application and a service. Another application's `db` is not the one that a URL names.
+    `services` contains (application, service) pairs. Only services of the same application as `spec` match, because a
+    name such as `db` in a URL does not refer to another application's `db`.
     """
     settings = (*spec.release, *spec.env.values(), *(part for parts in spec.secret_env.values() for part in parts))
     words = set(re.findall(r"[\w-]+", " ".join(settings)))
@@ -37,7 +38,10 @@ def _uses(spec: ServiceSpec, services: Collection[tuple[str, str]]) -> bool:
 
 
 def _possible_clients(volume: str, specs: Collection[ServiceSpec]) -> set[str]:
-    """Return the services of the volume's application that name no database, but can have its address in a secret."""
+    """Return the services of the volume's application that may get a database's address from a secret or a file.
+
+    A service is omitted if it visibly uses another service that has a volume.
+    """
     apps = {spec.app for spec in specs if volume in spec.pinned_volumes}
     stateful = {(spec.app, spec.entry_name) for spec in specs if spec.pinned_volumes}
     candidates = (spec for spec in specs if spec.app in apps and (spec.secret_env or spec.files))
@@ -47,20 +51,20 @@ def _possible_clients(volume: str, specs: Collection[ServiceSpec]) -> set[str]:
 def find_undone_releases(
     volume: str, specs: Collection[ServiceSpec], records: Mapping[str, ReleaseRecord], at: float | None
 ) -> dict[str, UndoneRelease]:
-    """Return the dependent services whose latest release command may not have ended before the restored data's time.
+    """Return the dependent services whose latest release command may have ended after the time of the restored data.
 
     Args:
-        records: By service.
+        records: The record of the latest release command, by service name.
         at: The time of the restored data in Unix seconds, or None if it is unknown, as for a file.
     """
     dependents, undone = dependent_services(volume, specs) | _possible_clients(volume, specs), {}
     for spec in (spec for spec in specs if spec.name in dependents):
         if record := records.get(spec.name):
-            # 0.6.0 did not record the end. Running a command once more is better than skipping it.
+            # Version 0.6.0 did not record `ended_at`. Running a command once more is better than skipping it.
             ended_at = record.ended_at or record.at + spec.release_timeout
             if at is None or ended_at >= at or record.state is ReleaseState.RUNNING:
                 undone[spec.name] = UndoneRelease(started_at=record.at)
-        elif spec.release:  # its record can have been replaced by that of a version which never started
+        elif spec.release:  # the service's record may have been replaced by the record of a version that never started
             undone[spec.name] = UndoneRelease()
     return undone
 
@@ -73,7 +77,10 @@ def fetch_undone_releases(context: VolumeContext, volume: str, at: float | None)
 
 
 def list_undone_releases(context: VolumeContext, volume: str, at: float | None) -> tuple[str, ...]:
-    """Return the sorted services to name in a confirmation: those of `fetch_undone_releases` whose command has run."""
+    """Return the sorted names of the services whose release command has run and may be undone by the restore.
+
+    The confirmation prompt lists these services.
+    """
     return tuple(sorted(name for name, undone in fetch_undone_releases(context, volume, at).items() if undone.started_at))
 
 
@@ -84,7 +91,7 @@ def record_undone_releases(context: VolumeContext, volume: str, at: float | None
 
 
 def describe_undone_releases(services: Collection[str]) -> list[str]:
-    """Return the warning for a confirmation, or none if `services` is empty."""
+    """Return a list with the warning to show before the confirmation, or an empty list if `services` is empty."""
     if not services:
         return []
     return [f"the restored data may lack the last release command of {', '.join(services)}; the next deploy runs it again"]

@@ -1,6 +1,6 @@
 """Copy the backups of a volume that is being renamed.
 
-A repository's location and key follow from the volume's name alone, so that a recovery needs nothing but the secrets.
+A repository's location and key are derived from the volume's name, so that a recovery needs nothing but the secrets.
 That is why the backups are copied instead of being linked to the new name in Consul.
 """
 
@@ -42,9 +42,11 @@ def prepare_copies(context: VolumeContext, rename: Rename) -> BackupCopies:
 
 
 def plan_backup_copies(new: str, own: BackupListing, existing: BackupListing) -> tuple[str, ...]:
-    """Return the destinations that have backups to copy, given those under the old name and under the `new` one.
+    """Return the destinations that have backups to copy to the name `new`.
 
-    The new name may have an earlier part of the same history, after an interrupted copy or when a rename is reversed.
+    `own` lists the backups under the old name, and `existing` lists the backups that are already under the new name.
+
+    The new name may already have an earlier part of the same history, after an interrupted copy or a reversed rename.
 
     Raises:
         RefusedError: A destination is unreadable, or has another volume's backups under the new name.

@@ -57,7 +57,7 @@ class RepositoryContents:
 
 
 def load_keyring(cluster: Cluster) -> Keyring:
-    """Return the keys of all repositories. Raises RefusedError if there are none, or the secrets are missing."""
+    """Return the keys of all repositories. Raises RefusedError if no repository is configured, or secrets are missing."""
     if not cluster.backups:
         raise RefusedError(
             Refusal.NOT_CONFIGURED,
@@ -76,7 +76,7 @@ def load_secrets(cluster: Cluster) -> Secrets:
 
 
 def choose_reader(context: VolumeContext) -> Remote:
-    """Return a manager to run restic on. It needs no quorum. Raises RefusedError if none is reachable."""
+    """Return a manager to run restic on, even if Consul has no quorum. Raises RefusedError if no manager is reachable."""
     managers = context.fleet.select(context.fleet.cluster.hosts_with_role("manager"))
     if not (reachable := context.servers or [remote for remote in managers if not remote.is_disconnected]):
         hint = "open the repository with restic instead: docs/guides/restore-volume.md#open-it-with-restic"
@@ -91,7 +91,11 @@ def fetch_policy(servers: Sequence[Remote], name: str) -> BackupPolicy | None:
 
 
 def select_destinations(known: Sequence[str], only: str, option: str) -> tuple[str, ...]:
-    """Return the destination that `option` names, or all. Raises InputError if it is unknown."""
+    """Return the destination `only`, or all `known` destinations if `only` is empty.
+
+    Raises:
+        InputError: `only` is unknown. The message refers to it by the command-line option `option`.
+    """
     if only and only not in known:
         raise InputError([f"{option} {quote_value(only)}: unknown destination"], f"destinations: {', '.join(known)}")
     return (only,) if only else tuple(known)
@@ -100,12 +104,14 @@ def select_destinations(known: Sequence[str], only: str, option: str) -> tuple[s
 def list_backups(
     context: VolumeContext, keyring: Keyring, name: str, only: str = "", *, archives: bool = False, upload: bool = False
 ) -> BackupListing:
-    """List a volume's backups. A manager reads the repositories, so that no worker gets the key. It needs no quorum.
+    """List a volume's backups, even if Consul has no quorum.
+
+    A manager reads the repositories, so that no worker gets the key.
 
     Args:
         only: The destination to read. By default all, including those that the volume's policy no longer names.
-        archives: Also list the archives, if the volume can be a database's.
-        upload: First extend the archives of a running database to the present.
+        archives: Also list the continuous archives, unless the volume is known not to belong to a database.
+        upload: With `archives`, first upload the newest write-ahead log of a running database.
 
     Raises:
         InputError: The destination is unknown.
@@ -113,7 +119,7 @@ def list_backups(
     """
     survey, configured, manager = context.survey, context.fleet.cluster.backups, choose_reader(context)
     hosts = {to: configured[to].host for to in select_destinations(list(configured), only, "--from")}
-    # Do not wait for restic's timeout.
+    # Skip repository hosts that are down, instead of waiting for restic's timeout.
     down = [
         Unreadable(to, f"{host} is down") for to, host in hosts.items() if host in survey.dead and host in survey.unreachable
     ]
@@ -132,7 +138,7 @@ def list_backups(
     found, errors = read_archives(manager, reachable, name)
     if listing.policy:
         is_continuous = bool(listing.policy.continuous)
-    elif records and users:  # it has no schedule
+    elif records and users:  # the volume has no backup schedule
         is_continuous = False
     else:  # Consul has no quorum, or the volume was removed
         has_dumps = any(backup.snapshot.kind is SnapshotKind.DUMP for backup in listing.backups)
@@ -154,7 +160,7 @@ def _read_clock(manager: Remote) -> float:
 
 
 def _fetch_records(context: VolumeContext, name: str) -> BackupListing | None:
-    """Return a listing with only what Consul knows about the volume's backups, or None if it does not respond."""
+    """Return a listing with only what Consul knows about the volume's backups, or None if Consul is unavailable."""
     if not context.servers:
         return None
     try:
@@ -162,10 +168,8 @@ def _fetch_records(context: VolumeContext, name: str) -> BackupListing | None:
     except HostError:
         return None
     values, names = values_by_key(entries), (name, archive_name(name))
-    policies, health = (
-        try_decode(BackupPolicies, values.get(keys.BACKUP_POLICIES)),
-        parse_backup_health(entries, time.time()),
-    )
+    policies = try_decode(BackupPolicies, values.get(keys.BACKUP_POLICIES))
+    health = parse_backup_health(entries, time.time())
     repositories = health.volumes[name].repositories if health and name in health.volumes else ()
     pairs = ((each, destination) for each in names for destination in context.fleet.cluster.backups)
     statuses = {pair: try_decode(RepositoryStatus, values.get(keys.repository_status_key(*pair))) for pair in pairs}
@@ -178,7 +182,11 @@ def _fetch_records(context: VolumeContext, name: str) -> BackupListing | None:
 
 
 def read_archives(manager: Remote, keyring: Keyring, name: str) -> tuple[Archives, list[Unreadable]]:
-    """Summarize a database's archive in all destinations of the keyring. One that does not exist is in neither result."""
+    """Summarize a database's archive in each destination of the keyring.
+
+    Returns:
+        The contents by destination, and the unreadable archives. An archive that does not exist is in neither result.
+    """
 
     def read(destination: str) -> ArchiveContents | Unreadable | None:
         credentials = keyring.credentials(destination, archive_name(name), admin=True)
@@ -189,9 +197,8 @@ def read_archives(manager: Remote, keyring: Keyring, name: str) -> tuple[Archive
                 return None
             return Unreadable(destination, error.first_line, is_archive=True)
 
-    names = sorted(
-        keyring.destinations, key=lambda to: not keyring.destinations[to].s3
-    )  # one in the cluster costs no egress
+    # Destinations in the cluster come last and are therefore preferred, because they have no egress cost.
+    names = sorted(keyring.destinations, key=lambda to: not keyring.destinations[to].s3)
     with ThreadPoolExecutor(_MAX_PARALLEL_READS) as pool:
         results = dict(zip(names, pool.map(read, names), strict=True))
     archives = {destination: result for destination, result in results.items() if isinstance(result, ArchiveContents)}
@@ -212,11 +219,11 @@ def live_destinations(context: VolumeContext, name: str) -> tuple[str, ...]:
 def upload_wal(
     host: Remote, name: str, destinations: Sequence[str], report: Reporter, timeout: float = _UPLOAD_TIMEOUT
 ) -> None:
-    """Extend a database's archives to the present, all at once. A failure is only reported, as a warning.
+    """Upload a database's newest write-ahead log to all `destinations` in parallel. Failures are reported as warnings.
 
     Args:
         host: The volume's host.
-        timeout: The most seconds to wait. An unfinished upload continues in the background.
+        timeout: The maximum wait in seconds. An unfinished upload continues in the background.
     """
 
     def upload(destination: str) -> str:
@@ -233,13 +240,16 @@ def upload_wal(
 
 
 def stored_backup(keyring: Keyring, name: str, source: Source, *, admin: bool = False) -> StoredBackup:
-    """Return a source with the credentials of its repository. Only a manager may get those of an `admin`."""
+    """Return a source with the credentials of its repository. Send `admin` credentials only to a manager."""
     credentials = keyring.credentials(source.destination, repository_of(name, source.snapshot), admin=admin)
     return StoredBackup(credentials=credentials, snapshot=source.snapshot)
 
 
 def read_repositories(manager: Remote, keyring: Keyring, names: Sequence[str]) -> dict[str, RepositoryContents]:
-    """Read the repositories of volumes, or of CONSUL, in all destinations of the keyring. A missing one is empty."""
+    """Return the backups of each volume in `names`, from all destinations of the keyring.
+
+    A name can also be CONSUL. A repository that does not exist counts as empty.
+    """
     contents = {name: RepositoryContents() for name in names}
 
     def read(destination: str) -> None:
@@ -251,7 +261,7 @@ def read_repositories(manager: Remote, keyring: Keyring, names: Sequence[str]) -
                 contents[name].backups.extend(Backup(destination, s) for s in found.snapshots if s.kind in kinds)
             except HostError as error:
                 reason = error.failure.reason if isinstance(error, HostRunError) else None
-                if reason is FailureReason.UNREACHABLE:  # wait for only one timeout
+                if reason is FailureReason.UNREACHABLE:  # skip the remaining names, which would each time out too
                     for other in names[n:]:
                         contents[other].errors[destination] = error
                     return

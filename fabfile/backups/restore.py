@@ -50,14 +50,14 @@ from .target import BackupId, Newest
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Restore:
-    """A restore that has passed the checks of its host.
+    """A restore whose target host has passed all checks.
 
     Attributes:
-        host: The target.
-        request: What the target stages. Its `copy_id` is set later.
-        plan: None for a file.
-        pending: The record with which the same command resumes. None for a file.
-        warnings: Those about the host and the services. The plan has its own.
+        host: The target host.
+        request: The request to stage the backup on the target host. Its `copy_id` is set later.
+        plan: The selected source. None for a restore from a file.
+        pending: The record that lets the same command resume after an interruption. None for a restore from a file.
+        warnings: The warnings about the host and the services. Warnings about the source are in `plan`.
     """
 
     placement: Placement
@@ -106,7 +106,8 @@ def _image_of(context: VolumeContext, name: str, host: str) -> str:
 def plan_restore(context: VolumeContext, name: str, options: RestoreOptions) -> RestorePlan:
     """Select what a volume is restored from. Changes nothing, except that a running database uploads its newest WAL.
 
-    After an interruption, the same options select the same source. A newer one would contain the data to be replaced.
+    After an interruption, the same options select the same source, because a newer backup would contain the data
+    that the operator wants to replace.
 
     Raises:
         RefusedError: There is no such source, or the operator must choose one.
@@ -119,7 +120,8 @@ def plan_restore(context: VolumeContext, name: str, options: RestoreOptions) -> 
         source = source_from_message(pending.destination, pending.snapshot)
         if is_in_place(pending, context.survey, name):
             return RestorePlan(volume=name, options=options, source=source, now=time.time(), is_in_place=True)
-        # Without data to replace, a newer backup is better: its host or its repository has been back in the meantime.
+        # If there was no data to replace, select the newest backup again. The volume's host or a repository may have
+        # returned since the interruption, and a newer backup is then the better choice.
         if pending.had_data or not isinstance(target, Newest):
             resumed = source
     archives = not (resumed or isinstance(target, BackupId))
@@ -140,7 +142,7 @@ def _expected_machine(context: VolumeContext, name: str, host: str) -> str:
     try:
         workload = fetch_services_health(context.servers).workload
         return _read_machine(context, plan_host(context.survey, context.fleet.cluster, workload, name, host=host)[1])
-    except RefusedError:  # `prepare_plan` reports it, unless the command first deploys or replaces a host
+    except RefusedError:  # `prepare_plan` raises this error again, unless the command first deploys or replaces a host
         return ""
 
 
@@ -149,7 +151,10 @@ def _read_machine(context: VolumeContext, host: str) -> str:
 
 
 def prepare_plan(context: VolumeContext, plan: RestorePlan) -> Restore:
-    """Check the host of a plan, like `prepare_restore`. The source never changes: if it does not suit, this refuses."""
+    """Check that a plan can be applied on its target host, as `prepare_restore` does, and return the restore.
+
+    The plan's source is never replaced by another one. Raises RefusedError if the source is unsuitable for the host.
+    """
     name, source, snapshot = plan.volume, plan.source, plan.source.snapshot
     require_single_host(context.survey, name)
     pending = _fetch_resumable(context, name, plan.options)
@@ -159,7 +164,8 @@ def prepare_plan(context: VolumeContext, plan: RestorePlan) -> Restore:
             raise RefusedError(Refusal.CONCURRENT_CHANGE, problem, "run the same command again")
         request = StageRequest(copy_id="", kind=SnapshotKind.FILES)
         return Restore(placement=context.survey.placements[name], host=pending.host, request=request, plan=plan)
-    # The size of files includes their holes, so it must not prevent a restore. The host aborts before its disk is full.
+    # The size of a file backup includes the holes of sparse files, so too little space is only a warning.
+    # The host aborts the restore before its disk is full.
     kind = snapshot.kind or SnapshotKind.FILES
     restore = prepare_restore(
         context, name, kind, host=plan.options.host, size=0 if kind is SnapshotKind.FILES else snapshot.size
@@ -184,7 +190,11 @@ def prepare_plan(context: VolumeContext, plan: RestorePlan) -> Restore:
 
 
 def _check_architecture(context: VolumeContext, plan: RestorePlan, host: str) -> list[str]:
-    """Return a warning if files are from another architecture. Raises RefusedError if a recovery point is."""
+    """Return a warning if the backup has files that were written on a different architecture than that of `host`.
+
+    Raises:
+        RefusedError: The source is a recovery point from a different architecture.
+    """
     written_on = tag_value(plan.source.snapshot.tags, "arch")
     if plan.source.snapshot.kind is SnapshotKind.DUMP or not written_on:
         return []
@@ -209,7 +219,7 @@ def restore_volume(context: VolumeContext, restore: Restore, content: Iterable[b
     """
     name, target = restore.placement.name, context.fleet[restore.host]
     with context.locked(name) as holder:
-        # The operator confirmed without the lock, and staging can take hours.
+        # The lock was not held while the operator confirmed. Check for changes now, because staging can take hours.
         if context.survey.group(name):
             fetch_unchanged_database(context, name)
         elif (context.placements.get(name) or Placement(name, "")).index != restore.placement.index:
@@ -273,7 +283,7 @@ def _commit(context: VolumeContext, restore: Restore, holder: LockHolder) -> Non
     with context.hold(placement, holder, wait=not is_lost) as held:
         is_fenced = is_lost and context.survey.services(name)
         current = fence_volume(context.servers, context.survey, held, context.report) if is_fenced else held
-        if restore.host != placement.host:  # it may still run the services on a copy from before it was fenced
+        if restore.host != placement.host:  # a target that was fenced earlier may still run the services on a stale copy
             wait_until_unused(target, name, context.users(name), context.report)
         elif current.hold not in PERSISTENT_HOLDS:  # a rerun would replace what the services write after a failure
             current = context.placements.write(current, current.host, COMMITTING_RESTORE)
@@ -288,11 +298,15 @@ def _commit(context: VolumeContext, restore: Restore, holder: LockHolder) -> Non
 
 
 def _replace_data(context: VolumeContext, name: str, host: str, copy_id: str) -> None:
-    """Make the staged copy the volume. Unless it replaces a directory in the active image, the volume loses its standby."""
+    """Replace the volume's data with the staged copy.
+
+    A volume with a standby keeps the standby only if the replaced directory is in the active host's standby image.
+    """
     if app := _image_of(context, name, host):
         volumes = context.standby_volumes(app)
         volumes.run(host, "commit", name)
-        record = volumes.read_record()  # in a new generation, the standby cannot take over before it has the restored data
+        # Start a new generation, so that the standby cannot take over before it has the restored data.
+        record = volumes.read_record()
         volumes.apply(volumes.change(record, replace(record, retains_copies=False)), [host])
         return
     if standby := context.survey.standby_of(name):
@@ -313,7 +327,7 @@ def _retire_old_copy(context: VolumeContext, restore: Restore) -> None:
 
 
 def allow_empty_start(context: VolumeContext, name: str) -> None:
-    """Let the services of a volume whose data is lost start without it. The operator must have accepted that."""
+    """Let the services of a volume whose data is lost start with an empty volume. The operator must have accepted this."""
     context.placements.delete_data_markers(name)
     if placement := context.placements.get(name):
         if context.survey.group(name) and (layout := fetch_unchanged_database(context, name).layout):
@@ -322,5 +336,5 @@ def allow_empty_start(context: VolumeContext, name: str) -> None:
 
 
 def finish_restore(context: VolumeContext, name: str) -> None:
-    """Record that the command has ended, so that the next one starts a new restore."""
+    """Delete the record of the pending restore, so that the next command starts a new restore instead of resuming."""
     context.kv_store.delete(keys.pending_restore_key(name))

@@ -1,4 +1,4 @@
-"""Plan what a volume is restored from and on which host, and describe what that loses. This module does no I/O."""
+"""Choose the source and the target host of a restore, and describe the data that is lost. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -25,14 +25,17 @@ from .recovery_points import nearest_times
 from .selection import Selection, select_source
 from .target import BackupId, Newest, Target
 
-# After these many seconds, the same command starts a new restore.
+# Seconds after which the same command starts a new restore instead of resuming an interrupted one.
 _RESUME_WINDOW = 86400.0
 _RESUME_WINDOW_COMMITTED = 3600.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestoreOptions:
-    """The options of `volume.restore`. `at` is the text of `target`, by which an interrupted command is recognized."""
+    """The options of `volume.restore`.
+
+    `at` is the original text of `--at`, and `target` is its parsed form. The text identifies an interrupted command.
+    """
 
     target: Target = field(default_factory=Newest)
     at: str = ""
@@ -42,20 +45,20 @@ class RestoreOptions:
 
     @property
     def typed(self) -> tuple[str, ...]:
-        """The value of `PendingRestore.options`."""
+        """The options as the operator typed them, in the form that `PendingRestore.options` stores."""
         return self.at, self.host, self.destination
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestorePlan:
-    """What a volume is restored from. The operator confirms it, and it is then applied without another selection.
+    """The selected source of a restore. After the operator confirms the plan, it is applied without selecting again.
 
     Attributes:
-        now: The cluster's time when it was planned, in Unix seconds.
+        now: The cluster's time when the plan was made, in Unix seconds.
         undone_releases: The services whose latest release command the restored data may lack.
-        has_newer: The source's destination has a newer backup, which a later restore would select.
-        is_in_place: An interrupted command has already committed it.
-        was_usable: The result of `is_usable` when it was planned.
+        has_newer: Whether the source's destination has a newer backup, which a later restore would select.
+        is_in_place: Whether an interrupted command has already committed this restore.
+        was_usable: The result of `is_usable` when the plan was made.
     """
 
     volume: str
@@ -77,11 +80,11 @@ class RestorePlan:
 def plan_source(
     name: str, listing: BackupListing, options: RestoreOptions, *, machine: str = "", resumed: Source | None = None
 ) -> RestorePlan:
-    """Plan a restore from a repository, except for its `undone_releases`.
+    """Plan a restore from a repository. The caller fills in the plan's `undone_releases` and `was_usable`.
 
     Args:
         machine: As for `select_source`.
-        resumed: What an interrupted command with the same options has selected.
+        resumed: The source that an interrupted command with the same options has selected.
 
     Raises:
         RefusedError: The listing lacks the requested source, or the operator must choose one.
@@ -113,7 +116,11 @@ def plan_source(
 
 
 def check_partial(source: Source, *, partial: bool) -> list[str]:
-    """Return the warnings about --partial. Raises RefusedError if the source requires it, or does not allow it."""
+    """Return the warnings about `--partial`.
+
+    Raises:
+        RefusedError: The source requires `--partial` and it was omitted, or the source cannot be restored in part.
+    """
     snapshot = source.snapshot
     if snapshot.kind in (SnapshotKind.DUMP, SnapshotKind.BASE) and (partial or snapshot.is_incomplete):
         subject = f"backup {source.short_id} is a dump" if isinstance(source, Backup) else "this is a continuous backup"
@@ -128,7 +135,10 @@ def check_partial(source: Source, *, partial: bool) -> list[str]:
 
 
 def has_current_data(survey: VolumeSurvey, name: str) -> bool:
-    """Return whether the volume's recorded host is reachable and has its directory. Any member's host counts."""
+    """Return whether the volume's recorded host is reachable and has the volume's directory.
+
+    For a replicated volume, the host of any member counts.
+    """
     if members := survey.members(name):
         return any(survey.directory(name, host) for host in members)
     placement = survey.placements.get(name)
@@ -237,7 +247,12 @@ def _relocation_errors(survey: VolumeSurvey, workload: Workload, name: str, targ
 
 
 def _choose_host(survey: VolumeSurvey, cluster: Cluster, placement: Placement, suitable: list[str]) -> str:
-    """Choose a host, unless the current data may still exist: a short outage must not make a volume leave it behind."""
+    """Choose one of the `suitable` hosts, preferring a host without a backup repository.
+
+    Raises:
+        RefusedError: No host is suitable, or the operator must choose because the current data may still exist.
+            A short outage must not cause a restore on another host, which would abandon that data.
+    """
     name = placement.name
     choices = f"suitable: {', '.join(suitable)}" if suitable else "no worker is suitable now; --host HOST shows why"
     hint = f"add --host HOST to choose where to restore it ({choices})"

@@ -21,17 +21,18 @@ from .recovery_points import last_restore_between, nearest_times, newest_points,
 from .target import Age, BackupId, Moment, Newest, Target
 
 _FAILURES_OF_THE_BACKUP = (FailureReason.DAMAGED, FailureReason.LOAD_FAILED, FailureReason.CHECK_FAILED)
-_FUTURE = 60.0  # seconds after the listing's time, beyond which a time must be a typing error
+_FUTURE = 60.0  # seconds; a requested time that is further than this after the listing's time is treated as a typo
 
 
 @dataclass(frozen=True, slots=True)
 class Selection:
-    """The source for a target.
+    """The source that was selected for a target, with the reasons why it may be outdated or bad.
 
     Attributes:
-        risks: The destinations that may have something newer. The operator must accept each.
-        warnings: The other reasons for which it may be older than expected.
-        doubts: Lines that say why the newest source may be bad, and list the alternatives. Empty for other targets.
+        risks: A risk for each unreadable destination that may have a newer backup. The operator must accept each risk.
+        warnings: Other reasons why the source may be older than expected.
+        doubts: Lines that explain why the newest source may be bad, and list the alternatives. Empty unless the target
+            is `Newest`.
     """
 
     source: Source
@@ -47,10 +48,10 @@ def select_source(name: str, listing: BackupListing, target: Target, machine: st
 
     Args:
         name: The volume.
-        machine: The architecture of the host that restores, as `uname -m` prints it. Empty if any will do.
+        machine: The architecture of the host that restores, as `uname -m` prints it. Empty to allow any architecture.
 
     Raises:
-        RefusedError: The listing does not have what was requested. The error names what it has.
+        RefusedError: The listing does not have the requested source. The error points to the available sources.
     """
     match target:
         case BackupId(prefix):
@@ -106,12 +107,15 @@ def _select_newest(name: str, listing: BackupListing, machine: str) -> Selection
 
 
 def describe_mismatch(point: RecoveryPoint, machine: str) -> str:
-    """Say why a host with the architecture `machine` cannot recover a point."""
+    """Describe why a host with the architecture `machine` cannot recover a point."""
     return sanitize_line(f"the continuous backup was written on {point.machine}, and cannot be recovered on {machine}")
 
 
 def _last_backup(listing: BackupListing, at: float) -> Backup | None:
-    """Return the newest complete backup up to a time, in whole seconds, so that a listed time selects its backup."""
+    """Return the newest complete backup at or before `at`, or None.
+
+    Backup times are truncated to whole seconds, so that a time copied from `volume.backups` selects that backup.
+    """
     return next((b for b in reversed(listing.backups) if int(b.at) <= at and not b.snapshot.is_incomplete), None)
 
 
@@ -124,7 +128,10 @@ def _require_same_history(name: str, listing: BackupListing, source: Source, at:
 
 
 def _may_be_newer(unreadable: Unreadable, listing: BackupListing, source: Source) -> bool:
-    """Return False if the source reaches the present, or nothing has been written to that repository since its time."""
+    """Return whether the unreadable repository may have a newer backup than `source`.
+
+    It cannot if the source reaches the present, or if the policy has not written to that repository since the source's time.
+    """
     if source.at >= listing.now:
         return False
     if (policy := listing.policy) is None or source.at < policy.since:
@@ -133,7 +140,7 @@ def _may_be_newer(unreadable: Unreadable, listing: BackupListing, source: Source
 
 
 def unreadable_risk(name: str, unreadable: Unreadable, source: Source) -> DataRisk:
-    """Return the risk of taking `source` for the newest backup of `name`, although a repository could not be listed."""
+    """Return the risk that `source` is not the newest backup of `name`, because a repository could not be listed."""
     message = f"{unreadable.label} cannot be read, and may have a backup of {name} from after {format_second(source.at)}"
     hint = "repair it first, as described in: docs/runbook/backup-errors.md"
     return DataRisk(RiskKind.UNREADABLE, (name, unreadable.destination), f"{message} ({unreadable.error})", hint)
@@ -152,7 +159,7 @@ def _not_found(name: str, listing: BackupListing, which: str) -> RefusedError:
 
 
 def _not_restorable(name: str, listing: BackupListing, at: float) -> RefusedError:
-    """Return the refusal of a time that no continuous backup has."""
+    """Return the error for a requested time that no continuous backup covers."""
     if at > listing.now + _FUTURE:
         problem = f"{format_exact_time(at)} is in the future; the cluster's time is {format_second(listing.now)}"
         return RefusedError(Refusal.INVALID_ARGUMENT, problem, "check the date and the zone, or use --at latest")
@@ -168,7 +175,7 @@ def _not_restorable(name: str, listing: BackupListing, at: float) -> RefusedErro
 
 
 def _describe_position(listing: BackupListing, before: float | None, after: float | None) -> str:
-    """Say where a time is, given the `nearest_times`."""
+    """Describe where an unrestorable time lies relative to the continuous backup, given the result of `nearest_times`."""
     if not listing.archives:
         return "found no repository with its continuous backup: it has not started yet, or it was deleted"
     if before is None:
@@ -181,7 +188,7 @@ def _describe_position(listing: BackupListing, before: float | None, after: floa
 
 
 def _alternatives(name: str, listing: BackupListing, at: float) -> Iterator[str]:
-    """Yield the ways forward, such as each value of `--at` that is close to a time, and would work."""
+    """Yield the hints for an unrestorable time, such as the nearest values of `--at` that would work."""
 
     def describe(label: str, time: float, value: str) -> str:
         restored = last_restore_between(listing.archives, min(time, at), max(time, at))
@@ -201,11 +208,15 @@ def _alternatives(name: str, listing: BackupListing, at: float) -> Iterator[str]
 
 
 def _describe_doubts(name: str, listing: BackupListing, source: Source) -> tuple[str, ...]:
-    """Return `Selection.doubts`. A recovery point has its own damage and drills, but also whatever made the dumps shrink."""
+    """Return the lines for `Selection.doubts`, or an empty tuple if there is no reason to doubt the newest source.
+
+    For a recovery point, damage and failed drills are looked up for the archive. Shrunk dumps also count, because
+    whatever made them shrink affects the recovery point too.
+    """
     past = [backup for backup in listing.backups if backup.at <= listing.now + CLOCK_TOLERANCE]
-    newest = source if isinstance(source, RecoveryPoint) else past[-1]  # it can be incomplete, unlike the source
+    newest = source if isinstance(source, RecoveryPoint) else past[-1]  # unlike `source`, this may be incomplete
     repository, doubts, choices = repository_of(name, newest.snapshot), [], []
-    # A shrink concerns the volume, so it also counts if only another destination has the backups from before.
+    # A shrink concerns the volume's data, so check every destination. Only some may have backups from before the shrink.
     for destination in sorted({*(b.destination for b in past), *(to for each, to in listing.statuses if each == name)}):
         own, status = [b.snapshot for b in past if b.destination == destination], listing.status(name, destination)
         finding = status.finding(FindingKind.SHRUNK)

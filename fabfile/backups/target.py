@@ -1,4 +1,4 @@
-"""Parse the option `--at` into what it requests. Only a local time depends on this machine, through its time zone."""
+"""Parse the option `--at` into a `Target`. A time without a zone is interpreted in this machine's time zone."""
 
 from __future__ import annotations
 
@@ -25,21 +25,21 @@ _EXAMPLES = "for example --at '2027-01-31 09:30', --at '2027-01-31 09:30:15+01:0
 
 @dataclass(frozen=True, slots=True)
 class Newest:
-    """The newest backup or recovery point. `is_explicit` if the operator has asked for it, instead of omitting `--at`."""
+    """The newest backup or recovery point. `is_explicit` is True for `--at latest` or `--at now`, False without `--at`."""
 
     is_explicit: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """A time in Unix seconds, with at most milliseconds."""
+    """A time in Unix seconds, with at most millisecond precision."""
 
     at: float
 
 
 @dataclass(frozen=True, slots=True)
 class Age:
-    """The time that many seconds ago, by the cluster's clock."""
+    """The time `seconds` ago, according to the cluster's clock."""
 
     seconds: int
 
@@ -77,7 +77,11 @@ def parse_target(text: str) -> Target:
 
 
 def _to_unix_seconds(match: re.Match[str]) -> float:
-    """Convert a match of `_TIME` without its fraction. Raises InputError for a local time around a change of the clocks."""
+    """Convert a match of `_TIME` to Unix seconds, ignoring the fraction of a second.
+
+    Raises:
+        InputError: The local time is ambiguous or does not exist, as around a daylight saving time change.
+    """
     year, month, day, hour, minute, second = (
         int(match[n] or 0) for n in ("year", "month", "day", "hour", "minute", "second")
     )
