@@ -192,6 +192,7 @@ services:
     hostname: db1                # the container's host name, and also a DNS name
     # NAME:PATH mounts a named volume, and PATH:PATH a host directory. Append :ro for read-only. For a volume that all
     # workers mount at /var/lib/nexus-volumes/NAME (NFS), use {source: NAME, target: PATH, shared: true}.
+    # `standby: true` in an entry keeps a copy on a second worker, where the service continues if its host is lost.
     volumes:
       - source: data
         target: /var/lib/postgresql/data
