@@ -163,7 +163,7 @@ def add_mount(
     elif source.startswith("/"):
         _add_host_mount(draft, source, target, read_only, key)
     elif source.startswith("${"):
-        draft.keys.setdefault("volumes", []).append(f"{source}:{target}" + ":ro" * read_only)
+        draft.keys.setdefault("volumes", []).append(_volume_entry(source, target, read_only))
         draft.note_decision(key, f"{source} is not set; it must be an absolute path on the hosts or a volume name")
     elif source.startswith((".", "~", "$")) or "/" in source:
         owner = writable_directories.get(posixpath.normpath(source))
@@ -274,9 +274,13 @@ def _parse_long_mount(draft: ServiceDraft, mount: Mapping[str, Any], key: str) -
     return str(mount.get("source") or ""), target, is_true(mount.get("read_only"))
 
 
+def _volume_entry(source: str, target: str, read_only: bool) -> str:
+    return f"{source}:{target}:ro" if read_only else f"{source}:{target}"
+
+
 def _add_named_volume(draft: ServiceDraft, name: str, target: str, read_only: bool) -> None:
     volume_name = re.sub(r"[^A-Za-z0-9._-]+", "-", name).strip("-._")[:63] or "data"
-    draft.keys.setdefault("volumes", []).append(f"{volume_name}:{target}" + ":ro" * read_only)
+    draft.keys.setdefault("volumes", []).append(_volume_entry(volume_name, target, read_only))
 
 
 def _add_host_mount(draft: ServiceDraft, source: str, target: str, read_only: bool, key: str) -> None:
@@ -287,7 +291,7 @@ def _add_host_mount(draft: ServiceDraft, source: str, target: str, read_only: bo
         draft.note_unsupported(key, _NO_DOCKER_LOGS_REASON)
     elif not _SYSTEM_PATH.fullmatch(source):
         draft.host_paths.append(source)
-    draft.keys.setdefault("volumes", []).append(f"{source}:{target}" + ":ro" * read_only)
+    draft.keys.setdefault("volumes", []).append(_volume_entry(source, target, read_only))
 
 
 def _add_project_mount(
@@ -385,7 +389,7 @@ def _classify_path(path: str, project_files: ProjectFiles) -> str:
 
 
 def _file_entry(path: str, target: str, project_files: ProjectFiles) -> str:
-    return f"{path}:{target}" + ":exec" * project_files.is_executable(path)
+    return f"{path}:{target}:exec" if project_files.is_executable(path) else f"{path}:{target}"
 
 
 def _add_file(draft: ServiceDraft, path: str, target: str, project_files: ProjectFiles, read_only: bool, key: str) -> None:

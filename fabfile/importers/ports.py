@@ -118,7 +118,8 @@ def _format_port_entry(first: ExposedPort, last: ExposedPort) -> int | str:
     if first.address:
         address = f"[{first.address}]" if ":" in first.address else first.address
         text = f"{address}:{host}:{container_port}"
-    text += "/udp" * (first.protocol == PortProtocol.UDP)
+    if first.protocol == PortProtocol.UDP:
+        text += "/udp"
     return int(text) if text.isdecimal() else text
 
 

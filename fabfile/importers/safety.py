@@ -148,7 +148,7 @@ def review_variables(draft: ServiceDraft, lookup: VariableLookup) -> None:
             if _PRODUCTION_DEFAULT.fullmatch(text) or (changed is draft.env and name in ("NODE_ENV", "RAILS_ENV")):
                 changed[name] = "production"
             else:
-                place = " under build.args" * (changed is not draft.env)
+                place = "" if changed is draft.env else " under build.args"
                 draft.steps.append(f"Set {name}{place} for production: {value} can show code and settings to visitors")
         elif requests_replacement(value):
             placeholders[name] = value

@@ -255,7 +255,8 @@ def _extract_from_argv(draft: ServiceDraft, argv: Sequence[str], names: _SecretN
     for n, word in enumerate(argv):
         prefix, value = _split_secret_argument(program, argv[n - 1] if n else "", word, names)
         if value and not re.match(r"\$(\$|[A-Za-z_])", value):
-            parts.append(shlex.quote(prefix) * bool(prefix) + _to_shell_variable(draft, value, prefix or argv[n - 1], names))
+            quoted_prefix = shlex.quote(prefix) if prefix else ""
+            parts.append(quoted_prefix + _to_shell_variable(draft, value, prefix or argv[n - 1], names))
             has_secret = True
         else:
             parts.append(shlex.quote(word))

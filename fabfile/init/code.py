@@ -102,7 +102,8 @@ class CodeReader:
         )
         if has_procfile:
             return self._procfile_name, self._for_production(code, replace(recipe, command=()), self._procfile(code))
-        self.app.used_sources += [FRAMEWORK] * is_generated
+        if is_generated:
+            self.app.used_sources.append(FRAMEWORK)
         found = f"a {stack.name} application" if stack and not dockerfile else dockerfile
         return found, self._for_production(code, recipe, self._web_service(code, recipe))
 

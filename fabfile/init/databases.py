@@ -164,7 +164,8 @@ def connect(database: Database, variables: Variables, dependencies: frozenset[st
         url = f"{_ACCOUNT}:{password}@tcp({database.service}:{database.port})/{_ACCOUNT}?parseTime=true"
     else:
         url = f"{_scheme(database, dependencies)}://{_ACCOUNT}:{password}@{database.service}:{database.port}/{_ACCOUNT}"
-        url += "?sslmode=disable" * ("lib/pq" in dependencies)  # its default is `require`; the mesh is encrypted
+        if "lib/pq" in dependencies:  # this driver requires TLS by default, but the mesh is already encrypted
+            url += "?sslmode=disable"
     settings.env |= dict.fromkeys(urls, url) | dict.fromkeys(hosts, database.service)
     if hosts:
         settings.env |= dict.fromkeys(

@@ -67,9 +67,11 @@ def configure(code: Code, domain: str, images: Mapping[str, str], app: Applicati
         images: The database images that the project uses in development, by `Database.name`.
     """
     stack, variables = code.stack, read_variables(code.repository, code.dockerfile)
-    implied = ("DATABASE_URL",) * (code.has_django_settings or stack is RAILS) + (
-        "ALLOWED_HOSTS",
-    ) * code.has_django_settings
+    implied = []
+    if code.has_django_settings or stack is RAILS:
+        implied.append("DATABASE_URL")
+    if code.has_django_settings:
+        implied.append("ALLOWED_HOSTS")
     variables = replace(variables, names=tuple(dict.fromkeys((*variables.names, *implied))))
     settings, services = Settings(env=dict(stack.env if stack else {})), []
     settings.env |= library_values(code.dependencies, domain, app) | select_django_settings(code, {})
@@ -195,7 +197,7 @@ def ask_for_volumes(code: Code, settings: Settings, app: Application, service: s
         is_valid = all(re.fullmatch(r"[\w./@+-]+", path) and not _is_inside(workdir, [path]) for path in paths(answer))
         return "" if is_valid else f"Enter directories in the container, such as /data, but not the code's own, {workdir}."
 
-    known = f", besides {' '.join(dict.fromkeys(settings.volumes))}" * bool(settings.volumes)
+    known = f", besides {' '.join(dict.fromkeys(settings.volumes))}" if settings.volumes else ""
     guess = f"{service} has {'data in ' + ' '.join(guessed) if guessed else 'no data directory'}{known}"
     answer = app.ask(f"Which directories of {service} hold data{known}?", " ".join(guessed), guess, check)
     settings.volumes += [path for path in paths(answer) if not _is_inside(path, settings.volumes)]

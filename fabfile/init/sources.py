@@ -79,7 +79,10 @@ def production_candidates(repository: Repository, kind: SourceKind) -> list[str]
 
 def list_sources(repository: Repository) -> list[str]:
     """Return the values of `--from` that suit this project."""
-    return list_files(repository) + [FRAMEWORK] * bool(stacks.find_framework(repository, read_dependencies(repository)))
+    sources = list_files(repository)
+    if stacks.find_framework(repository, read_dependencies(repository)):
+        sources.append(FRAMEWORK)
+    return sources
 
 
 def choose_source(repository: Repository, questions: Questions, default: str) -> Source:

@@ -186,8 +186,8 @@ def _rails(repository: Repository, dependencies: frozenset[str]) -> Recipe:
     has_assets = {"propshaft", "sprockets-rails", "sass-rails", "sassc-rails", "webpacker"} & dependencies
     return Recipe(
         version=_first(r"(\d\.\d+(\.\d+)?)", declared, repository.read(".ruby-version")) or _DEFAULT_RUBY,
-        manifests="Gemfile*" + " .ruby-version" * repository.has(".ruby-version"),
-        install="bundle install" + " && npm install -g yarn" * repository.has("yarn.lock"),
+        manifests="Gemfile* .ruby-version" if repository.has(".ruby-version") else "Gemfile*",
+        install="bundle install && npm install -g yarn" if repository.has("yarn.lock") else "bundle install",
         extras=[*(["nodejs", "npm"] if needs_node else []), *(["libvips"] if "image_processing" in dependencies else [])],
         build="bundle exec rails assets:precompile" if has_assets else "",
         command=["bundle", "exec", "rails", "server", "--binding", "0.0.0.0"],  # noqa: S104
@@ -213,11 +213,15 @@ def _node(repository: Repository, dependencies: frozenset[str]) -> Recipe:
     minimum = _first(r'"node"\s*:\s*">= *(\d\d)', repository.read("package.json"))
     engine = engine or max(minimum, _DEFAULT_NODE)
     schema = migrations.prisma_schema(repository)
-    steps = [shlex.join(migrations.prisma(schema, "generate"))] * bool(schema) + [f"{manager} run build"] * (
-        "build" in scripts
-    )
-    # Node.js exits if this file is missing, and the image excludes the one for development.
-    setup = ["touch .env"] * any("--env-file" in text for text in scripts.values()) + migrations.remove_from_build(scripts)
+    steps = []
+    if schema:
+        steps.append(shlex.join(migrations.prisma(schema, "generate")))
+    if "build" in scripts:
+        steps.append(f"{manager} run build")
+    setup = []
+    if any("--env-file" in text for text in scripts.values()):
+        setup.append("touch .env")  # Node.js exits if this file is missing, and the image excludes the developer's .env
+    setup += migrations.remove_from_build(scripts)
     fixed = (match[1] for _, match in repository.search(r"(?:\.listen\(\s*|\b(?i:port) = )([1-9]\d{1,3})\b\s*(?:[,);]|$)"))
     return Recipe(
         version=_first(r"^v?(\d+)", repository.read(".nvmrc"), repository.read(".node-version")) or engine,

@@ -117,7 +117,8 @@ def read_variables(repository: Repository, dockerfile: str) -> Variables:
     names += (match[1] for pattern in _READS for _, match in repository.search(pattern))
     in_image = dict(parse_dockerfile(dockerfile and repository.read(dockerfile)).env)
     names += filter(is_signing_key, (*in_image, *_library_variables(read_dependencies(repository))))
-    names += ["DATABASE_URL"] * any(repository.search(r"\bdj_database_url\.config\(|\benv\.db(_url)?\((\)|default)"))
+    if any(repository.search(r"\bdj_database_url\.config\(|\benv\.db(_url)?\((\)|default)")):
+        names.append("DATABASE_URL")
     for _, match in repository.search(_DESTRUCTURING):
         names += re.findall(rf"(?:^|,)\s*{_NAME}", match[1])
     texts = [_OPTIONAL_BLOCK.sub("", text) for text in repository.sources.values()]

@@ -199,7 +199,8 @@ def _read_environment(draft: ServiceDraft, value: Any, context: ComposeContext) 
         may_be_omitted = context.has_dotenv or not is_secret(name, f"${{{source_variable}}}")
         if is_optional and may_be_omitted and text != f"${{{source_variable}}}":
             unset.append(name)
-            draft.unset_variables += [name] * (text is None)
+            if text is None:
+                draft.unset_variables.append(name)
             continue
         draft.env[name] = f"${{{name}}}" if text is None else text
         if is_optional:

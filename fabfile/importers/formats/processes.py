@@ -53,7 +53,9 @@ def _bind_to_all_interfaces(draft: ServiceDraft, argv: Sequence[str], key: str) 
     def replace_address(match: re.Match[str]) -> str:
         option, old = match[1], match[2]
         scheme = "tcp://" if "://" in old else ""
-        new = scheme + _ALL_INTERFACES + f":{_SOCKET_REPLACEMENT_PORT}" * bool(re.search(r"^unix:|\.sock", old))
+        new = scheme + _ALL_INTERFACES
+        if re.search(r"^unix:|\.sock", old):
+            new += f":{_SOCKET_REPLACEMENT_PORT}"
         draft.note_decision(key, f"changed {old} to {new}, because the load balancers connect from other hosts")
         return f"{option}{new}"
 
