@@ -84,10 +84,10 @@ def describe_application(
     Args:
         domain: The web service's domain. Without one, it serves every domain and address over HTTP.
         source: The value of `--from`.
-        questions: Asks what the files do not declare. None takes the defaults.
+        questions: Prompts for the settings that the files do not declare. If None, the defaults are used.
         workers: The number of workers in the cluster.
         can_back_up: Whether the cluster has or gets a backup repository.
-        is_backup_local: Whether that is only a size-limited one on the cluster's only server.
+        is_backup_local: Whether all backups go to a size-limited repository on the cluster's only server.
         capacity: The available workers, each with the memory that this application can use.
         has_standbys: Whether enough servers support standby volumes.
 
@@ -109,12 +109,16 @@ class _Detector:
     """One inspection of a project directory."""
 
     def __init__(self, repository: Repository, domain: str, workers: int, source: Source, questions: Questions) -> None:
-        self._repository, self._domain, self._workers, self._source = repository, domain, workers, source
+        self._repository = repository
+        self._domain = domain
+        self._workers = workers
+        self._source = source
         self._app = Application("", questions=questions)
 
     def review(self, can_back_up: bool, is_backup_local: bool) -> Application:
-        """Return what an existing services.yml still needs."""
-        app, repository, text = self._app, self._repository, self._repository.read(SERVICES_FILE)
+        """Check an existing services.yml, and return the secrets, ignore patterns and steps that it still needs."""
+        app, repository = self._app, self._repository
+        text = repository.read(SERVICES_FILE)
         app.found = SERVICES_FILE
         entries = as_mapping(as_mapping(parse_yaml(text, merges=True).value).get("services"))
         project = ProjectDraft([ServiceDraft(name, dict(as_mapping(keys))) for name, keys in entries.items()])
@@ -140,7 +144,7 @@ class _Detector:
     def describe(
         self, can_back_up: bool, is_backup_local: bool, capacity: Mapping[str, ClusterHost], has_standbys: bool
     ) -> Application:
-        """Return a new services.yml and what it needs."""
+        """Generate a new services.yml, and return it with the other files, secrets and steps that it needs."""
         app, repository = self._app, self._repository
         descriptions = list_files(repository, SourceKind.COMPOSE, SourceKind.DOCKERFILE)
         if self._source.kind is SourceKind.AUTOMATIC and len(descriptions) > 1 and app.questions.prompt:
@@ -172,7 +176,7 @@ class _Detector:
         return app
 
     def _best_source(self) -> str:
-        """Return what the automatic choice reads, or an empty string if it finds nothing."""
+        """Return the source that automatic detection would read, or an empty string if it finds none."""
         trial = _Detector(self._repository, self._domain, self._workers, Source(), Questions())
         with suppress(InputError):
             found = trial._detect()[0]
@@ -180,10 +184,10 @@ class _Detector:
         return self._find_compose_file()
 
     def _find_compose_file(self) -> str:
-        """Return the most likely Compose file, or an empty string.
+        """Return the Compose file that most likely describes production, or an empty string.
 
-        One with an unusual name or directory counts only if it builds the code or there is a Dockerfile. Otherwise it may
-        just show how to run the published image.
+        In a project with code but no Dockerfile, a file with a nonstandard name or directory counts only if it has a
+        `build` key. Otherwise the file may only be an example of how to run the published image.
         """
         repository = self._repository
         others = production_candidates(repository, SourceKind.COMPOSE)
@@ -193,8 +197,12 @@ class _Detector:
         return next(filter(repository.has, (*BASE_FILE_NAMES, *others)), "")
 
     def _report(self, notes: Sequence[ImportNote], project: ProjectDraft) -> None:
-        """Turn the conversion's required notes into steps, and name what it dropped. All notes are comments in the file."""
-        disabled, lost = {draft.name for draft in project.services if draft.is_disabled}, []
+        """Turn the conversion's required notes into steps, and add a note that lists the changed or dropped settings.
+
+        The full text of each note appears as a comment in services.yml.
+        """
+        disabled = {draft.name for draft in project.services if draft.is_disabled}
+        lost = []
         for note in (note for note in notes if note.service not in disabled):
             place = ".".join(filter(None, (note.service, note.key)))
             if note.is_required:
@@ -219,6 +227,10 @@ class _Detector:
         return source.path, complete_imported(repository, project, domain, app)
 
     def _detect(self) -> tuple[str, ProjectDraft]:
+        """Choose the source automatically, and return its name and its services.
+
+        The order of preference is a Compose file, Kamal's file, the code, a static site, and the example service.
+        """
         repository = self._repository
         compose = self._find_compose_file()
         if compose and (others := read_development_services(repository, compose)):
@@ -265,6 +277,7 @@ class _Detector:
         )
 
     def _summarize(self, project: ProjectDraft) -> None:
+        """Record the application's domains, and add the notes and steps for unset variables and public access."""
         app, repository = self._app, self._repository
         if unset := [name for name in list_required_variables(project) if not repository.lookup(name)]:
             app.steps.append(f"Set {', '.join(unset)} in {DOTENV_FILE}")
@@ -289,7 +302,9 @@ class _Detector:
             app.steps += self._steps_before_going_public(project.services)
 
     def _steps_before_going_public(self, services: Sequence[ServiceDraft]) -> list[str]:
-        app, repository, steps = self._app, self._repository, list[str]()
+        """Return the steps that fix settings that are unsuitable for a public site, such as a debug mode."""
+        app, repository = self._app, self._repository
+        steps: list[str] = []
         texts = {**repository.sources, **{name: repository.read(name) for name in ("Dockerfile", "Procfile")}, **app.files}
         texts[SERVICES_FILE] = "\n".join(f"{draft.keys} {draft.env}" for draft in services)
         if DJANGO_SETTINGS in texts:

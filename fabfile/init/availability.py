@@ -22,7 +22,7 @@ def manual_domains(cluster: Cluster, domains: Sequence[str]) -> list[str]:
 
 
 def cluster_points(cluster: Cluster, domains: Sequence[str]) -> Iterator[SinglePoint]:
-    """Yield those of the hosts' roles, and of the way in which clients find the load balancers."""
+    """Yield the single points of failure in the host roles, and in how clients find the load balancers."""
     for role, needed in _REDUNDANT_COUNTS.items():
         if 0 < len(hosts := cluster.hosts_with_role(role)) < needed:
             names = ", ".join(host.name for host in hosts)
@@ -39,13 +39,11 @@ def cluster_points(cluster: Cluster, domains: Sequence[str]) -> Iterator[SingleP
 
 
 def service_points(services: Services, reasons: Mapping[str, str]) -> Iterator[SinglePoint]:
-    """Yield those of the services. `reasons` is `Application.single_reasons`."""
+    """Yield the single points of failure among the services. `reasons` is `Application.single_reasons`."""
     backends = {name for service in services if service.all_routes for name in service.depends_on}
     for service in (service for service in services if not service.replicas.is_zero):
-        name, paths = (
-            service.short_name,
-            [mount.target for mount in service.volumes if writes_data(mount) and not mount.shared],
-        )
+        name = service.short_name
+        paths = [mount.target for mount in service.volumes if writes_data(mount) and not mount.shared]
         is_built_server = service.image_build and (service.port or not service.command)
         is_web = service.all_routes or is_built_server or service.name in backends
         is_single = service.replicas.min == 1 and not service.replicas.all

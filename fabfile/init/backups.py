@@ -18,7 +18,7 @@ from .model import Application
 from .repository import Repository
 from .storage import DATA_DIRECTORY, UPLOAD_PATH, find_sqlite_files
 
-LOCAL_KEEP = "3d"  # covers a weekend; every hourly dump in that time can take its full size
+LOCAL_KEEP = "3d"  # covers a weekend; not longer, because each hourly dump can take its full size in the repository
 _DATABASE_SETTING = re.compile(r"(?i)(?<![a-z])(db|database|sqlite)(?![a-z])")
 _REDIS_COMMENT = "not backed up; set backup: {every: 1d, keep: 14d} on the volume (a short stop), or false for a cache"
 
@@ -31,7 +31,7 @@ def is_upload_volume(volume: str, services: Services, repository: Repository, ap
         is_media_root = mount.target == DATA_DIRECTORY and DJANGO_SETTINGS in app.files
         if database_data_directory(service.image or "") or not (is_media_root or UPLOAD_PATH.search(mount.target)):
             return False
-        # A path can be relative, so the directory's name is enough.
+        # A database path can be relative, so compare only the last component of the mount target.
         if any(posixpath.basename(mount.target) in re.split(r"[^\w.-]", p) for p in _database_paths(service, repository)):
             return False
     return True
@@ -52,18 +52,24 @@ def _database_paths(service: Service, repository: Repository) -> Iterator[str]:
 def schedule_backups(
     repository: Repository, project: ProjectDraft, app: Application, *, can_back_up: bool, is_local: bool
 ) -> None:
-    """Set `backup` once on each volume that can have it, and note the stops and the volumes that remain unprotected.
+    """Set a `backup` policy on one mount of each named volume that can be backed up.
 
-    A repository that `is_local` is on the only server. Its limited space is reserved for PostgreSQL.
+    Notes in `app` list the services that a backup stops, and the volumes that get no backup.
+
+    Args:
+        can_back_up: Whether the cluster has a backup repository.
+        is_local: Whether that repository is on the cluster's only server. Its limited space is reserved for PostgreSQL.
     """
-    services, drafts = repository.parse(project), {draft.name: draft for draft in project.services}
+    services = repository.parse(project)
+    drafts = {draft.name: draft for draft in project.services}
     enabled = [service for service in services if not service.replicas.is_zero]
     unprotected, stopped = [], []
     for volume in dict.fromkeys(mount.source for service in enabled for mount in service.volumes if mount.is_named):
         users = [service for service in enabled if any(mount.source == volume for mount in service.volumes)]
         owner = min(users, key=lambda service: database_of_image(service.image or "") is None)
         n, mount = next((n, mount) for n, mount in enumerate(owner.volumes) if mount.source == volume)
-        draft, database = drafts[owner.name], database_of_image(owner.image or "")
+        draft = drafts[owner.name]
+        database = database_of_image(owner.image or "")
         if not can_back_up or mount.shared or owner.replicas.all or (is_local and database is not POSTGRES):
             unprotected.append(volume)
             continue
@@ -77,7 +83,7 @@ def schedule_backups(
             continue
         policy: dict[str, object] = {"every": "1h", "keep": LOCAL_KEEP if is_local else "14d"}
         if has_snapshots and not services.dump_service(volume):
-            policy["every"] = "10m"  # it stops nothing, and keeps uploads close in time to their rows
+            policy["every"] = "10m"  # snapshots stop no service, and keep uploads nearly in step with the database
         elif is_upload_volume(volume, services, repository, app):
             policy["live"] = True
         elif not services.dump_service(volume):

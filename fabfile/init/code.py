@@ -1,4 +1,4 @@
-"""Write the services for code that has no description of its deployment, or only a Dockerfile or a Procfile."""
+"""Generate the services for a project that has only code, a Dockerfile or a Procfile."""
 
 from __future__ import annotations
 
@@ -27,14 +27,15 @@ from .repository import Repository
 from .sources import FRAMEWORK, Source, SourceKind, production_candidates
 from .stacks import Recipe, Stack
 
-DJANGO_SETTINGS, RAILS_MASTER_KEY = "nexus_settings.py", "config/master.key"
+DJANGO_SETTINGS = "nexus_settings.py"
+RAILS_MASTER_KEY = "config/master.key"
 OTHER_MANIFESTS = ("Gemfile", "Cargo.toml", "composer.json", "pom.xml", "build.gradle", "build.gradle.kts", "mix.exs")
 _DEFAULT_PORT = 8080
 _GENERATED_NAMES = ("Dockerfile", "Dockerfile.production", "Dockerfile.nexus")
 _SERVER_CODE = r"""^(from|import) (flask|fastapi|django)\b|<\?php|(require\(|from )["']express["']"""
 _QUEUES = ("redis", "valkey", "rabbitmq")
-_QUEUE_WORKER = re.compile(r"\b(celery|rq)\b.* worker\b|\bsidekiq\b")  # without a queue, it retries forever
-_BACKGROUND_PROCESS = re.compile(r"worker|celery|sidekiq|huey|jobs|consumer|scheduler|beat|clock")  # by its name
+_QUEUE_WORKER = re.compile(r"\b(celery|rq)\b.* worker\b|\bsidekiq\b")  # these retry forever without a queue
+_BACKGROUND_PROCESS = re.compile(r"worker|celery|sidekiq|huey|jobs|consumer|scheduler|beat|clock")  # process names
 _KEEPS_CLIENTS_IN_MEMORY = frozenset(("express-session", "socket.io", "flask-socketio"))
 
 
@@ -49,8 +50,9 @@ class CodeReader:
 
     Attributes:
         workers: The number of workers in the cluster.
-        development: The services of a Compose file that does not have the application itself.
-        is_compose_unused: Whether that file also runs the application, but for development. So may the Dockerfile.
+        development: The supporting services from the project's Compose file, such as databases.
+        is_compose_unused: Whether the Compose file runs the application only in development mode. The Dockerfile may then
+            be for development too.
     """
 
     repository: Repository
@@ -66,25 +68,31 @@ class CodeReader:
         return {SourceKind.AUTOMATIC: "Procfile", SourceKind.PROCFILE: self.source.path}.get(self.source.kind, "")
 
     def read(self) -> tuple[str, ProjectDraft] | None:
-        """Return what was found and its services, or None if there is no code to run.
+        """Inspect the code, and return the value for `Application.found` and the services.
+
+        Returns None if there is no code to run.
 
         Raises:
             InputError: The code needs a Dockerfile.
         """
-        repository, dependencies = self.repository, read_dependencies(self.repository)
+        repository = self.repository
+        dependencies = read_dependencies(repository)
         stack = stacks.find_framework(repository, dependencies)
         if self.source.kind is SourceKind.FRAMEWORK or not any(
             map(repository.has, ("Dockerfile", "Procfile", self.source.path))
         ):
             site = sites.find_hugo_site(repository, self.domain, self.app) or sites.find_exported_site(repository, self.app)
-            if site := site or (None if stack else sites.find_bundled_site(repository, dependencies, self.app)):
+            if not site and not stack:
+                site = sites.find_bundled_site(repository, dependencies, self.app)
+            if site:
                 return site[0], ProjectDraft([ServiceDraft("web", {**site[1], "domain": self.domain})])
         if not (stack or any(map(repository.has, OTHER_MANIFESTS))):
             stack = next((stack for stack in stacks.LANGUAGES if stack.matches(repository, dependencies)), None)
         recipe = stack.inspect(repository, dependencies) if stack else Recipe()
         dockerfile = self._find_dockerfile()
         text = repository.read(dockerfile) if dockerfile else stacks.GENERATED_HEADER
-        is_generated, stage = text.startswith(stacks.GENERATED_HEADER), parse_dockerfile(text)
+        is_generated = text.startswith(stacks.GENERATED_HEADER)
+        stage = parse_dockerfile(text)
         # A Go project's Procfile names a binary that only a buildpack creates.
         has_procfile = self.source.kind is SourceKind.PROCFILE or (
             repository.has(self._procfile_name) and not stage.command and not (is_generated and stack is stacks.GO)
@@ -108,7 +116,10 @@ class CodeReader:
         return found, self._for_production(code, recipe, self._web_service(code, recipe))
 
     def _without_image(self, stack: Stack | None) -> tuple[str, ProjectDraft] | None:
-        """Refuse server code, so that its templates and sources do not become a static site."""
+        """Handle code for which no image can be built: return the Procfile's services, or None.
+
+        Raises InputError for any other server code, so that its templates and sources are not published as a static site.
+        """
         if manifest := next(filter(self.repository.has, OTHER_MANIFESTS), ""):
             require_dockerfile(f"{manifest}: init cannot build this kind of project")
         if self.repository.has(self._procfile_name) and stack is None:
@@ -137,11 +148,13 @@ class CodeReader:
         return not has_command or runs_development_server(self.repository, ServiceDraft("web", {"build": "."}))
 
     def _build_key(self, code: Code) -> str | dict[str, str]:
-        """Return `build`. A Dockerfile is built in its own directory if the manifests are there."""
-        parent, manifests = (
-            code.dockerfile.rpartition("/")[0],
-            (*PYTHON_MANIFESTS, *OTHER_MANIFESTS, "package.json", "go.mod"),
-        )
+        """Return the value of the `build` key.
+
+        The build context is the Dockerfile's own directory if that directory has a package manifest and no stack was
+        detected at the top. Otherwise it is the project directory.
+        """
+        parent = code.dockerfile.rpartition("/")[0]
+        manifests = (*PYTHON_MANIFESTS, *OTHER_MANIFESTS, "package.json", "go.mod")
         if parent and not code.stack and any(self.repository.has(f"{parent}/{name}") for name in manifests):
             name = code.dockerfile.rpartition("/")[2]
             return parent if name == "Dockerfile" else {"context": parent, "dockerfile": name}
@@ -164,7 +177,8 @@ class CodeReader:
         """Add the Procfile's release command, workers and schedulers. Any other process may be only for development."""
         skipped = re.findall(r"(?m)^(?!web:)([\w-]+):", self.repository.read(self._procfile_name))
         has_only_server = code.is_generated and code.stack is stacks.GO
-        for process in () if has_only_server else self._procfile(code).services:
+        processes = [] if has_only_server else self._procfile(code).services
+        for process in processes:
             if (release := process.keys.pop("release", None)) and not production.ignores_arguments(code):
                 project.services[0].keys["release"] = release
                 skipped = [name for name in skipped if name != "release"]
@@ -192,7 +206,8 @@ class CodeReader:
             if code:
                 del draft.keys["source"]
                 draft.keys |= {"build": self._build_key(code), "args": draft.keys.pop("command")}
-                draft.keys |= {"entrypoint": ["env"]} if production.ignores_arguments(code) else {}
+                if production.ignores_arguments(code):
+                    draft.keys["entrypoint"] = ["env"]
             if draft.name == "web":
                 draft.keys["domain"] = self.domain
                 draft.notes = [note for note in draft.notes if note.key != "domain"]
@@ -215,7 +230,7 @@ class CodeReader:
             if draft.is_database or (draft.new_volumes and not (draft.builds_image or is_console(draft))):
                 draft.keys.pop("depends_on", None)
                 databases.append(draft)
-                url = re.compile(rf"\w+://{re.escape(draft.name)}(:\d+)?(/.*)?")  # a login may get another password
+                url = re.compile(rf"\w+://{re.escape(draft.name)}(:\d+)?(/.*)?")  # no credentials: they may change
                 addresses = {name: value for name, value in self.development.development_env.items() if url.fullmatch(value)}
                 if addresses and draft.image_name in _QUEUES:
                     settings.env |= addresses
@@ -236,8 +251,8 @@ class CodeReader:
         production.ask_for_volumes(code, settings, self.app, "web", is_declared=bool(declared))
         _apply(settings, project, databases)
         has_queue = any(draft.image_name in _QUEUES for draft in databases)
-        for draft in () if has_queue else project.services:
-            if _QUEUE_WORKER.search(" ".join(as_list(draft.keys.get("args")))):
+        for draft in project.services:
+            if not has_queue and _QUEUE_WORKER.search(" ".join(as_list(draft.keys.get("args")))):
                 self.app.steps.append(
                     f"Add a queue for {draft.name} to {SERVICES_FILE}, and give the application its address"
                 )
@@ -261,20 +276,21 @@ class CodeReader:
     def _generate_files(
         self, dockerfile: str, stack: Stack, recipe: Recipe, settings: Settings, project: ProjectDraft
     ) -> None:
+        """Add the Dockerfile, and for Django the settings module, to `app.files`. Existing files are not replaced."""
         values = {
             name: re.sub(r"\$\{\w+\}", "build", value) for name, value in settings.env.items() if name not in stack.env
         }
         stand_ins = [*settings.secrets, *settings.unset]
-        if stack.template == "node" and recipe.build:  # it can use their values, and compile them into the pages
+        # A Node.js build can compile variables into the pages, so it needs their real values instead of placeholders.
+        if stack.template == "node" and recipe.build:
             own = [name for name, secret in settings.secrets.items() if secret not in self.app.random_secrets]
             stand_ins = [name for name in settings.secrets if name not in own]
             recipe = replace(recipe, build_secrets=own, build_arguments=settings.unset)
-            for draft in project.services if own else ():
-                build = draft.keys["build"]
-                draft.keys["build"] = {
-                    **({"context": build} if isinstance(build, str) else build),
-                    "secrets": {n: n for n in own},
-                }
+            if own:
+                for draft in project.services:
+                    build = draft.keys["build"]
+                    long_form = {"context": build} if isinstance(build, str) else build
+                    draft.keys["build"] = {**long_form, "secrets": {n: n for n in own}}
         values |= dict.fromkeys(stand_ins, "build")
         variables = "".join(
             f"{name}='{value}' " for name, value in values.items() if re.fullmatch(r"[\w./:@*,+?=-]+", value)
@@ -287,6 +303,7 @@ class CodeReader:
 
 
 def _apply(settings: Settings, project: ProjectDraft, databases: list[ServiceDraft]) -> None:
+    """Add the variables, secrets, volumes and database dependencies to every service in `project`."""
     for draft in project.services:
         draft.env |= settings.env
         keys = {"secrets": dict(settings.secrets), "depends_on": [database.name for database in databases]}

@@ -30,7 +30,7 @@ from .packages import package_scripts, read_dependencies
 from .repository import Repository
 
 _WEB_NAMES = ("nginx", "proxy", "frontend", "web", "app")  # the outermost layer first
-_FASTCGI_PORT = 9000  # it executes code for any client
+_FASTCGI_PORT = 9000  # a FastCGI server executes code for any client that can connect
 _OTHER_FILE = re.compile(r"(docker-)?compose[.-](.+)\.ya?ml")
 _PRODUCTION_NAMES = ("prod", "production", "deploy")
 _EXAMPLE_SUFFIXES = ("example", "sample", "template", "dist")
@@ -51,7 +51,10 @@ _RELOAD_OPTION = re.compile(r" --reload(?![\w-])")
 
 
 def _read_files(repository: Repository, names: list[str]) -> ProjectDraft:
-    """A file in a subdirectory is included, which makes its paths relative to the project."""
+    """Read and merge Compose files.
+
+    Files in a subdirectory are read through `include`, which makes the paths in them relative to the project directory.
+    """
     files = {name: repository.read(name) for name in names}
     if "/" in names[0]:
         files = {"include.yml": json.dumps({"include": [{"path": names}]})}
@@ -59,17 +62,21 @@ def _read_files(repository: Repository, names: list[str]) -> ProjectDraft:
 
 
 def _development_servers(repository: Repository, project: ProjectDraft) -> tuple[list[ServiceDraft], bool]:
-    """Return the servers that run the project's code for development, and whether another one runs it in production."""
+    """Return the services that serve the project's code in development mode, and whether a production server exists."""
     served = [draft for draft in project.services if draft.exposed_ports]
     built = [draft for draft in served if (paths := build_paths(draft)) and paths[0] == "."]
     servers = [draft for draft in built if _is_for_development(repository, draft)]
     others = [d for d in served if d not in servers and (d in built or d.name in ("web", "app"))]
-    # One that mounts the code too may be a tool, such as a queue's monitor.
+    # Another server that also mounts the code may be a tool, such as a queue monitor. It counts only if it ranks higher.
     return servers, any(not d.code_mounts or all(_web_rank(d) < _web_rank(s) for s in servers) for d in others)
 
 
 def read_development_services(repository: Repository, name: str) -> ProjectDraft | None:
-    """Return the services of a Compose file that runs the project's own code only for development, without that one."""
+    """Return the other services of a development-only Compose file, without its first development server.
+
+    Returns None if the file has no development server, also has a production server, or has a production variant such as
+    compose.prod.yml.
+    """
     if name in BASE_FILE_NAMES and _choose_files(repository, name, Application("")) != [name]:
         return None
     project = _read_files(repository, [name])
@@ -124,7 +131,10 @@ def _drop_development_tools(repository: Repository, project: ProjectDraft, app: 
 def _build_checkout(
     repository: Repository, project: ProjectDraft, name: str, app: Application, *, keeps_images: bool
 ) -> None:
-    """Replace the project's own published image with its Dockerfile. Otherwise no change to the code would be deployed."""
+    """Build the project's Dockerfile instead of pulling the project's own published image.
+
+    With the published image, local changes to the code would never be deployed. If the image is kept, a note says so.
+    """
     text = repository.read("Dockerfile")
     stage = parse_dockerfile(text)
     own = [d for d in project.services if "/" in str(d.keys.get("image")) and not (d.is_database or is_console(d))]
@@ -158,7 +168,7 @@ def runs_development_server(repository: Repository, draft: ServiceDraft) -> bool
 
 
 def _remove_reload_option(draft: ServiceDraft) -> None:
-    """Without it, Uvicorn and Gunicorn are production servers."""
+    """Remove `--reload` from a Uvicorn or Gunicorn command, which makes the command suitable for production."""
     args = draft.keys.get("args", "")
     if re.search("uvicorn|gunicorn", str(args)):
         is_text = isinstance(args, str)
@@ -171,9 +181,14 @@ def read_compose_project(
 ) -> ProjectDraft:
     """Read a Compose file with its production override, and give the domain to the web service.
 
-    A file that the operator has chosen (`is_chosen`) gets no override. Unless `keeps_images` is set, the project's own
-    published image is built from its Dockerfile.
-    Notes and steps are added to `app`. Raises InputError if a file is invalid, or if an environment file is missing.
+    Notes and steps are added to `app`.
+
+    Args:
+        is_chosen: Whether the operator selected this file. If so, no production override is read.
+        keeps_images: Whether to keep the project's own published image instead of building its Dockerfile.
+
+    Raises:
+        InputError: A file is invalid, or an environment file is missing.
     """
     names = [name] if is_chosen or name not in BASE_FILE_NAMES else _choose_files(repository, name, app)
     project = _read_files(repository, names)
@@ -246,8 +261,12 @@ def _choose_files(repository: Repository, base: str, app: Application) -> list[s
 
 
 def _require_env_files(repository: Repository, project: ProjectDraft) -> None:
-    """Raise InputError if an environment file is missing. Its passwords can become secrets only while it is converted."""
-    enabled = [draft for draft in project.services if not draft.is_disabled]  # none if that file selects the profiles
+    """Raise InputError if an environment file is missing.
+
+    The file must exist now, because only the conversion can turn the passwords in it into secrets.
+    """
+    # If the missing file selects the Compose profiles, all services may be disabled. Then check them all.
+    enabled = [draft for draft in project.services if not draft.is_disabled]
     missing = dict.fromkeys(name for draft in enabled or project.services for name in draft.missing_env_files)
     problems = []
     for name in missing:
@@ -261,7 +280,10 @@ def _require_env_files(repository: Repository, project: ProjectDraft) -> None:
 
 
 def _is_local_tool(repository: Repository, draft: ServiceDraft, project: ProjectDraft) -> bool:
-    """Return whether a service has only private names, and is not clearly the application. It must not become public."""
+    """Return whether a service has only private domain names and is not clearly the application.
+
+    Such a service is probably a local tool, which must not become public.
+    """
     if not all(map(looks_private, repository.domains_of(draft.keys))):
         return False
     others = [other for other in project.services if other is not draft and not other.is_database]
@@ -274,7 +296,14 @@ def _is_local_tool(repository: Repository, draft: ServiceDraft, project: Project
 def replace_domain(
     repository: Repository, project: ProjectDraft, routed: list[ServiceDraft], domain: str, app: Application
 ) -> None:
-    """Replace the main domain of a proxy's configuration if --domain names another, or if it works only locally."""
+    """Replace the main domain of the routed services with `domain`.
+
+    Nothing changes if a service already has `domain`. Without `--domain`, the main domain is replaced only if all domains
+    end in `localhost`.
+
+    Args:
+        routed: The services that already have a `domain` key, for example from proxy labels.
+    """
     names = [name for draft in routed for name in repository.domains_of(draft.keys)]
     if domain in names or (domain == ANY_DOMAIN and not all(n.endswith("localhost") for n in names)):
         return
@@ -292,7 +321,10 @@ def replace_domain(
 
 
 def _replace_host(repository: Repository, draft: ServiceDraft, old: str, new: str, app: Application) -> None:
-    """Replace a host in web URLs. Otherwise the owner of the old name could supply the application's scripts."""
+    """Replace the host name `old` with `new` in the URLs of a service's variables and build arguments.
+
+    Otherwise the application could load scripts from the old domain, which someone else may own.
+    """
     host = rf"(?<![\w.-]){re.escape(old)}(?![\w.@-])"
     for name, text, changed in draft.variables_and_build_args():
         value = try_interpolate(text, repository.lookup)
@@ -316,7 +348,7 @@ def _set_variable(draft: ServiceDraft, variable: str, value: str) -> None:
 
 
 def _web_rank(draft: ServiceDraft) -> tuple[int, bool]:
-    """Sort the application before tools such as a database's web interface."""
+    """Return a sort key that puts the application before tools such as a database's web interface."""
     return (*_WEB_NAMES, draft.name).index(draft.name), not draft.builds_image
 
 

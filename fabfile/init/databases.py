@@ -1,4 +1,4 @@
-"""Add the database servers that an application uses, and connect it to them."""
+"""Add the database servers that an application uses, and set the variables with which it connects."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ _MYSQL_ROOT = "MYSQL_PWD=$$MYSQL_ROOT_PASSWORD"
 # The password is passed as a file, because every user of the host can read a command's arguments.
 _MONGO_LOGIN = f"""-u {_ACCOUNT} --config <(echo "password: '$$MONGO_INITDB_ROOT_PASSWORD'")"""
 _ONE_DATABASE = f"saves only the database {_ACCOUNT}, without other users or their grants"
-# Redis has no client command that loads a dump. The rewrite then stores the loaded data in its append-only file.
+# Redis has no regular command that loads a dump, so the script uses DEBUG RELOAD. BGREWRITEAOF then stores the loaded
+# data in the append-only file.
 _REDIS_RESTORE = """\
 cat >/data/dump.rdb
 redis-cli -e debug reload nosave
@@ -34,10 +35,10 @@ class Database:
 
     Attributes:
         images: A pattern for the names of compatible images.
-        drivers: The dependencies that show its use, each with the suffix of SQLAlchemy's URL scheme for it.
+        drivers: The client packages, each with its suffix in SQLAlchemy's URL scheme, such as `+asyncpg`.
         password: The name of the secret with which the application logs in.
-        prefixes: A pattern for the start of the variables that describe a connection.
-        dump_limit: What its `backup` command does not guarantee.
+        prefixes: A pattern for the prefixes of the variables that describe a connection.
+        dump_limit: The limitations of the `backup` command, as the end of a sentence.
     """
 
     name: str
@@ -132,7 +133,7 @@ MONGODB = Database(
     drivers=dict.fromkeys(("mongodb", "mongoose", "pymongo", "motor", "mongoid", "go.mongodb.org/mongo-driver"), ""),
     password="MONGO_PASSWORD",  # noqa: S106
     prefixes="MONGO(DB)?_",
-    keys={  # the default check suits it: the temporary server of the first start listens only on the loopback address
+    keys={  # the default check works: during initialization, the temporary server listens only on loopback
         "secrets": {"MONGO_INITDB_ROOT_PASSWORD": "MONGO_PASSWORD"},
         "backup": ["bash", "-c", f"mongodump {_MONGO_LOGIN} --archive"],
         "restore": ["bash", "-c", f"mongorestore {_MONGO_LOGIN} --archive --drop --stopOnError --nsExclude 'admin.*'"],
@@ -150,16 +151,19 @@ def database_of_image(image: str) -> Database | None:
 
 
 def connect(database: Database, variables: Variables, dependencies: frozenset[str], settings: Settings) -> bool:
-    """Set the variables through which the application finds the database. Returns False if it is not known to read any."""
-    password, prefix = f"${{{database.password}}}", f"(PROD_|PRODUCTION_)?({database.prefixes})"
-    urls, hosts = (
-        variables.matching(f"{prefix}(URL|URI|DSN|PRISMA_URL|URL_NON_POOLING)"),
-        variables.matching(f"{prefix}(HOST|HOSTNAME|SERVER)"),
-    )
+    """Set the variables in `settings` through which the application finds the database.
+
+    Returns False if the application is not known to read a variable for the URL or the host.
+    """
+    password = f"${{{database.password}}}"
+    prefix = f"(PROD_|PRODUCTION_)?({database.prefixes})"
+    urls = variables.matching(f"{prefix}(URL|URI|DSN|PRISMA_URL|URL_NON_POOLING)")
+    hosts = variables.matching(f"{prefix}(HOST|HOSTNAME|SERVER)")
     if database is REDIS:
         url = f"redis://:{password}@{database.service}:{database.port}/0"
-    elif database is MONGODB:  # its user is in the database `admin`, which only a URL can say
-        url, hosts = f"mongodb://{_ACCOUNT}:{password}@{database.service}:{database.port}/{_ACCOUNT}?authSource=admin", []
+    elif database is MONGODB:  # its user is in the database `admin`, which only a URL can specify
+        url = f"mongodb://{_ACCOUNT}:{password}@{database.service}:{database.port}/{_ACCOUNT}?authSource=admin"
+        hosts = []
     elif "go-sql-driver/mysql" in dependencies and database is MYSQL:
         url = f"{_ACCOUNT}:{password}@tcp({database.service}:{database.port})/{_ACCOUNT}?parseTime=true"
     else:
@@ -187,7 +191,10 @@ def _scheme(database: Database, dependencies: frozenset[str]) -> str:
 
 
 def service_for(database: Database, image: str) -> ServiceDraft:
-    """Return the database's service. `image` is one that the project names, or empty."""
+    """Return the service that runs the database.
+
+    `image` is the image that the project uses in development, or an empty string. It is used only for PostgreSQL.
+    """
     # The commands suit every PostgreSQL image, but not MariaDB, Valkey or an old Redis.
     image = image if image and database is POSTGRES else database.image
     volume = f"{database.service}-data:{database_data_directory(image)}"

@@ -1,4 +1,4 @@
-"""Create project files without overwriting any, and undo the changes if one fails."""
+"""Create project files without overwriting any, and undo all changes if a write fails."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from .model import FileChange
 
 
 def plan_ignore_files(directory: Path, patterns: Mapping[str, Sequence[str]]) -> tuple[list[FileChange], list[str]]:
-    """Return the changes that add the missing patterns to each ignore file, and manual steps for links and the like."""
+    """Plan the changes that add the missing patterns to each ignore file.
+
+    Returns the changes, and a manual step for each ignore file that is not a regular file, such as a symbolic link.
+    """
     changes, steps = [], []
     for name, required in patterns.items():
         path = directory / name
@@ -42,7 +45,7 @@ def _is_in_effect(file_name: str, text: str, pattern: str) -> bool:
 
 @contextmanager
 def writing(directory: Path, changes: Sequence[FileChange]) -> Iterator[None]:
-    """Apply the changes, and undo them all if one of them or the block fails.
+    """Apply the changes, and undo them all if a change or the body of the `with` statement fails.
 
     Raises:
         RefusedError: A file to create exists, even as a broken symbolic link.
@@ -65,7 +68,7 @@ def _write(directory: Path, change: FileChange, undo: ExitStack) -> None:
     if path.parent != directory:
         path.parent.mkdir()
         undo.callback(path.parent.rmdir)
-    # The kernel does the checks, so a file or link that appeared during the prompt is safe too.
+    # With these flags the kernel does the checks, which also protects a file or link that appeared during the prompt.
     flags = os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK if change.append else os.O_CREAT | os.O_EXCL
     with open(os.open(path, os.O_WRONLY | flags, 0o666), "wb") as file:
         if change.append:

@@ -1,4 +1,4 @@
-"""Keep the state, secrets, development data and local packages out of the services that contain the whole directory."""
+"""Exclude state, secrets, development data and installed packages from source uploads and image builds."""
 
 from __future__ import annotations
 
@@ -23,13 +23,12 @@ PACKAGES = (".venv", "venv", "node_modules")
 _PROJECT_FILES = ("hosts.yml", SERVICES_FILE)  # editing them must not create a new version of the application
 _ENV_FILES = (DOTENV_FILE, ".env.local")
 _PRIVATE_IF_PRESENT = ("config/master.key", ".kamal", "db.sqlite3")
-_PRIVATE_NAME = re.compile(
-    r"(docker-)?compose([.-].+)?\.ya?ml|\.env\.(dev|prod|stag)\w*(\.local)?"
-)  # they can have passwords
+# Compose files and environment files can contain passwords.
+_PRIVATE_NAME = re.compile(r"(docker-)?compose([.-].+)?\.ya?ml|\.env\.(dev|prod|stag)\w*(\.local)?")
 
 
 def exclude_private_files(repository: Repository, project: ProjectDraft, app: Application) -> None:
-    """Fill in `app.ignore`."""
+    """Add patterns to `app.ignore` if a service uses the whole project directory as its source or build context."""
     if any(posixpath.normpath(str(draft.keys.get("source"))) == "." for draft in project.services):
         app.ignore[".nexusignore"] = (*(f"/{name}" for name in _PROJECT_FILES), *_ENV_FILES, *PACKAGES)
     if dockerfiles := [paths[1] for paths in map(build_paths, project.services) if paths and paths[0] == "."]:
@@ -51,7 +50,7 @@ def exclude_private_files(repository: Repository, project: ProjectDraft, app: Ap
 def _exclude_from_images(
     repository: Repository, dockerfiles: Sequence[str], private: Sequence[str], app: Application
 ) -> None:
-    """Exclude the private paths from the build context, except those that a COPY or a `!` pattern names."""
+    """Exclude the private paths from the build context, unless a COPY instruction or a `!` pattern names them."""
     specific = [name for file in dockerfiles if repository.has(name := posixpath.normpath(f"{file}.dockerignore"))]
     ignore_files = [".dockerignore", *(name for name in specific if "/" not in name)]
     app.steps += [f"Add .nexus and .env to {name}, which replaces .dockerignore" for name in specific if "/" in name]
@@ -61,7 +60,8 @@ def _exclude_from_images(
             named += re.findall(r"(?m)^!(\S+)", repository.read(file))
     needed = {name for name in (*private, *PACKAGES) if any(Path(p.lstrip("/")).is_relative_to(name) for p in named)}
     for file in ignore_files:
-        has_decided = file in repository.names and "Dockerfile" not in app.files  # on the packages
+        # A project with its own Dockerfile and ignore file has already decided whether to copy the installed packages.
+        has_decided = file in repository.names and "Dockerfile" not in app.files
         optional = private if has_decided else [*private, *PACKAGES]
         app.ignore[file] = (".nexus", *_PROJECT_FILES, *(name for name in optional if name not in needed))
     app.notes += [

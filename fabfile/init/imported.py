@@ -50,7 +50,10 @@ def read_kamal_project(repository: Repository, domain: str, app: Application) ->
 
 
 def complete_imported(top: Repository, project: ProjectDraft, domain: str, app: Application) -> ProjectDraft:
-    """Add what the code of an imported project needs behind a load balancer, and volumes for its files."""
+    """Add the release commands, volumes and variables that an imported project's code needs in production.
+
+    `project` is changed in place and returned. `top` is the project directory, which contains the build contexts.
+    """
     inspected = set()  # services that share a build need one migration
     for draft in sorted(project.services, key=lambda draft: not _is_served(draft)):
         if not (paths := build_paths(draft)):
@@ -60,7 +63,8 @@ def complete_imported(top: Repository, project: ProjectDraft, domain: str, app: 
             repository = Repository(top.directory / paths[0], {})
             stage = read_stage(draft.keys["build"], top.files)
             code = Code(repository=repository, dependencies=frozenset(), stack=None, dockerfile=paths[1], stage=stage)
-            if is_first := paths not in inspected and not draft.is_disabled and "schedule" not in draft.keys:
+            is_first = paths not in inspected and not draft.is_disabled and "schedule" not in draft.keys
+            if is_first:
                 inspected.add(paths)
                 _complete_release(code, draft, project, app)
             if is_first or _is_served(draft):
@@ -112,7 +116,8 @@ def _share_volumes(web: ServiceDraft, worker: ServiceDraft, app: Application, *,
     """Mount the web service's data volumes in a background service of the same build.
 
     Args:
-        added: The paths of the volumes that `init` gave to `web`. If the worker cannot get one of them, that is a step.
+        added: The paths of the volumes that `init` added to `web`. If the worker cannot mount a volume, the operator gets
+            a step.
     """
     missed = []
     for mount, path in zip(web.keys.get("volumes", ()), web.volume_targets, strict=True):
@@ -134,17 +139,22 @@ def _is_served(draft: ServiceDraft) -> bool:
 
 
 def _allow_domain(draft: ServiceDraft, domain: str) -> None:
-    """Replace a list of host names that only suits development, with which Django rejects every visitor."""
+    """Add the domain to an ALLOWED_HOSTS variable that has only local names. Django would reject every visitor."""
     for name, value in draft.variables.items():
         if name.endswith("ALLOWED_HOSTS") and _ONLY_LOCAL_HOSTS.fullmatch(value):
-            # A check may need the local names. Only a list shows which separator the code expects.
+            # Keep the local names, which a health check may need. A single name is replaced instead, because it does not
+            # show which separator the code expects.
             separator = next((character for character in ", " if character in value), "")
             draft.env[name] = f"{value}{separator}{domain}" if separator else domain
 
 
 def _replace_local_urls(repository: Repository, draft: ServiceDraft, domain: str, ports: list[int | None]) -> None:
-    """Replace the URL that the site had at one of these ports on the developer's machine. Other local URLs get a step."""
-    own_url, others = rf"https?://(?:localhost|127\.0\.0\.1)(?::(?:{'|'.join(map(str, ports))}))?(/[\w/-]*)?", []
+    """Replace the site's own localhost URL with its public URL in a service's variables and build arguments.
+
+    `ports` has the host ports that the site used in development. For other local or example URLs, the operator gets a step.
+    """
+    own_url = rf"https?://(?:localhost|127\.0\.0\.1)(?::(?:{'|'.join(map(str, ports))}))?(/[\w/-]*)?"
+    others = []
     for name, text, changed in draft.variables_and_build_args():
         value = try_interpolate(text, repository.lookup)
         if (local := re.fullmatch(own_url, value)) and (address := own_address(name, local[0], domain)):
@@ -156,7 +166,10 @@ def _replace_local_urls(repository: Repository, draft: ServiceDraft, domain: str
 
 
 def _complete_variables(code: Code, web: ServiceDraft, project: ProjectDraft, domain: str, app: Application) -> None:
-    """Set the signing keys that the code reads. Otherwise it would not start, or would use a published default."""
+    """Add the signing keys and other variables that the code reads but the imported file does not set.
+
+    Without its signing keys, the application would fail to start, or would use a publicly known default.
+    """
     variables = read_variables(code.repository, code.dockerfile)
     _share_database_variables(variables, web, project)
     known = {name.removesuffix("_FILE") for name in (*web.variables, *web.keys.get("secrets", ()))}
@@ -174,7 +187,10 @@ def _complete_variables(code: Code, web: ServiceDraft, project: ProjectDraft, do
 
 
 def _share_database_variables(variables: Variables, web: ServiceDraft, project: ProjectDraft) -> None:
-    """Pass on what a database takes from `.env` and the code reads too. Under Compose, that file was in the image."""
+    """Give the application the variables that both a database and the code read from `.env`.
+
+    Under Compose, the code read them from a copy of `.env` in the image. `init` excludes that file from the image.
+    """
     clients = [draft for draft in project.services if build_paths(draft) == build_paths(web)]
     for database in (draft for draft in project.services if draft.is_database):
         for key, text in list(database.env.items()):
@@ -188,7 +204,10 @@ def _share_database_variables(variables: Variables, web: ServiceDraft, project: 
 
 
 def _complete_release(code: Code, web: ServiceDraft, project: ProjectDraft, app: Application) -> None:
-    """Migrate the database unless a service does that. In development, it is often done by hand."""
+    """Add a release command that migrates the database, unless a service already runs the migrations.
+
+    A Compose file often has no such command, because developers run the migrations by hand.
+    """
     lists = (as_list(draft.keys.get(key)) for draft in project.services for key in ("args", "entrypoint", "release"))
     commands = " ".join(word for words in lists for word in words)
     if production.migrates(commands) or "release" in web.keys:
@@ -196,7 +215,7 @@ def _complete_release(code: Code, web: ServiceDraft, project: ProjectDraft, app:
     code, recipe = production.find_recipe(code)
     production.add_release(code, recipe, web, app, commands)
     sql = [draft for draft in project.services if database_of_image(draft.image_name) in SQL_DATABASES]
-    # One that waits for another service may be a client, and could form a cycle.
+    # Skip a database image with `depends_on`: it may run a client, and depending on it could form a cycle.
     servers = [d.name for d in sql if not (d.is_disabled or {"depends_on", "entrypoint", "schedule"} & d.keys.keys())]
     if servers and "release" in web.keys:
         web.keys["depends_on"] = list(dict.fromkeys((*web.keys.get("depends_on", ()), *servers)))

@@ -31,7 +31,7 @@ _MIN_DISK_KB = 2 << 20
 def name_hosts(targets: Sequence[Target]) -> list[Host]:
     """Name the hosts after their aliases or DNS names if those are distinct, or else host1, host2, …
 
-    The roles are placeholders until `propose_hosts` has the facts.
+    The roles are placeholders, which `propose_hosts` replaces after the hosts have been probed.
     """
     numbered = [f"host{n}" for n in range(1, len(targets) + 1)]
     labels = ["" if normalize_ip(target.ssh) else to_name(target.ssh.partition(".")[0]) for target in targets]
@@ -45,7 +45,11 @@ def name_hosts(targets: Sequence[Target]) -> list[Host]:
 
 
 def visitor_addresses(facts: Mapping[str, Facts], addresses: Mapping[str, str]) -> dict[str, str]:
-    """Replace each private address of SSH, as in a VPN, with the host's public IPv4 address if it has one."""
+    """Return the IP address at which visitors reach each host, by host name.
+
+    `addresses` has the addresses that SSH connects to. A private address, as in a VPN, is replaced with the host's public
+    IPv4 address if the host has one. A loopback address is never replaced.
+    """
     chosen = dict(addresses)
     for name in addresses.keys() & facts.keys():
         candidates = (addresses[name], *(ip for ip in facts[name].external_addresses() if ":" not in ip))
@@ -57,7 +61,7 @@ def visitor_addresses(facts: Mapping[str, Facts], addresses: Mapping[str, str]) 
 def exclude_balancers(
     names: Sequence[str], addresses: Mapping[str, str], listening: Mapping[str, set[int]]
 ) -> dict[str, str]:
-    """Return the hosts that get no load balancer, each with the reason. At least one host gets one."""
+    """Return the hosts that get no load balancer, each with the reason. The result never includes all hosts."""
     public = [name for name in names if name in addresses and ip_address(addresses[name]).is_global]
     excluded = {}
     for name in names:
@@ -94,7 +98,8 @@ def propose_hosts(
     hosts: Sequence[Host], facts: Mapping[str, Facts], addresses: Mapping[str, str], without_balancer: Collection[str] = ()
 ) -> list[Host]:
     """Complete the hosts' entries. `addresses` has the IP address that SSH connects to, for directly reachable hosts."""
-    proposed, balancers = [], [n for n, host in enumerate(hosts) if host.name not in without_balancer]
+    proposed = []
+    balancers = [n for n, host in enumerate(hosts) if host.name not in without_balancer]
     for host, roles in zip(hosts, propose_roles([facts[host.name].memory_kb for host in hosts], balancers), strict=True):
         fact = facts[host.name]
         blocking = blocking_firewalls(fact.unmanaged_firewalls)
@@ -112,7 +117,11 @@ def propose_hosts(
 def worker_capacity(
     hosts: Sequence[Host], facts: Mapping[str, Facts], deployed: Workload, replaced_app: str = ""
 ) -> dict[str, ClusterHost]:
-    """Return the available workers of known size, each with the memory that applications other than `replaced_app` leave."""
+    """Return the available workers whose memory size is known, by name.
+
+    `allocatable_mb` of each worker is the memory that remains after the requests of deployed services. The services of
+    `replaced_app` are not subtracted.
+    """
     workers = {}
     for host in hosts:
         entry = deployed.hosts.get(host.name, ClusterHost(address="", roles=host.roles, labels=host.labels))
@@ -125,7 +134,10 @@ def worker_capacity(
 
 
 def _nat_address(host: Host, facts: Facts, addresses: Mapping[str, str]) -> str | None:
-    """Return the host's own public address if a deploy would find it neither in `ssh` nor on an interface."""
+    """Return the public address to advertise for a host behind NAT, or None.
+
+    The result is None if a deploy can find the address in `ssh` or on an interface, or if hosts share the address.
+    """
     address = addresses.get(host.name)
     if not address or address in (host.ssh, *facts.external_addresses()) or list(addresses.values()).count(address) > 1:
         return None
@@ -133,7 +145,7 @@ def _nat_address(host: Host, facts: Facts, addresses: Mapping[str, str]) -> str 
 
 
 def check_distinct(hosts: Sequence[Host], facts: Mapping[str, Facts]) -> None:
-    """Raise InputError if two destinations lead to one machine.
+    """Raise InputError if two SSH destinations are the same machine.
 
     Containers share a boot ID, and hosts at different clouds can share a private address, so both must match.
     """
@@ -148,7 +160,7 @@ def check_distinct(hosts: Sequence[Host], facts: Mapping[str, Facts]) -> None:
 
 
 def find_members(hosts: Sequence[Host], facts: Mapping[str, Facts]) -> dict[str, Facts]:
-    """Return the facts of the hosts by their deployed names, or nothing if all are unused.
+    """Return the facts of the hosts by their names in the cluster. The result is empty if no host is in a cluster.
 
     Raises:
         RefusedError: Some hosts belong to a cluster that the others do not belong to.
@@ -206,7 +218,10 @@ def host_steps(hosts: Sequence[Host], facts: Mapping[str, Facts], listening: Map
 
 
 def dns_step(domains: Sequence[str], addresses: Sequence[str]) -> str:
-    """Return the step that lists the records, one per line. An address is a host's name if its IP address is unknown."""
+    """Return the step that lists the DNS records to create, one per line.
+
+    Each item of `addresses` is an IP address, or a host's name if its IP address is unknown.
+    """
     values = [f"AAAA  {a}" if ":" in a else f"A     {a if normalize_ip(a) else f'(the address of {a})'}" for a in addresses]
     return "\n".join(["Create these DNS records:", *(f"{domain}  {value}" for domain in domains for value in values)])
 

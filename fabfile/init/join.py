@@ -25,7 +25,10 @@ from .model import ANY_DOMAIN, Application, Request
 
 
 def find_cluster(request: Request, servers: Cluster, env: Mapping[str, str]) -> Cluster:
-    """Return the cluster of the requested servers, and cache its state. Raises RefusedError without a manager."""
+    """Discover the cluster that the requested servers belong to, and cache its state.
+
+    Raises RefusedError if none of the servers is a manager.
+    """
     try:
         cluster, _ = discover_cluster(replace(servers, has_hosts_file=False), env, request.directory)
     except RefusedError as error:
@@ -36,7 +39,9 @@ def find_cluster(request: Request, servers: Cluster, env: Mapping[str, str]) -> 
 
 
 def add_application(request: Request, cluster: Cluster, application: Application) -> None:
-    """Name the application, and add `app` and `cluster` to its new services.yml or to the operator's steps.
+    """Choose the application's name, and add the `app` and `cluster` keys to its new services.yml.
+
+    If services.yml already exists and has no `cluster`, the operator gets a step to add the keys.
 
     Raises:
         NexusError: The name is invalid, or the cluster has an application with this name.
@@ -49,7 +54,8 @@ def add_application(request: Request, cluster: Cluster, application: Application
         comment, _, rest = application.files[SERVICES_FILE].partition("\n\n")
         application.files[SERVICES_FILE] = f"{comment}\n\n{keys}\n{rest}"
     elif not declared.cluster:
-        application.steps.insert(0, f"Add to {SERVICES_FILE}: {' and '.join(keys.splitlines()[is_named:])}")
+        missing = keys.splitlines()[1:] if is_named else keys.splitlines()  # the first line is `app`
+        application.steps.insert(0, f"Add to {SERVICES_FILE}: {' and '.join(missing)}")
     if request.key:
         application.steps.append(f"Add {request.key} to your SSH agent or ssh_config: {SERVICES_FILE} cannot name a key")
     if ANY_DOMAIN in application.domains:
@@ -74,7 +80,7 @@ def _choose_name(name: str, cluster: Cluster) -> str:
 
 
 def _manager_addresses(hosts: Sequence[Host]) -> list[str]:
-    """Return every manager as `[user@]host[:port]`, so that the project works while one is down."""
+    """Return every manager as `[user@]host[:port]`, so that the project works while one manager is down."""
     return [
         (f"{host.user}@" if host.user else "")
         + (f"[{host.ssh}]" if ":" in host.ssh else host.ssh)

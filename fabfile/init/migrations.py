@@ -12,9 +12,9 @@ from .repository import Repository
 
 _DEFAULT_SCHEMA = "prisma/schema.prisma"
 _BUILD_SCRIPTS = ("postinstall", "prebuild", "build", "postbuild")
-_RUNNER = r"(npx|npm|pnpm|yarn|bun|node|tsx|prisma|knex|drizzle-kit|payload) .*"  # and not a copy or a compiler
+_RUNNER = r"(npx|npm|pnpm|yarn|bun|node|tsx|prisma|knex|drizzle-kit|payload) .*"  # excludes commands such as cp and tsc
 _MIGRATION = re.compile(rf"\s*({_RUNNER}|[\w:]*)\b(migrate|db[ :]push)\b")  # a command, or the name of a script
-# The package, a file that shows that the project has migrations for it, and its command.
+# For each migration tool: its package, a file that shows that the project uses it, and its subcommand.
 _TOOLS = (
     ("drizzle-kit", "drizzle/meta/_journal.json", "migrate"),
     ("knex", "knexfile.js", "migrate:latest"),
@@ -29,13 +29,13 @@ def prisma_schema(repository: Repository) -> str:
 
 
 def prisma(schema: str, *arguments: str) -> list[str]:
-    """Return a Prisma command."""
+    """Return the command line that runs Prisma with these arguments on the schema at the path `schema`."""
     return ["npx", "prisma", *arguments, *(() if schema == _DEFAULT_SCHEMA else ("--schema", schema))]
 
 
 def find_command(repository: Repository, dependencies: frozenset[str]) -> list[str]:
-    """Return the command, or an empty list."""
-    if schema := prisma_schema(repository):  # its scripts usually run `migrate dev`, which may reset the database
+    """Return the command that migrates the database, or an empty list if none is found."""
+    if schema := prisma_schema(repository):  # package scripts usually run `migrate dev`, which may reset the database
         has_history = (repository.directory / schema).with_name("migrations").is_dir()
         return prisma(schema, "migrate", "deploy") if has_history else prisma(schema, "db", "push")  # push drops no data
     scripts = package_scripts(repository)

@@ -1,4 +1,4 @@
-"""Validate the arguments of `init`, and define what it proposes."""
+"""Validate the arguments of `init`, and define the data types of its proposal."""
 
 from __future__ import annotations
 
@@ -67,17 +67,24 @@ class SinglePoint:
 
 @dataclass(slots=True)
 class Questions:
-    """Each question is asked once, although `init` inspects a project again after it has probed the hosts.
+    """The prompts of one `init` run, with their cached answers.
+
+    `init` inspects the project a second time after it has probed the hosts. The cache prevents repeated questions.
 
     Attributes:
-        prompt: Takes a question and its default, and returns the answer. None takes every default, as `--yes` does.
+        prompt: Takes a question and its default, and returns the answer. If None, every default is accepted (`--yes`).
     """
 
     prompt: Callable[[str, str], str] | None = None
     _answers: dict[str, str] = field(default_factory=dict)
 
     def ask(self, question: str, default: str, check: Callable[[str], str] = lambda _: "", intro: str = "") -> str:
-        """Return the answer, which is empty for NONE. `check` returns why an answer is invalid, or an empty string."""
+        """Prompt until the answer is valid, and return it. The answer "none" is returned as an empty string.
+
+        Args:
+            check: Returns the error message for an invalid answer, or an empty string for a valid answer.
+            intro: Text to print before the first prompt.
+        """
         if self.prompt is None:
             return default
         if intro and question not in self._answers:
@@ -94,27 +101,28 @@ class Questions:
 
 @dataclass(slots=True)
 class Application:
-    """What is needed to deploy the application in a directory.
+    """The files, secrets and manual steps that are needed to deploy the application in a directory.
 
     Attributes:
-        found: The file that describes it or the kind of its code, or an empty string for the example service.
-        name: Its name on the cluster, which also selects its secrets.
+        found: The file that describes the application, or a phrase such as "a Django application". It is empty if `init`
+            generates the example service.
+        name: The application's name on the cluster, which also selects its secrets.
         files: The content of each file to create, by name.
         ignore: The patterns that each ignore file must have, by name.
         secrets: The values to store in the vault, by name.
         random_secrets: The names of the secrets to generate.
         missing_secrets: The names of the secrets that the operator must set.
-        domains: The domains that it serves. `*` is any domain or address.
+        domains: The domains that the application serves. `*` matches any domain or address.
         notes: What the operator must know before confirming: what is left out, and what becomes public.
         guesses: The defaults that `--yes` has taken for the questions.
-        comments: The explanations, which go to the top of services.yml.
+        comments: The explanations to write as comments at the top of services.yml.
         used_sources: The values of `--from` that were read, besides `found`.
         steps: What the operator must do before the first deploy.
         development_data: The database files that must not be deployed if the repository has them.
-        has_backups: Whether any of its volumes has a backup policy.
-        is_static: Whether it has only static sites, which store nothing.
-        single_reasons: Why a service got only one instance or member, by name.
-        single_points: Its services that stop with one host.
+        has_backups: Whether any volume has a backup policy.
+        is_static: Whether the application has only static sites, which store nothing.
+        single_reasons: Why a service got only one instance or PostgreSQL member, by service name.
+        single_points: The services that become unavailable if a single host fails.
     """
 
     found: str
@@ -138,7 +146,10 @@ class Application:
     single_points: list[SinglePoint] = field(default_factory=list)
 
     def ask(self, question: str, default: str, guess: str, check: Callable[[str], str] = lambda _: "") -> str:
-        """Return the operator's answer. With `--yes`, return the default, and report `guess`, which describes it."""
+        """Ask the operator a question, and return the answer.
+
+        With `--yes`, return `default` and add `guess`, a description of the default, to `guesses`.
+        """
         if self.questions.prompt is None:
             self.guesses.append(guess)
         return self.questions.ask(question, default, check)
@@ -146,7 +157,7 @@ class Application:
 
 @dataclass(slots=True)
 class Settings:
-    """What all processes of an application get. Values use the syntax of services.yml.
+    """The variables, secrets and volumes that all processes of an application share. Values use the syntax of services.yml.
 
     Attributes:
         secrets: The name of the secret for each variable.
@@ -198,7 +209,7 @@ def parse_request(
     source: str = "",
     fingerprints: Sequence[str] = (),
 ) -> Request:
-    """Validate the arguments. Raises InputError with every problem."""
+    """Validate the arguments of `init`. Raises one InputError that lists every problem."""
     problems = [] if hosts else ["init: HOST is required"]
 
     def option(flag: str, value: str, validate: Callable[[object], object]) -> str:
@@ -244,5 +255,5 @@ def _parse_target(text: str) -> Target:
 
 
 def to_name(text: str) -> str:
-    """Reduce text to a valid host, cluster or volume name, which may be empty."""
+    """Convert text to a valid host, cluster or volume name. The result is empty if no character is usable."""
     return re.sub(r"[^a-z0-9]+", "-", text.lower())[:32].strip("-")

@@ -44,7 +44,7 @@ from .files import plan_ignore_files, writing
 from .model import ANY_DOMAIN, Application, FileChange, Proposal, Questions, Request
 from .standbys import MIN_SERVERS
 
-# The usual hints of these refusals name `trust`, which needs a hosts.yml.
+# The default hints for these refusals suggest the `trust` command, which does not work without a hosts.yml.
 _TRUST_HINTS = {
     Refusal.HOST_KEY_CHANGED: "if it was reinstalled, remove the old key with `ssh-keygen -R HOST` and try again",
     Refusal.JUMP_HOST_UNKNOWN: "run this command without --yes to confirm its key",
@@ -65,7 +65,7 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
     describe = partial(
         describe_application, directory, env, domain=request.domain, source=request.source, questions=questions
     )
-    describe()  # asks about the project, and fails, before any host is contacted
+    describe()  # ask the questions and report errors in the project before any host is contacted
     is_new = not os.path.lexists(directory / HOSTS_FILE)
     cluster, hosts = _new_cluster(request, env) if is_new else _existing_cluster(request, env)
     try:
@@ -78,7 +78,8 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
         raise
     files, excluded = {}, {}
     if is_new and not (members := inventory.find_members(hosts, facts)):
-        addresses, names = _ssh_addresses(cluster), [host.name for host in hosts]
+        addresses = _ssh_addresses(cluster)
+        names = [host.name for host in hosts]
         excluded = inventory.exclude_balancers(names, inventory.visitor_addresses(facts, addresses), listening)
         proposed = inventory.propose_hosts(hosts, facts, addresses, excluded)
         capacity = inventory.worker_capacity(proposed, facts, Workload())
@@ -159,7 +160,8 @@ def apply(proposal: Proposal) -> None:
 
 
 def _render(request: Request, hosts: Sequence[Host], env: Mapping[str, str], backups: str = "") -> tuple[str, Cluster]:
-    key, home = request.key, home_directory(env)
+    key = request.key
+    home = home_directory(env)
     if Path(key).is_relative_to(home):  # undo the shell's expansion, so that the file also works on other machines
         key = f"~/{Path(key).relative_to(home)}"
     text = inventory.render_hosts_file(request.name, hosts, key) + backups
@@ -192,7 +194,7 @@ def _existing_cluster(request: Request, env: Mapping[str, str]) -> tuple[Cluster
 
 
 def _adapt_hints(error: NexusError) -> None:
-    """Make hints that assume a hosts.yml usable without one."""
+    """Rewrite the hints in `error` that assume an existing hosts.yml."""
     for item in error.errors if isinstance(error, MultipleErrors) else [error]:
         if isinstance(item, RefusedError):
             item.hint = _TRUST_HINTS.get(item.reason, item.hint)
@@ -213,21 +215,21 @@ def _probe(cluster: Cluster, hosts: Sequence[Host]) -> tuple[dict[str, Facts], d
         require_reachable(errors)
         inventory.check_distinct(hosts, facts)
         check_host_requirements(facts)
-        return facts, for_each_host(fleet, list_ports)[0]  # only for advice, so a host may lack ss
+        return facts, for_each_host(fleet, list_ports)[0]  # the ports are only advisory, so errors are ignored
 
 
 def _supports_standbys(cluster: Cluster, workers: Sequence[Host]) -> bool:
-    """Return whether enough of the workers have btrfs, loop devices and the space for an image."""
+    """Return whether enough of the workers have btrfs, loop devices and the free space for a standby disk image."""
     if len(workers) < MIN_SERVERS:
         return False
     with Fleet(cluster, workers) as fleet:
         images = fetch_images(fleet, DEFAULT_APP, ()).values()
-    lacking = {Requirement.BTRFS, Requirement.LOOP}  # a deploy installs the rest
+    lacking = {Requirement.BTRFS, Requirement.LOOP}  # a deploy installs the other requirements
     return sum(lacking.isdisjoint(image.lacks) and image.usable >= MIN_IMAGE_SIZE for image in images) >= MIN_SERVERS
 
 
 def _fetch_workload(cluster: Cluster, facts: Mapping[str, Facts]) -> Workload:
-    """Return what the cluster runs. It is empty before the first deploy, or if Consul does not respond."""
+    """Return the cluster's current workload. It is empty before the first deploy, or if Consul does not respond."""
     if read_identities(facts):
         with suppress(HostError), Fleet(cluster) as fleet:
             return fetch_services_health(manager_remotes(fleet)).workload
@@ -247,7 +249,10 @@ def _ssh_addresses(cluster: Cluster) -> dict[str, str]:
 
 
 def _drop_stored_secrets(cluster: Cluster, application: Application) -> None:
-    """Keep the values in the vault: a database may have been created with them."""
+    """Remove the secrets that the vault already has from `application`.
+
+    A stored value must not change, because a database may have been created with it.
+    """
     stored = load_service_secrets(cluster, application.name).values
     for name in sorted(application.secrets.keys() & stored.keys()):
         if application.secrets.pop(name) != stored[name].value:
@@ -267,6 +272,6 @@ def _entry_points(cluster: Cluster, facts: Mapping[str, Facts], domains: Sequenc
         urls.append(route_url(ANY_DOMAIN, "/", url_host))
     known = inventory.visitor_addresses(facts, _ssh_addresses(cluster))
     addresses = [ip for host in balancers for ip in host.public or [known.get(host.name, host.name)]]
-    existing = [url_host.strip("[]")] if len(balancers) == 1 else []  # SSH has just used that name
+    existing = [url_host.strip("[]")] if len(balancers) == 1 else []  # SSH just resolved this name: it has a record
     manual = [name for name in manual_domains(cluster, names) if name not in existing]
     return urls, [inventory.dns_step(manual, list(dict.fromkeys(addresses)))] if manual else []

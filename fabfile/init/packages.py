@@ -14,7 +14,7 @@ from .repository import Repository
 _REQUIREMENTS = ("requirements.txt", "requirements/production.txt", "requirements/prod.txt")
 PYTHON_MANIFESTS = (*_REQUIREMENTS, "pyproject.toml", "Pipfile")
 _PIP = "pip install --no-cache-dir"
-# The file that selects a package manager, the files that it needs, and its command.
+# For each package manager: the file that selects it, the files to copy into the image, and the install command.
 _PYTHON_INSTALLS = (
     ("uv.lock", ".", f"{_PIP} uv && uv export -q --frozen --no-dev --no-hashes -o /tmp/r.txt && {_PIP} -r /tmp/r.txt"),
     ("poetry.lock", "pyproject.toml poetry.lock", f"{_PIP} poetry && POETRY_VIRTUALENVS_CREATE=0 poetry install --no-root"),
@@ -27,7 +27,7 @@ _NODE_MANAGERS = {"pnpm-lock.yaml": "pnpm", "yarn.lock": "yarn", "bun.lock": "bu
 
 
 def read_json(repository: Repository, name: str) -> Mapping[str, Any]:
-    """Return the object in a JSON file, or an empty one if the file is missing or invalid."""
+    """Return the object in a JSON file, or an empty mapping if the file is missing or invalid."""
     try:
         return as_mapping(json.loads(repository.read(name)))
     except (ValueError, RecursionError):
@@ -67,7 +67,7 @@ def workspace_dependencies(repository: Repository) -> frozenset[str]:
 
 
 def python_install(repository: Repository) -> tuple[str, str]:
-    """Return the files to copy into an image before its dependencies are installed, and the command for that."""
+    """Return the files that the installation of the Python dependencies needs in the image, and the install command."""
     for name in filter(repository.has, _REQUIREMENTS):
         needs_project = "/" in name or re.search(
             r"(?m)^(-[rce]|--(requirement|constraint|editable)|\.)", repository.read(name)
@@ -79,7 +79,7 @@ def python_install(repository: Repository) -> tuple[str, str]:
 def node_manager(repository: Repository) -> str:
     """Return the package manager that wrote the lock file."""
     if repository.has("package-lock.json") and "npm install" in package_scripts(repository).get("build", "").split(" && "):
-        return "npm"  # it cannot update the node_modules of another manager
+        return "npm"  # the build runs `npm install`, which cannot update another manager's node_modules
     return next((manager for lock, manager in _NODE_MANAGERS.items() if repository.has(lock)), "npm")
 
 
@@ -88,7 +88,7 @@ def node_install(repository: Repository) -> str:
     manager = node_manager(repository)
     if manager == "npm":
         return "npm ci" if repository.has("package-lock.json") else "npm install"
-    # Corepack runs the version that package.json names. Without one, the images already have Yarn 1.
+    # Corepack runs the version that package.json names. If it names none, Yarn needs no setup: the images have Yarn 1.
     program = "corepack" if "packageManager" in read_json(repository, "package.json") and manager != "bun" else manager
     setup = {"yarn": "", "corepack": "npm install -g --force corepack && "}.get(program, f"npm install -g {program} && ")
     if program == "pnpm":  # each major version refuses older lock files

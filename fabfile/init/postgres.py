@@ -1,4 +1,4 @@
-"""Turn a project's PostgreSQL containers into `postgres` entries, and replicate those that the workers can hold."""
+"""Turn a project's PostgreSQL containers into `postgres` entries, and replicate them if the workers have capacity."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ from .repository import Repository
 
 _OFFICIAL_IMAGE = re.compile(r"(docker\.io/)?(library/)?postgres(:(?P<version>[0-9]*)[\w.-]*)?(@.*)?")
 _DATA_ROOT = "/var/lib/postgresql"
-# The entry has its own equivalents. The parser decides about all other keys.
+# A `postgres` entry has built-in equivalents of these keys. The services.yml parser accepts or rejects all other keys.
 _REPLACED_KEYS = (
     *("image", "pull", "args", "port", "ports", "check", "backup", "restore", "init", "user", "restart", "stop_signal"),
     *("env_file", "secret_files", "hostname"),
 )
-# An environment file is often shared with the application, whose variables and secrets the server does not need.
+# The variables that the server needs. Others are dropped: they often come from a file that the application also uses.
 _SERVER_VARIABLE = re.compile(r"POSTGRES_(USER|DB|INITDB_\w+)(_FILE)?|PGDATA|TZ|LANG|LC_\w+")
-_PARAMETER = re.compile(r"\0(?:-c[\0 ]?|--)([\w.-]+)=([^\0]*)")  # in arguments that each follow a NUL
-# The commonly used ones of the image's extensions that only a superuser can create.
+_PARAMETER = re.compile(r"\0(?:-c[\0 ]?|--)([\w.-]+)=([^\0]*)")  # matches in the result of `_arguments`
+# Common extensions in the official image that only a superuser can create.
 _UNTRUSTED = "pg_stat_statements|earthdistance|dblink|postgres_fdw|file_fdw|bloom|moddatetime|pgstattuple|pg_prewarm|xml2"
 _NEEDS_SUPERUSER = (
     rf"(?i:extension\W+(if not exists\W+)?({_UNTRUSTED})\b)|\bCREATE (ROLE|USER|EVENT TRIGGER|PUBLICATION)\b"
@@ -47,7 +47,11 @@ _DEFAULT_BUFFERS_MB = 128
 def convert_databases(
     repository: Repository, project: ProjectDraft, workers: Mapping[str, ClusterHost], app: Application
 ) -> None:
-    """Replace the drafts of a validated project, and add to `app` why a database is kept or has one member."""
+    """Replace each PostgreSQL container in `project` with a `postgres` entry, replicated if possible.
+
+    `project` must already be valid. If a database stays an ordinary container, the reason goes to `app.comments`. If it
+    gets only one member, the reason goes to `app.single_reasons`.
+    """
     for n, draft in enumerate(project.services):
         image = str(try_interpolate(draft.keys.get("image", ""), repository.lookup))
         if database_of_image(image) is not POSTGRES or draft.is_disabled:
@@ -70,7 +74,7 @@ def convert_databases(
 
 
 def _server_obstacles(draft: ServiceDraft, image: str, repository: Repository) -> Iterator[str]:
-    """Yield what a `postgres` entry would silently do differently."""
+    """Yield each reason why a `postgres` entry would behave differently from this container."""
     variables = {name: str(try_interpolate(text, repository.lookup)) for name, text in draft.variables.items()}
     if not _OFFICIAL_IMAGE.fullmatch(image):
         yield f"{image} is not the official image"
@@ -119,6 +123,7 @@ def _parser_obstacles(project: ProjectDraft, repository: Repository) -> tuple[st
 
 
 def _arguments(draft: ServiceDraft) -> str:
+    """Return the container's arguments as one string, with a NUL before each argument."""
     return "".join(f"\0{word}" for word in draft.keys.get("args", ()))
 
 
@@ -128,9 +133,9 @@ def _password_secret(draft: ServiceDraft) -> str:
 
 
 def _as_entry(draft: ServiceDraft, image: str) -> ServiceDraft:
-    """Return an entry with the same names, password and volume, so that its clients need no change."""
+    """Convert a container to a `postgres` entry with the same names, password and volume, so clients need no change."""
     tagged = _OFFICIAL_IMAGE.sub(r"\g<version>", image)
-    version = int(tagged or (18 if _DATA_ROOT in draft.volume_targets else 17))  # version 18 moved the mount there
+    version = int(tagged or (18 if _DATA_ROOT in draft.volume_targets else 17))  # version 18 mounts _DATA_ROOT itself
     parameters = {name.replace("-", "_"): value for name, value in _PARAMETER.findall(_arguments(draft))}
     keys = {key: value for key, value in draft.keys.items() if key not in _REPLACED_KEYS}
     keys["postgres"] = {"version": version, "parameters": parameters} if parameters else version
@@ -150,7 +155,7 @@ def _as_entry(draft: ServiceDraft, image: str) -> ServiceDraft:
 
 
 def _member_mb(database: Service) -> int:
-    """Return the memory that one member needs. `shared_buffers` without a unit counts blocks of 8 kB."""
+    """Return the memory in MB that one member needs. `shared_buffers` without a unit counts blocks of 8 kB."""
     parameters = database.postgres.parameters if database.postgres else {}
     size = re.search(r"(\d{1,12}(?:\.\d+)?) *([kMGT]?)", parameters.get("shared_buffers", ""))
     buffers_kb = float(size[1]) * (1024 ** "kMGT".index(size[2]) if size[2] else 8) if size else 0
@@ -158,8 +163,12 @@ def _member_mb(database: Service) -> int:
 
 
 def _placement_obstacle(services: Services, hosts: Mapping[str, ClusterHost]) -> str:
-    """Return why a deploy would refuse the members, or an empty string. This runs the deploy's own planners."""
-    workers, layouts = Workers(hosts=hosts, free_mb={name: host.allocatable_mb or 0 for name, host in hosts.items()}), {}
+    """Return why a deploy could not place the replicated databases, or an empty string if it could.
+
+    This function runs the same planners as a deploy.
+    """
+    workers = Workers(hosts=hosts, free_mb={name: host.allocatable_mb or 0 for name, host in hosts.items()})
+    layouts = {}
     for database in (service for service in services if service.postgres and service.postgres.members == MEMBERS):
         if len(workers.candidates(database.labels)) < MEMBERS:
             return f"replication needs three available workers{' with its labels' if database.labels else ''}"
@@ -170,7 +179,8 @@ def _placement_obstacle(services: Services, hosts: Mapping[str, ClusterHost]) ->
             needed_mb = _member_mb(database)
             if (database.memory_mb or min(workers.free_mb[host] for host in layout.hosts if host)) < needed_mb:
                 return f"replication needs {needed_mb} MB of memory, on each worker and in any limit"
-            layouts[database.name], workers = layout, workers.reserving(layout.hosts, request_mb(database))
+            layouts[database.name] = layout
+            workers = workers.reserving(layout.hosts, request_mb(database))
     forecast = Workload(hosts=hosts, specs={s.name: s.spec() for s in with_layouts(services, layouts)}).forecast()
     release_mb = max((request_mb(service) for service in services if service.release), default=0)
     fits = not forecast.shortages and max(forecast.free_mb.values()) >= release_mb

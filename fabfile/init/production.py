@@ -26,7 +26,7 @@ from .variables import Variables, choose_values, find_fixed_signing_keys, librar
 _SQLITE_URL = f"sqlite:///{DATA_DIRECTORY}/db.sqlite3"
 _SETTINGS_VARIABLE = "DJANGO_SETTINGS_MODULE"
 _COMMENT_LINE = re.compile(r"(?m)^[ \t]*#.*")
-# The programs are only in its virtual environment.
+# A command such as `poetry run`. The project's programs are then installed only in that tool's virtual environment.
 _RUNNER = re.compile(r"\b(poetry|uv|pipenv|pdm)\W+run\b((?:\W+--(?:no-sync|no-dev|frozen|locked))*)")
 _CREATES_DATABASE = re.compile(r"\bdb:(prepare|setup|create)\b")
 _WRAPPER = re.compile(r"entrypoint|\.sh\b|\b(tini|dumb-init|env|exec)\b")  # these run their arguments
@@ -40,7 +40,7 @@ class Code:
 
     Attributes:
         dockerfile: The path of the Dockerfile, whose last stage is `stage`.
-        is_generated: Whether `init` writes that file, and can therefore change paths and settings in the image.
+        is_generated: Whether `init` generates the Dockerfile, and can therefore change paths and settings in the image.
     """
 
     repository: Repository
@@ -56,7 +56,7 @@ class Code:
         return self.is_generated and self.stack is DJANGO
 
     def settings_module(self, variables: Mapping[str, str]) -> str:
-        """Return the Django settings that these variables or the image select, or an empty string."""
+        """Return the Django settings module that these variables or the image select, or an empty string."""
         return {**dict(self.stage.env), **variables}.get(_SETTINGS_VARIABLE, "")
 
 
@@ -66,32 +66,35 @@ def configure(code: Code, domain: str, images: Mapping[str, str], app: Applicati
     Args:
         images: The database images that the project uses in development, by `Database.name`.
     """
-    stack, variables = code.stack, read_variables(code.repository, code.dockerfile)
+    stack = code.stack
+    variables = read_variables(code.repository, code.dockerfile)
     implied = []
     if code.has_django_settings or stack is RAILS:
         implied.append("DATABASE_URL")
     if code.has_django_settings:
         implied.append("ALLOWED_HOSTS")
     variables = replace(variables, names=tuple(dict.fromkeys((*variables.names, *implied))))
-    settings, services = Settings(env=dict(stack.env if stack else {})), []
+    settings = Settings(env=dict(stack.env if stack else {}))
+    services = []
     settings.env |= library_values(code.dependencies, domain, app) | select_django_settings(code, {})
     if stack and stack.signing_key:
         settings.generate(stack.signing_key)
-    has_server = False  # until the code is connected to one, it may still use SQLite
+    has_server = False  # whether the code uses an SQL server; if not, it may use SQLite
     for database in _find_databases(code, variables, images):
         is_connected = databases.connect(database, variables, code.dependencies, settings)
         is_used = is_connected or database.drivers.keys() & code.dependencies
         if stack and not (is_used or any(code.repository.search(f"(?i){database.scheme[:5]}"))) and database.name in images:
             app.comments.append(f"the Compose file's {database.name} is not deployed: the code does not use it")
             continue
-        if stack is RAILS and database is databases.POSTGRES:  # DATABASE_URL applies only to the primary one
+        if stack is RAILS and database is databases.POSTGRES:  # DATABASE_URL applies only to the primary database
             for name in storage.rails_other_databases(code.repository):
                 settings.env[f"{name.upper()}_DATABASE_URL"] = f"{settings.env['DATABASE_URL']}_{name}"
         has_server |= is_connected and database in databases.SQL_DATABASES
         if is_connected or database.name in images:
             services.append(databases.service_for(database, images.get(database.name, "")))
         if not is_connected and database.name in images and database in databases.SQL_DATABASES:
-            has_server, settings.has_unmounted_data = not code.is_generated, True  # only a generated image can move SQLite
+            has_server = not code.is_generated  # only a generated image can move the SQLite file to a volume
+            settings.has_unmounted_data = True
             databases.connect(database, replace(variables, names=("DATABASE_URL",)), code.dependencies, settings)
             app.steps.append(
                 f"Make the code read DATABASE_URL, which leads to {database.name}: a restart deletes local files"
@@ -107,10 +110,9 @@ def configure(code: Code, domain: str, images: Mapping[str, str], app: Applicati
         settings.volumes.append(DATA_DIRECTORY)
     keep_files(code, settings, app, with_sqlite=not (has_server or settings.volumes))
     choose_values(variables, domain, settings, app, trusts_code=code.is_generated)
-    if not code.has_django_settings and (
-        files := find_fixed_signing_keys(code.repository, code.settings_module(settings.env))
-    ):
-        if variables.generated:  # the value may be only the default of that variable
+    files = [] if code.has_django_settings else find_fixed_signing_keys(code.repository, code.settings_module(settings.env))
+    if files:
+        if variables.generated:  # the hard-coded key may be only the default of a generated variable
             app.notes.append(
                 f"{', '.join(files)} has a fixed signing key; check that {min(variables.generated)} replaces it"
             )
@@ -124,7 +126,10 @@ def configure(code: Code, domain: str, images: Mapping[str, str], app: Applicati
 
 
 def _find_databases(code: Code, variables: Variables, images: Mapping[str, str]) -> Iterable[Database]:
-    """Return at most one SQL server, and the others. What the project names takes precedence over its drivers."""
+    """Return the databases that the application may use, with at most one SQL server.
+
+    A database that the project's configuration names takes precedence over one for which only a driver is installed.
+    """
     adapter = storage.rails_production_database(code.repository)[0]
     provider = (match[1] for _, match in code.repository.search(r'provider *= *"(postgresql|mysql|sqlite)"'))
     named = {adapter.replace("trilogy", "mysql").removesuffix("2") or next(provider, "")} - {""}
@@ -149,7 +154,11 @@ def _prisma_reads_sqlite_url(repository: Repository) -> bool:
 
 
 def keep_files(code: Code, settings: Settings, app: Application, *, with_sqlite: bool) -> None:
-    """Guess a volume for each database file and upload directory that is outside `settings.volumes`."""
+    """Find persistent storage for each SQLite file and upload directory outside `settings.volumes`.
+
+    The directory is added to `settings.guessed_volumes` if a volume there would hide no code. Otherwise, a generated image
+    links a SQLite file into /data. In the remaining cases, the operator gets a step or a note.
+    """
     working_directory = code.stage.workdir or "/"
     files = storage.find_sqlite_files(code.repository, working_directory, code.stage.command) if with_sqlite else []
     uploads = storage.find_upload_directories(code.repository, code.stage)
@@ -183,7 +192,11 @@ def _is_inside(path: str, directories: Iterable[str]) -> bool:
 
 
 def ask_for_volumes(code: Code, settings: Settings, app: Application, service: str, *, is_declared: bool) -> None:
-    """Add the directories that hold data to `settings.volumes`. Declared ones are the answer, unless the code shows more."""
+    """Ask the operator which directories hold data, and add them to `settings.volumes`.
+
+    Args:
+        is_declared: Whether the project declares volumes. If so, the question is skipped unless more were guessed.
+    """
     workdir = code.stage.workdir or "/"
     guessed = [path for path in dict.fromkeys(settings.guessed_volumes) if not _is_inside(path, settings.volumes)]
     guessed = _without_links(code, guessed, app, service)
@@ -206,7 +219,8 @@ def ask_for_volumes(code: Code, settings: Settings, app: Application, service: s
 def _without_links(code: Code, directories: list[str], app: Application, service: str) -> list[str]:
     """Omit the directories that the image replaces with a link into a VOLUME, because a mount there would break the link.
 
-    A link to any other place is a step: the script may create it only on some platforms.
+    If a link points anywhere else, the directory is kept and the operator gets a step to check it, because a script may
+    create the link only on some platforms.
     """
     dockerfile = code.repository.read(code.dockerfile) if code.dockerfile else ""
     text = f"{_COMMENT_LINE.sub('', dockerfile)}\n{with_called_scripts(code.repository, code.stage.command)}"
@@ -221,7 +235,10 @@ def _without_links(code: Code, directories: list[str], app: Application, service
 
 
 def add_volumes(draft: ServiceDraft, paths: Iterable[str], owner: str) -> None:
-    """Give each path its own volume, named after the service `owner`, even if their shortened names are equal."""
+    """Mount a separate named volume at each path.
+
+    Each volume is named after the service `owner` and the path. A numeric suffix makes equal names unique.
+    """
     volumes: dict[str, str] = {}
     for path in dict.fromkeys(map(posixpath.normpath, paths)):
         name = f"{owner}-{to_name(path)}"
@@ -233,8 +250,13 @@ def add_volumes(draft: ServiceDraft, paths: Iterable[str], owner: str) -> None:
 
 
 def find_recipe(code: Code) -> tuple[Code, Recipe]:
-    """Inspect the subdirectory that becomes the image's working directory, or else the build context."""
-    top, in_workdir = code.repository, posixpath.join(code.stage.workdir or "/", "file")
+    """Find the recipe of the code in an image, and return it with the `Code` that it applies to.
+
+    This function first inspects the subdirectory that becomes the image's working directory, and then the build context.
+    The recipe is empty if nothing is found.
+    """
+    top = code.repository
+    in_workdir = posixpath.join(code.stage.workdir or "/", "file")
     names = (
         posixpath.dirname(code.dockerfile),
         *copied_paths(top.read(code.dockerfile)),
@@ -245,7 +267,7 @@ def find_recipe(code: Code) -> tuple[Code, Recipe]:
             top.files.check_path(name)
             repository = top if name in ("", ".") else Repository(top.directory / name, {})
             dependencies = read_dependencies(repository)
-            fallback = DJANGO if repository.has("manage.py") else None  # its requirements can be anywhere
+            fallback = DJANGO if repository.has("manage.py") else None  # the requirements file can be elsewhere
             if stack := find_framework(repository, dependencies) or fallback:
                 dockerfile = posixpath.relpath(code.dockerfile, name or ".")
                 inner = code if dockerfile.startswith("..") else replace(code, repository=repository, dockerfile=dockerfile)
@@ -258,17 +280,19 @@ def find_recipe(code: Code) -> tuple[Code, Recipe]:
 
 
 def select_django_settings(code: Code, variables: Mapping[str, str]) -> dict[str, str]:
-    """Return the variable that a Django project without default settings needs."""
+    """Return DJANGO_SETTINGS_MODULE and its value if a Django project selects no settings, or else an empty dict."""
     is_selected = code.has_django_settings or code.settings_module(variables) or default_settings_module(code.repository)
     module = not is_selected and code.repository.has("manage.py") and django_settings_module(code.repository)
     return {_SETTINGS_VARIABLE: module} if module else {}
 
 
 def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application, other_commands: str = "") -> None:
-    """Ask for the command that migrates before each new version, unless the service's start already migrates.
+    """Ask the operator for the migration command, and set it as the service's `release`.
+
+    The question is skipped if the service already has `release`, or if it migrates the database when it starts.
 
     Args:
-        other_commands: Those of the project's other services, whose scripts may migrate.
+        other_commands: The commands of the project's other services. The scripts that they call may run the migrations.
     """
     if "release" in web.keys:
         return
@@ -283,12 +307,13 @@ def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application,
         app.comments.append(f"{web.name}: {owner} runs the migrations; before you add replicas, use release instead")
         app.single_reasons[web.name] = "it migrates when it starts"
         return
-    entrypoint, release = entrypoint or code.stage.entrypoint, list(recipe.release)
+    entrypoint = entrypoint or code.stage.entrypoint
+    release = list(recipe.release)
     is_runner = _RUNNER.fullmatch(entrypoint.strip('[]" '))
     if release and not is_runner:
         if runner := _RUNNER.search(" ".join((command, *scripts.values(), code.stage.command))):
             release[:0] = [runner[1], "run", *re.findall(r"--[\w-]+", runner[2])]
-        elif environment := re.search(r"(?<![^\s\"'])[\w./-]*venv/bin/", command):  # it may not be on PATH
+        elif environment := re.search(r"(?<![^\s\"'])[\w./-]*venv/bin/", command):  # the venv may not be on PATH
             release[0] = environment[0] + release[0]
     runs_arguments = is_runner or any(
         _RUNS_ARGUMENTS.search(text) for _, text in _named_scripts(code.repository, entrypoint)
@@ -304,11 +329,14 @@ def add_release(code: Code, recipe: Recipe, web: ServiceDraft, app: Application,
 
 
 def _named_scripts(repository: Repository, command: str) -> Iterator[tuple[str, str]]:
-    """Yield the name and the text of each script that a command names. Its path in the image may differ."""
+    """Yield the name and the text of each shell script or package.json script that a command mentions.
+
+    Files are matched by base name, because their paths in the image may differ from their paths in the repository.
+    """
     words = {posixpath.basename(word) for word in re.findall(r"[\w./-]+", command)}
     for name in (name for word in sorted(words) for name in repository.scripts.get(word.removesuffix(".conf"), ())):
         with suppress(InputError):
-            if not re.match(r"#!(?!.*sh\b)", text := repository.read(name)):  # such as bin/rails
+            if not re.match(r"#!(?!.*sh\b)", text := repository.read(name)):  # skip other languages, as in bin/rails
                 yield name, _COMMENT_LINE.sub("", text)
     called = re.findall(r"\b(?:npm|pnpm|yarn)\W+(?:run\W+)?(\w[\w:-]*)", command)
     yield from (
@@ -317,7 +345,7 @@ def _named_scripts(repository: Repository, command: str) -> Iterator[tuple[str, 
 
 
 def with_called_scripts(repository: Repository, script: str, depth: int = 3) -> str:
-    """Return a script in which each line is followed by the scripts that it calls."""
+    """Return `script` with the text of each called script inserted after the calling line, up to `depth` levels."""
     if not depth:
         return script
     lines = (
@@ -338,7 +366,11 @@ def ignores_arguments(code: Code) -> bool:
 
 
 def _always_migrates(script: str, command: str) -> bool:
-    """Return whether a script migrates outside any block, or in an `if` that compares its arguments with `command`."""
+    """Return whether a script always runs a migration when `command` starts it.
+
+    A migration counts if it is outside any block, or in an `if` that compares the script's arguments with words of
+    `command`.
+    """
     blocks: list[bool] = []
     for line in map(str.strip, script.splitlines()):
         if re.match(r"(if|case) |.*\{$", line):
@@ -354,5 +386,5 @@ def _always_migrates(script: str, command: str) -> bool:
 
 
 def migrates(text: str) -> bool:
-    """Return whether a command or a script mentions a migration. It may run only under some condition."""
+    """Return whether a command or a script mentions a migration. The migration may be conditional."""
     return bool(MIGRATION_COMMAND.search(text) or re.search(r"\b(db|alembic) upgrade|\bdb[ :]push", text))

@@ -26,8 +26,9 @@ _NOT_DEPLOYED_CODE = re.compile(
     r"\..*|node_modules|venv|env|site-packages|vendor|dist|build|public|static|assets|docs?|examples?|__tests__|tests?|spec|e2e"
     r"|(tests?|testing|ci|conftest|development)\.\w+|test_.*|.*[._](test|spec|min)\.\w+"
 )
-_MAX_SOURCE_FILES, _MAX_SOURCE_BYTES = 5000, 200_000  # a larger file is generated
-# Comments, and lines of generated data. Without them and empty lines, the searches have less to backtrack over.
+_MAX_SOURCE_FILES = 5000
+_MAX_SOURCE_BYTES = 200_000  # a larger file is assumed to be generated
+# Comment lines, empty lines and long lines of generated data. Removing them reduces backtracking in the searches.
 _IGNORED_LINE = re.compile(r"(?m)^(?:[ \t]*(?:(?:#|//|\*).*)?|.{500,})(?:\n|\Z)")
 # A path is copied into a Dockerfile or services.yml, so it must not contain their syntax or that of a shell.
 PLAIN_PATH = re.compile(r"[\w./@+()\[\] -]+")
@@ -42,7 +43,8 @@ class Repository:
     """
 
     def __init__(self, directory: Path, environment: Mapping[str, str]) -> None:
-        self.directory, self.environment = directory, with_git_commit(environment, directory)
+        self.directory = directory
+        self.environment = with_git_commit(environment, directory)
         self.names = sorted(os.listdir(directory))
         self.files = open_project_files(directory)
         self.lookup = VariableResolver(self.environment, self.files.read)
@@ -62,17 +64,20 @@ class Repository:
 
     @cached_property
     def sources(self) -> Mapping[str, str]:
-        """The application's own code by path, nearest to the top first, without comment lines, tests and packages."""
+        """The text of the application's own source files, by path, with the shallowest paths first.
+
+        Comment lines, tests and third-party packages are omitted.
+        """
         return self._read_sources(_SOURCE_FILE)
 
     @cached_property
     def sql_migrations(self) -> Mapping[str, str]:
-        """The SQL files of its migrations, by path."""
+        """The text of the application's SQL migration files, by path."""
         return {name: text for name, text in self._read_sources(re.compile(r".*\.sql")).items() if "migrat" in name.lower()}
 
     @cached_property
     def scripts(self) -> Mapping[str, list[str]]:
-        """The paths of the small files that a start command may run, by their names without `.conf`."""
+        """The paths of the small files that a start command may run, by file name without a `.conf` suffix."""
         found: dict[str, list[str]] = {}
         for name in self._source_names(re.compile(r"[\w-]+|.*\.(sh|conf)")):
             if self.has(name) and (self.directory / name).stat().st_size <= _MAX_SOURCE_BYTES:

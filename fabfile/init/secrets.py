@@ -21,7 +21,11 @@ _SAMPLE_FILE = re.compile(r"(?i)(?<![a-z])(example|sample|template|dist)(?![a-z]
 
 
 def collect_secrets(repository: Repository, project: ProjectDraft, app: Application) -> None:
-    """Add each secret to `app` as one to store, to generate or to request. It may already list some to generate."""
+    """Decide for each secret whether `init` stores its current value, generates a value, or leaves it to the operator.
+
+    The results go to `app.secrets`, `app.random_secrets` and `app.missing_secrets`. Names that are already in
+    `app.random_secrets` are skipped. An optional secret without a value is removed from its services.
+    """
     internal, signing_keys = internal_secrets(project), internal_secrets(project, only_signing_keys=True)
     for name in (name for name in secret_names(project) if name not in app.random_secrets):
         value = _secret_value(repository, project, name)
@@ -45,7 +49,10 @@ def collect_secrets(repository: Repository, project: ProjectDraft, app: Applicat
 
 
 def _is_optional(repository: Repository, project: ProjectDraft, app: Application, name: str) -> bool:
-    """Return whether the input only uses the variable with an empty default. The project records just one of its uses."""
+    """Return whether every reference to the variable has an empty default, as in `${NAME:-}`.
+
+    `project` records only one reference, so this function searches the input files for the others.
+    """
     if not _OPTIONAL.fullmatch(project.secret_values.get(name, "")):
         return False
     text = "\n".join(repository.read(source) for source in (app.found, *app.used_sources) if repository.has(source))
@@ -53,7 +60,10 @@ def _is_optional(repository: Repository, project: ProjectDraft, app: Application
 
 
 def _comment_out(project: ProjectDraft, name: str) -> bool:
-    """Replace a secret with a comment, and return whether it was. A database's, or one inside another value, stays."""
+    """Replace a secret with a comment in the services that use it, and return whether the secret was replaced.
+
+    Nothing changes if a database uses the secret, or if a service also refers to it outside its `secrets` key.
+    """
     users = [draft for draft in project.services if name in secret_names(ProjectDraft([draft]))]
     remaining = [{key: secret for key, secret in draft.keys.get("secrets", {}).items() if secret != name} for draft in users]
     without = [
@@ -72,9 +82,9 @@ def _comment_out(project: ProjectDraft, name: str) -> bool:
 
 
 def _find_published(repository: Repository, value: str) -> str:
-    """Return a sample file or a tracked one that contains the value, or an empty string."""
+    """Return the path of a sample file or a Git-tracked file that contains the value, or an empty string."""
     line = max(re.split(r"[\n$]", value), key=len)  # Compose doubles each $
-    if len(line) < len("password"):  # it would also match by chance
+    if len(line) < len("password"):  # a short value could match by chance
         return ""
     paths = (path for pattern in ("*", "*/*", "*/*/*") for path in repository.directory.glob(pattern))
     for path in (path for path in paths if _SAMPLE_FILE.search(path.name) and path.is_file()):
@@ -85,7 +95,11 @@ def _find_published(repository: Repository, value: str) -> str:
 
 
 def _report_replacement(project: ProjectDraft, name: str, app: Application) -> None:
-    """Report a replaced value. If only a database receives it, its clients have the old one in their code or files."""
+    """Report that a weak secret gets a random value.
+
+    If the database shares no secret with the other services, they probably have the old password in their code or files.
+    The operator then gets a step to update them.
+    """
     app.comments.append(f"{name} was short or well known, so it gets a random value")
     users = [draft for draft in project.services if name in secret_names(ProjectDraft([draft]))]
     clients = ProjectDraft([draft for draft in project.services if not draft.is_database])
@@ -94,7 +108,7 @@ def _report_replacement(project: ProjectDraft, name: str, app: Application) -> N
 
 
 def _secret_value(repository: Repository, project: ProjectDraft, name: str) -> str:
-    """Return the value that the secret has in the project, or an empty string if it has no valid one."""
+    """Return the value that the secret has in the project, or an empty string if it is missing or invalid."""
     with suppress(OSError, ValueError, InterpolationError):
         if path := secret_files(project).get(name):
             return decode_secret(repository.files.read(path))
@@ -103,9 +117,10 @@ def _secret_value(repository: Repository, project: ProjectDraft, name: str) -> s
 
 
 def secret_files(project: ProjectDraft) -> dict[str, str]:
-    """Return the secrets' files that are in the project directory, by name.
+    """Return the path of each secret's file, by secret name. Files outside the project directory are omitted.
 
-    services.yml does not show where a value came from, so a downloaded project could otherwise take any local file.
+    services.yml does not show where a value came from, so a downloaded project could otherwise read any local file
+    unnoticed.
     """
     paths = {name: posixpath.normpath(path) for name, path in project.secret_paths.items()}
     return {name: path for name, path in paths.items() if re.fullmatch(r"\.?\w[\w ./@+-]*", path)}

@@ -34,11 +34,11 @@ _PRIVATE_SUFFIX = re.compile(
     r"\.(sql|dump|db|sqlite3?|log|bak|env|ini|conf|php|py|rb)(\.(gz|bz2|xz|zst|zip))?$", re.IGNORECASE
 )
 
-Site = tuple[str, dict[str, Any]]  # the file that shows it, and the keys of its service
+Site = tuple[str, dict[str, Any]]  # the file by which the site was detected, and the keys of its service
 
 
 def find_hugo_site(repository: Repository, domain: str, app: Application) -> Site | None:
-    """Return the site if this is a Hugo project. Those often have a go.mod or a package.json too."""
+    """Return the site if this is a Hugo project, even if the project also has a go.mod or a package.json."""
     has_layout = {"archetypes", "content", "layouts", "themes"} & {*repository.names}
     stems = ("hugo", "config/_default/hugo", *(("config", "config/_default/config") if has_layout else ()))
     names = (f"{stem}.{suffix}" for stem in stems for suffix in ("toml", "yaml", "yml"))
@@ -57,7 +57,7 @@ def find_hugo_site(repository: Repository, domain: str, app: Application) -> Sit
 
 
 def find_bundled_site(repository: Repository, dependencies: frozenset[str], app: Application) -> Site | None:
-    """Return the single-page application that a bundler builds."""
+    """Return the single-page application that a bundler such as Vite builds, or None."""
     for package, page, output in _BUNDLERS:
         if package in dependencies and repository.has(page):
             config = "".join(repository.read(f"vite.config.{suffix}") for suffix in ("js", "ts", "mjs", "mts"))
@@ -68,7 +68,7 @@ def find_bundled_site(repository: Repository, dependencies: frozenset[str], app:
 
 
 def find_exported_site(repository: Repository, app: Application) -> Site | None:
-    """Return the site of a Next.js project that exports files. `next start` refuses to serve it."""
+    """Return the site of a Next.js project with a static export, or None. `next start` cannot serve such a project."""
     for name, match in repository.search(_NEXT_EXPORT):
         if name.startswith("next.config."):
             if "trailingSlash" not in match.string and any(map(_NEXT_SUBPAGE.fullmatch, repository.sources)):
@@ -86,14 +86,18 @@ def _built_with_node(repository: Repository, package: str, output: str, app: App
 
 
 def _own_directory(repository: Repository, name: str) -> str:
-    """Return `name`. Raises InputError if it leaves the project: its files would become public, or a build delete them."""
+    """Check that the directory `name` is inside the project, and return `name`.
+
+    Raises InputError for a link out of the project. The files at its target would become public, or a build would delete
+    them.
+    """
     if not canonical_path(repository.directory / name).is_relative_to(canonical_path(repository.directory)):
         raise InputError([f"{name} is a link out of the project"], "remove the link, then run this command again")
     return name
 
 
 def find_plain_site(repository: Repository, app: Application) -> Site | None:
-    """Return the site whose files exist already."""
+    """Return the site whose index.html already exists, at the top or in a directory such as `dist`, or None."""
     if "index.html" in repository.names:
         return "index.html", _root_site(repository, app)
     found = (name for name in _SITE_DIRECTORIES if repository.has(f"{name}/index.html"))
@@ -101,7 +105,10 @@ def find_plain_site(repository: Repository, app: Application) -> Site | None:
 
 
 def _root_site(repository: Repository, app: Application) -> dict[str, Any]:
-    """Publish an explicit list of files, because the project directory also has private ones."""
+    """Return the service keys for a site at the top of the project.
+
+    The site is an archive of explicitly listed files, because the project directory also contains private files.
+    """
     candidates = {
         name: _file_names(repository.directory / name)
         for name in repository.names

@@ -1,4 +1,4 @@
-"""The descriptions of an application that the operator chooses between."""
+"""List the sources that can describe an application, such as a Compose file, and let the operator choose one."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _NOT_FOR_PRODUCTION = re.compile(
 
 
 class SourceKind(Enum):
-    """The kinds of descriptions. AUTOMATIC leaves the choice to `init`."""
+    """The kind of a source. AUTOMATIC leaves the choice to `init`."""
 
     AUTOMATIC = auto()
     COMPOSE = auto()
@@ -46,11 +46,12 @@ _FILE_NAMES = {
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """A value of `--from`, or the answer to the question about it.
+    """The source that the operator selected, with `--from` or at the prompt.
 
     Attributes:
         path: Relative to the project, and empty unless the source is a file.
-        is_answer: Whether it was picked from the list. That selects only the file, whereas `--from` also keeps its images.
+        is_answer: Whether the source was selected at the prompt. `init` may then build the Dockerfile instead of pulling
+            an image that the Compose file names. With `--from`, it keeps the images.
     """
 
     kind: SourceKind = SourceKind.AUTOMATIC
@@ -59,7 +60,7 @@ class Source:
 
 
 def list_files(repository: Repository, *kinds: SourceKind) -> list[str]:
-    """Return the files of these kinds, by default of all, nearest to the top first."""
+    """Return the paths of the files of these kinds (default: all kinds), with the shallowest paths first."""
     names = []
     for parent, directories, files in os.walk(repository.directory):
         path = Path(parent).relative_to(repository.directory)
@@ -72,7 +73,7 @@ def list_files(repository: Repository, *kinds: SourceKind) -> list[str]:
 
 
 def production_candidates(repository: Repository, kind: SourceKind) -> list[str]:
-    """Return the files of a kind whose path suggests no other purpose, the most likely one first."""
+    """Return the files of a kind, best candidate first, without paths that suggest another use, such as tests."""
     names = (name for name in list_files(repository, kind) if not _NOT_FOR_PRODUCTION.search(name))
     return sorted(names, key=lambda name: ("prod" not in name, name.count("/"), len(name)))
 
@@ -86,7 +87,7 @@ def list_sources(repository: Repository) -> list[str]:
 
 
 def choose_source(repository: Repository, questions: Questions, default: str) -> Source:
-    """Ask which description to read. `default` is the automatic choice, which need not be a file."""
+    """Ask the operator which source to read. `default` is the automatic choice, which need not be a file."""
     choices = list(dict.fromkeys(filter(None, (default, *list_sources(repository)))))
     by_number = {str(number): name for number, name in enumerate(choices, 1)}
     listing = "".join(f"\n  {number}. {name}" for number, name in by_number.items())

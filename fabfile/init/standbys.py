@@ -1,4 +1,4 @@
-"""Give the volumes of a new services.yml a standby, and make their programs store everything in them."""
+"""Add standbys to the volumes of a new services.yml, and configure the services so that a failover preserves their data."""
 
 from __future__ import annotations
 
@@ -10,13 +10,14 @@ from .databases import REDIS, database_of_image
 from .model import Application
 from .repository import Repository
 
-MIN_SERVERS = 3  # with fewer, the managers lose their quorum with the active host
+MIN_SERVERS = 3  # with fewer servers, losing the active host can also lose the quorum of the managers
 _NAMED_BY_HOSTNAME = ("rabbitmq",)  # these images store their data in a directory named after the host
 
 
 def add_standbys(repository: Repository, project: ProjectDraft, app: Application) -> None:
     """Set `standby` on every volume for which it is valid, and note what a failover can lose."""
-    services, drafts = repository.parse(project), {draft.name: draft for draft in project.services}
+    services = repository.parse(project)
+    drafts = {draft.name: draft for draft in project.services}
     if not (volumes := _eligible_volumes(services)):
         return
     for service in services:
@@ -30,7 +31,11 @@ def add_standbys(repository: Repository, project: ProjectDraft, app: Application
 
 
 def _eligible_volumes(services: Services) -> list[str]:
-    """Return the volumes of enabled services, unless a service that must be on the same host could not follow them."""
+    """Return the volumes of enabled services and jobs that can have a standby.
+
+    Volumes that must be on the same host fail over as a group. A group is excluded if one of its services cannot move: a
+    `postgres` entry, a service with `replicas: all`, or a service with placement labels.
+    """
     specs = [service.spec() for service in services]
     fixed = {name for s in services if s.postgres or s.replicas.all or s.labels for name in s.pinned_volumes}
     used = dict.fromkeys(name for s in services if s.is_job or not s.replicas.is_zero for name in s.pinned_volumes)
@@ -39,7 +44,7 @@ def _eligible_volumes(services: Services) -> list[str]:
 
 
 def _persist_at_once(service: Service, draft: ServiceDraft, app: Application) -> None:
-    """Add the settings without which the standby's copy would be of no use to the program."""
+    """Add the settings that Redis and RabbitMQ need to resume from the standby's copy of their data."""
     if "redis" in draft.image_name or database_of_image(service.image or "") is REDIS:
         _make_redis_append(service, draft, app)
     if draft.image_name in _NAMED_BY_HOSTNAME and "hostname" not in draft.keys:
@@ -48,7 +53,10 @@ def _persist_at_once(service: Service, draft: ServiceDraft, app: Application) ->
 
 
 def _make_redis_append(service: Service, draft: ServiceDraft, app: Application) -> None:
-    """Turn on the append-only file if the official image has no settings. Otherwise, say what a failover can lose."""
+    """Enable the append-only file if the service runs the official image with its default settings.
+
+    Otherwise, warn the operator about the data that a failover can lose.
+    """
     is_official = draft.image_name in ("redis", "valkey") and "bitnami" not in str(service.image)
     has_settings = service.command or service.options.entrypoint or service.files or len(service.volumes) > 1
     if is_official and not any(mount.target == "/data" and not mount.read_only for mount in service.volumes):

@@ -1,6 +1,6 @@
 """Find the files that an application writes, which a container would lose at each restart: SQLite databases and uploads.
 
-The search only reads literal paths. A deploy also inspects the containers that it replaces.
+The search finds only paths that are string literals. As a second check, a deploy inspects the containers that it replaces.
 """
 
 from __future__ import annotations
@@ -32,7 +32,8 @@ _ACCEPTS_UPLOADS = (
     r"\bmulter\.diskStorage|secure_filename\(|models\.(File|Image)Field\(|SaveUploadedFile\("
     r"|\.save\(\w*path\b|\bmulter\(\{\s*dest"
 )
-_NAME_BEFORE_DEFAULT = r"""(?i)(env\w*(\.\w+)?|flag\.String)\(["'][\w-]+["'], *["']\Z"""  # of a variable or an option
+# The name of a variable or an option, followed by its default value. The name is not part of the path.
+_NAME_BEFORE_DEFAULT = r"""(?i)(env\w*(\.\w+)?|flag\.String)\(["'][\w-]+["'], *["']\Z"""
 _DATA_OR_PLACEHOLDER = re.compile(r"\.\w*(keep|ignore)|.*\.(db|sqlite3?)(-\w+)?")
 
 
@@ -54,9 +55,10 @@ class DataPath:
 
 
 def find_sqlite_files(repository: Repository, working_directory: str, command: str) -> list[DataPath]:
-    """Return the SQLite databases of the production configuration, or one entry without a path if the code names none.
+    """Return the SQLite databases of the production configuration.
 
-    A path in the image's `command` overrides those in the code.
+    A path in the image's `command` overrides the paths in the code. If the code uses SQLite but names no file, the result
+    is one entry with an empty path.
     """
     found: dict[str, DataPath] = {}
     arguments = [("Dockerfile", word) for word in re.findall(r"[\w./-]+", command) if word.endswith(_SQLITE_SUFFIXES)]
@@ -73,8 +75,12 @@ def find_sqlite_files(repository: Repository, working_directory: str, command: s
 
 
 def find_upload_directories(repository: Repository, stage: Stage) -> list[DataPath]:
-    """Return the directories of uploads, or one entry without a path if the code accepts files but names no directory."""
-    working_directory, names = stage.workdir or "/", []
+    """Return the directories in which the application stores uploads.
+
+    If the code accepts uploads but names no directory, the result is one entry with an empty path.
+    """
+    working_directory = stage.workdir or "/"
+    names = []
     for source, match in (*repository.search(_UPLOADS), *repository.search(_NAMED_UPLOADS)):
         in_image = min(stage.locate(source), default=source)
         names.append((source, _joined(in_image, match, _base_directory(in_image, match))))
@@ -93,7 +99,10 @@ def find_upload_directories(repository: Repository, stage: Stage) -> list[DataPa
 
 
 def rails_production_database(repository: Repository) -> tuple[str, str]:
-    """Return the adapter and the settings of Rails's production database. Both are empty without config/database.yml."""
+    """Return the adapter name and the text of the `production` section in Rails's config/database.yml.
+
+    Both are empty if the file does not exist.
+    """
     text = re.sub(r"#.*", "", repository.read("config/database.yml"))
     section = "".join(re.findall(r"(?ms)^production:.*?(?=^\w|\Z)", text))
     return next(iter(re.findall(r"adapter: *(\w+)", section + text)), ""), section
@@ -116,8 +125,9 @@ def _sqlite_names(repository: Repository) -> Iterator[tuple[str, str]]:
 
 
 def _sqlite_base(repository: Repository, source: str, match: re.Match[str]) -> str:
-    """Return the directory to which a library resolves a relative path."""
-    requirements, line = python_requirements(repository), _line_before(match)
+    """Return the directory against which Prisma or Flask resolves a relative SQLite path, or an empty string."""
+    requirements = python_requirements(repository)
+    line = _line_before(match)
     if source.endswith(".prisma") or re.search(r"flask-sqlalchemy *[=~]= *2", requirements):
         return posixpath.dirname(source)
     is_anchored = re.search(r"(?i)base_?dir|join|connect\(", line)
@@ -141,7 +151,7 @@ def _base_directory(source: str, match: re.Match[str]) -> str:
 
 
 def _joined(source: str, match: re.Match[str], base: str = "") -> str:
-    """Return the path that the literals in a match spell, relative to the repository unless it is absolute."""
+    """Join the string literals of a match into a path, which is absolute or relative to the repository."""
     parts = [*re.findall(r"[\w./-]+(?=[\"'`])", match[1]), match[2]]
     if "sqlite3" in parts:  # the driver's name in Go's sql.Open
         parts = parts[-1:]
@@ -155,6 +165,7 @@ def _joined(source: str, match: re.Match[str], base: str = "") -> str:
 
 
 def _resolve(name: str, working_directory: str) -> tuple[str, str]:
+    """Return the absolute path in the container, and the path in the repository, which is empty if it is outside."""
     path = posixpath.normpath(posixpath.join(working_directory, name))
     local = posixpath.relpath(path, working_directory)
     return path, "" if local.startswith("..") else local

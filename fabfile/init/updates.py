@@ -1,4 +1,4 @@
-"""Choose start-first updates for web services whose volumes hold only uploads, and stop-first ones for schedulers."""
+"""Choose the update order: start-first for web services whose volumes hold only uploads, stop-first for schedulers."""
 
 from __future__ import annotations
 
@@ -16,16 +16,19 @@ _SCHEDULER = re.compile(r"\bcelery\b.* (beat|-B|--beat)\b|\b(rqscheduler|clockwo
 
 
 def choose_update_order(repository: Repository, project: ProjectDraft, app: Application) -> None:
-    """Set `update`. Start-first also needs the volumes' `writers`, and a database that is another service."""
-    services, drafts = repository.parse(project), {draft.name: draft for draft in project.services}
+    """Set `update` on the services for which the default order is unsuitable.
+
+    A scheduler gets stop-first. A web service gets start-first if its volumes hold only uploads and the project has a
+    separate database service. Start-first also requires `writers` on those volumes, so this function sets it.
+    """
+    services = repository.parse(project)
+    drafts = {draft.name: draft for draft in project.services}
     enabled = [service for service in services if not service.replicas.is_zero]
-    for service in (
-        s
-        for s in enabled
-        if not s.update and _SCHEDULER.search(" ".join((*(s.options.entrypoint or ()), *(s.command or ()))))
-    ):
-        drafts[service.name].keys["update"] = "stop-first"
-        drafts[service.name].note_decision("update", "two schedulers would run each task twice")
+    for service in enabled:
+        command = " ".join((*(service.options.entrypoint or ()), *(service.command or ())))
+        if not service.update and _SCHEDULER.search(command):
+            drafts[service.name].keys["update"] = "stop-first"
+            drafts[service.name].note_decision("update", "two schedulers would run each task twice")
     if not any(s.postgres or database_of_image(s.image or "") not in (None, REDIS) for s in enabled):
         return
     for service in (s for s in enabled if s.in_place and (s.all_routes or (s.port and s.image_build))):
@@ -38,6 +41,6 @@ def choose_update_order(repository: Repository, project: ProjectDraft, app: Appl
         draft.keys["update"] = "start-first"
         draft.note_decision("update", "two instances share the uploads during a deploy; unsafe for a database's files")
         for n, mount in mounts.items():
-            # The conversion has already declared a volume with several writers.
+            # If another service also writes to the volume, the conversion has already set `writers`.
             if not any(m.source == mount.source and writes_data(m) for s in services if s is not service for m in s.volumes):
                 set_mount_keys(draft, n, writers=[service.name])

@@ -33,7 +33,7 @@ _NAME = r"([A-Z][A-Z0-9_]+)"
 _READS = (
     rf"""(?i:env\w{{0,20}}(?:\.\w+)?|(?<![.\w])config)\s*[\[(]\s*["']{_NAME}["']""",
     rf"process\.env\.{_NAME}",
-    r"""["']((?:DATABASE|REDIS)_(?:URL|DSN))["']""",  # in a table of settings, or passed to a function of its own
+    r"""["']((?:DATABASE|REDIS)_(?:URL|DSN))["']""",  # in a table of settings, or passed to a helper function
 )
 _DESTRUCTURING = r"\{([^{}]*)\}\s*=\s*process\.env"
 _PYDANTIC_SETTINGS = r"\(BaseSettings\):\n((?:[ \t].*\n|\n)*)"
@@ -54,7 +54,8 @@ _TEST_CLASS = re.compile(r"(?m)^class Test\w*.*(?:\n[ \t].*)*")  # such as the s
 _SET_BY_THE_PLATFORM = re.compile(r"PORT|PATH|HOME|HOST|(NODE|RAILS|RACK)_ENV|DJANGO_SETTINGS_MODULE|(NEXUS|HTTP)_\w+")
 _DEBUG = re.compile(r"(\w+_)?DEBUG")
 _OWN_ORIGIN = re.compile(r"(\w+_)?((SITE|BASE|APP|PUBLIC|ROOT|AUTH|NEXTAUTH)_(URL|ROOT)|CSRF_TRUSTED_ORIGINS)|ORIGIN")
-# The application's own code need not name these. next-auth renamed them in version 5, which still reads the old secret.
+# Variables that libraries read, so the application's own code may not mention them. next-auth 5 renamed its variables,
+# but still reads NEXTAUTH_SECRET.
 _READ_BY_LIBRARIES = {
     "next-auth": ("AUTH_TRUST_HOST", "AUTH_URL", "NEXTAUTH_URL", "NEXTAUTH_SECRET"),
     "@auth/sveltekit": ("AUTH_TRUST_HOST", "AUTH_SECRET"),
@@ -70,7 +71,7 @@ _SETS_SIGNING_KEY = (
     r"""(?:\b(?:JWT_)?SECRET_KEY["'\]]*|\.secret_key|(?:[sS]ession\(\{[^}]{0,300}?\b|JWT_|jwt)(?i:secret)) *[:=] *"""
 )
 _LITERAL = r"""(?:\[\]byte\()?["'`](?!\$\{)[^"'`\n]"""
-# A call, up to its argument that is a signing key.
+# The start of a function call whose next argument is a signing key.
 _TAKES_SIGNING_KEY = (
     r"\b(?:jwt\.(?:sign|verify|encode|decode)\((?:\{[^{}]*\}|\w+),\s*|(?:SignedString|NewCookieStore|cookie\.NewStore)\()"
 )
@@ -90,10 +91,10 @@ class Variables:
 
     Attributes:
         examples: The values in its example file.
-        names: All that it is known to read, including the examples.
-        required: Those that it reads without a default.
-        declared: Those in app.json.
-        generated: The signing keys, and those for which app.json requests a random value.
+        names: All variables that the application is known to read, including those in the example file.
+        required: The variables that the code reads without a default.
+        declared: The variables in app.json.
+        generated: The signing keys, and the variables for which app.json requests a random value.
     """
 
     examples: Mapping[str, str]
@@ -108,7 +109,10 @@ class Variables:
 
 
 def read_variables(repository: Repository, dockerfile: str) -> Variables:
-    """Read the code, app.json, and the example file at the top or next to the Dockerfile."""
+    """Find the application's variables in its code, app.json and an example file such as .env.example.
+
+    The example file can be next to `dockerfile` or at the top of the repository.
+    """
     files = (posixpath.join(parent, name) for parent in (posixpath.dirname(dockerfile), "") for name in _EXAMPLE_FILES)
     file = next(filter(repository.has, files), "")
     examples = _read_examples(repository, file) if file else {}
@@ -141,7 +145,10 @@ def read_variables(repository: Repository, dockerfile: str) -> Variables:
 
 
 def _read_examples(repository: Repository, file: str) -> dict[str, str]:
-    """A reference to a variable that the file does not define becomes a placeholder."""
+    """Return the values in an example file, by variable name.
+
+    A reference to a variable that the file does not define becomes the placeholder `<NAME>`.
+    """
 
     def read(lookup: Callable[[str], str | None]) -> dict[str, str]:
         return {name: entry.value or "" for name, entry in load_env_file(file, repository.files.read, lookup)[0].items()}
@@ -151,10 +158,14 @@ def _read_examples(repository: Repository, file: str) -> dict[str, str]:
 
 
 def choose_values(variables: Variables, domain: str, settings: Settings, app: Application, *, trusts_code: bool) -> None:
-    """Add a value for each variable that `settings` lacks, or else a step or a comment. No example secret is used.
+    """Choose a production value for each variable that `settings` lacks.
+
+    If no value is found, a needed variable gets a step in `app`, and an optional variable may get a comment. The example
+    value of a secret is never used.
 
     Args:
-        trusts_code: Whether a variable counts as needed if only the code suggests that. A Dockerfile may select other code.
+        trusts_code: Whether a variable is needed merely because the code reads it without a default. Pass False for a
+            project's own Dockerfile, which may not run all of the code.
     """
     open_names, optional = [], []
     unset = [name for name in variables.names if name not in settings.env and name not in settings.secrets]
@@ -195,7 +206,10 @@ def choose_values(variables: Variables, domain: str, settings: Settings, app: Ap
 
 
 def ask_for_empty_examples(variables: Variables, names: Iterable[str], app: Application) -> list[str]:
-    """Ask which of these variables are needed, among those that the example file leaves empty, and return them."""
+    """Ask the operator which variables with an empty example value are needed, and return their names.
+
+    Only the variables in `names` are offered. With `--yes`, add a note and return an empty list.
+    """
     automatic = re.compile(rf"{_DEBUG.pattern}|\w*ALLOWED_HOSTS")
     if not (empty := [name for name in names if variables.examples.get(name) == "" and not automatic.fullmatch(name)]):
         return []
@@ -212,7 +226,7 @@ def ask_for_empty_examples(variables: Variables, names: Iterable[str], app: Appl
 
 
 def library_values(dependencies: frozenset[str], domain: str, app: Application) -> dict[str, str]:
-    """Return what libraries need behind a load balancer. Without it, pages load but logins fail."""
+    """Return the variables that libraries need behind a load balancer. Without them, pages load but logins fail."""
     names = [name for name in _library_variables(dependencies) if not is_signing_key(name)]
     if domain == ANY_DOMAIN and (urls := list(filter(_OWN_ORIGIN.fullmatch, names))):
         app.notes.append(f"logins may fail until {', '.join(urls)} under env in services.yml is the site's URL")
@@ -225,7 +239,10 @@ def _library_variables(dependencies: frozenset[str]) -> list[str]:
 
 
 def own_address(name: str, example: str, domain: str) -> str:
-    """Return the value of a variable that tells the application its public address, or else an empty string."""
+    """Return the value for a variable that holds the application's public URL or domain.
+
+    The result is empty for any other variable, and if `domain` is ANY_DOMAIN.
+    """
     if domain == ANY_DOMAIN:
         return ""
     if _OWN_DOMAIN.fullmatch(name) and "localhost" in example:
@@ -234,7 +251,7 @@ def own_address(name: str, example: str, domain: str) -> str:
 
 
 def find_fixed_signing_keys(repository: Repository, settings_module: str) -> list[str]:
-    """Return the files in which a signing key is a literal, which anyone who can read the code can forge sessions with."""
+    """Return the files that contain a hard-coded signing key. Anyone who can read such a key can forge sessions."""
     names = {match[1] for _, match in repository.search(rf"{_TAKES_SIGNING_KEY}(?:\[\]byte\()?(?:\w+\.)*(\w+)\s*[,)]")}
     constant = rf"^[ \t]*(?:(?:export|const|var|let) )*(?:{'|'.join(names)}) *:?= *{_LITERAL}"
     patterns = (*_FIXED_SIGNING_KEYS, constant) if names else _FIXED_SIGNING_KEYS
