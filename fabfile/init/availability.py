@@ -8,7 +8,6 @@ from nexus_agents.protocol.dns import managed_domains
 
 from ..config.model.cluster import Cluster, Role
 from ..config.model.service import Service, Services, writes_data
-from ..config.services.keys.image import database_data_directory
 from .databases import POSTGRES, REDIS, database_of_image
 from .model import ANY_DOMAIN, SinglePoint
 
@@ -63,10 +62,9 @@ def service_points(services: Services, reasons: Mapping[str, str]) -> Iterator[S
 
 def _volume_remedy(service: Service) -> str:
     database = database_of_image(service.image or "")
-    if database is REDIS:
-        return f"if it is only a cache, remove its volumes{', backup and restore' if service.backup else ''}"
     if database is POSTGRES:
         return "move it to the `postgres` key, and replicate it: docs/guides/postgres.md"
-    if database or database_data_directory(service.image or ""):
-        return "use a hosted database, or rely on backups: docs/guides/back-up-volumes.md"
-    return "keep data in PostgreSQL and uploads in S3, then set replicas to 2: docs/guides/uploads.md"
+    standby = "with three servers, give it a standby: docs/guides/standby-volumes.md"
+    if database is REDIS:
+        return f"if it is only a cache, remove its volumes{', backup and restore' if service.backup else ''}; or, {standby}"
+    return standby

@@ -15,7 +15,7 @@ from ..importers.values import as_list, single_variable_name, try_interpolate
 from . import production, stacks
 from .code import RAILS_MASTER_KEY
 from .compose import replace_domain
-from .databases import SQL_DATABASES, database_of_image
+from .databases import REDIS, SQL_DATABASES, database_of_image
 from .model import Application, Settings
 from .packages import PYTHON_MANIFESTS, read_dependencies
 from .production import Code
@@ -88,7 +88,9 @@ def complete_imported(top: Repository, project: ProjectDraft, domain: str, app: 
 
 
 def _complete_volumes(code: Code, draft: ServiceDraft, project: ProjectDraft, app: Application) -> None:
-    has_database = any(other.is_database and "redis" not in other.keys["image"] for other in project.services)
+    # Only a database server can replace SQLite. A cache or a queue often runs beside it.
+    servers = (database_of_image(other.image_name) for other in project.services)
+    has_database = any(server and server is not REDIS for server in servers)
     mounted = draft.volume_targets
     settings = Settings(volumes=[*mounted])
     # A variable may already point the database at a volume.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from ..config.model.service import Service, Services
 from ..importers.model import ProjectDraft, ServiceDraft
 from ..importers.mounts import set_mount_keys
+from ..importers.safety import is_console
 from ..volumes.model import colocated_volumes
 from .databases import REDIS, database_of_image
 from .model import Application
@@ -45,7 +46,7 @@ def _eligible_volumes(services: Services) -> list[str]:
 
 def _persist_at_once(service: Service, draft: ServiceDraft, app: Application) -> None:
     """Add the settings that Redis and RabbitMQ need to resume from the standby's copy of their data."""
-    if "redis" in draft.image_name or database_of_image(service.image or "") is REDIS:
+    if ("redis" in draft.image_name and not is_console(draft)) or database_of_image(service.image or "") is REDIS:
         _make_redis_append(service, draft, app)
     if draft.image_name in _NAMED_BY_HOSTNAME and "hostname" not in draft.keys:
         draft.keys["hostname"] = service.name.replace("_", "-")

@@ -105,7 +105,7 @@ def test_one_member_if_a_deploy_would_refuse_three(tmp_path: Path, db: str, depl
     assert reason in app.single_points[-1].cause
 
 
-@pytest.mark.parametrize(("image", "remedy"), [("redis", "cache"), ("mysql", "back-up-volumes"), ("files", "uploads")])
+@pytest.mark.parametrize(("image", "remedy"), [("redis", "cache"), ("mysql", "standby"), ("files", "standby")])
 def test_volume_is_named_with_its_remedy(tmp_path: Path, image: str, remedy: str) -> None:
     assert remedy in convert(tmp_path, f"image: {image}, volumes: ['data:/data']")[0].single_points[-1].remedy
 

@@ -172,3 +172,10 @@ def test_example_pin_and_the_console_of_a_queue_do_not_go_public(tmp_path: Path)
     web = "web: {build: ., ports: ['8000:8000'], environment: {DROP_PIN: 123456}}"
     app, services = propose(tmp_path, f"{web}, jobs: {{build: ., command: celery flower, ports: ['5556:5555']}}")
     assert ("DROP_PIN" in app.missing_secrets, "publish" in services["jobs"]) == (True, False)
+
+
+@pytest.mark.parametrize("image", ["redis:7", "valkey/valkey:8", "rabbitmq:4"])
+def test_sqlite_beside_a_queue_gets_a_volume(tmp_path: Path, image: str) -> None:
+    code = {"app.py": 'import sqlite3\nsqlite3.connect("data/shop.db")\n'}
+    _, services = propose(tmp_path, f"{WEB}, queue: {{image: '{image}'}}", code)
+    assert [volume["target"] for volume in services["web"]["volumes"]] == ["/app/data"]
