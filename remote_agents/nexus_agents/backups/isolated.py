@@ -182,7 +182,8 @@ class IsolatedCopy:
         The official PostgreSQL, MySQL and MongoDB images first run a temporary server, which can pass the check. It accepts
         only local connections, so this also waits for a port, as long as the timeout allows.
         """
-        deadline = now() + HEALTHY_DEADLINE + (self._spec.check.start_period or _MEMBER_START * self._spec.is_member)
+        default_start_period = _MEMBER_START if self._spec.is_member else 0
+        deadline = now() + HEALTHY_DEADLINE + (self._spec.check.start_period or default_start_period)
         port, failed_at = self._spec.target_port or self._spec.port, now()
         while self.is_running():
             self._workspace.raise_if_aborted()

@@ -44,7 +44,8 @@ class Upstreams:
         """Return what Caddy does with the requests, for the log."""
         if self.instances:
             preferred = self.preferred or ()
-            return "is routed to " + ", ".join(f"{i[0]}:{i[1]}" + " (preferred)" * (i in preferred) for i in self.instances)
+            labels = (f"{i[0]}:{i[1]} (preferred)" if i in preferred else f"{i[0]}:{i[1]}" for i in self.instances)
+            return "is routed to " + ", ".join(labels)
         return "has no healthy instances; Caddy " + ("holds its requests" if self.is_held else "responds with 503")
 
 

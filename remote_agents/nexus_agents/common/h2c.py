@@ -35,7 +35,9 @@ def get_status(headers: Mapping[str, str], send: Callable[[bytes], object], rece
         elif kind == _RST_STREAM or (kind == _GOAWAY and any(payload[4:8])):
             raise OSError("the server rejected the request")
         elif kind == _HEADERS:
-            status = parse_status(payload[bool(flags & _PADDED) + 5 * bool(flags & _PRIORITY) :])
+            pad_length_size = 1 if flags & _PADDED else 0
+            priority_size = 5 if flags & _PRIORITY else 0
+            status = parse_status(payload[pad_length_size + priority_size :])
             if status >= 200:
                 return status
     raise ValueError("no response")

@@ -92,7 +92,7 @@ class RepositoryHealth:
     @property
     def label(self) -> str:
         """Its destination, for a table."""
-        return self.destination + " (continuous)" * self.is_archive
+        return f"{self.destination} (continuous)" if self.is_archive else self.destination
 
     @property
     def name(self) -> str:
@@ -113,14 +113,15 @@ class RepositoryHealth:
     @property
     def subject(self) -> str:
         source = "the cluster state" if self.volume == CONSUL else f"volume {self.volume}"
-        return f"the {'continuous ' * self.is_archive}backup of {source} to {self.destination}"
+        kind = "continuous backup" if self.is_archive else "backup"
+        return f"the {kind} of {source} to {self.destination}"
 
     @property
     def remedy(self) -> str:
         """What to do about a full repository, in which nothing expires. Empty for other failures."""
         if self.failure and self.failure.reason is FailureReason.FULL:
             remedy = "free space, or raise the repository's max_size in hosts.yml and deploy with --hosts all"
-            return remedy + "; or shorten backup.continuous" * self.is_archive
+            return f"{remedy}; or shorten backup.continuous" if self.is_archive else remedy
         return ""
 
     def describe_problem(self, now: float) -> str:

@@ -354,7 +354,9 @@ class DatabaseContents:
     rows: int
 
     def describe(self) -> str:
-        return f"{self.tables:,} table{'s' * (self.tables != 1)}, {self.rows:,} row{'s' * (self.rows != 1)}"
+        tables = "table" if self.tables == 1 else "tables"
+        rows = "row" if self.rows == 1 else "rows"
+        return f"{self.tables:,} {tables}, {self.rows:,} {rows}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

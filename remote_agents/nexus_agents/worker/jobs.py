@@ -46,7 +46,7 @@ def with_result(run: JobRunReport, properties: Mapping[str, str]) -> JobRunRepor
         return replace(run, ended=True, reason=f"failed to start ({reason or 'see systemctl status'})")
     if result == "timeout":  # no exit code: a program that handles SIGTERM may exit 0
         return replace(run, ended=True, duration=seconds, reason=TIMED_OUT)
-    code = status + _SIGNAL_EXIT_BASE * killed
+    code = _SIGNAL_EXIT_BASE + status if killed else status
     if result == "oom-kill":  # if only a child process was killed, the main process may exit 0
         return replace(run, ended=True, duration=seconds, exit_code=code or None, reason=OUT_OF_MEMORY)
     return replace(run, ended=True, duration=seconds, exit_code=code, reason=reason)

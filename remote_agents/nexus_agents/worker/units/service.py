@@ -86,6 +86,7 @@ def render_unit(spec: ServiceSpec, host: str = "") -> str:
     """
     is_container = spec.image is not None
     has_stop_script = is_container or not _runs_once(spec)
+    stop_margin = _STOP_MARGIN if has_stop_script else 0
     docker_dependency = "Wants=docker.service\nAfter=docker.service\n" if is_container else ""
     header = _UNIT_HEADER.format(
         name=spec.instance,
@@ -93,7 +94,7 @@ def render_unit(spec: ServiceSpec, host: str = "") -> str:
         engine=docker_dependency + unit_dependencies(spec) + "".join(f"{line}\n" for line in network.unit_lines(spec)),
         revision=REVISION_KEY,
         value=spec.revision,
-        stop=f"{spec.stop_timeout + has_stop_script * _STOP_MARGIN:g}",
+        stop=f"{spec.stop_timeout + stop_margin:g}",
         kill_mode="mixed" if has_stop_script else "control-group",
         service=spec.name,
         app="" if spec.app == DEFAULT_APP else f" NEXUS_APP={spec.app}",

@@ -96,7 +96,10 @@ def unit_dependencies(spec: ServiceSpec) -> str:
 def bind_settings(spec: ServiceSpec) -> str:
     """Return the [Service] lines that mount a command's volumes. They override earlier settings, so append them last."""
     volumes = spec.volumes
-    lines = [f"Bind{'ReadOnly' * v.read_only}Paths={path_on_host(v)}:{v.target}" for v in volumes]
+    lines = []
+    for volume in volumes:
+        setting = "BindReadOnlyPaths" if volume.read_only else "BindPaths"
+        lines.append(f"{setting}={path_on_host(volume)}:{volume.target}")
     if any(volume.target.startswith(_HOME_DIRS) for volume in volumes):
         lines.append("ProtectHome=tmpfs")  # the rest of the home directories stays hidden
     if persistent_user(spec):  # the unit already names it
