@@ -18,7 +18,7 @@ from .codec import OPTIONAL, TIMESTAMP, try_from_data
 
 BASE_FILE, WAL_FILE = "base.tar", "wal.tar"  # the only file in a snapshot of each kind
 RESOLUTION = 0.001  # seconds, of the times of commits
-WAL_INTERVAL = 300.0  # seconds; the most between two uploads
+WAL_INTERVAL = 300.0  # the longest time between two uploads, in seconds
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,7 +31,7 @@ class Batch:
     first: int  # the start of its first segment, which replaces any earlier copy
     start: int  # the end of its predecessor or, after a failover, the part of that which the new leader has
     end: int
-    until: float = field(metadata=TIMESTAMP)  # its chain has every commit before this time
+    until: float = field(metadata=TIMESTAMP)  # the batch's chain has every commit before this time
     tail: str  # `SEGMENT:LENGTH:CHECKSUM` of its last segment
     base: str = ""  # the label of the base that it confirms
 
@@ -81,7 +81,7 @@ class ArchiveContents:
         return max(points, key=lambda point: point.at, default=None)
 
     def last_gap(self) -> Gap | None:
-        """Return the gap after the last range that has ended, unless a restore has ended that range."""
+        """Return the gap after the last closed range. None if there is no gap, or if a restore closed that range."""
         start = max((each.end for each in self.ranges if not each.is_open), default=0)
         end = min((each.start for each in self.ranges if each.is_open), default=0)
         if not start or 0 < end <= start or any(restored >= start for restored in self.restores):
@@ -111,15 +111,16 @@ class ArchiveReport:
     base_size: int = field(default=0, metadata=OPTIONAL)  # bytes, of the base at `base_at`
     wal_since_base: int = field(default=0, metadata=OPTIONAL)  # bytes
     shipped_until: float = field(default=0, metadata=OPTIONAL)  # `until` of the last batch that this host has uploaded
-    next_segment: str = field(default="", metadata=OPTIONAL)  # the file with which the batch after that must start
+    next_segment: str = field(default="", metadata=OPTIONAL)  # the WAL file with which the next batch must start
     gap: Gap | None = field(default=None, metadata=OPTIONAL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LostSegment:
-    """The server has deleted an `ArchiveReport.next_segment`. It counts only while the report names that segment.
+    """A notice that the database server has deleted the WAL file named by `ArchiveReport.next_segment`.
 
-    The scheduler writes it to `keys.lost_segment_key`, because an upload can wait for its destination for minutes.
+    The notice applies only while the report names that file. The scheduler writes the notice to `keys.lost_segment_key`,
+    because an upload can wait for its destination for minutes.
     """
 
     name: str
@@ -135,7 +136,7 @@ class StoredBatch:
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """What to extract, in order, the timeline to follow, and the position at which that WAL ends."""
+    """A recovery plan: the snapshots to extract in order, the timeline to follow, and the position where the WAL ends."""
 
     base: SnapshotInfo
     batches: tuple[SnapshotInfo, ...]

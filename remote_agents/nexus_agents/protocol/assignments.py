@@ -78,12 +78,12 @@ class ReleaseRecord:
     epoch: int = field(default=0, metadata=LENIENT)
     at: float = field(default=0.0, metadata=LENIENT_TIMESTAMP)  # Unix seconds
     ended_at: float = field(default=0.0, metadata=wire(omit=True, lenient=True))
-    # A deploy has requested this run after a restore. Until it succeeds, even an assigned version counts as not released.
+    # A deploy has requested this run after a restore. Until the run succeeds, even an assigned version is unreleased.
     is_repeat: bool = field(default=False, metadata=wire(omit=True, lenient=True))
     spec: ServiceSpec | None = field(default=None, metadata=wire(omit=True, lenient=True))  # while it runs
 
     def is_open_repeat(self, revision: str) -> bool:
-        """Return whether the command of this revision must run again, and has not succeeded since that was requested."""
+        """Return whether a repeat of this revision's release command was requested, and has not succeeded yet."""
         return self.is_repeat and self.revision == revision and self.state is not ReleaseState.DONE
 
     def awaits_repeat(self, spec: ServiceSpec) -> bool:
@@ -92,7 +92,7 @@ class ReleaseRecord:
 
 
 def repeat_request(revision: str) -> ReleaseRecord:
-    """Return the record that makes the primary run a revision's release command, even if that has succeeded before."""
+    """Return the record that makes the primary run a revision's release command, even if the command succeeded before."""
     return ReleaseRecord(revision=revision, state=ReleaseState.WAITING, is_repeat=True)
 
 

@@ -85,7 +85,7 @@ class RepositoryHealth:
     findings: tuple[Finding, ...] = ()
     downtime: float = 0  # seconds for which the last run stopped the services, as reported by their host
     is_archive: bool = False  # `newest` is then its newest recovery point
-    is_following: bool = False  # an archive's last upload succeeded, and it has lost nothing since
+    is_following: bool = False  # an archive's last upload succeeded, and no WAL has been lost since
     awaits_base: bool = False  # an archive has no base for the database's current data
     past_gap: Gap | None = None  # an archive's last gap, once a new base has ended it
 
@@ -276,7 +276,11 @@ def _volume_backups(read: MessageReader, volume: str, policy: BackupPolicy, now:
 def _archive_health(
     read: MessageReader, volume: str, policy: BackupPolicy, placement: VolumePlacement | None, destination: str, now: float
 ) -> RepositoryHealth:
-    """Only a gap or a lasting failure counts, because WAL is sent again, and a failover can interrupt one base."""
+    """Evaluate the health of a volume's continuous backup in one destination.
+
+    Only a gap or a lasting failure counts, because a failed upload of WAL is retried, and a failover can interrupt a single
+    base backup.
+    """
     status, host = _status(read, archive_name(volume), destination), placement.host if placement else ""
     report = (read(ArchiveReport, keys.archive_report_key(host, volume, destination)) if host else None) or ArchiveReport()
     is_overdue = placement is not None and now - max(status.shipped_at, report.stopped_at, policy.since) > _MAX_WAL_WAIT
@@ -303,7 +307,7 @@ def _archive_health(
 
 
 def _gap_failure(cause: Failure | None) -> Failure:
-    """Describe a gap that has not ended. A cause that has its own remedy keeps its reason."""
+    """Return the failure for a gap that has not ended. A `cause` that has its own remedy is returned unchanged."""
     if cause and cause.reason in (FailureReason.FULL, FailureReason.NOT_OWNER):
         return cause
     detail = "a part of the write-ahead log is lost, so no later time can be restored until a new base backup has finished"

@@ -25,7 +25,7 @@ ARCHIVE_PREFIX = "wal-"  # of the directory of an archive
 STATE_TAG = "cluster-state"  # the tag and file name of the cluster's encrypted state, in the repository of CONSUL
 CONSUL_FILE = "consul.snap"  # the only file in a snapshot of the kind CONSUL
 DUMP_FILE = "dump"  # the only file in a snapshot of the kind DUMP
-VOLATILE_TAG = "volatile"  # of a backup whose size says nothing about a loss of data
+VOLATILE_TAG = "volatile"  # marks a backup whose shrinking does not indicate a loss of data
 INCOMPLETE_TAG = "incomplete"  # of a snapshot from which a repair has removed damaged data
 CLOCK_TOLERANCE = 300.0  # how far the clocks of two hosts may differ
 
@@ -310,7 +310,7 @@ class Failure:
 
     reason: FailureReason = field(default=FailureReason.OTHER, metadata=LENIENT)
     detail: str = field(default="", metadata=_TEXT)
-    restorable_at: float = field(default=0, metadata=OPTIONAL)  # for DURING_DROP, the last time before it; 0 if unknown
+    restorable_at: float = field(default=0, metadata=OPTIONAL)  # for DURING_DROP, the last time before the DROP, or 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

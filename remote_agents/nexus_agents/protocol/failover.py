@@ -1,9 +1,10 @@
 """Decide which host may write to standby volumes, and when the standby takes over. This module does no I/O.
 
 In each generation of a `StandbyRecord`, the active host starts by running *alone*: it needs no lease, and the standby
-cannot take over. Once its standby is current, it *binds* itself to a lease for a new round, and asks the primary to
-record that the two are in sync. From then on it may write only while the standby confirms its lease, or after the primary
-has released it from that round. The standby takes over only after it has durably refused the round, and the lease has ended.
+cannot take over. Once the standby is current, the active host *binds* itself to a lease for a new round, and asks the
+primary to record that the two hosts are in sync. From then on, the active host may write only while the standby confirms its
+lease, or after the primary has released it from that round. The standby takes over only after it has durably refused the
+round, and the lease has ended.
 
 Times are seconds on each host's own monotonic clock, unless they are called Unix times.
 docs/development/standby.md describes the protocol.
@@ -16,23 +17,24 @@ from dataclasses import dataclass, field, replace
 
 from .codec import TIMESTAMP, short_text, wire, within
 
-LEASE_BY_PROFILE = {"lan": 25.0, "wan": 30.0}  # from sending a request that the standby confirms
+LEASE_BY_PROFILE = {"lan": 25.0, "wan": 30.0}  # a lease's duration, counted from when its request was sent
 RENEW_INTERVAL = 1.0
-SILENCE = 5.0  # without contact, after which the active host asks to run alone, and the standby may refuse it
+SILENCE = 5.0  # after this time without contact, the active host asks to run alone, and the standby may refuse it
 MARGIN = 5.0  # from the end of a lease to the takeover, for stopping the writers and for clock drift
-REBOOT_WAIT = 300.0  # of a standby that has not heard the active host since its boot; that host has newer data
-BIND_LAG = 15.0  # the lag up to which the active host binds itself
-MAX_LAG = 60.0  # beyond which a copy is not promoted
+# How long a standby delays a takeover if it has had no contact since its own boot. The active host has newer data.
+REBOOT_WAIT = 300.0
+BIND_LAG = 15.0  # the active host binds itself only if the copy's lag is at most this
+MAX_LAG = 60.0  # a copy with a greater lag is not promoted
 _COUNTER = wire(clean=within(0, 2**53))
 _TEXT = wire(omit=True, lenient=True, clean=short_text)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FailoverState:
-    """What the primary has decided, under `keys.failover_key`. It applies only to the record of this generation.
+    """The primary's decision, under `keys.failover_key`. It applies only to the record with the same generation.
 
     Attributes:
-        in_sync: Whether the active host is bound in this round. False releases it.
+        in_sync: Whether the active host is bound in this round. False releases the active host from the round.
         promoting: Whether the standby is asked to refuse the round, because the active host is down.
         obstacle: Why the standby does not take over although the active host is down.
     """
@@ -46,14 +48,14 @@ class FailoverState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LeaseReport:
-    """What a host tells the primary about a round, under `keys.lease_report_key`.
+    """A host's report to the primary about a round, under `keys.lease_report_key`.
 
     Attributes:
-        wants_sync: From the active host. False asks to run alone.
+        wants_sync: From the active host: True requests to be recorded as in sync, and False requests to run alone.
         is_ready: From the standby: it has refused the round, and the lease has ended.
         obstacle: From the standby: why it is not ready.
-        sequence: That of its copy.
-        equal_at: The Unix time at which that copy was last known to be equal.
+        sequence: From the standby: the sequence number of its copy.
+        equal_at: From the standby: the Unix time at which its copy was last known to equal the volumes.
     """
 
     generation: int = field(metadata=_COUNTER)
@@ -67,7 +69,10 @@ class LeaseReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LeaseRequest:
-    """What the active host asks its standby to confirm. `lag` is the time since the copy was last known to be equal."""
+    """The active host's request that the standby confirm a lease.
+
+    `duration` is the length of the lease. `lag` is the time since the copy was last known to equal the volumes.
+    """
 
     round: int = field(metadata=_COUNTER)
     duration: float = field(metadata=wire(clean=within(0, 60)))
@@ -76,13 +81,13 @@ class LeaseRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Promise:
-    """What a host stores on disk for one generation, before it acts on it.
+    """A host's durable protocol state for one generation. The host stores it on disk before acting on it.
 
     Attributes:
-        round: The active host's last round, or the last one that the standby has refused.
+        round: On the active host, its last round. On the standby, the last round that it has refused.
         is_bound: Whether the active host needs a lease.
         is_behind: Whether the standby's copy was too old at the last contact.
-        newest_round: The standby knows that the active host was released from all earlier ones.
+        newest_round: On the standby, the newest round that it knows of. The active host was released from earlier rounds.
     """
 
     generation: int = 0
@@ -94,20 +99,24 @@ class Promise:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ActiveLease:
-    """The active host's side. It may write until `deadline`."""
+    """The active host's state in the protocol. The host may write until `deadline`."""
 
     promise: Promise
     deadline: float
     confirmed_at: float = -math.inf
-    can_be_released: bool = False  # it has read a decision for this generation, so the primary knows of it
+    can_be_released: bool = False  # the host has read a decision for this generation, so the primary knows the generation
 
     @classmethod
     def resume(cls, stored: Promise, generation: int, deadline: float = 0) -> ActiveLease:
-        """Return the lease after a start or for a new generation. `deadline` is the last one since the host's boot."""
+        """Return the lease after the agent has started, or for a new generation.
+
+        `deadline` is the last deadline stored since the host's boot, or 0.
+        """
         promise = stored if stored.generation == generation else Promise(generation=generation)
         return cls(promise=promise, deadline=deadline if promise.is_bound else math.inf)
 
     def request(self, duration: float, lag: float) -> LeaseRequest:
+        """Return the next request: for the current round if the host is bound, and otherwise for a new round."""
         return LeaseRequest(round=self.promise.round + (0 if self.promise.is_bound else 1), duration=duration, lag=lag)
 
     def confirmed(self, request: LeaseRequest, sent_at: float) -> ActiveLease:
@@ -129,7 +138,7 @@ class ActiveLease:
         return replace(self, can_be_released=state.generation == promise.generation and state.round <= promise.round)
 
     def report(self, now: float, lag: float) -> LeaseReport | None:
-        """Return what to ask of the primary, or None if that depends on the next confirmation."""
+        """Return the report for the primary, or None if the host has just bound itself and awaits its first deadline."""
         wants_sync = self.promise.is_bound and now - self.confirmed_at < SILENCE and lag <= MAX_LAG
         if wants_sync and self.deadline == math.inf:
             return None
@@ -138,7 +147,7 @@ class ActiveLease:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Contact:
-    """The standby's last confirmation. It is forgotten at a reboot."""
+    """The standby's record of the last lease that it confirmed. A reboot deletes the record."""
 
     generation: int
     at: float
@@ -147,7 +156,10 @@ class Contact:
 
 
 def confirm(promise: Promise, request: LeaseRequest, now: float) -> tuple[Promise, Contact] | None:
-    """Return what the standby stores before it confirms a request, or None if it has refused that round."""
+    """Return the promise and the contact that the standby must store before it confirms a request.
+
+    Returns None if the standby has refused the request's round.
+    """
     if request.round <= promise.round:
         return None
     contact = Contact(generation=promise.generation, at=now, duration=request.duration, lag=request.lag)
@@ -156,7 +168,10 @@ def confirm(promise: Promise, request: LeaseRequest, now: float) -> tuple[Promis
 
 
 def note_release(promise: Promise, state: FailoverState) -> Promise:
-    """Return what the standby stores after reading a decision, so that a restored Consul snapshot cannot undo it."""
+    """Return the standby's promise, updated if the primary's decision releases the active host from a round.
+
+    The standby stores the release, so that restoring an older Consul snapshot cannot undo it.
+    """
     is_released = state.generation == promise.generation and state.round and not state.in_sync
     return replace(promise, newest_round=max(promise.newest_round, state.round + 1)) if is_released else promise
 
@@ -164,7 +179,9 @@ def note_release(promise: Promise, state: FailoverState) -> Promise:
 def answer_promotion(
     promise: Promise, contact: Contact | None, state: FailoverState, now: float, started_at: float
 ) -> tuple[Promise, LeaseReport]:
-    """Return what the standby stores, and then reports, while `state` asks it to take over.
+    """Return the standby's promise and report while `state` asks it to take over.
+
+    The standby must store the promise before it sends the report.
 
     Args:
         started_at: A time since which `contact` would have recorded any confirmation.
@@ -189,8 +206,8 @@ def next_state(
 
     Args:
         request: The active host's report.
-        is_down: Whether Consul considers that host failed.
-        obstacle: What forbids a takeover now, such as a pause.
+        is_down: Whether Consul considers the active host failed.
+        obstacle: Why no takeover is allowed now, such as a pause. Empty if a takeover is allowed.
     """
     if state.generation != generation:
         state = FailoverState(generation=generation)
@@ -202,7 +219,10 @@ def next_state(
 
 
 def _supersedes(request: LeaseReport, state: FailoverState) -> bool:
-    """A round that was released never returns to being in sync, because its release may have been read already."""
+    """Return whether the active host's report replaces the primary's decision.
+
+    A released round never returns to being in sync, because the active host may already have read the release.
+    """
     return request.round > state.round or (request.round == state.round and not request.wants_sync)
 
 

@@ -186,7 +186,7 @@ def describe_blob(content: str, file: Path) -> tuple[Layer, Path]:
 
 
 def _require_blobs(tar: tarfile.TarFile, skip: int) -> None:
-    """Raise ValueError if the archive lists a file that it lacks, other than the first `skip` layers."""
+    """Raise ValueError if a file in the manifest is missing from the archive. The first `skip` layers may be missing."""
     names = set(tar.getnames())
     for item in json.loads(_read_member(tar, "manifest.json")):
         if not names.issuperset((item["Config"], *item["Layers"][skip:])):

@@ -104,7 +104,7 @@ ORCHESTRATOR_CHECK = f"service:{ORCHESTRATOR_SERVICE}"
 CATALOG_NODE = "nexus.instances"  # an external node that lists the instances; no host can have this name
 RELEASE_UNIT_PREFIX = "nexus-release-"
 SERVICES_SLICE = "nexus.slice"  # the systemd slice of all instances
-BACKUPS_SLICE = "nexus_backups.slice"  # with a hyphen, it would be inside that one, and share its memory limit
+BACKUPS_SLICE = "nexus_backups.slice"  # a hyphen would nest it in SERVICES_SLICE, under that slice's memory limit
 INSTANCE_PREFIX = "nexus-svc-"
 
 
@@ -174,7 +174,7 @@ def standby_key(app: str) -> str:
 
 
 def standby_report_key(host: str, app: str) -> str:
-    """Return the key of an active host's `StandbyReport`. With an empty `app`, it is the prefix of all its reports."""
+    """Return the key of an active host's `StandbyReport`. An empty `app` gives the prefix of all the host's reports."""
     return f"{STANDBY_REPORTS}{host}/{app}"
 
 

@@ -70,9 +70,12 @@ class PendingRestore:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UndoneRelease:
-    """A restore may have undone a service's release command. Only operators use it, under `keys.UNDONE_RELEASES`."""
+    """A marker that a restore may have undone a service's release command.
 
-    started_at: float = 0  # the `at` of that run's record, or 0 if there was none
+    Only the operator's commands use it, under `keys.UNDONE_RELEASES`.
+    """
+
+    started_at: float = 0  # the `at` of the undone run's `ReleaseRecord`, or 0 if there was no record
 
     def is_repaired_by(self, record: ReleaseRecord | None) -> bool:
         """Return whether a later run has succeeded."""

@@ -17,11 +17,11 @@ from .failover import FailoverState, LeaseReport
 from .volumes import VOLUME_NAME
 
 STANDBY_PORT = 876  # on each worker's mesh address; privileged, like the other ports of the agents
-STANDBY_DIRECTORY = ".standby"  # among the volumes, with one subdirectory per application
+STANDBY_DIRECTORY = ".standby"  # in the volumes' directory, with one subdirectory per application
 LEASE_SCRIPT = "/usr/local/lib/nexus/standby-lease.sh"
 APP_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
-CYCLE = 5.0  # seconds from the start of one copy to the start of the next
-BEHIND_AFTER = 30.0  # seconds of age from which a copy is reported as behind
+CYCLE = 5.0  # seconds from the start of one transfer to the start of the next
+BEHIND_AFTER = 30.0  # seconds; an older copy is reported as behind
 REPORT_INTERVAL = 30.0  # seconds between reports while nothing changes
 MIN_IMAGE_SIZE = 512 << 20  # bytes
 Reader = Callable[[type[Any], str], Any]
@@ -30,18 +30,21 @@ _COUNTER = wire(clean=within(0, 2**53))
 
 
 def usable_space(total: int, free: int) -> int:
-    """Return the bytes that a copy may take of a disk, leaving 5 % or 1 GiB to the host. Negative if less is left."""
+    """Return the bytes that a copy may use on a disk with these sizes in bytes.
+
+    The host retains a reserve of 5 % of the disk, at most 1 GiB. The result is negative if less than that is free.
+    """
     return free - min(_MAX_RESERVE, total // 20)
 
 
 def _volume_names(value: Any) -> Any:
     if isinstance(value, list) and not all(isinstance(name, str) and VOLUME_NAME.fullmatch(name) for name in value):
-        raise ValueError("invalid volume name")  # they become paths
+        raise ValueError("invalid volume name")  # the names are used in paths
     return value
 
 
 class Role(StrEnum):
-    """What a host is for one application's standby volumes."""
+    """A host's role for one application's standby volumes."""
 
     ACTIVE = "active"
     STANDBY = "standby"
@@ -50,7 +53,10 @@ class Role(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Takeover:
-    """An automatic failover away from `host`. What it wrote between the Unix times `equal_at` and `at` may be missing."""
+    """An automatic failover away from `host`.
+
+    Data that `host` wrote between the Unix times `equal_at` and `at` may be missing.
+    """
 
     host: str
     equal_at: float = field(metadata=TIMESTAMP)
@@ -61,18 +67,20 @@ class Takeover:
 class StandbyRecord:
     """The hosts of an application's standby volumes, under `keys.standby_key`. Each write is a compare-and-set.
 
-    The record is never deleted, because its generation must not restart. Hosts store it, and ignore a lower generation.
+    The record is never deleted, because its generation must not restart. Each host stores the record, and ignores a
+    record with a lower generation.
 
     Attributes:
         generation: Increases with every change.
-        active: Empty if the application no longer has standby volumes. The volumes' placements name the same host.
-        standby: Empty while no worker can be the standby.
-        addresses: The mesh addresses of these hosts.
-        promote_from: The lowest sequence number of a copy from which the active host may continue. 0 if it was never a
-            standby.
+        active: The host that runs the services, which the volumes' placements also name. Empty if the application no longer
+            has standby volumes.
+        standby: The host that receives the copy. Empty while no worker can be the standby.
+        addresses: The mesh addresses of both hosts, by name.
+        promote_from: The lowest sequence number of a copy from which the active host may continue. 0 if that host was never
+            a standby.
         retains_copies: Whether the volumes or hosts that this generation drops may have the newest data. Their copies
             then become old copies. Otherwise they are deleted.
-        takeover: The last one, if any.
+        takeover: The last automatic failover, if any.
     """
 
     generation: int = field(default=0, metadata=_COUNTER)
@@ -86,6 +94,7 @@ class StandbyRecord:
 
     @property
     def hosts(self) -> tuple[str, ...]:
+        """The active host and then the standby, without empty names."""
         return tuple(filter(None, (self.active, self.standby)))
 
     def role_of(self, host: str) -> Role:
@@ -94,13 +103,17 @@ class StandbyRecord:
 
 def _token(value: Any) -> Any:
     if isinstance(value, str) and not re.fullmatch("[0-9a-f]{16}", value):
-        raise ValueError("invalid token")  # it becomes a path
+        raise ValueError("invalid token")  # the token is used in a path
     return value
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Snapshot:
-    """One state of the volumes. `sequence` increases across moves, and `at` is the Unix time on the host that took it."""
+    """The identity of a snapshot of the volumes.
+
+    `sequence` keeps increasing when the volumes move to another host. `at` is the Unix time on the host that took the
+    snapshot.
+    """
 
     sequence: int = field(metadata=_COUNTER)
     token: str = field(metadata=wire(clean=_token))
@@ -113,7 +126,7 @@ class Snapshot:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ImageState:
-    """What a host stores in its image: the last record that it has applied, and the newest snapshot that both hosts had."""
+    """The state that a host stores in its image: the last applied record, and the newest snapshot that both hosts had."""
 
     record: StandbyRecord = field(default_factory=StandbyRecord)
     copy: Snapshot | None = None
@@ -121,12 +134,12 @@ class ImageState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StandbyReport:
-    """What the active host knows about the standby, under `keys.standby_report_key`. Times are Unix seconds.
+    """The active host's report on its standby, under `keys.standby_report_key`. Times are Unix seconds.
 
     Attributes:
-        equal_at: When the standby's copy was last known to be equal. 0 if that standby has never had one.
+        equal_at: When the standby's copy was last known to equal the volumes. 0 if that standby has never had a copy.
         problem: Why the last attempt to copy has failed.
-        is_almost_full: Whether the active host's image needs to grow, and its disk has no room.
+        is_almost_full: Whether the active host's image needs to grow, and the host's disk has no free space.
     """
 
     standby: str
@@ -168,7 +181,7 @@ class StandbyHealth:
 
     @property
     def problem(self) -> str:
-        """A sentence about what is wrong, or an empty string."""
+        """A description of what is wrong, or an empty string."""
         record, names = self.record, ", ".join(self.record.volumes)
         if self.obstacle:
             return f"{record.standby} does not take over {names} from {record.active}, because {self.obstacle}"
@@ -182,9 +195,10 @@ class StandbyHealth:
 
 
 def evaluate_standby(app: str, record: StandbyRecord, report: StandbyReport | None, now: float) -> StandbyHealth:
-    """Return the health for the active host's report. `now` is in Unix seconds.
+    """Evaluate a standby's health from the active host's report. `now` is in Unix seconds.
 
-    A current standby is reported only every REPORT_INTERVAL, so its age is the one at the time of that report.
+    While the standby is current, the active host reports only every REPORT_INTERVAL. The copy's age is then measured at the
+    time of the report, and not at `now`.
     """
     if report is None or report.standby != record.standby:
         return StandbyHealth(app=app, record=record)
@@ -203,8 +217,8 @@ def evaluate_standbys(stored_keys: Iterable[str], read: Reader, now: float) -> t
     """Return the health of each application that has standby volumes.
 
     Args:
-        stored_keys: They include those under `keys.STANDBY`.
-        read: Given a type and a key, it returns the message, or None if that is missing or corrupt.
+        stored_keys: Consul keys, which must include all keys under `keys.STANDBY`.
+        read: Takes a message type and a key. Returns the message, or None if the value is missing or corrupt.
     """
     apps = sorted(key.removeprefix(keys.STANDBY_RECORDS) for key in stored_keys if key.startswith(keys.STANDBY_RECORDS))
     records = ((app, read(StandbyRecord, keys.standby_key(app))) for app in apps)

@@ -29,7 +29,7 @@ class ServiceVersions:
 
     Attributes:
         active: Those that the primary may start: the desired, assigned and approved ones, and the targets of reverts.
-        started: Those of `active` that have ended their wait: the assigned instances, and then the approved versions.
+        started: The active versions that no longer wait to start: first the assigned versions, and then the approved ones.
         previous: The targets of `service.rollback`.
         rollouts: The primary's records, by service. A record may belong to a revision that is no longer desired.
     """
@@ -45,7 +45,7 @@ class ServiceVersions:
         return tuple({(s.name, s.revision, s.static_sha256): s for s in (*self.previous, *self.active)}.values())
 
     def running_instead_of(self, desired: ServiceSpec) -> ServiceSpec | None:
-        """Return the last version that worked, if the desired one has failed or has not started. None if there is none."""
+        """Return the last working version if the desired version has failed or has not started. Otherwise return None."""
         record = self.rollouts.get(desired.name)
         if record and record.revision == desired.revision:
             return record.previous
