@@ -1,6 +1,6 @@
-"""The agent of one application's image: it mounts and grows it, follows the record in Consul, and runs the sender.
+"""The agent of one application's image. It mounts and grows the image, applies the record in Consul, and runs the sender.
 
-No service depends on it once the image is mounted. `lease` decides whether they may run.
+Once the image is mounted, no service depends on this agent. The lease agent (`lease`) decides whether the services may run.
 """
 
 from __future__ import annotations
@@ -34,17 +34,17 @@ def unit_name(app: str) -> str:
 
 
 class StandbyAgent:
-    """The agent on the host `host`."""
+    """The agent of `image`. `host` is the name of this host."""
 
     def __init__(self, image: Image, host: str, consul: Consul) -> None:
         self._image, self._host, self._consul = image, host, consul
         self._desired: StandbyRecord | None = None  # the newest record in Consul
         self._copy_due, self._maintenance_due, self._report_due, self._is_deleted = Event(), Event(), Event(), Event()
         self._generation, self._is_almost_full = 0, False
-        self._errors: dict[str, str] = {}  # the last one of each activity, so that it is logged once
+        self._errors: dict[str, str] = {}  # the last error of each activity, so that a repeated error is logged once
 
     def run(self) -> None:
-        """Run until the image is deleted. Raises OSError if it cannot be mounted."""
+        """Run until the image is deleted. Raises OSError if the image cannot be mounted."""
         with self._image.locked():
             self._image.mount()
             contents.finish_commits(self._image)
@@ -56,7 +56,7 @@ class StandbyAgent:
             Thread(target=loop, daemon=True).start()
         free, checked_at = -1, 0.0
         while not self._is_deleted.is_set():
-            with suppress(OSError):  # it is being deleted
+            with suppress(OSError):  # the image is being deleted
                 current = os.statvfs(self._image.root).f_bfree
                 if current != free or (self._is_almost_full and now() - checked_at > CYCLE):
                     free, checked_at = current, now()
@@ -86,7 +86,10 @@ class StandbyAgent:
             self._release_snapshots()
 
     def _release_snapshots(self) -> None:
-        """On the active host, free what is held for a standby that is slow or away. It then needs a full copy."""
+        """On the active host, free space by deleting the snapshots retained for a slow or unreachable standby.
+
+        The standby then needs a full transfer.
+        """
         with self._image.locked():
             state = self._image.read_state()
             if state.record.active == self._host and self._image.live.exists() and any(self._image.snapshots.iterdir()):
@@ -109,7 +112,7 @@ class StandbyAgent:
             record = self._image.read_state().record
         if record.generation != self._generation:
             self._generation = record.generation
-            if self._sender.status.generation != record.generation:  # it is still sending for the previous one
+            if self._sender.status.generation != record.generation:  # the sender still uses the previous generation
                 self._sender.interrupt()
             self._copy_due.set()
 
@@ -145,7 +148,10 @@ class StandbyAgent:
             self._copy_due.wait(pause)
 
     def _report_forever(self) -> None:
-        """Report each change at once, and otherwise rarely, because every write wakes up all managers."""
+        """Write the `StandbyReport` after each change, and otherwise only every REPORT_INTERVAL.
+
+        Reports are rare because every write wakes up all managers.
+        """
         reported, reported_at = None, 0.0
         while True:
             self._report_due.wait(CYCLE)

@@ -15,7 +15,7 @@ _SUBVOLUME_INODE = 256  # of the root directory of every subvolume; see btrfs-su
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Subvolume:
-    """The output of `btrfs subvolume show`. A generation is the number of a transaction."""
+    """The output of `btrfs subvolume show`. `generation` and `created_in` are btrfs transaction numbers."""
 
     generation: int
     created_in: int
@@ -78,7 +78,10 @@ def snapshot(source: Path, target: Path, *, read_only: bool) -> None:
 
 
 def require_no_nested_subvolume(path: Path) -> None:
-    """Fail if the subvolume contains another, which any user can create and which a snapshot shows as empty."""
+    """Raise OSError if the subvolume contains another subvolume.
+
+    Any user can create a nested subvolume, and a snapshot shows it as an empty directory.
+    """
     if nested := run("btrfs", "subvolume", "list", "-o", path).partition("\n")[0]:
         name = nested.partition(" path ")[2].partition("/")[2]
         raise OSError(f"{name} is a btrfs subvolume, which a snapshot would omit; replace it with a directory")
@@ -89,14 +92,17 @@ def delete(path: Path) -> None:
     if is_subvolume(path):
         try:
             run("btrfs", "subvolume", "delete", path)
-        except OSError:  # it contains others
+        except OSError:  # it contains nested subvolumes
             run("btrfs", "property", "set", "-f", "-t", "subvol", path, "ro", "false")
     if os.path.lexists(path):
         run("rm", "-rf", "--", path)
 
 
 def unallocated(path: Path) -> int:
-    """Return the bytes that belong to neither data nor metadata yet. Either can run out while `df` shows room."""
+    """Return the bytes that btrfs has not yet allocated to data or metadata.
+
+    Without unallocated space, either kind can run out while `df` still shows free space.
+    """
     if found := re.search(r"Device unallocated:\s+(\d+)", run("btrfs", "filesystem", "usage", "--raw", path)):
         return int(found[1])
     raise OSError("cannot parse the output of btrfs filesystem usage")

@@ -1,7 +1,7 @@
 """The connection from the active host to its standby. Methods raise OSError.
 
 The active host sends a `Request`, and the standby answers with a `Reply`; each is a line of JSON. A request with a snapshot
-is followed by the output of `btrfs send`, in chunks that start with their length. An empty chunk ends it.
+is followed by the output of `btrfs send`, in chunks that start with their length. An empty chunk ends the stream.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ TIMEOUT = 300.0  # seconds for one read or write; a standby with a slow disk can
 _CONNECT_TIMEOUT = 4.0  # seconds
 _LENGTH = struct.Struct("!I")
 _MAX_LINE = 4096  # bytes
-_TCP_OPTIONS = {  # a host that has lost power is given up after 30 s
+_TCP_OPTIONS = {  # the connection to a host that has lost power fails after 30 s
     socket.TCP_NODELAY: 1,
     socket.TCP_KEEPIDLE: 10,
     socket.TCP_KEEPINTVL: 5,
@@ -34,7 +34,10 @@ _TCP_OPTIONS = {  # a host that has lost power is given up after 30 s
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
-    """Asks for the standby's copy, after it has received `snapshot` if there is one, or for its confirmation of `lease`."""
+    """A request that the standby report which copy it has.
+
+    With `snapshot`, the standby first receives that snapshot. With `lease`, the standby also confirms that lease.
+    """
 
     app: str
     generation: int
@@ -44,7 +47,7 @@ class Request:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reply:
-    """The standby's complete and synced copy. After an `error`, it closes the connection."""
+    """The standby's reply. `copy` is complete and synced to disk. After an `error`, the standby closes the connection."""
 
     copy: Snapshot | None = None
     error: str = field(default="", metadata=wire(clean=short_text))
@@ -66,6 +69,7 @@ class Channel:
         self._connection.sendall(encode(message) + b"\n")
 
     def receive(self, message_type: type[T]) -> T:
+        """Read one message. Raises ConnectionResetError if the other host has closed the connection."""
         if not (line := self._reader.readline(_MAX_LINE)):
             raise ConnectionResetError("the other host has closed the connection")
         try:
@@ -77,14 +81,14 @@ class Channel:
         self._connection.sendall(_LENGTH.pack(len(chunk)) + chunk)
 
     def receive_chunks(self) -> Iterator[bytes]:
-        """Yield the chunks up to the empty one."""
+        """Yield the chunks of a stream, until the empty chunk that ends it."""
         while length := _LENGTH.unpack(self._read(_LENGTH.size))[0]:
             if length > CHUNK_SIZE:
                 raise OSError("invalid chunk")
             yield self._read(length)
 
     def interrupt(self) -> None:
-        """Make the thread that is using the connection fail."""
+        """Shut down the connection, so that a read or write in another thread fails."""
         with suppress(OSError):
             self._connection.shutdown(socket.SHUT_RDWR)
 

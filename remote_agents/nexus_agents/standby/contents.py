@@ -1,7 +1,7 @@
 """Move volumes into and out of an image, and manage their symlinks and old copies. Functions raise OSError.
 
 In `live`, names that start with a dot are temporary. A volume changes only by renames under the image's lock, so no snapshot
-has a part of a change. `finish_commits` completes a change that was interrupted between its renames.
+contains a partial change. `finish_commits` completes a change that was interrupted between its renames.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _INCOMING, _READY, _REMOVING = ".incoming-", ".ready-", ".removing-"
 
 
 def image_of(volumes_dir: Path, name: str) -> Image | None:
-    """Return the image that a volume or an old copy is in, or None for any other."""
+    """Return the image that contains the volume or old copy `name`, or None if `name` is not a symlink into an image."""
     with suppress(OSError):
         first, app, *_ = *Path(os.readlink(volumes_dir / name)).parts, ""
         if first == STANDBY_DIRECTORY:
@@ -37,13 +37,19 @@ def list_links(image: Image) -> dict[str, Path]:
 
 
 def list_volumes(subvolume: Path) -> set[str]:
-    """Return the volumes in `live` or in a snapshot. Another host may have written it, so a symlink is no volume."""
+    """Return the names of the volumes in `live` or in a snapshot.
+
+    Symlinks are ignored, because another host may have written the subvolume.
+    """
     paths = subvolume.iterdir() if btrfs.is_subvolume(subvolume) else ()
     return {path.name for path in paths if not path.name.startswith(".") and btrfs.is_directory(path)}
 
 
 def link(image: Image, name: str) -> list[str]:
-    """Give a volume its symlink. A directory in its place becomes an old copy, whose name is returned."""
+    """Create a volume's symlink, unless it exists. Return the names of new old copies.
+
+    A directory that is in the symlink's place becomes an old copy.
+    """
     path, retained = image.volumes_dir / name, []
     if name in list_links(image):
         return []
@@ -60,13 +66,13 @@ def _create_link(image: Image, name: str, target: Path) -> None:
 
 
 def _old_name(image: Image, name: str, reason: str) -> str:
-    """Return an unused name that the operator's commands recognize as that of an old copy."""
+    """Return an unused name for an old copy, in the format that the operator's commands recognize."""
     names = (f"{name}.{reason}-{format_file_time(wall_time() + second)}" for second in range(3600))
     return next(each for each in names if not os.path.lexists(image.volumes_dir / each))
 
 
 def retain(image: Image, source: Path, names: Collection[str], reason: str = "moved") -> list[str]:
-    """Keep these volumes of a subvolume as old copies, and return their names. The caller holds the lock."""
+    """Retain the volumes `names` of `source` as old copies, and return the copies' names. The caller holds the lock."""
     if not (existing := sorted(list_volumes(source).intersection(names))):
         return []
     btrfs.require_no_nested_subvolume(source)
@@ -75,7 +81,10 @@ def retain(image: Image, source: Path, names: Collection[str], reason: str = "mo
 
 
 def retire_live(image: Image) -> list[str]:
-    """Turn all volumes into old copies, and return their names. Any writes still reach those. The caller holds the lock."""
+    """Turn all volumes into old copies, and return the copies' names. The caller holds the lock.
+
+    `live` is renamed, so a process that is still writing to a volume writes to the old copy.
+    """
     names, target = sorted(list_volumes(image.live)), image.old / secrets.token_hex(8)
     retained = _link_old_copies(image, target, names, "moved")  # first, because data without a symlink is deleted
     image.live.rename(target)
@@ -92,13 +101,13 @@ def _link_old_copies(image: Image, subvolume: Path, names: Collection[str], reas
 
 
 def discard(path: Path) -> None:
-    """Leave a directory in `live` for `delete_unused`, if it exists. The caller holds the lock."""
+    """Rename an entry of `live`, if it exists, so that `delete_unused` deletes it later. The caller holds the lock."""
     if os.path.lexists(path):
         path.rename(path.with_name(_REMOVING + secrets.token_hex(8)))
 
 
 def stage(image: Image, name: str, source: Path | None) -> None:
-    """Copy a directory into the image, where `commit` makes it the volume. None stages an empty one."""
+    """Copy `source` into the image, for `commit` to make it the volume `name`. None stages an empty directory."""
     with image.locked(f"copy-{name}"):  # the copy of an interrupted command may still be running
         _stage(image, name, source)
 
@@ -124,7 +133,10 @@ def _stage(image: Image, name: str, source: Path | None) -> None:
 
 
 def commit(image: Image, name: str) -> list[str]:
-    """Make the staged copy the volume, which nothing may be using. Return the old copies of what it was before."""
+    """Replace the volume with its staged copy. No process may be using the volume.
+
+    Returns the names of the old copies that hold the volume's previous data.
+    """
     volume, ready = image.live / name, image.live / f"{_READY}{name}"
     with image.locked():
         discard(ready)
@@ -150,9 +162,10 @@ def finish_commits(image: Image) -> None:
 
 
 def stage_export(image: Image, name: str) -> None:
-    """Copy a volume or an old copy out of the image, where `commit_export` puts it in place of the symlink.
+    """Copy a volume or an old copy out of the image, for `commit_export` to put in place of the symlink.
 
-    These are two steps, because the copy continues if its command is interrupted and the services start again.
+    The commit is a separate step, because the copying continues if the operator's command is interrupted and the services
+    start again.
     """
     if not (source := list_links(image).get(name)):
         return
@@ -172,7 +185,7 @@ def stage_export(image: Image, name: str) -> None:
 
 
 def commit_export(image: Image, name: str) -> None:
-    """Replace the symlink with the copy of `stage_export`. Nothing may have used the volume since that began."""
+    """Replace the symlink with the copy made by `stage_export`. No process may have used the volume since copying began."""
     incoming, ready = _export_paths(image, name)
     with image.locked():
         if not (source := list_links(image).get(name)):
@@ -186,7 +199,10 @@ def commit_export(image: Image, name: str) -> None:
 
 
 def _export_paths(image: Image, name: str) -> tuple[Path, Path]:
-    """volume.sh knows both: it deletes the first, and makes the second the volume if that is missing."""
+    """Return the paths of an export while it is staged, and while it is being committed.
+
+    volume.sh knows both paths. It deletes the first, and renames the second to the volume if the volume is missing.
+    """
     return image.volumes_dir / f"{_INCOMING}{name}-export", image.volumes_dir / f"{_READY}{name}"
 
 
@@ -205,7 +221,7 @@ def drop(image: Image, name: str) -> None:
 
 
 def delete_unused(image: Image) -> None:
-    """Delete what was discarded, old copies without a symlink, and the snapshots of backups that were killed."""
+    """Delete discarded directories, old copies without a symlink, and the snapshots that killed backups have left."""
     with image.locked():
         linked = set(list_links(image).values())
         unused = [*image.live.glob(f"{_REMOVING}*")]
@@ -221,7 +237,7 @@ def delete_unused(image: Image) -> None:
 
 @contextmanager
 def frozen(image: Image, name: str) -> Iterator[Path]:
-    """Yield a read-only directory with the volume as it is now, which is what a power failure would leave."""
+    """Yield the volume's directory in a temporary read-only snapshot. The data is crash-consistent."""
     path = image.backups / name
     with image.locked(f"backup-{name}"):
         btrfs.delete(path)

@@ -2,10 +2,10 @@
 
 In the volumes' directory:
 
-    NAME                    a symlink to .standby/APP/mnt/live/NAME; on the standby it leads nowhere, so nothing can start
+    NAME                    a symlink to .standby/APP/mnt/live/NAME; dangling on the standby, so no service can start
     NAME.moved-TIME         a symlink to an old copy
     .standby/APP/image      a preallocated btrfs file system, mounted on mnt
-    .standby/APP/promise    this host's part in the failover protocol
+    .standby/APP/promise    this host's state in the failover protocol (a `Promise`)
     .standby/APP/received   another mount of mnt/snapshots, to which the receiver is confined
 
 In the image:
@@ -34,14 +34,18 @@ from ..protocol.codec import ProtocolError, decode, encode
 from ..protocol.standby import APP_NAME, MIN_IMAGE_SIZE, STANDBY_DIRECTORY, ImageState, Snapshot, usable_space
 from . import btrfs
 
-WORKER_SETTINGS = "/etc/nexus/worker.json"  # the agents and commands of images use them too
+WORKER_SETTINGS = "/etc/nexus/worker.json"  # also read by the standby agents and the `standby` subcommand
 HEADROOM = 1 << 30  # bytes that stay unallocated; a service cannot write that much between two checks
 _LOW_SPACE = 256 << 20  # bytes
 _MIN_GROWTH = 64 << 20  # bytes
 
 
 def growth(size: int, unallocated: int, usable: int, needed: int = 0) -> int:
-    """Return the bytes to add to an image, so that `needed` more fit. `usable` is what its host can spare."""
+    """Return the bytes to add to an image, so that `needed` more bytes fit. All arguments are in bytes.
+
+    `size` and `unallocated` describe the image. `usable` is the space that the host's disk can spare, and limits the
+    result. The result is 0 if the image needs no growth, or if the host can spare too little.
+    """
     if (missing := needed + HEADROOM - unallocated) <= 0:
         return 0
     added = min(missing + max(HEADROOM // 2, size // 10), usable) >> 20 << 20
@@ -50,7 +54,7 @@ def growth(size: int, unallocated: int, usable: int, needed: int = 0) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Image:
-    """One application's image on this host. It need not exist."""
+    """One application's image on this host. The image file need not exist."""
 
     app: str
     volumes_dir: Path = Path("/var/lib/nexus-volumes")
@@ -100,11 +104,11 @@ class Image:
         return self.snapshots / snapshot.name
 
     def runtime_file(self, kind: str) -> Path:
-        """Return the path of one of the image's files in memory, which last until a reboot."""
+        """Return the path of one of the image's runtime files, which are in memory and last until a reboot."""
         return self.runtime_dir / f"{self.app}.{kind}"
 
     def write_runtime_file(self, kind: str, content: bytes) -> None:
-        """Replace such a file atomically. There is nothing to sync."""
+        """Replace a runtime file atomically. The file is in memory, so it needs no sync."""
         self.runtime_dir.mkdir(mode=0o700, exist_ok=True)
         new = self.runtime_file(f"{kind}.new")
         new.write_bytes(content)
@@ -114,7 +118,7 @@ class Image:
     def locked(self, name: str = "state", *, wait: bool = True) -> Iterator[None]:
         """Hold a lock that all processes and threads share. Without `wait`, raise BlockingIOError if it is taken.
 
-        The default one protects the state, the symlinks and the entries of `live`, `snapshots` and `old`.
+        The default lock protects the state, the symlinks and the entries of `live`, `snapshots` and `old`.
         """
         self.runtime_dir.mkdir(mode=0o700, exist_ok=True)
         with open(self.runtime_file(f"{name}.lock"), "ab") as file:
@@ -122,6 +126,7 @@ class Image:
             yield
 
     def read_state(self) -> ImageState:
+        """Return the stored state. Raises OSError if the image is not mounted, or if the state is invalid."""
         try:
             return decode(ImageState, (self.root / "state.json").read_bytes())
         except FileNotFoundError:
@@ -181,7 +186,7 @@ class Image:
                 path.rmdir()
 
     def grow(self, needed: int = 0) -> bool:
-        """Grow the image as far as it needs to and its host has room. Return whether `needed` more bytes then fit."""
+        """Grow the image as needed, within the host's free space. Return whether `needed` more bytes then fit."""
         with self.locked("size"):
             size = self.file.stat().st_size
             unallocated = btrfs.unallocated(self.root)
@@ -194,7 +199,7 @@ class Image:
         return shutil.disk_usage(self.root).free >= needed + _LOW_SPACE
 
     def delete_snapshots(self, *, keep: Snapshot | None) -> None:
-        """Delete all other snapshots, and whatever a failed transfer has left. The caller holds the lock."""
+        """Delete all snapshots except `keep`, and the remains of failed transfers. The caller holds the lock."""
         for path in self.snapshots.iterdir():
             if not keep or path.name != keep.name:
                 btrfs.delete(path)
@@ -217,7 +222,10 @@ class Image:
 
 
 def _allocate(file: Path, size: int) -> None:
-    """Give the file all its blocks. A sparse image would lose acknowledged writes once the host's disk is full."""
+    """Create or extend the file to `size` bytes, and allocate all its blocks.
+
+    A sparse image would lose acknowledged writes once the host's disk is full.
+    """
     descriptor = os.open(file, os.O_RDWR | os.O_CREAT, 0o600)
     try:
         os.posix_fallocate(descriptor, 0, size)

@@ -1,7 +1,8 @@
 """The lease agent of one application's image. It acts on the decisions of `protocol.failover`, on both hosts.
 
-It has its own unit and its own connection, so that it never waits for a transfer. On the active host, systemd's watchdog
-is set to the deadline, and a timer replaces it whenever the agent is not running. A dead agent therefore extends nothing.
+The agent has its own unit and its own connection, so that it never waits for a transfer. On the active host, systemd's
+watchdog is set to the lease's deadline, and a timer enforces the deadline whenever the agent is not running. The services
+therefore cannot outlive the lease if the agent dies.
 """
 
 from __future__ import annotations
@@ -37,16 +38,16 @@ from .channel import Reply, Request, connect
 from .image import WORKER_SETTINGS, Image
 from .sender import read_status
 
-EXIT_IMAGE_DELETED = 3  # its unit does not restart it
+EXIT_IMAGE_DELETED = 3  # systemd does not restart the agent after this exit code
 _TICK = 0.5  # seconds
 _REQUEST_TIMEOUT = 3.0  # seconds, for the standby and for Consul
 _MIN_WATCHDOG, _MAX_WATCHDOG = 3.0, 30.0  # seconds
-_MAX_LAG = 1e6  # seconds; stands for a standby that has not been equal in this generation
+_MAX_LAG = 1e6  # seconds; the lag of a standby whose copy has never been current in this generation
 _REPORT_INTERVAL = 30.0  # seconds after which an unchanged report is written again
 
 
 class LeaseAgent:
-    """The agent on the host `host`. `duration` is that of its leases, in seconds."""
+    """The lease agent of `image`. `host` is the name of this host, and `duration` is the length of a lease in seconds."""
 
     def __init__(self, image: Image, host: str, consul: Consul, duration: float) -> None:
         self._image, self._host, self._consul, self._duration = image, host, consul, duration
@@ -57,7 +58,7 @@ class LeaseAgent:
         self._started_at, self._is_expired, self._error = now(), False, ""
 
     def run(self, inputs: Sequence[str]) -> int:
-        """Run until the image is deleted or one of these files changes, and return the exit code.
+        """Run until the image is deleted or one of the files `inputs` changes, and return the exit code.
 
         A deploy does not restart this agent with the worker, because stopping the worker must not end the lease.
         """
@@ -101,7 +102,7 @@ class LeaseAgent:
             self._report_due.set()
 
     def _follow(self, record: StandbyRecord) -> None:
-        """Take the role in another generation."""
+        """Assume the role that a new record gives this host."""
         image = self._image
         with self._lock:
             if record.role_of(self._host) is Role.ACTIVE:
@@ -111,7 +112,7 @@ class LeaseAgent:
                 self._lease = replace(lease, confirmed_at=lease.deadline - self._duration) if stored.is_bound else lease
                 promises.write_deadline(image, lease.deadline)
             else:
-                if promises.read_deadline(image):  # it has been the active host, and its services may not know yet
+                if promises.read_deadline(image):  # this was the active host, and its services may still be running
                     promises.write_deadline(image, 0)
                     self._stop_writers()
                 self._lease = None
@@ -156,7 +157,7 @@ class LeaseAgent:
         return min(now() - status.equal_since_boot, _MAX_LAG) if is_known else _MAX_LAG
 
     def _answer(self, state: ImageState) -> LeaseReport | None:
-        """Return the standby's answer if the primary has asked it to take over."""
+        """Return the standby's report if the primary has asked it to take over, or None. Also record a released round."""
         image, decision, generation = self._image, self._decision, state.record.generation
         if decision.generation != generation:
             return None

@@ -1,7 +1,7 @@
 """The `standby` subcommand, which the operator runs over SSH.
 
 usage: standby apply APP                  apply the `StandbyRecord` on stdin, and create the image if the host needs one
-       standby stage APP NAME [DIRECTORY] copy a directory among the volumes, or nothing, into the image
+       standby stage APP NAME [DIRECTORY] copy DIRECTORY from the volumes' directory into the image; default: empty
        standby commit APP NAME            make that copy the volume
        standby stage-export APP NAME      copy a volume out of the image
        standby commit-export APP NAME     make that copy the volume
@@ -30,8 +30,8 @@ from .image import WORKER_SETTINGS, Image
 from .roles import apply_record, dissolve
 from .sender import read_status
 
-_STALL_TIMEOUT = 45.0  # seconds in which a flush makes no progress and reports an error
-_SILENT_TIMEOUT = 600.0  # the same without an error, as while the standby writes to a slow disk
+_STALL_TIMEOUT = 45.0  # seconds without progress after which a flush fails, if the sender reports an error
+_SILENT_TIMEOUT = 600.0  # the same if the sender reports no error, as when the standby writes to a slow disk
 _POLL_INTERVAL = 0.02  # seconds
 _PROGRESS_INTERVAL = 5.0  # seconds
 

@@ -1,4 +1,4 @@
-"""Store a host's side of `protocol.failover`: its promise on disk, and in memory its deadline or its last contact.
+"""Store a host's state in `protocol.failover`: the promise on disk, and the deadline or the last contact in memory.
 
 The promise is beside the image and not in it, so that a busy btrfs cannot delay it. Functions raise OSError.
 """
@@ -18,7 +18,7 @@ _NEVER = 2**53  # the deadline of a host that runs alone, as an integer for stan
 
 
 def read_promise(image: Image, generation: int) -> Promise:
-    """Return the promise for this generation, which is empty at first."""
+    """Return the stored promise for this generation, or an empty promise if none is stored."""
     try:
         stored = decode(Promise, image.promise_file.read_bytes())
     except FileNotFoundError:
@@ -42,7 +42,10 @@ def read_deadline(image: Image) -> float:
 
 
 def write_deadline(image: Image, deadline: float | None) -> None:
-    """Tell standby-lease.sh until when services may write. None means that this is not the active host."""
+    """Store the monotonic time until which services may write, for standby-lease.sh to read.
+
+    None deletes the deadline, which means that this host is not the active host.
+    """
     if deadline is None:
         image.runtime_file("deadline").unlink(missing_ok=True)
     else:
@@ -58,7 +61,7 @@ def read_contact(image: Image, generation: int) -> Contact | None:
 
 
 def confirm_lease(image: Image, generation: int, request: LeaseRequest) -> None:
-    """Record a confirmation on the standby. Raises PermissionError if it has refused that round."""
+    """Record a confirmation on the standby. Raises PermissionError if the standby has refused the request's round."""
     with image.locked("lease"):
         promise = read_promise(image, generation)
         if not (result := confirm(promise, request, now())):

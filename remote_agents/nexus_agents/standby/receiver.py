@@ -22,7 +22,7 @@ from .promises import confirm_lease
 
 
 class BadStreamError(OSError):
-    """`btrfs receive` has failed although the image has room."""
+    """A failure of `btrfs receive` for a reason other than a lack of space."""
 
 
 def serve(connection: socket.socket, open_image: Callable[[str], Image] = Image) -> None:
@@ -55,7 +55,10 @@ class _Transfer:
         self._authorize()  # before any lock file is created
 
     def _authorize(self) -> ImageState:
-        """Return the state, if the request is from the active host of its record and this host is the standby."""
+        """Return the image's state. Raises PermissionError unless the request matches the stored record.
+
+        The sender must be the record's active host, this host must be its standby, and the generations must be equal.
+        """
         state = self._image.read_state()
         record = state.record
         if (record.addresses.get(record.active), record.addresses.get(record.standby)) != (self._peer, self._own):
@@ -65,7 +68,7 @@ class _Transfer:
         return state
 
     def confirm_copy(self) -> Snapshot | None:
-        """Return the copy, provided that the image could still take another."""
+        """Return the standby's copy, or None if it has none. Raises OSError if the image has become read-only."""
         if os.statvfs(self._image.root).f_flag & os.ST_RDONLY:
             raise OSError("its image has become read-only")
         copy = self._authorize().copy
@@ -100,7 +103,7 @@ class _Transfer:
         ):
             assert process.stdin is not None  # noqa: S101
             try:
-                with suppress(BrokenPipeError):  # it has failed
+                with suppress(BrokenPipeError):  # `btrfs receive` has failed
                     for chunk in channel.receive_chunks():
                         process.stdin.write(chunk)
                     process.stdin.close()

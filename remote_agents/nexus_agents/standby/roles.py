@@ -1,7 +1,7 @@
-"""Bring a host's image in line with a newer `StandbyRecord`.
+"""Apply a newer `StandbyRecord` to a host's image.
 
-Data is deleted only if the other host is known to have it. Everything else becomes an old copy. A missing record is no
-instruction: the host continues with the one that it has stored.
+Data is deleted only if the other host is known to have it. Everything else becomes an old copy. If Consul has no
+record, the host continues with the record that it has stored.
 """
 
 from __future__ import annotations
@@ -15,15 +15,15 @@ from .image import Image
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Transition:
-    """What a host does for a new record.
+    """The steps that a host takes to apply a new record.
 
     Attributes:
-        promotes: Whether its copy becomes `live`.
-        demotes: Whether it gives up `live`.
-        hands_over: Whether it does so in a planned move, after which its standby has everything.
-        dropped: The volumes that it no longer has.
-        retains_dropped: Whether they become old copies.
-        linked: The volumes that get a symlink, even if a directory is in its place.
+        promotes: Whether the host's copy becomes `live`.
+        demotes: Whether the host gives up `live`.
+        hands_over: Whether the change is a planned move to the host's standby, which then has all the data.
+        dropped: The volumes that the host no longer has.
+        retains_dropped: Whether the dropped volumes become old copies.
+        linked: The volumes that get a symlink, even if a directory is in the symlink's place.
     """
 
     promotes: bool = False
@@ -35,7 +35,10 @@ class Transition:
 
 
 def plan_transition(state: ImageState, record: StandbyRecord, host: str, *, has_live: bool) -> Transition | None:
-    """Return the steps to `record`, or None if it is not newer. Raises OSError if the host would continue from old data."""
+    """Return the steps that apply `record`, or None if it is not newer than the stored record.
+
+    Raises OSError if the host would become active without a current copy.
+    """
     stored, role = state.record, record.role_of(host)
     if record.generation <= stored.generation:
         return None
@@ -45,7 +48,7 @@ def plan_transition(state: ImageState, record: StandbyRecord, host: str, *, has_
         raise OSError(f"{host} cannot become the active host, because it has no current copy")
     before = frozenset(() if stored.role_of(host) is Role.NONE else stored.volumes)
     after = frozenset(() if role is Role.NONE else record.volumes)
-    has_missed_one = record.generation > stored.generation + 1  # it may have asked to retain them
+    has_missed_one = record.generation > stored.generation + 1  # the missed record may have had `retains_copies`
     return Transition(
         promotes=promotes,
         demotes=has_live and role is not Role.ACTIVE,
@@ -58,7 +61,7 @@ def plan_transition(state: ImageState, record: StandbyRecord, host: str, *, has_
 
 
 def apply_record(image: Image, record: StandbyRecord, host: str) -> list[str]:
-    """Apply the record if it is newer, and return the new old copies. Safe to repeat. The caller holds the lock.
+    """Apply the record if it is newer, and return the names of new old copies. Safe to repeat. The caller holds the lock.
 
     Raises:
         OSError: A step failed. The previous record stays stored.
@@ -84,7 +87,7 @@ def apply_record(image: Image, record: StandbyRecord, host: str) -> list[str]:
             raise OSError(f"{host} cannot become the active host, because its copy lacks a volume")
         btrfs.snapshot(image.path_of(copy), image.live, read_only=False)
         for path in [path for path in image.live.iterdir() if path.name not in record.volumes]:
-            contents.discard(path)  # it would get a symlink, under a name that the other host has chosen
+            contents.discard(path)  # otherwise it would get a symlink, under a name that the other host has chosen
     for name in sorted(steps.linked):
         retained += contents.link(image, name)
     if record.role_of(host) is Role.NONE:
@@ -96,7 +99,10 @@ def apply_record(image: Image, record: StandbyRecord, host: str) -> list[str]:
 
 
 def dissolve(image: Image) -> None:
-    """Replace everything in the image with plain directories, and delete it. A standby's copy becomes old copies."""
+    """Replace the image's volumes and old copies with plain directories, and delete the image.
+
+    On a standby, the volumes in its copy become old copies.
+    """
     with image.locked():
         image.mount()
         state = image.read_state()

@@ -15,7 +15,7 @@ from . import btrfs, contents
 from .channel import CHUNK_SIZE, Channel, Reply, Request, connect
 from .image import Image
 
-_MAX_BAD_STREAMS = 3  # then everything is sent; incremental streams can fail for good (kdave/btrfs-progs#606)
+_MAX_BAD_STREAMS = 3  # then a full stream is sent; incremental streams can fail permanently (kdave/btrfs-progs#606)
 _PROGRESS_INTERVAL = 1.0  # seconds
 
 
@@ -24,11 +24,11 @@ class SenderStatus:
     """The progress of the agent's sender, for the commands on its host. It is stored in memory, and lasts until a reboot.
 
     Attributes:
-        copy: What the standby had when it was last equal.
+        copy: The standby's snapshot at the last moment when it was known to equal `live`.
         equal_since_boot: The `now()` of that moment.
-        equal_generation: That of the record at that moment.
-        equal_at: Its Unix time, or 0 if this standby has never had a copy.
-        sent: The bytes of the current transfer, or of the last one if that has failed.
+        equal_generation: The record's generation at that moment.
+        equal_at: The Unix time of that moment, or 0 if this standby has never had a copy.
+        sent: The bytes sent in the current transfer, or in the last transfer if it failed.
     """
 
     pid: int = 0
@@ -43,14 +43,14 @@ class SenderStatus:
 
 
 def read_status(image: Image) -> SenderStatus:
-    """Return what the image's agent has last stored."""
+    """Return the status that the image's agent last stored, or an empty status."""
     with suppress(FileNotFoundError):
         return try_decode(SenderStatus, image.runtime_file("json").read_bytes()) or SenderStatus()
     return SenderStatus()
 
 
 class Sender:
-    """Copies one image. Only `interrupt` and `status` may be used by other threads."""
+    """The sender of one image. Other threads may use only `interrupt` and `status`."""
 
     def __init__(self, image: Image, port: int = STANDBY_PORT) -> None:
         self._image, self._port = image, port
@@ -60,7 +60,7 @@ class Sender:
         self._update(pid=os.getpid())
 
     def run_cycle(self, state: ImageState) -> bool:
-        """Make the standby's copy equal to `live` as it is now. Return whether that has succeeded; `status` says why not."""
+        """Make the standby's copy equal to `live` as it is now. Return False after a failure, which `status` describes."""
         record, started, started_at = state.record, now(), wall_time()
         if (self.status.standby, self.status.generation) != (record.standby, record.generation):
             self.close()
@@ -100,7 +100,7 @@ class Sender:
         with image.locked():
             self._keep_only(record, base)
             if missing := set(record.volumes) - contents.list_volumes(image.live):
-                raise OSError(f"{record.active} has no data for {min(missing)}")  # the standby's may be the only copy
+                raise OSError(f"{record.active} has no data for {min(missing)}")  # the standby may have the only copy
             if base and not image.has_changed_since(base):
                 return base
             btrfs.require_no_nested_subvolume(image.live)
