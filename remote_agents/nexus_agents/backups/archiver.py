@@ -1,7 +1,7 @@
 """Add a database's write-ahead log (WAL) and base backups to its archive in one destination.
 
-Each destination has its own runs, and bases have their own too, so that none delays another. The runs only read what the
-server retains anyway: it neither waits for them nor keeps anything for them.
+Each destination has its own runs, and base backups run separately from WAL uploads, so that no run delays another. A run
+reads only the WAL that the database server retains anyway. The server neither waits for a run nor retains WAL for it.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ _KILLED = Failure(reason=FailureReason.INTERRUPTED, detail="the base backup was 
 
 
 class Archiver:
-    """One run. Its methods raise ConsulError, and return every other failure in the report."""
+    """One upload of WAL or of a base backup. Methods raise ConsulError, and return every other failure in the report."""
 
     def __init__(
         self,
@@ -117,7 +117,7 @@ class Archiver:
         )
         with self._locked_report():
             server = self._query(ServerLog, "position", "")
-            if (server.history, server.timeline) != (before.history, before.timeline):  # it may lack a part of the base
+            if (server.history, server.timeline) != (before.history, before.timeline):  # a part of the base may be lost
                 raise BackupError(FailureReason.INTERRUPTED, "the database has failed over or was restored meanwhile")
             if self._ship(restic, label).chain != before.chain:
                 raise BackupError(FailureReason.INCOMPLETE, "the database deleted WAL meanwhile that was not yet uploaded")
@@ -146,7 +146,7 @@ class Archiver:
             is_source_error = may_restart and error.reason is FailureReason.DUMP_FAILED
             if not is_source_error or self._query(ServerLog, "position", "").has_log_from(batch.first):
                 raise
-            # The server has recycled the rest. Waiting for the next attempt would only lengthen the gap.
+            # The server has recycled the rest. Waiting for the next scheduled attempt would only lengthen the gap.
             return self._ship(restic, base, may_restart=False)
         self._report = after_upload(replace(self._report, at=started, retention=server.retention), snapshots, batch)
         return batch
@@ -179,7 +179,10 @@ class Archiver:
         raise BackupError(FailureReason.DUMP_FAILED, f"{self._policy.service} is not running on {self._settings.host}")
 
     def _query_server(self, last: Batch | None, started: float) -> ServerLog:
-        """Return the state of the WAL. A standby gets a moment to replay a commit after both `last` and `started`."""
+        """Return the state of the server's WAL.
+
+        On a standby, wait up to _STANDBY_TIMEOUT for it to replay a commit that is later than both `last` and `started`.
+        """
         deadline, awaited = now() + _STANDBY_TIMEOUT, max(started, last.until if last else 0)
         while True:
             server = self._query(ServerLog, "position", last.tail if last else "")
@@ -198,7 +201,10 @@ class Archiver:
 
     @contextmanager
     def _locked_report(self) -> Iterator[None]:
-        """Exclude other batches, load the report, and store it afterwards. The archive is valid without it."""
+        """Hold the lock that excludes other WAL uploads. Load the report before the block, and store it afterwards.
+
+        Consul errors are ignored, because the archive is valid without the report.
+        """
         with hold_lock(str(self._source.runtime_dir / f"{self._source.volume}:{self._destination}.wal-lock")):
             with suppress(ConsulError):
                 self._report = try_from_data(ArchiveReport, self._consul.read(self._report_key)[1]) or ArchiveReport()

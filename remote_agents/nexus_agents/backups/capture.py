@@ -34,7 +34,7 @@ def stopped_timeout(first_pass: float, recent_bytes: int) -> float:
 
 
 class Capture:
-    """One backup of a volume. `on_result` gets each destination's name and result, as soon as that is known."""
+    """One backup of a volume. `on_result` is called with each destination's name and result, as soon as it is known."""
 
     def __init__(
         self,
@@ -97,7 +97,10 @@ class Capture:
         return upload
 
     def _save_stopped(self, repositories: Sequence[Restic]) -> None:
-        """Upload most of the data first. Then stop the services once, for all repositories that accepted it."""
+        """Upload most of the data while the services run. Then stop the services once, and upload the remaining changes.
+
+        A repository whose first upload failed is skipped.
+        """
         first: dict[Restic, Upload] = {}
         for restic in repositories:
             with self._reporting_failure(restic):
@@ -120,7 +123,10 @@ class Capture:
                 self._succeed(restic, snapshot, first[restic].added + outcome.added)
 
     def _upload_changes(self, first: dict[Restic, Upload]) -> dict[Restic, Upload | BackupError]:
-        """Upload in parallel, so that a repository that hangs does not use up the time of the others."""
+        """Upload the changes since the first pass, and return each repository's upload or error.
+
+        The uploads run in parallel, so that a repository that hangs does not use up the time of the others.
+        """
         timeout = stopped_timeout(now() - self._started, self._stop.recent_bytes)
         self._stop.renew(timeout)
         outcomes: dict[Restic, Upload | BackupError] = {}
@@ -205,7 +211,10 @@ def export(source: Source, request: ExportRequest, write: Callable[[bytes], obje
 
 
 def compress_output(argv: Sequence[str], write: Callable[[bytes], object], reason: FailureReason, allowed: int = 0) -> int:
-    """Write a command's output with gzip, and return its exit code. Raises BackupError unless that is 0 or `allowed`."""
+    """Compress a command's output with gzip, pass it to `write`, and return the exit code.
+
+    Raises BackupError with `reason` unless the exit code is 0 or `allowed`.
+    """
     compressor = zlib.compressobj(1, wbits=31)
     with (
         open(os.memfd_create("stderr"), "w+b") as errors,  # an export must work on a full disk

@@ -24,7 +24,8 @@ def make_confine_hook(directory: Path) -> Callable[[], None]:
 
     It has no effect without root privileges, or before Linux 5.14.
     """
-    # volume.sh takes a process that mounts the volume itself for a writer. restic needs the symlinks in / and /usr.
+    # Mount the parent, because volume.sh treats a process that mounts the volume itself as a writer. The exception is a
+    # parent such as / or /usr, whose symlinks restic needs.
     target = bytes(directory.parent if len(directory.parents) > 2 else directory)
     libc, attributes = ctypes.CDLL(None, use_errno=True), (ctypes.c_uint64 * 4)(_MOUNT_ATTR_NOSYMFOLLOW)
     unshare, mount, syscall, long = libc.unshare, libc.mount, libc.syscall, ctypes.c_long

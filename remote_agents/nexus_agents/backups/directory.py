@@ -2,7 +2,8 @@
 
 Usage, as root: `nexus-agents.pyz backup-directory DIRECTORY USER RECORD`
 
-The directory is not in the host's manifest, so that cleaning never deletes it. Cleaning reports those listed in RECORD.
+The directory is not in the host's manifest, so that cleaning never deletes it. Cleaning reports the directories that
+are listed in the file RECORD.
 """
 
 from __future__ import annotations
@@ -20,16 +21,17 @@ _IGNORED = ("lost+found",)
 
 
 def main(argv: Sequence[str]) -> int:
-    """Return 0, or 1 after printing why the directory cannot be used. Raises OSError."""
+    """Prepare the directory. Return 0, or 1 after printing why the directory cannot be used. Raises OSError."""
     directory, user, record = argv
     path, uid = Path(directory), pwd.getpwnam(user).pw_uid
     os.umask(0o022)  # the server must be able to enter new parent directories
     path.mkdir(parents=True, exist_ok=True)
-    for entry in path.iterdir() if path.stat().st_uid != uid else ():
-        if entry.name not in _IGNORED and not ((entry / "keys").is_dir() and (entry / "config").is_file()):
-            hint = "set another path in hosts.yml"
-            print(f"{directory} contains {entry.name}, which is not a backup repository; {hint}", file=sys.stderr)
-            return 1
+    if path.stat().st_uid != uid:
+        for entry in path.iterdir():
+            if entry.name not in _IGNORED and not ((entry / "keys").is_dir() and (entry / "config").is_file()):
+                hint = "set another path in hosts.yml"
+                print(f"{directory} contains {entry.name}, which is not a backup repository; {hint}", file=sys.stderr)
+                return 1
     path.chmod(0o700)
     # Repositories that were copied here, or that an earlier cluster left, have another owner.
     change_owner(directory, uid, -1, _IGNORED)

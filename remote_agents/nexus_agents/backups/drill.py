@@ -1,4 +1,4 @@
-"""Prove a backup: stage it, start an isolated copy of the service on it, run the service's check, and discard both."""
+"""Test a backup: stage it, start an isolated copy of the service on it, run the service's check, and discard both."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ _RETRY_DELAY = 5.0  # seconds
 
 
 def drill(volume: str, request: bytes, progress: Progress) -> DrillResult:
-    """Run the verb `drill`: a `DrillRequest` or, without one, this host's `DrillAssignment`."""
+    """Run the verb `drill`. `request` is an encoded `DrillRequest`, or empty to run this host's `DrillAssignment`."""
     if request.strip():
         return run_drill(volume, decode(DrillRequest, request), progress)
     return _run_assigned(volume, progress)
@@ -58,14 +58,16 @@ def replay(volume: str, request: bytes, progress: Progress) -> ExportResult:
 def run_drill(
     volume: str, request: DrillRequest, progress: Progress, timeout: float = math.inf, *, export: bool = False
 ) -> DrillResult:
-    """Run a drill. Its duration ends when the restored service is first healthy, or at the failure.
+    """Run a drill, and return its result. `timeout` is in seconds.
+
+    The result's duration ends when the restored service is first healthy, or when the drill fails.
 
     Args:
         export: Write a dump of the restored database to stdout, instead of counting its rows.
     """
     source, spec = request.source, request.spec
     progress.step("preparing the drill")
-    # The memory check counts only one copy.
+    # Run one drill at a time, because the memory check counts only one copy.
     with hold_lock(f"{RUNTIME_DIR}/drill.lock", on_wait=lambda: progress.step("waiting for another drill on this host")):
         started = now()
         result = DrillResult(
@@ -94,9 +96,13 @@ def run_drill(
 def _drill_database(
     workspace: Workspace, request: DrillRequest, free_mb: int, progress: Progress, *, export: bool
 ) -> tuple[float, DatabaseContents | None]:
-    """Like `_restore_and_check`, in a server with little memory. Also log in as the owner, and count the rows."""
+    """Restore and check a database in a server with little memory. Then log in as the owner, and count the rows.
+
+    Returns the monotonic time at which the copy became healthy, and the counts. With `export`, a dump is written to stdout
+    instead, and the counts are None.
+    """
     snapshot = request.source.snapshot
-    # A dump's size says little about the database's, which the loader finds in its first line.
+    # A dump's size is a poor estimate of the database's size. The loader reads the real size from the dump's first line.
     workspace.require_space(postgres.COPY_OVERHEAD if snapshot.kind is SnapshotKind.DUMP else snapshot.size)
     spec = postgres.drill_spec(request.spec, free_mb=free_mb, free_bytes=workspace.free_space())
     copy = IsolatedCopy(workspace, spec, host_name())
@@ -116,7 +122,10 @@ def _drill_database(
 
 
 def _restore_and_check(workspace: Workspace, copy: IsolatedCopy, request: DrillRequest, progress: Progress) -> float:
-    """Return when the copy became healthy. Raises BackupError or OSError."""
+    """Restore the backup and check the copy. Return the monotonic time at which the copy became healthy.
+
+    Raises BackupError or OSError.
+    """
     copy.prepare()
     if request.source.snapshot.kind is SnapshotKind.DUMP:
         load_dump(workspace, copy, request.load, request.source, progress)
@@ -126,7 +135,7 @@ def _restore_and_check(workspace: Workspace, copy: IsolatedCopy, request: DrillR
         restore_files(workspace, request.source, progress)
         if not has_data(workspace.directory):  # most services would create new data, and pass
             raise BackupError(FailureReason.DAMAGED, "the backup contains no data")
-    if request.spec.is_job:  # it has no check
+    if request.spec.is_job:  # a job has no health check
         return now()
     # After a dump, this second start shows that the data has reached the volume.
     progress.step("checking the restored service")

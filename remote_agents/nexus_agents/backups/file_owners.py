@@ -30,7 +30,8 @@ def adopt_files(restored: Path, live: Path, writers: Sequence[ServiceSpec]) -> l
     top, live_uid = restored.stat(), live.stat().st_uid if live.exists() else None
     service = min(users, key=lambda name: (users[name][0] != live_uid, name))
     uid, gid = users[service]
-    # A `user` can have any UID. It is recognized by owning the directory, as this service does now.
+    # A configured `user` can have any UID. If this service owns the live directory, the owner of the restored directory
+    # is taken to be its former user.
     former = {top.st_uid} - {0} if uid == live_uid and len(users) == len(writers) else set()
     foreign = {*SERVICE_UIDS, *former} - {own for own, _ in users.values()}
 
@@ -52,7 +53,7 @@ def _user_ids(spec: ServiceSpec) -> tuple[int, int] | None:
     try:
         account = pwd.getpwnam(name)
     except KeyError:
-        if persistent_user(spec):  # it is created at the first start on this host
+        if persistent_user(spec):  # the user is created at the first start on this host
             return stable_uid(name), stable_uid(name)
         return (int(name), -1) if name.isdigit() else None
     return account.pw_uid, account.pw_gid

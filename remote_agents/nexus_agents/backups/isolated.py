@@ -47,7 +47,7 @@ _POLL_INTERVAL = 0.5  # seconds
 _LOOPBACK = "127.0.0.1"
 _IDLE = ("sleep", str(2**31 - 1))
 _LISTEN = "0A"  # the state in /proc/net/tcp
-# A socket accepts connections even on a read-only mount, so a copy sees no directory that usually has some.
+# A socket accepts connections even on a read-only mount, so a copy sees no directory that usually has sockets.
 _PRODUCTION_DIRS = ("/run", "/tmp", "/dev", "/proc", "/var/lib")  # noqa: S108
 
 
@@ -76,14 +76,17 @@ def isolated_mounts(spec: ServiceSpec, volume: str) -> list[VolumeMount]:
 
 
 def describe_isolation(spec: ServiceSpec, volume: str) -> str:
-    """Return what the copy lacks, such as `without the network and the data in wal`. It can fail for that reason alone."""
+    """Describe what the copy lacks, such as `without the network and the data in wal`.
+
+    The isolation alone can make the copy fail, so error messages include this text.
+    """
     readable = {volume, *(mount.source for mount in isolated_mounts(spec, volume))}
     missing = sorted({mount.source for mount in spec.volumes} - readable)
     return "without the network" + (f" and the data in {', '.join(missing)}" if missing else "")
 
 
 def isolated_spec(spec: ServiceSpec, mounts: Sequence[VolumeMount], host: str) -> ServiceSpec:
-    """Return the spec of the copy. In a container, the service's own names lead to the copy, as in `psql -h db`."""
+    """Return the spec of the copy. In a container, the service's own names resolve to the copy, as in `psql -h db`."""
     name = short_name(spec.app, spec.name)
     hostname = spec.hostname or container_hostname(name, host)  # some programs store it with their data
     own_names = tuple(f"{each}:{_LOOPBACK}" for each in dict.fromkeys((name, hostname, *spec.aliases)))
@@ -114,7 +117,10 @@ def render_copy_unit(spec: ServiceSpec, name: str, host: str) -> str:
 
 
 def parse_listening_ports(table: str, *, loopback: bool) -> set[int]:
-    """Return the ports in /proc/net/tcp and tcp6 that listen on all addresses or, with `loopback`, on any."""
+    """Return the listening ports in the text of /proc/net/tcp and tcp6.
+
+    Only sockets bound to the wildcard address count. With `loopback`, sockets bound to any address count.
+    """
     sockets = (fields[1].split(":") for fields in map(str.split, table.splitlines()) if fields[3] == _LISTEN)
     return {int(port, 16) for address, port in sockets if loopback or not int(address, 16)}
 
@@ -142,7 +148,10 @@ class IsolatedCopy:
             self._pull_image()
 
     def _pull_image(self) -> None:
-        """Run the commands of a pull unit. The worker agent would remove the unit itself, because it is not assigned."""
+        """Pull the image by running the commands of a pull unit directly.
+
+        The worker agent would remove a real pull unit, because the copy is not assigned to this host.
+        """
         settings = ["Wants=docker.service", "After=docker.service", f"TimeoutStartSec={PULL_TIMEOUT_MINUTES}min"]
         settings += [f"RuntimeDirectory=nexus-pull-{self.name}", "RuntimeDirectoryMode=0700", "UMask=0077"]
         for line in re.findall(r"^ExecStart=.*", render_pull_unit(replace(self._spec, name=self.name)), re.M):
@@ -152,7 +161,7 @@ class IsolatedCopy:
                 raise BackupError(FailureReason.OTHER, f"cannot pull {self._spec.image}: {result.stderr.strip()}")
 
     def start(self, *, idle: bool = False) -> None:
-        """Start the copy. An `idle` one has the service's environment, but does not run its program."""
+        """Start the copy. With `idle`, the copy has the service's environment, but does not run the service's program."""
         spec = self._spec
         if idle and spec.image:
             spec = replace(spec, command=(), options=replace(spec.options, entrypoint=_IDLE, init=True, stop_signal="TERM"))
@@ -177,7 +186,7 @@ class IsolatedCopy:
         return self._property("ActiveState") == "active"
 
     def wait_until_healthy(self) -> str:
-        """Return an empty string when the copy is healthy, or the problem after its exit or the timeout.
+        """Wait until the copy is healthy, and return an empty string. After an exit or the timeout, return the problem.
 
         The official PostgreSQL, MySQL and MongoDB images first run a temporary server, which can pass the check. It accepts
         only local connections, so this also waits for a port, as long as the timeout allows.
@@ -189,7 +198,7 @@ class IsolatedCopy:
             self._workspace.raise_if_aborted()
             try:
                 ports, result = self._listening_ports(), self._check()
-            except (OSError, subprocess.SubprocessError) as error:  # usually, it has just exited
+            except (OSError, subprocess.SubprocessError) as error:  # usually, the copy has just exited
                 ports, result = set(), CheckResult(False, str(error))
             if not result.passed:
                 failed_at = now()
@@ -211,13 +220,16 @@ class IsolatedCopy:
         return f"exited: {explain(read_journal(self.name, matches, JOURNAL_LINES)).text or 'no output'}"
 
     def ran_out_of_memory(self) -> bool:
-        """Return whether the kernel has killed a process of the container so far. It may be gone by now."""
+        """Return whether the OOM killer has killed a process of the container. The container need not exist anymore."""
         period = [f"--since={self._created_at:.3f}", f"--until={wall_time():.3f}"]
         argv = [DOCKER, "events", *period, "--filter=event=oom", f"--filter=container={instance_id(self.name)}"]
         return bool(subprocess.run(argv, capture_output=True, check=False).stdout)
 
     def read_output(self, argv: Sequence[str], exit_reasons: Mapping[int, FailureReason] | None = None) -> str:
-        """Run a command in the copy, and return its stdout. An exit code without a reason is CHECK_FAILED."""
+        """Run a command in the copy, and return its stdout.
+
+        If the command fails, raise BackupError with the exit code's reason in `exit_reasons`, or with CHECK_FAILED.
+        """
         process = self.execute(argv, stdout=subprocess.PIPE)
         output, errors = (data.decode(errors="replace") for data in process.communicate())
         if process.returncode:
@@ -255,7 +267,7 @@ class IsolatedCopy:
         return parse_listening_ports(table, loopback=self._may_use_loopback)
 
     def _pid(self) -> int:
-        """Return a process in the copy's namespaces, or 0."""
+        """Return the PID of a process in the copy's namespaces, or 0."""
         if self._spec.image is None:
             return int(self._property("MainPID") or 0)
         argv = [DOCKER, "container", "inspect", "--format={{.State.Pid}}", instance_id(self.name)]

@@ -1,6 +1,6 @@
 """Request the credentials of a volume's repositories from the managers' key service.
 
-A worker does so for each run, and never stores them.
+A worker requests the credentials for each run, and never stores them.
 """
 
 from __future__ import annotations

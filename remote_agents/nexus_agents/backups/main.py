@@ -37,7 +37,8 @@ from .source import Source
 
 
 def _run(volume: str, request: bytes, progress: Progress) -> BackupReport:
-    (settings, token), source = load_settings(), Source(volume)
+    settings, token = load_settings()
+    source = Source(volume)
     _lower_priority()
     with run_lock(source, progress):
         run = BackupRun(source, settings, consul=Consul(token), token=token)
@@ -45,13 +46,14 @@ def _run(volume: str, request: bytes, progress: Progress) -> BackupReport:
 
 
 def _archive(work: Callable[[Archiver], ArchiveReport], volume: str, request: bytes, progress: Progress) -> ArchiveReport:
-    (settings, token), destination = load_settings(), decode(ArchiveRequest, request).destination
+    settings, token = load_settings()
+    destination = decode(ArchiveRequest, request).destination
     _lower_priority()
     return work(Archiver(Source(volume), settings, destination, consul=Consul(token), token=token, progress=progress))
 
 
 def _ranges(_volume: str, request: bytes, _progress: Progress) -> ArchiveContents:
-    """Summarize the archive with these `Credentials`. Without a cache, each batch would need a request."""
+    """Summarize the archive whose `Credentials` are in `request`. Without the cache, each batch would need a download."""
     os.makedirs(CACHE_DIR, mode=0o700, exist_ok=True)
     restic = Restic(decode(Credentials, request), cache_dir=CACHE_DIR)
     restic.probe()
@@ -78,7 +80,7 @@ def _consul_snapshot(_volume: str, request: bytes, _progress: Progress) -> Expor
     return ExportResult()
 
 
-# Each takes the volume, the request (empty for a scheduled run) and the progress, and returns its result message.
+# Each verb takes the volume, the request (empty for a scheduled run) and the progress, and returns its result message.
 _VERBS: dict[str, Callable[[str, bytes, Progress], object]] = {
     "run": _run,
     "wal": partial(_archive, Archiver.ship_wal),
@@ -133,7 +135,7 @@ def _send_heartbeats(progress: Progress) -> None:
 
 
 def _lower_priority() -> None:
-    """Yield to the services. The I/O priority follows the nice value."""
+    """Lower this process's priority below that of the services. The I/O priority follows the nice value."""
     os.nice(10)
     with contextlib.suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")

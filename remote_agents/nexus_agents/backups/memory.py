@@ -31,7 +31,7 @@ def require_memory(spec: ServiceSpec, assigned: Iterable[ServiceSpec], allocatab
 
 
 def read_unused_mb(allocatable_mb: int | None, root: Path = Path("/")) -> int:
-    """Return what the host and the services' slice can both still provide. The page cache counts as unused."""
+    """Return the memory that is unused both on the host and in the services' slice. The page cache counts as unused."""
     unused = _total(root / "proc/meminfo", "MemAvailable:") >> 10
     for hierarchy, names in (("", "anon|shmem"), ("memory", "total_rss|total_shmem")):  # cgroup v2 and v1
         file = root / "sys/fs/cgroup" / hierarchy / keys.SERVICES_SLICE / "memory.stat"
@@ -45,14 +45,14 @@ def _total(file: Path, names: str) -> int:
 
 
 class HostMemory:
-    """This host's memory. A service without `memory` can use more than placement counts, so its use is measured too."""
+    """This host's memory. Actual use is measured, because a service without `memory` can use more than placement counts."""
 
     def __init__(self) -> None:
         limit = systemctl("show", "--property", "MemoryMax", "--value", keys.SERVICES_SLICE).strip()
         self._allocatable_mb = int(limit) >> 20 if limit.isdecimal() else None
 
     def require_copy(self, spec: ServiceSpec) -> int:
-        """Call `require_memory` for this host."""
+        """Return this host's free memory in MiB. Raises BackupError unless a copy of `spec` fits in it."""
         assigned = decode(Assignment, _ASSIGNMENTS.read_bytes()).services.values() if _ASSIGNMENTS.exists() else ()
         return require_memory(spec, assigned, self._allocatable_mb, read_unused_mb(self._allocatable_mb))
 

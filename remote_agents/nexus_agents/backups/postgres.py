@@ -40,7 +40,7 @@ _DRILL_PARAMETERS = {
 def with_current_script(command: Sequence[str]) -> Sequence[str]:
     """Make a database's `backup` or `restore` command run this release's script. Other commands stay as they are.
 
-    A deployed database keeps its programs until the operator updates it, but its backups must not wait for that.
+    A deployed database keeps its programs until the operator updates it, but its backups must not wait for the update.
     """
     if tuple(command[: len(SERVER)]) != SERVER:
         return command
@@ -50,7 +50,10 @@ def with_current_script(command: Sequence[str]) -> Sequence[str]:
 
 
 def drill_spec(spec: ServiceSpec, *, free_mb: int, free_bytes: int) -> ServiceSpec:
-    """Return a server that leaves half of the host's free memory, and refuses a dump that exceeds its disk space."""
+    """Return the spec of a drill's database server.
+
+    The server leaves half of the host's free memory if it can, and refuses a dump that exceeds the free disk space.
+    """
     limit_mb = max(MIN_DATABASE_COPY_MB, min(free_mb // 2, max(spec.memory_mb or 0, _MAX_COPY_MB)))
     env = {PARAMETER_PREFIX + name: value for name, value in _DRILL_PARAMETERS.items()}
     env["NEXUS_PG_SPACE"] = str(max(0, free_bytes - COPY_OVERHEAD))
@@ -64,14 +67,16 @@ def verify_command() -> Sequence[str]:
 
 
 def parse_contents(output: str) -> DatabaseContents:
-    """Read `TABLES ROWS`. Raises BackupError."""
+    """Parse the line `TABLES ROWS`. Raises BackupError."""
     if not (match := re.fullmatch(r"(\d{1,15}) (\d{1,15})\n", output)):
         raise BackupError(FailureReason.CHECK_FAILED, "cannot count the restored rows")
     return DatabaseContents(tables=int(match[1]), rows=int(match[2]))
 
 
 def check_invalid_databases(output: str) -> list[str]:
-    """Evaluate the output of `backup.sh recover`. Return a warning for each database that was already invalid at that time.
+    """Evaluate the output of `backup.sh recover`, which lists the invalid databases.
+
+    Returns a warning for each database that was already invalid at the recovery point.
 
     Raises:
         BackupError: A DROP DATABASE had started and not committed. The database still existed, but cannot be opened.

@@ -30,9 +30,9 @@ BINARY = "/usr/local/lib/nexus/restic"
 CACHE_DIR = "/var/cache/nexus-restic"
 PENDING_HOST = "_pending"  # not a valid host name
 PROBE_TIMEOUT = 20.0  # seconds
-LIST_TIMEOUT = 120.0
-STALL_TIMEOUT = 3600.0  # without progress; a dump can prepare for a long time before it prints anything
-# restic retries a request for 15 minutes, and doubles the delay each time. It is stopped at this delay, in seconds.
+LIST_TIMEOUT = 120.0  # seconds
+STALL_TIMEOUT = 3600.0  # seconds without progress; a dump can prepare for a long time before it prints anything
+# restic retries a request for 15 minutes, and doubles the delay each time. restic is stopped at this delay, in seconds.
 MAX_RETRY_DELAY, MAX_PROBE_RETRY_DELAY = 20.0, 2.0
 _MAX_LINE = 64 << 20  # bytes; a list of about 70,000 snapshots, or of one with forged tags
 _EXIT_TIMEOUT = 2.0  # seconds in which an interrupted restic can remove its lock
@@ -92,7 +92,7 @@ class Restic:
 
     Args:
         cache_dir: Holds encrypted metadata and temporary files. Without it, nothing is cached.
-        limit_kib: The upload rate per second.
+        limit_kib: The maximum upload rate, in KiB per second.
     """
 
     def __init__(
@@ -172,7 +172,7 @@ class Restic:
     ) -> list[str]:
         """Restore a snapshot into a directory. Like volume.sh, it omits extended attributes such as `trusted.*`.
 
-        With `partial`, damaged data is no error. The affected paths are returned, and can exist with wrong contents.
+        With `partial`, damaged data is not an error. The affected paths are returned, and can exist with wrong contents.
         """
         attributes = [f"--include-xattr={name}" for name in ("user.*", "security.capability", "system.posix_acl_*")]
         args = ["restore", "--json", "--no-lock", "--sparse", *attributes, f"--target={target}", "--", snapshot_id]
@@ -274,7 +274,7 @@ class Restic:
 
 
 class _Output:
-    """Collects restic's output, and raises BackupError as soon as waiting longer is pointless."""
+    """A collector of restic's output. It raises BackupError if restic stalls, or if further retries are pointless."""
 
     def __init__(self, on_progress: OnProgress | None, max_retry_delay: float) -> None:
         self.lines: list[str] = []
@@ -315,7 +315,7 @@ class _Output:
 
 
 def _damaged_paths(messages: Sequence[Mapping[str, Any]]) -> list[str]:
-    """Return the paths that a restore could not write, if it ran to its end and damage was the only cause."""
+    """Return the paths that a restore could not write. Empty unless the restore finished, and damage was the only cause."""
     errors = [(m["item"], m["error"]["message"]) for m in messages if m.get("message_type") == "error"]
     # restic also fails to set the owner of a file that it has not created.
     causes = {classify(1, [text]).reason for _, text in errors if not _HARMLESS.search(text)}
@@ -350,7 +350,7 @@ def parse_snapshot(entry: Mapping[str, Any]) -> SnapshotInfo | None:
     kind, size = tag_value(tags, "kind"), (entry.get("summary") or {}).get("total_bytes_processed", 0)
     is_backup = host != PENDING_HOST and (size or kind == SnapshotKind.FILES)
     data = {"id": entry.get("id"), "at": _parse_time(entry.get("time", "")), "host": host, "size": size}
-    tags = sorted(tags, key=lambda tag: tag != INCOMPLETE_TAG)  # it must survive the limit
+    tags = sorted(tags, key=lambda tag: tag != INCOMPLETE_TAG)  # this tag comes first, so that the limit below retains it
     return try_from_data(SnapshotInfo, {**data, "kind": kind if is_backup else None, "tags": [t[:100] for t in tags[:20]]})
 
 

@@ -29,7 +29,7 @@ REPORT_TIMEOUT = 30.0  # seconds; outlasts a Raft election
 
 @contextmanager
 def run_lock(source: Source, progress: Progress) -> Iterator[None]:
-    """Wait until no other backup of the volume runs. The kernel releases the lock if this process is killed."""
+    """Wait for the volume's backup lock, and hold it. The kernel releases the lock if this process is killed."""
     with open(source.lock_file, "ab") as file:
         if source.is_backup_running():
             progress.step("waiting for another backup of this volume")
@@ -49,7 +49,7 @@ class BackupRun:
         self._results: dict[str, BackupResult] = {}
 
     def scheduled(self, progress: Progress) -> BackupReport:
-        """Record a killed run, and back up to the destinations that are due."""
+        """Record the failure of a previous run that was killed, and back up to the destinations that are due."""
         policies = try_from_data(BackupPolicies, self._consul.read(keys.BACKUP_POLICIES)[1]) or BackupPolicies()
         if (policy := policies.volumes.get(self._source.volume)) is None:
             return BackupReport()
@@ -60,7 +60,7 @@ class BackupRun:
         return BackupReport()
 
     def run(self, request: BackupRequest, progress: Progress) -> BackupReport:
-        """Return the result for each destination. Raises BackupError if this host does not hold the volume."""
+        """Run the backup, and return each destination's result. Raises BackupError if this host does not hold the volume."""
         volume, host = self._source.volume, self._settings.host
         placement = try_from_data(VolumePlacement, self._consul.read(keys.volume_key(volume), consistent=True)[1])
         # Every member dumps the same data, and the primary may have moved the placement since the operator read it.
@@ -112,7 +112,7 @@ class BackupRun:
             sleep(1)
 
     def _publish(self) -> bool:
-        """Return whether Consul stored the report. A backup is valid without it, so the run continues."""
+        """Write the report to Consul, and return whether that succeeded. A backup is valid without its report."""
         try:
             self._consul.put(f"/v1/kv/{self._key}", to_data(self._report))
         except ConsulError:

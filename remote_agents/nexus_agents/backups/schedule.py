@@ -23,9 +23,9 @@ def holds_volume(placement: VolumePlacement | None, host: str) -> bool:
 
 
 def due_destinations(policy: BackupPolicy, report: BackupReport, now: float) -> tuple[str, ...]:
-    """Return the destinations to back up to now, those that failed last time at the end.
+    """Return the destinations to back up to now. Destinations whose last backup failed come last.
 
-    A regular backup goes to all of them, so that they share one stop. A retry goes only to those that failed.
+    A regular backup goes to all destinations, so that the services stop only once. A retry goes only to those that failed.
     """
     failed = {name for name, result in report.results.items() if result.failure}
     due = [name for name in policy.destinations if _is_due(policy, report.results.get(name), now)]
@@ -37,7 +37,7 @@ def _is_due(policy: BackupPolicy, last: BackupResult | None, now: float) -> bool
         return True
     if last.failure is None:
         return now >= last.at + policy.every
-    # Waiting as long as it has been failing doubles the delay with each attempt.
+    # Waiting for as long as the backup has been failing doubles the delay with each attempt.
     failing_for = last.at - (last.snapshot.at + policy.every if last.snapshot else policy.since)
     delay = max(failing_for, MIN_STOP_RETRY_DELAY if last.stopped_for else MIN_RETRY_DELAY)
     return now >= last.at + min(policy.every, last.duration + min(delay, MAX_RETRY_DELAY))
@@ -54,7 +54,11 @@ def is_wal_due(report: ArchiveReport, now: float) -> bool:
 
 
 def is_base_due(report: ArchiveReport, now: float) -> bool:
-    """Return whether to take a base backup: daily, or earlier if a restore would need more WAL than that is worth."""
+    """Return whether to take a base backup.
+
+    A base backup is due daily, or earlier once the WAL since the last base backup is larger than both that backup and
+    _MIN_WAL_FOR_EXTRA_BASE. Failed attempts are retried with exponential backoff.
+    """
     if report.failure or report.at <= max(report.stopped_at, now - 2 * WAL_INTERVAL):  # a base is useless without its WAL
         return False
     if 0 <= now - report.base_at + CLOCK_TOLERANCE < BASE_INTERVAL:
@@ -65,7 +69,7 @@ def is_base_due(report: ArchiveReport, now: float) -> bool:
 
 
 def with_result(report: BackupReport, destination: str, result: BackupResult) -> BackupReport:
-    """Add a result. A failure retains the snapshot of the last success."""
+    """Return the report with a destination's new result. A failure retains the snapshot of the last success."""
     if result.snapshot is None and (last := report.results.get(destination)):
         result = replace(result, snapshot=last.snapshot)
     return replace(report, results={**report.results, destination: result})

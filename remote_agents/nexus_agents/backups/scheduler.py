@@ -37,13 +37,13 @@ from .wal import is_deleted
 
 POLL_INTERVAL = 5.0  # seconds
 BACKLOG_INTERVAL = 1.0  # seconds; a bulk update can write all the WAL that its server retains within one poll
-MAX_BACKUPS = 2  # at a time; each needs about 150 MB, but one slow volume must not delay all others
+MAX_BACKUPS = 2  # concurrent backups; each needs about 150 MB, but one slow volume must not delay all others
 START_INTERVAL = 20.0  # seconds between attempts to start the same run
 READY_TIMEOUT = 300.0  # seconds that a due backup waits for its services to become healthy
 
 
 def start_unit(verb: str, volume: str, destination: str = "") -> None:
-    """Start a run without waiting. It does nothing while the previous one is active, whose unit has the same name."""
+    """Start a run in a transient unit, without waiting. Does nothing while the previous run's unit is still active."""
     name = f"{volume}:{destination}".removesuffix(":")
     settings = [*RUN_LIMITS, "OOMPolicy=continue", "TimeoutStopSec=30", "SyslogIdentifier=nexus-backup"]
     argv = ["systemd-run", "--quiet", "--collect", "--no-block", f"--unit=nexus-backup-{verb}-{name}.service"]
@@ -55,7 +55,7 @@ def start_unit(verb: str, volume: str, destination: str = "") -> None:
 
 
 class Scheduler:
-    """Decides which runs to start on `host`. `source` locates a volume's files."""
+    """The scheduler of backups and drills on `host`. `source` locates a volume's files."""
 
     def __init__(self, host: str, source: Callable[[str], Source] = Source) -> None:
         self._host, self._source = host, source
@@ -63,7 +63,7 @@ class Scheduler:
         self._started_at: dict[tuple[str, str], float] = {}
 
     def runs_to_start(self, values: KvSnapshot, now: float, unix_now: float) -> list[tuple[str, str]]:
-        """Return the verb and the volume of each run. `now` is monotonic."""
+        """Return the verb and the volume of each run to start. `now` is in monotonic seconds."""
         if not values.ownership().is_owner:
             return []
         self._started_at = {run: at for run, at in self._started_at.items() if now - at < START_INTERVAL}
@@ -84,16 +84,20 @@ class Scheduler:
         if not holds_volume(values.get(VolumePlacement, keys.volume_key(volume)), self._host):
             return False
         report = values.get(BackupReport, keys.backup_report_key(self._host, volume)) or BackupReport()
-        # A group continues one schedule. Otherwise every rolling restart would start dumps, and interrupt them.
-        for name in policy.destinations if policy.dump_only else ():
-            status = values.get(RepositoryStatus, keys.repository_status_key(volume, name)) or RepositoryStatus()
-            own = report.results.get(name, BackupResult(at=0))
-            if status.newest and status.newest.host != self._host and status.newest.at > own.at:
-                report = with_result(report, name, BackupResult(at=status.newest.at))
+        # The members of a group share one schedule. Otherwise every rolling restart would start dumps, and interrupt them.
+        if policy.dump_only:
+            for name in policy.destinations:
+                status = values.get(RepositoryStatus, keys.repository_status_key(volume, name)) or RepositoryStatus()
+                own = report.results.get(name, BackupResult(at=0))
+                if status.newest and status.newest.host != self._host and status.newest.at > own.at:
+                    report = with_result(report, name, BackupResult(at=status.newest.at))
         return report.running_since is not None or bool(due_destinations(policy, report, unix_now))
 
     def _is_ready(self, volume: str, waited: float) -> bool:
-        """A backup directly after a deploy, a move or a reboot would fail only because the service is still starting."""
+        """Return whether the volume exists and its services are healthy, or the backup has waited for READY_TIMEOUT.
+
+        A backup directly after a deploy, a move or a reboot would fail only because the service is still starting.
+        """
         if waited >= READY_TIMEOUT:
             return True
         source = self._source(volume)
@@ -111,7 +115,7 @@ class Scheduler:
 
 
 class ArchiveScheduler:
-    """Decides which of the verbs `wal` and `base` to start on `host`. They do not wait for other backups."""
+    """The scheduler of the verbs `wal` and `base` on `host`. These runs do not wait for other backups."""
 
     def __init__(self, host: str, source: Callable[[str], Source] = Source) -> None:
         self._host, self._source = host, source
@@ -120,7 +124,7 @@ class ArchiveScheduler:
         self._readers: dict[str, Thread] = {}
 
     def runs_to_start(self, values: KvSnapshot, now: float, unix_now: float) -> list[tuple[str, str, str]]:
-        """Return the verb, the volume and the destination of each run. `now` is monotonic."""
+        """Return the verb, the volume and the destination of each run to start. `now` is in monotonic seconds."""
         self._started_at = {run: at for run, at in self._started_at.items() if now - at < START_INTERVAL}
         runs = [
             (verb, volume, destination)
@@ -136,7 +140,7 @@ class ArchiveScheduler:
         return any(self._has_backlog(volume, report) for volume, _, report in self._archives(values))
 
     def lost_segments(self, values: KvSnapshot) -> Iterator[tuple[str, LostSegment]]:
-        """Yield the key and the message for each archive that has newly lost the segment with which it would continue."""
+        """Yield the Consul key and the message for each archive whose next WAL segment the server has newly deleted."""
         for volume, destination, report in self._archives(values):
             key, lost = keys.lost_segment_key(self._host, volume, destination), LostSegment(name=report.next_segment)
             if lost.name and values.get(LostSegment, key) != lost and is_deleted(lost.name, self._segments(volume)):

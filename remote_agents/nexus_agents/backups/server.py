@@ -1,7 +1,9 @@
-"""Serve a host's repositories: a proxy on the mesh in front of two rest-servers, of which the workers' is append-only.
+"""Serve a host's repositories through a proxy on the mesh, in front of two rest-server processes.
+
+The managers and the workers each have one rest-server. The workers' rest-server is append-only.
 
 The proxy checks logins and disk space. rest-server's own `--max-size` ignores the disk's free space, misses what the other
-process prunes, and does not count `config` files. Its password file would have to change with every new volume.
+process prunes, and does not count `config` files. rest-server's password file would have to change with every new volume.
 """
 
 from __future__ import annotations
@@ -76,7 +78,7 @@ def fits_on_disk(disk: os.statvfs_result, size: int, upload: Upload) -> bool:
 
 
 class Quota:
-    """Admits uploads to a directory. Sizes are in bytes."""
+    """The space limit for uploads to a directory. Sizes are in bytes."""
 
     def __init__(self, path: str, max_size: int | None) -> None:
         self._path, self._max_size = path, max_size
@@ -223,7 +225,7 @@ class _Handler(BaseHTTPRequestHandler):
             self.end_headers()
             self.wfile.write(listing)
             shutil.copyfileobj(response, self.wfile, _CHUNK_SIZE)
-            if response.length:  # cut short: the client must not wait for the rest
+            if response.length:  # the response is truncated: the client must not wait for the rest
                 self.close_connection = True
 
 

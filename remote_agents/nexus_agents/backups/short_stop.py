@@ -1,4 +1,4 @@
-"""Keep a volume unchanged while it is read, and verify that it was."""
+"""Stop a volume's services while the volume is read, and verify that the volume did not change meanwhile."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ class ShortStop:
 
     Attributes:
         recent_bytes: The size of the files that such a pass may have missed.
-        duration: The outage in seconds, from the services' withdrawal until they were healthy again, or 0 if there are
-            none. After a failure or RESUME_TIMEOUT it is a lower bound.
+        duration: The outage in seconds, from the services' withdrawal until they were healthy again, or 0 if no service
+            writes to the volume. After a failure or RESUME_TIMEOUT it is a lower bound.
     """
 
     def __init__(self, source: Source) -> None:
@@ -38,10 +38,10 @@ class ShortStop:
 
     @contextmanager
     def hold(self) -> Iterator[None]:
-        """Stop the services for the block, which must call `renew` to get time.
+        """Stop the services while the block runs. The block must call `renew` to extend the stop.
 
         Raises:
-            BackupError: They did not stop, the time ran out, or another process changed the volume.
+            BackupError: The services did not stop, the time ran out, or another process changed the volume.
         """
         self._request = StopRequest(self._source.runtime_dir, self._source.volume, _LEASE)
         with closing(self._request):
@@ -71,7 +71,7 @@ class ShortStop:
         self._request.renew(seconds + _LEASE)
 
     def _wait_until_stopped(self) -> float | None:
-        """Return when the outage began, or None if no service writes to the volume."""
+        """Wait for the stop. Return the monotonic time when the outage began, or None if no service writes to the volume."""
         writers = [spec for spec in self._source.instances() if writes_to(spec, self._source.volume)]
         deadline = now() + STOP_MARGIN + max((spec.stop_timeout for spec in writers), default=0)
         withdrawn_at = now()

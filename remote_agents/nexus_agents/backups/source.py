@@ -56,7 +56,11 @@ class Source:
         return self.volumes_dir.is_dir() and self.volume in os.listdir(self.volumes_dir)
 
     def directory(self) -> Path:
-        """Return the resolved path. Raises BackupError if it lacks the data, whose backups an empty one would displace."""
+        """Return the volume's resolved path.
+
+        Raises BackupError if the data is missing or a restore is unfinished. Backups of an empty directory would displace
+        the good backups.
+        """
         path = self.volumes_dir / self.volume
         if not path.is_dir():
             raise BackupError(FailureReason.OTHER, f"{path} does not exist")
@@ -69,7 +73,7 @@ class Source:
 
     @contextmanager
     def frozen(self) -> Iterator[Path | None]:
-        """Yield a snapshot of a volume with a standby, and None for any other. Raises BackupError."""
+        """Yield the volume's directory in a snapshot, or None if the volume has no standby. Raises BackupError."""
         if not (image := contents.image_of(self.volumes_dir, self.volume)):
             yield None
             return
@@ -82,7 +86,7 @@ class Source:
             yield directory
 
     def wal_segments(self) -> dict[str, os.stat_result]:
-        """Return PostgreSQL's WAL segments by name, or none if it has no data. It blocks if a mount hangs."""
+        """Return the status of PostgreSQL's WAL segments by name. Empty if the volume has none. Blocks if a mount hangs."""
         by_directory: dict[Path, dict[str, os.stat_result]] = {}
         with suppress(OSError):
             for file in (file for pattern in _WAL_FILES for file in (self.volumes_dir / self.volume).glob(pattern)):

@@ -162,7 +162,7 @@ def download(restic: Restic, snapshot_id: str, directory: Path, progress: Progre
 
 
 def _remove_damaged(target: Path, damaged: Sequence[str]) -> list[str]:
-    """Delete the files at restic's paths, and their hard links. Return all of them, relative to the volume."""
+    """Delete the files at restic's paths, and their hard links. Return all affected paths, relative to the volume."""
 
     def files() -> Iterator[tuple[str, Path]]:
         for parent, _, names in os.walk(target):
@@ -184,7 +184,8 @@ def load_dump(
 ) -> list[str]:
     """Start the copy on an empty volume, load a snapshot or the dump on stdin, and stop it. Return the warnings.
 
-    A service that is unhealthy without its network or its data must still be restorable, so only the command decides.
+    A service that is unhealthy without its network or its data must still be restorable, so only the restore command
+    decides whether the load has succeeded.
 
     Raises:
         BackupError: The dump is incomplete, or the command failed.
@@ -277,10 +278,12 @@ def pipe_dump(
     mask: Callable[[str], str],
     exit_reasons: Mapping[int, FailureReason] | None = None,
 ) -> list[str]:
-    """Pass what `write` writes to a descriptor on to the loader's stdin. Return the loader's `warning: ` lines.
+    """Pipe a dump to the loader's stdin, and return the text of the loader's `warning: ` lines.
 
     Args:
-        exit_reasons: For a loader of our own, whose errors need no introduction, the exit codes that are not LOAD_FAILED.
+        write: Writes the dump to the file descriptor that it is given.
+        exit_reasons: The failure reason for each exit code of a built-in loader; other codes mean LOAD_FAILED. The
+            `error: ` line of such a loader is reported without a prefix.
 
     Raises:
         BackupError: Either side failed or ended early. A loader usually accepts an empty or truncated dump.

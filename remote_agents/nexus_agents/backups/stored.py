@@ -63,7 +63,7 @@ def _write_archive(restic: Restic, snapshot: SnapshotInfo, output: IO[bytes]) ->
 
 
 def copy(_volume: str, request: bytes, progress: Progress) -> SnapshotList:
-    """Run a `CopyRequest`, including the backups that are taken meanwhile. Safe to repeat. Raises BackupError."""
+    """Run a `CopyRequest`, including backups that are taken during the copy. Safe to repeat. Raises BackupError."""
     pair = decode(CopyRequest, request)
     origin = {"RESTIC_FROM_REPOSITORY": pair.source.url, "RESTIC_FROM_PASSWORD": pair.source.password}
     source, target = Restic(pair.source), Restic(replace(pair.target, login={**pair.target.login, **origin}))

@@ -13,7 +13,7 @@ _MAX_PART = 256 << 20  # bytes of a backlog in one batch
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fork:
-    """An earlier timeline of the server, and the position at which it has left it."""
+    """An earlier timeline of the server, and the position at which the server left that timeline."""
 
     timeline: int
     end: int
@@ -44,20 +44,24 @@ class ServerLog:
     retention: int  # bytes
 
     def timeline_of(self, position: int) -> int:
-        """Return the timeline of the file with this position. A timeline begins with a copy of the segment of its fork."""
+        """Return the timeline of the WAL file that contains this position.
+
+        A new timeline begins with a copy of the segment in which it forked.
+        """
         size = self.segment_size
         return next((fork.timeline for fork in self.forks if position // size < fork.end // size), self.timeline)
 
     def segment_name(self, position: int) -> str:
-        """Return the file that has this position."""
+        """Return the name of the WAL file that contains this position."""
         return f"{self.timeline_of(position):08X}{position >> 32:08X}{position % (1 << 32) // self.segment_size:08X}"
 
     def segment_names(self, start: int, end: int | None = None) -> list[str]:
-        """Return the files that have the WAL from `start` to `end`, which defaults to the server's position."""
+        """Return the names of the WAL files from `start` to `end`. `end` defaults to the server's position."""
         size = self.segment_size
         return [self.segment_name(position) for position in range(start - start % size, end or self.end, size)]
 
     def has_log_from(self, start: int) -> bool:
+        """Return whether the server still has every WAL file from the position `start` to its current position."""
         is_near = self.end - start <= len(self.segments) * self.segment_size
         return is_near and set(self.segment_names(start)) <= set(self.segments)
 
@@ -65,7 +69,7 @@ class ServerLog:
 def next_batch(last: Batch | None, server: ServerLog, base: str = "") -> Batch | None:
     """Return the batch after the archive's `last` one, or None for a standby that has nothing newer.
 
-    It starts a new chain if the server has deleted WAL that the archive lacks, or if its data was replaced.
+    The batch starts a new chain if the server has deleted WAL that the archive lacks, or if the server's data was replaced.
     """
     chain, start = (last.chain if last else 0), None
     if last and last.history == server.history:
@@ -91,9 +95,11 @@ def backlog_cuts(batch: Batch, server: ServerLog) -> list[int]:
     """Return the positions at which to split a large batch, in order.
 
     A batch fails as a whole if the server recycles one of its segments, and the oldest is recycled first. The first part is
-    therefore small. The later ones double, because each upload has a fixed cost of about a second.
+    therefore small. Each later part doubles in size, because each upload has a fixed cost of about a second.
     """
-    size, cuts, position = server.segment_size, [], batch.first
+    size = server.segment_size
+    cuts = []
+    position = batch.first
     length = max(size, min(server.retention // 16, _MAX_PART) // size * size)
     while (position := position + length) + size < batch.end:
         cuts.append(position)
@@ -102,14 +108,17 @@ def backlog_cuts(batch: Batch, server: ServerLog) -> list[int]:
 
 
 def split_batch(batch: Batch, server: ServerLog, cut: int, boundary: Boundary, last: Batch) -> tuple[Batch, Batch]:
-    """Return the part of a batch before one of its `backlog_cuts`, and the rest. `last` precedes it in the archive."""
+    """Split a batch at one of its `backlog_cuts`, and return both parts. `last` is the archive's preceding batch."""
     until = min(max(boundary.until, last.until), batch.until)
     part = replace(batch, timeline=server.timeline_of(cut - 1), end=cut, until=until, tail=boundary.tail, base="")
     return part, replace(batch, first=cut, start=cut)
 
 
 def is_deleted(segment: str, existing: Collection[str]) -> bool:
-    """Return whether all existing segments are later ones. The timeline, in the first 8 digits, does not matter."""
+    """Return whether the server has deleted `segment`, which is the case if all existing segments are later.
+
+    The timeline, in the first 8 digits of a name, is ignored. The result is False if `existing` is empty.
+    """
     return bool(existing) and segment[8:] < min(name[8:] for name in existing)
 
 

@@ -1,4 +1,4 @@
-"""Own the temporary directories and units of one restore or drill.
+"""Manage the temporary directories and units of one restore or drill.
 
 A guard unit lives as long as the process, and removes everything when it stops, so even SIGKILL leaves nothing behind.
 After a power failure, systemd-tmpfiles deletes the directories. Data leaves a workspace only through `keep`, so an
@@ -65,7 +65,7 @@ class Workspace:
         self._closed = Event()
 
     def free_space(self) -> int:
-        """Return the `usable_space` of its disk."""
+        """Return the bytes that a copy may use on the workspace's disk (see `usable_space`)."""
         total, _, free = shutil.disk_usage(self.directory)
         return usable_space(total, free)
 
@@ -76,7 +76,7 @@ class Workspace:
             raise BackupError(FailureReason.NO_SPACE, f"not enough free space for a copy of {self.volume}: {needed}")
 
     def raise_if_aborted(self) -> None:
-        """Raise BackupError if the disk has become too full or the time is up."""
+        """Raise BackupError if the workspace was aborted: by a full disk, by the timeout, or by the caller's `check`."""
         if self._error:
             raise self._error
 
@@ -141,7 +141,10 @@ class Workspace:
 
     @contextlib.contextmanager
     def watched(self, timeout: float, check: Callable[[], None] = lambda: None) -> Iterator[None]:
-        """Abort the block before it fills the disk, because the size of a loaded dump is unknown, or after the timeout."""
+        """Abort the block if the disk is almost full, if `check` raises BackupError, or after `timeout` seconds.
+
+        The disk is watched because the size of a loaded dump is not known in advance.
+        """
         watcher = Thread(target=self._watch, args=(now() + timeout, check), daemon=True)
         watcher.start()
         try:
@@ -161,7 +164,7 @@ class Workspace:
                 check()
             except BackupError as error:
                 self._error = error
-            except FileNotFoundError:  # `keep` has just renamed it
+            except FileNotFoundError:  # `keep` has just renamed the directory
                 return
             if now() > deadline:
                 self._error = BackupError(FailureReason.INTERRUPTED, "it did not finish before its deadline")
@@ -184,7 +187,7 @@ def open_workspace(
 
     Args:
         for_commit: True for a restore, which kills any other user of the volume's workspace. A drill is cancelled instead.
-        timeout: Seconds after which its units are killed.
+        timeout: Seconds after which the workspace's units are killed.
         check: Is called repeatedly. If it raises BackupError, the units are killed.
     """
 
@@ -247,7 +250,7 @@ def _open(path: str, flags: int, parent: int | None = None) -> Iterator[int]:
 
 
 def _is_mount(path: Path) -> bool:
-    """Unlike `Path.is_mount`, this also detects a bind mount from the same file system."""
+    """Return whether the path is a mount point. Unlike `Path.is_mount`, this detects a bind mount within a file system."""
     return not path.is_symlink() and subprocess.run(["mountpoint", "-q", path], check=False).returncode == 0
 
 
@@ -257,7 +260,7 @@ def _delete(*paths: str) -> None:
 
 def _docker(*args: str) -> None:
     """Run a cleanup command, if Docker is running."""
-    if not os.path.exists("/run/docker.pid"):  # its socket would start it
+    if not os.path.exists("/run/docker.pid"):  # connecting to Docker's socket would start the daemon
         return
     with contextlib.suppress(OSError, subprocess.TimeoutExpired):
         subprocess.run([DOCKER, *args], stdin=subprocess.DEVNULL, capture_output=True, check=False, timeout=60)

@@ -31,7 +31,7 @@ from .takeovers import TakeoverCheck
 # All in seconds.
 CONSUL_TIMEOUT = 10.0
 TICK = 5.0
-CHECK_INTERVAL = 3300.0  # of a repository for which nothing is reported
+CHECK_INTERVAL = 3300.0  # between checks of a repository whose inputs have not changed
 MIN_CHECK_INTERVAL = 4.0  # however often a worker reports; each check costs 0.5 s of CPU time
 MAX_RETRY_INTERVAL = 120.0
 
@@ -62,12 +62,12 @@ def obsolete_keys(state: State) -> list[str]:
 @dataclass(frozen=True, slots=True)
 class _LastCheck:
     at: float = 0  # Unix seconds
-    trigger: object = None  # the input that it acted on
+    trigger: object = None  # the inputs of that check; see `_trigger`
     retry_after: float = 0  # seconds; 0 after a success
 
 
 class DestinationLoop:
-    """Checks the repositories of one destination, one at a time."""
+    """The loop that checks the repositories of one destination, one at a time."""
 
     def __init__(
         self,
@@ -88,6 +88,7 @@ class DestinationLoop:
 
     def run(self) -> None:
         # If this host becomes the primary first, its checks remove the locks.
+        """Remove this host's stale locks, and then run the due checks each time `wake` is set. Never returns."""
         while not self._remove_own_locks() and not self.wake.wait(TICK):
             pass
         while self.wake.wait():
@@ -97,9 +98,9 @@ class DestinationLoop:
                     pass
 
     def _remove_own_locks(self) -> bool:
-        """Unlock the repositories that this host was pruning when it died. Return False if that must be repeated.
+        """Unlock the repositories that this host was pruning when it died. Return False if the caller must retry.
 
-        Only this host can know that its prune has ended. The ledger still names it, so no successor prunes meanwhile.
+        Only this host can know that its prune has ended. The ledger still names this host, so no successor prunes meanwhile.
         """
         try:
             for volume in self._store.interrupted_prunes(self._name):

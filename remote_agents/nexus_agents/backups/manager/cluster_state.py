@@ -1,6 +1,6 @@
 """Upload each version of the cluster's state, which the operator has encrypted to the recovery key.
 
-It is a tagged snapshot in the repository of CONSUL. It is not a backup, so no prune deletes it.
+Each version is a tagged snapshot in the repository of CONSUL. The snapshot is not a backup, so no prune deletes it.
 """
 
 from __future__ import annotations

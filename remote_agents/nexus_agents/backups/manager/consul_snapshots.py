@@ -32,7 +32,7 @@ def fingerprint(state: State) -> str:
 
 
 def is_due(state: State, newest: SnapshotInfo | None, now: float) -> bool:
-    """Return whether to upload. A cluster without services does not, because it may be waiting for a restore."""
+    """Return whether to upload a snapshot. A cluster without services uploads none, because it may be awaiting a restore."""
     is_current = newest and now - newest.at < INTERVAL and tag_value(newest.tags, "state") == fingerprint(state)
     return bool(state.services) and not is_current
 

@@ -30,7 +30,7 @@ from .store import State
 RETRY_INTERVAL = 3600.0  # seconds after a failed drill, unless the schedule is shorter
 SLOW_RETRY_INTERVAL = 86400.0  # seconds after a database's drill that would only repeat its load and its outcome
 CANCEL_INTERVAL = 600.0  # seconds after a cancelled drill
-FIRST_DRILL_DELAY = 5400.0  # seconds for a default drill; a new database's first dump is empty, but its second is not
+FIRST_DRILL_DELAY = 5400.0  # seconds before the first default drill; a new database's first dump is empty
 DUMP_INTERVAL = 7 * 86400.0  # seconds between the drills of dumps, while the regular ones replay an archive
 _MAX_BRIEF_DURATION = 60.0  # seconds of a drill that costs little to repeat
 BASE_TIMEOUT = 3600.0  # seconds
@@ -84,7 +84,10 @@ def _interval_after(last: DrillResult, every: float, *, is_database: bool) -> fl
 def _finish(
     state: State, host: str, volume: str, assignment: DrillAssignment, *, alive: bool, now: float
 ) -> Mapping[str, object]:
-    """End a drill that has a result or has timed out. One whose host is lost leaves no record, and is assigned again."""
+    """Return the changes that end a drill, if it has a result or has timed out.
+
+    A drill whose host is lost leaves no record, and is assigned again.
+    """
     ended: dict[str, object] = {keys.drill_assignment_key(host, volume): None}
     result = state.values.get(DrillResult, keys.drill_report_key(host, volume))
     policy = state.policies.volumes.get(volume)
@@ -97,7 +100,7 @@ def _finish(
             return {}
         failure = Failure(reason=FailureReason.INTERRUPTED, detail=f"{host} reported no result before the deadline")
         result = DrillResult(id=assignment.id, host=host, at=assignment.at, duration=now - assignment.at, failure=failure)
-    # The worker decides only the outcome. A date of its choice could postpone all further drills.
+    # The worker decides only the outcome. A date chosen by the worker could postpone all further drills.
     result = replace(
         result,
         host=host,
@@ -151,7 +154,10 @@ def _assign(state: State, repository: str, alive: Collection[str], now: float) -
 
 
 def _next_destination(state: State, volume: str, policy: BackupPolicy) -> str:
-    """Take the destinations in turn, but repeat one that failed: only a pass there clears its alert."""
+    """Choose the destination of the next drill, in rotation.
+
+    A destination whose drill failed is repeated, because only a successful drill of that destination clears its alert.
+    """
     filled = [name for name in policy.destinations if state.status(volume, name).newest]
     names = [name for name in filled if not state.status(volume, name).failure] or filled
     last = state.drill_record(volume).last
@@ -172,7 +178,9 @@ def _is_available(state: State, name: str, now: float) -> bool:
 
 
 def _choose_host(state: State, repository: str, available: Mapping[str, ServiceSpec]) -> str | None:
-    """Prefer enough memory, then a host other than the volume's, then the same architecture.
+    """Choose the host for a drill, or return None if no host can run it.
+
+    Prefer a host with enough memory, then a host other than the volume's, then a host with the same architecture.
 
     Among equals, stay with the host of the last drill if it passed, so that few hosts ever see the volume's key and data.
     """

@@ -18,7 +18,7 @@ _MAX_RETAINED = 20  # backups per finding
 
 
 def compare_sizes(ledger: Ledger, backups: Sequence[SnapshotInfo], now: float) -> Ledger:
-    """Report the new backups that shrank, and retain those from before."""
+    """Return the ledger with a finding if new backups have shrunk. The finding retains backups from before the shrink."""
     if (newest := retention.newest(backups, now)) is None:
         return ledger
     ledger = replace(ledger, size_baseline=min(ledger.size_baseline, newest.at))  # the clock may have been set back
@@ -35,7 +35,7 @@ def compare_sizes(ledger: Ledger, backups: Sequence[SnapshotInfo], now: float) -
 
 
 def after_restore(ledger: Ledger, seen: Collection[Finding], newest: SnapshotInfo | None) -> Ledger:
-    """Close the shrink after which the volume was restored, once a backup shows that the data is back.
+    """Close the SHRUNK finding of a restored volume, once a new backup shows that the data is back.
 
     Size alone is no evidence: an emptied volume also grows again.
     """
@@ -50,10 +50,13 @@ def after_restore(ledger: Ledger, seen: Collection[Finding], newest: SnapshotInf
 def unprotected(
     ledger: Ledger, expired: Sequence[SnapshotInfo], backups: Sequence[SnapshotInfo], drills: DrillRecord
 ) -> list[SnapshotInfo]:
-    """Return the expired backups, except the last proven one and the last from before a shrink or a failed drill."""
+    """Return the expired backups that may be deleted.
+
+    Protected are the last backup that passed a drill, and the last backups before a shrink or a failed drill.
+    """
     protected = {backup.id for finding in ledger.findings for backup in finding.retained}
     if drills.passed and (proven := drills.passed.snapshot):
-        # `volume.rename` changes the IDs. Only one match counts, so that forged ones cannot accumulate.
+        # `volume.rename` changes the IDs. Only one match counts, so that forged matches cannot accumulate.
         copies = [backup.id for backup in backups if backup_identity(backup) == backup_identity(proven)]
         protected.update((proven.id, *copies[:1]))
     for failed in drills.failed.values():
@@ -65,7 +68,7 @@ def unprotected(
 
 
 def guard_prune(ledger: Ledger, backups: Sequence[SnapshotInfo], deletable: Sequence[SnapshotInfo], now: float) -> Ledger:
-    """Hold a prune that would leave less than half of the history, or release one that no longer would.
+    """Return the ledger with the prune held if it would leave less than half of the history, and released otherwise.
 
     The history is the present one, or the largest that an earlier prune left, so several small prunes add up. Only the
     outcome counts, so the rule holds whether `keep`, a clock, a forged date or the ledger is the cause.
@@ -84,7 +87,9 @@ def guard_prune(ledger: Ledger, backups: Sequence[SnapshotInfo], deletable: Sequ
 
 
 def accept(ledger: Ledger, seen: Collection[Finding], remaining: Collection[SnapshotInfo]) -> Ledger:
-    """Close the findings that the operator has seen, unless they have changed since. A prune would leave `remaining`.
+    """Close the findings that the operator has seen, unless they have changed since.
+
+    `remaining` are the backups that a prune would leave.
 
     Damage cannot be accepted, because new backups would continue to refer to the damaged data.
     """

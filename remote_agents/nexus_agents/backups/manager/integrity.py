@@ -23,7 +23,7 @@ from ..errors import BackupError
 from ..restic import Restic
 
 DAILY_BYTES = 256 << 20  # read from each repository, which bounds the cost of S3's egress
-MAX_PARTS = 30  # one is read each day, so a large repository exceeds DAILY_BYTES
+MAX_PARTS = 30  # one part is read each day, so a large repository exceeds DAILY_BYTES
 _SNAPSHOT_COST = 64 << 10  # bytes; an allowance for the requests and the metadata of one snapshot
 
 # All in seconds.
@@ -37,20 +37,22 @@ _TIMEOUT = _DAY
 class Rotation:
     """The progress of reading a repository. Times are Unix seconds."""
 
-    part: int = 0  # the next one
+    part: int = 0  # the next part to read
     stored: int = 0  # bytes, when the rotation began
     budget_at: float = 0  # when the budget allows the next check
     checked_at: float = 0  # the last attempt
     newest_id: str = ""  # the newest backup at that time
-    failure: Failure | None = None  # why it did not finish
+    failure: Failure | None = None  # why the last check did not finish
     failing_since: float = 0
     drill_at: float = 0  # the last failed drill after which all data was read
 
     @property
     def parts(self) -> int:
+        """The number of parts into which the repository's data is divided. Each check reads one part."""
         return min(max(math.ceil(self.stored / DAILY_BYTES), 1), MAX_PARTS)
 
     def is_due(self, newest: SnapshotInfo, now: float) -> bool:
+        """Return whether to read the next part now. `newest` is the repository's newest backup."""
         has_changed = newest.id != self.newest_id and not self.failure
         has_budget = not now < self.budget_at <= now + _DAY
         return has_budget and (has_changed or abs(now - self.checked_at) >= _IDLE_INTERVAL)
@@ -69,8 +71,8 @@ class Outcome:
     damage: str = ""  # restic's first error
     broken_packs: tuple[str, ...] = ()
     is_intact: bool = False  # all data was read, without an error
-    rotation: Rotation | None = None  # if it has advanced
-    failure: Failure | None = None  # it did not finish
+    rotation: Rotation | None = None  # set if the rotation has advanced
+    failure: Failure | None = None  # why the check or the repair did not finish
 
 
 def check_next_part(restic: Restic, rotation: Rotation, snapshots: int, now: float) -> Outcome:
@@ -84,7 +86,10 @@ def check_next_part(restic: Restic, rotation: Rotation, snapshots: int, now: flo
 
 
 def check(restic: Restic, part: int = 0, parts: int = 1) -> Outcome:
-    """Check the structure, and read one part of the data. Raises BackupError if that shows nothing about the data."""
+    """Check the structure, and read one part of the data.
+
+    Damage is returned in the outcome. Raises BackupError if the check fails for another reason.
+    """
     summary: dict[str, Any] = {}
     errors: list[str] = []
 
@@ -158,10 +163,13 @@ class Jobs:
         return any(job.outcome is None for job in self.by_volume.values())
 
     def finished(self, volume: str) -> Job | None:
+        """Return the volume's job if it has an outcome, or None."""
         job = self.by_volume.get(volume)
         return job if job and job.outcome else None
 
     def start(self, volume: str, job: Job, work: Callable[[], Outcome]) -> None:
+        """Run `work` in a new thread, and store its result or its failure in `job.outcome`."""
+
         def run() -> None:
             outcome = Outcome(failure=Failure(detail="an unexpected error; see the log of nexus-backup-manager"))
             try:

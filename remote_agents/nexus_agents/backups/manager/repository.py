@@ -37,7 +37,7 @@ from .store import State, Store
 PRUNE_INTERVAL = 6 * HOUR  # or a third of the retention period, so that a regular prune is never held
 PRUNE_TIMEOUT = 20 * 60
 COMMAND_TIMEOUT = 120
-CHECK_GRACE = 2 * HOUR  # for which checks of the data may fail to finish before that is reported
+CHECK_GRACE = 2 * HOUR  # how long checks of the data may fail to finish before the failure is reported
 STALE_LOCK_AGE = 31 * 60  # restic's limit is 30 minutes
 # `restic unlock` also removes a running backup's lock if it has this host's name but another user or machine. The backup
 # renews its lock every 5 minutes, and a prune before that would delete its data.
@@ -150,10 +150,8 @@ class RepositoryCheck:
     def _start_job(self) -> None:
         """Start the check or the repair step that is requested or due."""
         now, newest, rotation = self._clock(), self._status.newest, self._ledger.rotation
-        job, drill = (
-            Job(session=self._store.lock.session),
-            self._state.drill_record(self._volume).failed.get(self._destination),
-        )
+        job = Job(session=self._store.lock.session)
+        drill = self._state.drill_record(self._volume).failed.get(self._destination)
         rotation = replace(rotation, checked_at=now, newest_id=newest.id if newest else "")
         if (request := self._request) and request.action is not RepositoryAction.RESTORED:
             job = replace(job, request_id=request.id, action=request.action)
@@ -293,7 +291,10 @@ class RepositoryCheck:
 
 
 class ArchiveCheck(RepositoryCheck):
-    """The same for an `archive_name`. Its backups are the bases that can be restored, and their sizes do not matter."""
+    """One round of maintenance of a database's archive, whose `volume` is an `archive_name`.
+
+    The archive's backups are the base backups that can be restored. Their sizes are not compared.
+    """
 
     _bases: Sequence[SnapshotInfo] = ()
 
@@ -319,11 +320,11 @@ class ArchiveCheck(RepositoryCheck):
         return bool(report.base_attempts and not report.base_failure)
 
     def _is_prune_overdue(self) -> bool:
-        return self._clock() - self._ledger.pruned_at > 2 * DAY  # one is due at least after each daily base
+        return self._clock() - self._ledger.pruned_at > 2 * DAY  # a prune is due at least after each daily base
 
 
 def _lasting_failure(ledger: Ledger, backups: Sequence[SnapshotInfo], now: float) -> Failure | None:
-    """Return what the operator must learn about a repository that responds. Events are reported for a day."""
+    """Return the failure to report for a repository that responds, or None. A postdated backup is reported for a day."""
     if (failure := ledger.rotation.failure) and ledger.rotation.checked_at - ledger.rotation.failing_since >= CHECK_GRACE:
         return BackupError(failure.reason, f"cannot check the stored data: {failure.detail}").failure
     if snapshot := retention.recently_postdated(ledger, backups, now):

@@ -30,8 +30,8 @@ _ID_LENGTH = 20  # hex digits; too many to forge a collision
 class Extent:
     """The size of a history. Most backups are recent, so their number alone would miss the loss of the older weeks."""
 
-    intervals: int = 0  # of the schedule that have a backup; a burst of manual backups or deploys counts once
-    days: int = 0  # that have a backup
+    intervals: int = 0  # the schedule's intervals that have a backup; a burst of manual backups or deploys counts once
+    days: int = 0  # the days that have a backup
     days_in_sequence: int = 0  # forged dates cannot add to these
 
     def union(self, other: Extent) -> Extent:
@@ -44,7 +44,7 @@ class Extent:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ledger:
-    """What the primary remembers about a repository, under `keys.repository_ledger_key`. Times are Unix seconds."""
+    """The primary's record of a repository, under `keys.repository_ledger_key`. Times are Unix seconds."""
 
     url: str
     latest: float  # a new snapshot is in sequence if it is dated after this
@@ -52,10 +52,10 @@ class Ledger:
     found: Mapping[str, float] = field(default_factory=dict)  # the others: short ID -> when it was first listed
     findings: tuple[Finding, ...] = ()
     rotation: Rotation = field(default_factory=Rotation)
-    size_baseline: float = 0  # for `find_shrinks`, like the next
+    size_baseline: float = 0  # this field and the next are arguments of `find_shrinks`
     compared_until: float = 0
     every: float = HOUR  # seconds between scheduled backups
-    peak: Extent = field(default_factory=Extent)  # the most that a prune has left since the operator last accepted one
+    peak: Extent = field(default_factory=Extent)  # the largest history that a prune has left since the last accepted prune
     is_prune_accepted: bool = False
     pruned_at: float = 0  # the last success
     prune_after: float = 0
@@ -97,7 +97,7 @@ def record(ledger: Ledger, snapshots: Sequence[SnapshotInfo], keep: float, now: 
             found[name] = now
     ledger = replace(ledger, in_sequence=in_sequence, found=found, latest=latest)
     present = set(map(_short_id, snapshots))
-    # An expired backup is no loss: the ledger can be older than a prune, for example after a failover.
+    # An expired backup is not lost: the ledger can be older than a prune, for example after a failover.
     lost = _retained(ledger, keep, now) - present
     if shrunk := ledger.finding(FindingKind.SHRUNK):
         lost |= set(map(_short_id, shrunk.retained)) - present
@@ -110,7 +110,7 @@ def record(ledger: Ledger, snapshots: Sequence[SnapshotInfo], keep: float, now: 
 
 def after_prune(ledger: Ledger, remaining: Collection[SnapshotInfo]) -> Ledger:
     """Return the ledger after a prune that left these backups."""
-    # An accepted prune can take several rounds, and its `peak` is already what the last one leaves.
+    # An accepted prune can take several rounds, and its `peak` is already what the last round leaves.
     peak = ledger.peak if ledger.is_prune_accepted else ledger.peak.union(extent(ledger, remaining))
     return replace(_restricted(ledger, set(map(_short_id, remaining))), peak=peak)
 
@@ -123,7 +123,8 @@ def in_sequence(ledger: Ledger, snapshots: Iterable[SnapshotInfo]) -> list[Snaps
 def extent(ledger: Ledger, backups: Collection[SnapshotInfo]) -> Extent:
     """Measure a history.
 
-    The backups of an earlier cluster do not add to this one's: they expire together, once these have replaced them.
+    An earlier cluster's backups are measured separately, and are not added to this cluster's. They all expire together,
+    once this cluster's backups have replaced them.
     """
 
     def periods(group: Iterable[SnapshotInfo], length: float) -> int:
@@ -156,7 +157,9 @@ def expired(ledger: Ledger, snapshots: Sequence[SnapshotInfo], keep: float, now:
 def expired_in_archive(
     ledger: Ledger, bases: Sequence[SnapshotInfo], snapshots: Sequence[SnapshotInfo], period: float, now: float
 ) -> list[SnapshotInfo]:
-    """Return the snapshots from before the last base that precedes the period. `bases` are those that can be restored.
+    """Return the archive's snapshots that are older than the last base backup before the retention period.
+
+    `bases` are the base backups that can be restored, and `period` is the retention period in seconds.
 
     Nothing is thinned, because each base may begin a range. A snapshot's own date can only shorten its own retention.
     """

@@ -62,7 +62,7 @@ class State:
         return self.values.get(BackupReport, keys.backup_report_key(self.placement(volume).host, volume)) or BackupReport()
 
     def archive_report(self, volume: str, destination: str) -> ArchiveReport:
-        """Like `report`."""
+        """Return the archive report for one destination, from the worker that holds the volume."""
         key = keys.archive_report_key(self.placement(volume).host, volume, destination)
         return self.values.get(ArchiveReport, key) or ArchiveReport()
 
@@ -85,7 +85,7 @@ class Store:
         self._values = KvSnapshot()
 
     def fetch(self) -> State | None:
-        """Return the state, or None unless this host is the primary, the cluster is the owner and it has policies."""
+        """Read the state. Return None unless this host is the primary, and the cluster is the owner and has policies."""
         lock = read_values(self._consul, keys.PRIMARY_LOCK).primary()
         if lock is None or lock.host != self._host:
             return None

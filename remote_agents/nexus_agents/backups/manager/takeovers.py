@@ -1,4 +1,4 @@
-"""Record this cluster's takeover in the repositories, and step down if they have a later one.
+"""Record this cluster's takeover in the repositories, and give up ownership if they record a later takeover.
 
 Without this, a former owner that returns would upload outdated data as the newest backup. The record is a tagged snapshot
 in the repository of CONSUL, whose key no worker has. It is not a backup, so no prune deletes it.
@@ -26,7 +26,10 @@ MAX_WAIT = 8.0  # seconds; less than a worker waits for the key service
 
 
 class TakeoverCheck:
-    """Compares generations with the `shared` destinations: those that another cluster can reach. Thread-safe."""
+    """The check of this cluster's generation against the takeovers recorded in the destinations. Thread-safe.
+
+    Only the `shared` destinations are checked, which are those that another cluster can reach.
+    """
 
     def __init__(self, consul: Consul, keyring: Keyring, settings: ManagerSettings, shared: Collection[str]) -> None:
         self._consul, self._keyring, self._settings, self._shared = consul, keyring, settings, shared
