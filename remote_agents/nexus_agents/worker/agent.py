@@ -94,7 +94,7 @@ class WorkerAgent:
         self._unchecked: set[str] | None = None  # instances that ran before the agent started and have no result yet
         self._started_at = self._acted_at = now()
         self._assignments = self._load_assignments()
-        self._evaluations: dict[str, Evaluation] = {}  # the latest ones, by instance
+        self._evaluations: dict[str, Evaluation] = {}  # from the last reconciliation, by instance
         self._reasons = FailureReasons()
         self._restarts = RestartTracker(self._runtime_dir / "restarts.json")
         self._drain_time = configured_profile(settings).drain_time

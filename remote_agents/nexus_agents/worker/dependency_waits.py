@@ -1,7 +1,7 @@
-"""Start an instance after those of its dependencies that are starting on the same host. This module does no I/O.
+"""Delay an instance's start while a dependency is starting on the same host. This module does no I/O.
 
-The primary orders new versions. That leaves two moments at which a service and its database start together: after a boot,
-and after their volumes have moved. A replica that replaces a lost one, or that has crashed, never waits.
+The primary starts new versions in dependency order. A service and its database still start together in two cases: after a
+boot, and after their volumes have moved. A replica that replaces a lost replica, or that has crashed, never waits.
 """
 
 from __future__ import annotations
@@ -17,11 +17,12 @@ _FAILING_STATES = (InstanceState.CRASH_LOOP, InstanceState.PULL_FAILED)
 
 
 class DependencyWaits:
-    """Decides which instances wait for a dependency. Times are monotonic seconds.
+    """A tracker of the instances that wait for a dependency. Times are monotonic seconds.
 
     Args:
-        stored: The instances that were assigned before the agent started. One without a unit is starting after a boot.
-        routing_time: The seconds from an instance's first passing check until its service's address leads to it.
+        stored: The instances that were assigned before the agent started. If such an instance has no unit, it is starting
+            after a boot.
+        routing_time: The seconds from an instance's first passing check until its service's address routes to it.
     """
 
     def __init__(self, stored: Collection[str], routing_time: float) -> None:
@@ -46,7 +47,10 @@ class DependencyWaits:
         self._starting = {spec.name for spec in hopeful if not spec.is_job_run} - ready
 
     def start_blocker(self, spec: ServiceSpec, now: float) -> Wait | None:
-        """Return why an instance that could otherwise start must wait. It waits at most its `start_period`."""
+        """Return why an instance that could otherwise start must wait, or None.
+
+        The wait is limited to the instance's `start_period`, or to HEALTHY_DEADLINE if it has none.
+        """
         awaited = [name for name in spec.depends_on if name in self._starting]
         if not awaited or spec.instance not in self._first_starts:
             return None

@@ -181,7 +181,7 @@ def missing_volumes(spec: ServiceSpec) -> list[str]:
 
 
 def inactive_volumes(spec: ServiceSpec) -> list[str]:
-    """Return the spec's standby volumes that this host may not use now, because it is not active or has no lease."""
+    """Return the spec's standby volumes that this host may not use now, because the host is not active or has no lease."""
 
     def has_lease(app: str) -> bool:
         return subprocess.run(["/bin/sh", LEASE_SCRIPT, "check", app], capture_output=True, check=False).returncode == 0

@@ -1,7 +1,7 @@
-"""Give each instance of a command a /tmp on disk.
+"""Give each instance of a command service a /tmp on disk.
 
 systemd's PrivateTmp= uses the host's /tmp. Where that is a tmpfs, as on Debian 13, a spooled upload counts as the service's
-memory. Without its directory, such as on a full disk, an instance falls back to that.
+memory. If its directory cannot be created, for example on a full disk, an instance falls back to PrivateTmp=.
 """
 
 from __future__ import annotations
@@ -14,16 +14,16 @@ from ...protocol.spec import ServiceSpec
 
 _PARENT = "/var/lib/nexus-worker/tmp"
 _TARGET = "/tmp"  # noqa: S108
-_SECOND_TARGET = "/run/.tmp"  # has none of the volumes that may be mounted below /tmp
+_SECOND_TARGET = "/run/.tmp"  # a second mount of the directory, without any volumes that are mounted below /tmp
 EMPTY_COMMAND = f'-/bin/sh -c "find {_SECOND_TARGET} -mindepth 1 -delete 2>/dev/null"'  # for an Exec setting
 
 
 def unit_lines(spec: ServiceSpec) -> list[str]:
     """Return the [Service] settings that mount the directory, and empty it before each start and after each stop.
 
-    The service's own user does that, because the agent may not delete its files. Call `create` first.
+    The service's own user empties the directory, because the agent may not delete that user's files. Call `create` first.
     """
-    # A mount replaces that of PrivateTmp= even if its source is missing, which would leave the host's /tmp visible.
+    # BindPaths= overrides PrivateTmp= even if its source is missing, which would leave the host's /tmp visible.
     if not (is_needed(spec) and os.path.isdir(directory := f"{_PARENT}/{spec.instance}")):
         return []
     mounts = (f"BindPaths={directory}:{target}" for target in (_TARGET, _SECOND_TARGET))
@@ -31,7 +31,7 @@ def unit_lines(spec: ServiceSpec) -> list[str]:
 
 
 def is_needed(spec: ServiceSpec) -> bool:
-    """Return whether the spec is a command that mounts nothing else at /tmp."""
+    """Return whether the spec is a command service that mounts nothing else at /tmp."""
     targets = (*(volume.target for volume in spec.volumes), *(file.target for file in spec.files))
     return spec.image is None and _TARGET not in targets
 

@@ -28,7 +28,7 @@ class StopState(IntEnum):
     REQUESTED = 0o600
     STOPPING = 0o500  # the services get no more traffic
     STOPPED = 0o400
-    RESUMED = 0o700  # the deadline has passed, and the services are healthy again
+    RESUMED = 0o700  # the request's deadline has passed, and the services are healthy again
 
 
 def writes_to(spec: ServiceSpec, volume: str) -> bool:
@@ -37,7 +37,7 @@ def writes_to(spec: ServiceSpec, volume: str) -> bool:
 
 
 class StopRequest:
-    """The backup's side of a request. There can be only one per volume. Raises OSError."""
+    """The backup's side of a stop request. A volume can have only one request at a time. Raises OSError."""
 
     def __init__(self, directory: Path, volume: str, seconds: float) -> None:
         self._path = directory / f"{volume}{_SUFFIX}"
@@ -78,7 +78,7 @@ class BackupStops:
         can_resume: Callable[[ServiceSpec], bool],
         has_unassigned_user: Callable[[str], bool],
     ) -> None:
-        """Accept each request for which all writers can be stopped now, and confirm it when they have stopped.
+        """Accept each request for which all writers can be stopped now, and confirm it once the writers have stopped.
 
         A running job is never interrupted, and neither is an older version, which the worker could not start again.
 
@@ -97,7 +97,7 @@ class BackupStops:
                 os.fchmod(file, StopState.STOPPING if running else StopState.STOPPED)
 
     def confirm_resumed(self, specs: Mapping[str, ServiceSpec], is_healthy: Callable[[str], bool]) -> None:
-        """Report to each backup that has ended its stop when all writers are healthy. `is_healthy` takes an instance."""
+        """Mark each expired request as RESUMED once all writers are healthy. `is_healthy` takes an instance's name."""
         for volume, file in self._requests(expired=True):
             if all(is_healthy(name) for name, spec in specs.items() if writes_to(spec, volume) and not spec.is_job_run):
                 os.fchmod(file, StopState.RESUMED)
@@ -121,5 +121,8 @@ def _has_expired(file: int) -> bool:
 
 
 def _has_process(spec: ServiceSpec, unit: Unit) -> bool:
-    """The unit of a job run is `activating` while it runs, and `active` afterwards."""
+    """Return whether the unit may have a running process.
+
+    The unit of a job run is `activating` while the job runs, and `active` afterwards.
+    """
     return not unit.is_stopped and not (spec.is_job_run and unit.is_running and not unit.pid)

@@ -112,7 +112,10 @@ class VolumeHistory(Thread):
         return ""
 
     def record_in_use(self, running: Iterable[ServiceSpec]) -> None:
-        """Record the volumes of running services. That includes `replicas: all`, which may be pinned to this host later."""
+        """Record the volumes of running services.
+
+        Services with `replicas: all` are included, because they may be pinned to this host later.
+        """
         specs = [replace(spec, replicas=Replicas()) for spec in running if spec.pinned_volumes]
         used = frozenset(volume for spec in specs for volume in pinned_volumes(spec))
         if used != self._recorded:  # a volume that has not been created yet has no data

@@ -25,7 +25,7 @@ _MAX_LINKS = 40  # the kernel's limit; see path_resolution(7)
 
 
 def main(paths: Iterable[str]) -> int:
-    """Return 0, or 1 after printing the error."""
+    """Check the paths, and return the exit code: 0, or 1 after printing the error."""
     try:
         check_paths(paths)
     except OSError as error:
@@ -43,7 +43,10 @@ def check_paths(paths: Iterable[str]) -> None:
 
 
 def _untrusted_link(path: str) -> str | None:
-    """Resolve `path` one component at a time, including the targets of trusted links."""
+    """Return the first untrusted symlink that `path` leads through, or None.
+
+    The path is resolved one component at a time, including the targets of trusted links.
+    """
     directory, parts, links = "/", path.split("/"), 0
     while parts:
         entry = os.path.normpath(os.path.join(directory, parts.pop(0)))

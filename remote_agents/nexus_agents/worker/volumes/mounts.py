@@ -46,10 +46,10 @@ def pinned_volumes(spec: ServiceSpec) -> list[str]:
 
 
 def standby_apps(spec: ServiceSpec) -> dict[str, str]:
-    """Return the application whose image has it for each of the spec's standby volumes. It reads their symlinks."""
+    """Map each of the spec's standby volumes to the application whose image contains it. Reads the volumes' symlinks."""
     apps = {}
     for volume in pinned_volumes(spec):
-        with suppress(OSError):  # it is no symlink
+        with suppress(OSError):  # the volume is not a symlink
             first, _, rest = os.readlink(f"{VOLUMES_DIR}/{volume}").partition("/")
             if first == STANDBY_DIRECTORY:
                 apps[volume] = rest.partition("/")[0]
@@ -102,7 +102,7 @@ def bind_settings(spec: ServiceSpec) -> str:
         lines.append(f"{setting}={path_on_host(volume)}:{volume.target}")
     if any(volume.target.startswith(_HOME_DIRS) for volume in volumes):
         lines.append("ProtectHome=tmpfs")  # the rest of the home directories stays hidden
-    if persistent_user(spec):  # the unit already names it
+    if persistent_user(spec):  # the unit already names the user
         lines += ["DynamicUser=no", "RemoveIPC=yes"]
     return "".join(f"{line}\n" for line in lines)
 
@@ -121,7 +121,7 @@ def docker_mount_flags(spec: ServiceSpec) -> list[str]:
     """
     flags, writable = [], managed_volume_dirs(spec)
     for volume in spec.volumes:
-        # The volumes unit has populated it already. If it is still empty, Docker would reset its owner to the image's.
+        # The volumes unit has already populated the volume. If it is still empty, Docker would reset its owner.
         populated = container_user(spec) and writable.get(path_on_host(volume))
         flags += ["--mount", docker_mount(spec, volume) + (",volume-nocopy" if populated else "")]
     return flags

@@ -19,7 +19,7 @@ _IGNORED = ("lost+found", ".nexus-ops")
 
 
 def main(argv: Sequence[str]) -> int:
-    """Return 0, or 1 after printing the error."""
+    """Change the volume's owner if the volume is empty. Return the exit code: 0, or 1 after printing the error."""
     image, user, path, mount = argv
     try:
         has_data = any(name not in _IGNORED for name in os.listdir(path))

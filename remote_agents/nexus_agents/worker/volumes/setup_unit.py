@@ -93,7 +93,7 @@ def render_volumes_unit(spec: ServiceSpec) -> str | None:
     text = _UNIT_TEMPLATE.format(name=spec.name, paths=" ".join(paths), after=after, command=quote_argv(argv))
     check = [[*AGENTS_COMMAND, "check-paths", *sources]] if (sources := host_sources(spec)) else []
     leases = [["/bin/sh", LEASE_SCRIPT, "check", app] for app in sorted(set(standby_apps(spec).values()))]
-    commands = (*check, *_volume_owner_commands(spec), *leases)  # the lease comes last, because the others can take long
+    commands = (*check, *_volume_owner_commands(spec), *leases)  # check the lease last: the other commands can be slow
     return text + "".join(f"ExecStart=:{quote_argv(command)}\n" for command in commands)
 
 
