@@ -120,7 +120,10 @@ class Dependencies:
         }
 
     def _has_started(self, spec: ServiceSpec) -> bool:
-        """Return whether a version has ended its wait. It waits again for a release command that a restore has undone."""
+        """Return whether a version no longer waits to start.
+
+        A version waits again if a restore has undone a release command that it needs.
+        """
         owners = (self.specs[name] for name in (spec.name, *spec.awaited_releases) if name in self.specs)
         if spec.rolled_back_from is None and any(awaits_repeat(owner, self.releases.get(owner.name)) for owner in owners):
             return False

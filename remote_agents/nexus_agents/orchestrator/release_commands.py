@@ -55,7 +55,10 @@ class IndexedRelease:
         return to_data(AssignedRelease(run_id=self.record.run_id, spec=self.record.spec))
 
     def is_request_for_other_than(self, revision: str) -> bool:
-        """Return whether a deploy has requested the command of another revision, which it publishes after a route's move."""
+        """Return whether a deploy has requested a repeat of another revision's release command.
+
+        The deploy publishes that revision only after it has moved a route.
+        """
         return self.record.is_repeat and self.record.state is ReleaseState.WAITING and self.record.revision != revision
 
     def has_ended(self, state: ReleaseState, revision: str) -> bool:
@@ -101,7 +104,7 @@ def is_ready(spec: ServiceSpec, release: IndexedRelease | None, observed: Observ
 
 
 def awaits_repeat(spec: ServiceSpec, release: IndexedRelease | None) -> bool:
-    """Return whether a deploy has requested this version's release command again, and it has not yet succeeded."""
+    """Return whether a deploy has requested a repeat of this version's release command that has not yet succeeded."""
     return release is not None and release.record.awaits_repeat(spec)
 
 
@@ -200,7 +203,7 @@ def next_release_step(
             reason = f"{release.record.host}: {release.record.reason}"
             step, wait_reason = None, f"is waiting: its release command failed on {reason}; the next deploy retries it"
         elif pending and release and release.is_request_for_other_than(pending.revision):
-            # The request has replaced this version's record, so its command could be one that has already failed.
+            # The request has replaced this version's record, so this version's command may already have failed.
             step, wait_reason = (
                 None,
                 "is waiting for a deploy to publish another version; if it was interrupted, run it again",
@@ -293,7 +296,10 @@ class _ReleasePlanner:
         return ReleaseStep((*step.operations, *volume_operations), step.event, started=(record,)), ""
 
     def _plan_host(self, name: str) -> OneOffPlan:
-        """Plan the version's first instance. One that already runs is planned like its own successor."""
+        """Plan where the version's first instance would run.
+
+        For a repeat, the version may already be running, so it is planned as if it were a new revision.
+        """
         service, release = self.desired[name], self.releases.get(name)
         if release and release.record.is_open_repeat(service.revision):
             service = replace(service, revision=f"{service.revision}.repeat")
@@ -316,7 +322,7 @@ class _ReleasePlanner:
         return (report.state, report.reason) if report and report.run_id == record.run_id else (ReleaseState.UNKNOWN, "")
 
     def forget(self, name: str, release: IndexedRelease, pending: ServiceSpec | None = None) -> ReleaseStep:
-        """Withdraw the command and delete its record. A request to repeat it remains while `pending` needs it."""
+        """Withdraw the command and delete its record. A request for a repeat remains while `pending` awaits the repeat."""
         hosts = {release.record.host} if release.is_running else set[str]()
         record = assignments.repeat_request(pending.revision) if pending and awaits_repeat(pending, release) else None
         return self._step(name, release, record, hosts, f"the release command of {name} is no longer needed")

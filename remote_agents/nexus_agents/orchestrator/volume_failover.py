@@ -18,7 +18,7 @@ from .placement.model import VolumePlacement, Worker
 
 @dataclass(frozen=True, slots=True)
 class FailoverStep:
-    """One transaction. It fails if anything on which it was decided has changed."""
+    """One Consul transaction and its events. The transaction fails if a key on which it is based has changed."""
 
     operations: list[dict[str, Any]]
     events: tuple[Event, ...] = ()
@@ -36,7 +36,7 @@ class FailoverInputs:
 
 
 def plan_failovers(inputs: FailoverInputs) -> Iterator[FailoverStep]:
-    """Yield the next step of each application that needs one."""
+    """Yield the next step for each application whose failover state must change, or whose standby can be promoted."""
     values = inputs.values
     for app, record in values.below(StandbyRecord, keys.STANDBY_RECORDS).items():
         if not (record.volumes and record.standby):
@@ -55,7 +55,10 @@ def plan_failovers(inputs: FailoverInputs) -> Iterator[FailoverStep]:
 
 
 def _generation(record: StandbyRecord, state: FailoverState, request: LeaseReport | None) -> int:
-    """Return the generation to decide on. An active host that has not applied the record yet may need a release."""
+    """Return the generation for which the primary decides.
+
+    An active host that has not applied the record yet may need to be released from a round of its earlier generation.
+    """
     has_begun = state.generation == record.generation and state.round > 0
     if request and request.generation < record.generation and not (request.wants_sync or has_begun):
         return request.generation
@@ -75,7 +78,10 @@ def _find_obstacle(record: StandbyRecord, inputs: FailoverInputs) -> str:
 
 
 def _promotion(app: str, record: StandbyRecord, answer: LeaseReport, inputs: FailoverInputs) -> FailoverStep:
-    """Swap the hosts, move the placements, and fence the old host, whose clock may have been stopped."""
+    """Return the step that swaps the two hosts, moves the volumes' placements, and fences the former active host.
+
+    Fencing is needed because that host's clock may have been stopped.
+    """
     promoted = replace(
         record,
         generation=record.generation + 1,

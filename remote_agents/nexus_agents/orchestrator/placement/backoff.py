@@ -112,7 +112,7 @@ class BackoffTracker:
                         continue
                     if instance and instance.awaits_route:  # the version is the cause, and a move would interrupt it
                         continue
-                    if instance and instance.awaits_dependency:  # the worker limits that time too
+                    if instance and instance.awaits_dependency:  # the worker limits the wait for a dependency
                         continue
                     key = (name, host, service.revision, state in (PULLING, PULL_FAILED))
                     if state != PULLING:

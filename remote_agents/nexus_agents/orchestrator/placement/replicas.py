@@ -199,12 +199,12 @@ def _applicable_backoffs(
 
 
 def max_surge(count: int) -> int:
-    """Return the most surge replicas that an update of `count` replicas starts at once."""
+    """Return the maximum number of surge replicas that an update of `count` replicas starts at once."""
     return max(2, count // 4)
 
 
 def count_surge(desired: DesiredService, replicas: Collection[Replica]) -> int:
-    """Return how many of the replicas may be surge replicas beside those that they replace."""
+    """Return how many of the replicas may be surge replicas that share a host with the replicas that they replace."""
     versions = {(r.host, r.revision, r.outdated) for r in replicas}
     if not desired.can_overlap or len(versions) == len({r.host for r in replicas}):
         return 0

@@ -3,7 +3,7 @@
 Repairs come first: missing replicas are placed and surplus ones are removed. A rolling update takes its next step only
 when nothing needs repair, and replicas are spread again only when the update is complete. Both add a surge replica,
 and the repair removes the worst replica once that one is up. An update's surge replica goes to a worker without a
-replica, or else beside the replica that it replaces. Once one is up, the rest follow in batches. A restart request is an
+replica, or else beside the replica that it replaces. Once a new replica is up, the rest follow in batches. A restart is an
 update to the same revision, without batches.
 
 A drain normally works like any other move: the replacement starts elsewhere and passes its check before the old
@@ -130,7 +130,7 @@ def plan_service(placement: ServicePlacement) -> tuple[Action, ...]:
     on_drained = [r for r in placement.misplaced if r.host in placement.drained and r not in replaced]
     dropped = removable_without_replacement(placement, staying, len(chosen), on_drained)
     uncovered = max(0, count - placed_count - len(placement.misplaced))  # replicas that only dead workers have
-    if uncovered:  # whether the old or the new ones work is unknown until their worker returns
+    if uncovered:  # until the worker returns, it is unknown whether its old or its new replicas work
         uncovered += count_surge(desired, placement.lost)
     covered = sorted(placement.lost, key=lambda r: (not r.last_seen_up, r.outdated, r.host))[uncovered:]
     if count and not placement.up:  # unassigning a replica would take away the traffic that only it can serve
@@ -179,8 +179,8 @@ def _placement_reasons(placement: ServicePlacement) -> Iterator[str]:
 def _allowed_surge(placement: ServicePlacement) -> int:
     """Return the number of extra replicas to which the service is entitled.
 
-    It has one for each starting replica that will replace an old version, up to the size of a batch. It also has one while
-    a replica starts that will replace another on a host that has more of them.
+    The service gets one extra replica for each starting replica that will replace an old version, up to the batch size. It
+    also gets one while a starting replica will replace a replica on a more crowded host.
     """
     new, per_host = [r for r in placement.well_placed if not r.outdated], placement.per_host
     starting = [r for r in new if not r.up]
@@ -191,7 +191,7 @@ def _allowed_surge(placement: ServicePlacement) -> int:
 
 
 def _batch_size(placement: ServicePlacement) -> int:
-    """Return how many surge replicas may start at once. A version must first show that it can become healthy."""
+    """Return how many surge replicas may start at once. The result is 1 until a replica of the new version is up."""
     desired, replicas = placement.desired, placement.well_placed
     is_proven = any(r.up and not r.outdated for r in replicas)
     is_restart = any(r.outdated and r.revision == desired.revision for r in replicas)
@@ -256,7 +256,7 @@ def _surge_step(placement: ServicePlacement, old: Sequence[Replica]) -> tuple[Ac
     hosts = sorted((*empty, *beside, *others), key=lambda host: (host in placement.unreachable, host in placement.full_now))
     chosen, size = Counter(hosts[:1]), _batch_size(placement)
     reasons = [surge_reason(desired, candidates[0])]
-    # The others take the places of the next replicas to be removed, as far as those hosts have room at this moment.
+    # The rest of the batch goes to the hosts of the next replicas to be removed, if those hosts have capacity now.
     for replica in candidates[1:] if hosts and not placement.duplicates else ():
         room = placement.room_now.get(replica.host, 0)
         has_room = chosen[replica.host] < (room if desired.stackable else min(room, 1))
