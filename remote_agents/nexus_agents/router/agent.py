@@ -108,7 +108,7 @@ class RouterAgent:
         self._routing, self._applied = routing, None
         self._dataplane.apply(routing)
         self._dataplane.delete_flows(self._stale_flows)
-        self._dataplane.reset_clients(self._stale_clients)  # only now, so that they reconnect under the new rules
+        self._dataplane.reset_clients(self._stale_clients)  # last, so that the clients reconnect under the new rules
         self._stale_flows, self._stale_clients = set(), []
         self._dataplane.mark_routed(routing)
         self._applied = inputs

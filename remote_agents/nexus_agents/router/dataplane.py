@@ -99,7 +99,9 @@ class Dataplane:
             log(f"Cannot reset the connections to a dead host: {error}")
 
     def list_clients(self, destinations: Collection[str]) -> list[Connection]:
-        """Return the TCP connections to a service address that this host forwards to each ADDRESS or ADDRESS:PORT.
+        """Return the TCP connections to service addresses that this host forwards to one of `destinations`.
+
+        Each destination is ADDRESS or ADDRESS:PORT.
 
         A failure is only logged, because the host must still follow the table.
         """
@@ -120,7 +122,7 @@ class Dataplane:
     def reset_clients(self, connections: Sequence[Connection]) -> None:
         """Abort these connections, in whichever network namespace their client is. A failure is only logged.
 
-        A client that only waits for a reply, as a queue's worker does, sends nothing that could be answered with a reset.
+        A client that only waits for a reply, such as a queue's worker, sends no packets. It would never receive a TCP reset.
         """
         script = str(Path(self._script).with_name("reset-clients.sh"))
         try:
