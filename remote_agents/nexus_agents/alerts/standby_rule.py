@@ -12,7 +12,7 @@ from .cluster_state import AlertInputs
 from .messages import single_line
 from .rules import Rules
 
-_TAKEOVER_PERIOD = 120.0  # seconds in which an evaluator notices it
+_TAKEOVER_PERIOD = 120.0  # seconds after a takeover in which an evaluator reports it
 _OBSTACLE_DELAY = 30.0  # seconds; the services are down meanwhile
 
 
