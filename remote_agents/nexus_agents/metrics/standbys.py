@@ -10,8 +10,9 @@ from .openmetrics import Sample
 
 
 def read_standby_samples(consul: Consul) -> list[Sample]:
-    """Return the samples for the local server's state, which needs no quorum. Raises ConsulError."""
-    values, samples = KvSnapshot(consul.get(f"/v1/kv/{keys.STANDBY}?recurse&stale")[1] or ()), []
+    """Return the standby metrics. Reads the local Consul server's state, which needs no quorum. Raises ConsulError."""
+    values = KvSnapshot(consul.get(f"/v1/kv/{keys.STANDBY}?recurse&stale")[1] or ())
+    samples = []
     for standby in evaluate_standbys(values.raw_values(), values.get, wall_time()):
         labels = {"app": standby.app, "active": standby.record.active, "standby": standby.record.standby}
         samples.append(Sample("nexus_standby_healthy", not standby.problem, labels))
