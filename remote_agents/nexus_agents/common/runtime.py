@@ -59,7 +59,10 @@ def on_wake_signal(wake: Callable[[], None]) -> None:
 
 
 def send_wake_signal(pid: int) -> None:
-    """Wake an agent. Any other process ignores this signal, so the ID may be outdated. Raises ProcessLookupError."""
+    """Send the wake signal to an agent. Raises ProcessLookupError.
+
+    Other processes ignore this signal by default, so an outdated PID is harmless.
+    """
     os.kill(pid, signal.SIGWINCH)
 
 
