@@ -35,12 +35,16 @@ def standby_conditions(cluster: AlertInputs, rules: Rules, now: float) -> Iterat
                 once=True,
             )
         if standby.problem:
+            if standby.obstacle:
+                action = f"the services stay down until {record.active} returns, or until you move the volumes"
+            else:
+                action = "the services keep running, and their host keeps retrying"
             yield Condition(
                 id=f"standby:{standby.app}",
                 rule="standby",
                 text=single_line(standby.problem),
                 resolved_text=f"the standby of {', '.join(standby.record.volumes)} is current",
-                action="the services keep running, and their host keeps retrying",
+                action=action,
                 next_command="nexus volume.list; nexus help docs/runbook/standby-errors.md",
                 app=standby.app,
                 min_duration=0 if standby.is_almost_full else _OBSTACLE_DELAY if standby.obstacle else rules["standby"],

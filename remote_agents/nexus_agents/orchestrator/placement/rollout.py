@@ -187,7 +187,7 @@ def _allowed_surge(placement: ServicePlacement) -> int:
     if old := len(placement.well_placed) - len(new):
         return min(len(starting), old, _batch_size(placement))
     most = max(((per_host[r.host] - 1) / r.weight for r in new), default=0)
-    return any((per_host[r.host] - 1) / r.weight < most for r in starting)
+    return 1 if any((per_host[r.host] - 1) / r.weight < most for r in starting) else 0
 
 
 def _batch_size(placement: ServicePlacement) -> int:

@@ -13,10 +13,12 @@ from nexus_agents.alerts.messages import format_message
 from nexus_agents.alerts.response_rule import response_conditions
 from nexus_agents.alerts.rules import dns_conditions, host_conditions, service_conditions
 from nexus_agents.alerts.silences import mute_filter
+from nexus_agents.alerts.standby_rule import standby_conditions
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.alerts import Incident
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.dns import DnsStatus, DomainStatus, RecordState
+from nexus_agents.protocol.failover import FailoverState
 from nexus_agents.protocol.hosts import Drain
 from nexus_agents.protocol.jobs import JobResult, JobState, PastRun
 from nexus_agents.protocol.leadership import PrimaryLock
@@ -24,6 +26,7 @@ from nexus_agents.protocol.network import ClusterHost, DesiredHosts
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, WaitReason, WorkerReport
 from nexus_agents.protocol.responses import RecentResponses, ResponseCount
 from nexus_agents.protocol.spec import DesiredServices, Replicas
+from nexus_agents.protocol.standby import StandbyRecord
 from tests.support.kv_snapshots import kv_snapshot
 from tests.support.messages import make_spec
 from tests.support.samples.database_health import HOSTS, database_cluster_state
@@ -167,3 +170,13 @@ def test_ready_database_that_fails_new_clients_raises_an_alert() -> None:
     cluster = database_cluster_state("ready-unusable ready-unsafe ready")
     [condition] = service_conditions(cluster, {"service_short": 60}, cluster.desired.services)
     assert (condition.id, condition.urgent) == ("service_short:db-1:clients", True)
+
+
+@pytest.mark.parametrize(("obstacle", "action"), [("", "keep running"), ("it is drained", "stay down until w1 returns")])
+def test_standby_alert_says_whether_the_services_run(obstacle: str, action: str) -> None:
+    values = {
+        keys.standby_key("shop"): StandbyRecord(generation=1, active="w1", standby="w2", volumes=("shop_media",)),
+        keys.failover_key("shop"): FailoverState(generation=1, obstacle=obstacle),
+    }
+    [condition] = standby_conditions(AlertInputs(kv_snapshot(values)), {"standby": 300}, 0)
+    assert action in condition.action
