@@ -282,7 +282,7 @@ def _print_full_summary(results: Sequence[Result]) -> None:
 
 def _print_other_tiers(*, unit: bool) -> None:
     print(f"\nEach test's time is in {_REPORTS_DIRECTORY}.\n")
-    rows = [["types and smoke tests", "./inv test"]] * unit
+    rows = [["types and smoke tests", "./inv test"]] if unit else []
     rows += [["the rest of CI", "./inv test --full docs,integration,headline"], ["all other lab tests", "./inv test --full"]]
     print_table(["not run", "command"], rows)
 

@@ -86,7 +86,9 @@ def measure_uploads(balancer: Balancer, program: str, count: int, progress: Prog
         for version, (name, (size, is_chunked)) in product(("1.1", "2"), _BODIES.items()):
             body.write_bytes(bytes(size))
             # Over HTTP/2, curl omits this header and the length.
-            options = [f"--http{version}", "--data-binary", f"@{body}", *["-H", "Transfer-Encoding: chunked"] * is_chunked]
+            options = [f"--http{version}", "--data-binary", f"@{body}"]
+            if is_chunked:
+                options += ["-H", "Transfer-Encoding: chunked"]
             rows.append(
                 [name, f"HTTP/{version}", *(f"{_failed_uploads(port, options, count)} of {count}" for port in ports)]
             )

@@ -96,7 +96,8 @@ def _sections(rows: Iterable[ReferenceRow], level: int) -> Iterator[str]:
             parent_effect = effect
         elif effect == parent_effect:
             effect = ""
-        yield f"{'#' * (level + is_nested)} {row.key}"
+        depth = level + 1 if is_nested else level
+        yield f"{'#' * depth} {row.key}"
         yield paragraph(sentence(row.doc))
         default = {"Required": "yes"} if row.default == "required" else {"Default": row.default}
         requires = {"Requires": _requirements(row)} if row.replaces and "requires" not in row.range else {}

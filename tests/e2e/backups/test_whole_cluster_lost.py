@@ -64,7 +64,8 @@ class Shell:
     def run(self, line: str) -> subprocess.CompletedProcess[str]:
         program, *words = shlex.split(line.replace("~", self.env["HOME"]))
         if program == "nexus":
-            words += ["--yes"] * (words[0] in ("recover", "takeover"))
+            if words[0] in ("recover", "takeover"):
+                words.append("--yes")
             result = forked_inv.run(words, self.env, self.directory, 240)
             print(f"{self.directory.name}$ {line}\n{result.stdout}{result.stderr[-1500:]}")
             return result

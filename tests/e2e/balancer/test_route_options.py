@@ -207,7 +207,7 @@ def test_tls_key_and_password_are_not_exposed_on_hosts(site_lab: Lab) -> None:
     assert site_lab.run("lb1", f"setpriv --reuid=nobody --clear-groups cat {path} && echo read", check=False) == ""
     for host in ("lb1", *service_hosts(site_lab, "site")):
         search = f"grep -rlF '{PASSWORD}' /etc /run /var/lib/caddy /var/lib/nexus* 2>/dev/null"
-        assert site_lab.run(host, search, check=False).split() == [STATE_FILE] * (host in MANAGERS)
+        assert site_lab.run(host, search, check=False).split() == ([STATE_FILE] if host in MANAGERS else [])
     assert site_lab.inv("plan").returncode == 0
 
 

@@ -100,7 +100,7 @@ def test_hosts_that_missed_a_deploy_catch_up_and_take_over(lab: Lab) -> None:
     deploy = lab.inv("service.deploy", "--yes", timeout=300)
     assert (deploy.returncode, "waiting for lb1 to fetch a second copy" in deploy.stderr) == (1, True), deploy.stderr
     for host in ABSENT:
-        lab.run(host, "systemctl start ssh consul nexus-delivery" + " nexus-worker" * (host != "lb1"))
+        lab.run(host, "systemctl start ssh consul nexus-delivery" + ("" if host == "lb1" else " nexus-worker"))
     expected = {(host, kind, "no-origin") for host in ("m1", "w2") for kind in ("source", "image")}
     eventually(lambda: missing(lab) == {*expected, ("lb1", "static", "no-origin")}, 90, lambda: lab.inv("status").stdout)
     for command in ("status", "doctor"):

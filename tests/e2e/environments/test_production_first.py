@@ -67,7 +67,8 @@ def test_guide_restores_production_into_staging(cluster: Lab, volume: str, tmp_p
     section = _GUIDE.read_text().split("\n## Restore into staging\n")[1].partition("\n## ")[0]
     for line in re.findall(r"^nexus (volume.*)", section, re.M):
         arguments = [values.get(word, word) for word in shlex.split(line)]
-        print(cluster.inv_ok(*arguments, *["--yes"] * ("volume.restore" in arguments)))
+        confirmation = ["--yes"] if "volume.restore" in arguments else []
+        print(cluster.inv_ok(*arguments, *confirmation))
     eventually(lambda: writers() == ["shop", "shop-staging"], 30, writers)
     assert production() == before
 

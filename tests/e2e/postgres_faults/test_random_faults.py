@@ -42,7 +42,8 @@ def plan_rounds(seed: int, count: int, faults: Sequence[str]) -> Iterator[list[S
         start, steps = 0.0, []
         for role in roles:
             fault, duration = rng.choice(faults), rng.uniform(3, 40)
-            duration += 15 * (fault in SERVER_FAULTS)  # a handover takes longer than a lease
+            if fault in SERVER_FAULTS:
+                duration += 15  # a handover takes longer than a lease
             steps += [Step(start, role, fault), Step(start + duration, role)]
             start += rng.uniform(0, duration)
         yield sorted(steps)

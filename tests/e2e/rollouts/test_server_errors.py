@@ -77,7 +77,7 @@ def test_every_kind_of_fault_is_reverted_and_a_slow_version_is_not(cluster: Lab)
 
     def sites(*faults: str) -> dict[str, Any]:
         return {
-            f"s-{f}": site(f * (f in faults), domain=f"s-{f}.lab.test", replicas=1, **settings.get(f, {}))["site"]
+            f"s-{f}": site(f if f in faults else "", domain=f"s-{f}.lab.test", replicas=1, **settings.get(f, {}))["site"]
             for f in (*broken, *working)
         }
 

@@ -176,7 +176,9 @@ def test_unprivileged_user_finds_no_secret_on_disk(consumers: SecretServices) ->
         assert consumers.files_with_secrets(host, "nobody") == ""
         assert lab.run(host, "runuser -u nobody -- ls /etc/nexus/services /run/nexus-worker 2>/dev/null", check=False) == ""
     for host in set(HOSTS) - set(WORKERS):
-        assert consumers.files_with_secrets(host).split() == [STATE_FILE] * (host in MANAGERS), f"{host} is not a worker"
+        assert consumers.files_with_secrets(host).split() == ([STATE_FILE] if host in MANAGERS else []), (
+            f"{host} is not a worker"
+        )
         assert consumers.files_with_secrets(host, "nobody") == ""
     keeper = instance(lab, "boxkeeper")
     inspected = lab.run(keeper.host, f"docker inspect {keeper.container}")

@@ -35,7 +35,8 @@ def test_invalid_or_busy_port_is_rejected_with_a_hint(run_cli: RunCli, tmp_path:
     with socket.create_server(("127.0.0.1", 0)) as other:
         value = port.replace("taken", str(other.getsockname()[1]))
         code, out, err = run_cli("dashboard", "--port", value, "--inventory", write_inventory(tmp_path))
-    assert (code, out, f"--port{':' * (port == 'taken')} {value}" in err, "hint: " in err) == (1, "", True, True)
+    location = f"--port: {value}" if port == "taken" else f"--port {value}"
+    assert (code, out, location in err, "hint: " in err) == (1, "", True, True)
 
 
 @pytest.mark.slow

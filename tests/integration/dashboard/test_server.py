@@ -83,7 +83,7 @@ def test_every_state_fits_every_screen(browser: Any, run_dashboard: Start, case:
     for size, dark in (("phone", False), ("laptop", False), ("laptop", True)):
         show(browser, dashboard, size, dark)
         assert browser.execute_script("return document.documentElement.scrollWidth <= innerWidth")
-        save_screenshot(browser, f"{case}-{size}{'-dark' * dark}")
+        save_screenshot(browser, f"{case}-{size}-dark" if dark else f"{case}-{size}")
     count_unlabelled = (
         "return [...document.querySelectorAll('main button, summary, a')].filter((e) => !e.textContent.trim()).length"
     )

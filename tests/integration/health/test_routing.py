@@ -40,7 +40,7 @@ ANSWERS = {"web.nexus.internal": SERVICE_ADDRESS, "www.nexus.internal": SERVICE_
 def test_probe_is_evaluated(fields: dict[str, Any], kinds: list[ProblemKind], connects: bool) -> None:
     probes = {"w1": replace(RoutingProbe(answers=ANSWERS), **fields)}
     assert [problem.kind for problem in find_probe_problems(NETWORK, probes)] == kinds
-    assert [(t.address, t.port) for t in service_targets(NETWORK, probes)] == [(SERVICE_ADDRESS, 80)] * connects
+    assert [(t.address, t.port) for t in service_targets(NETWORK, probes)] == ([(SERVICE_ADDRESS, 80)] if connects else [])
 
 
 def test_instances_are_probed_at_their_own_address_and_target_port() -> None:

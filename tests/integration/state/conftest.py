@@ -69,7 +69,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
         name += f"@{remote.host.ssh[-3]}".replace("@0", "")
         if name in site.down:
             raise HostError(name, "there is no route")
-        limit = ["sh", "-c", 'trap "" XFSZ; ulimit -f 1; exec "$@"', "sh"] * (name in site.full)
+        limit = ["sh", "-c", 'trap "" XFSZ; ulimit -f 1; exec "$@"', "sh"] if name in site.full else []
         command = [*limit, *(word or str(tmp_path / name) for word in argv)]
         result = subprocess.run(command, input=b"".join(stdin), capture_output=True, check=False)
         return CommandResult(result.returncode, result.stdout, result.stderr.decode())

@@ -196,12 +196,12 @@ def test_backup_remove_and_restore_on_another_host(
     before = tree(hosts.volume_dir("w1", "data"))
     assert run_cli("volume.backup", "data", "data.tar.gz")[0] == 0
     assert "already exists" in run_cli("volume.backup", "data", "data.tar.gz")[2]
-    for answer, code in (("y\n", 1), ("data\n", 0)):
+    for answer, code, remaining in (("y\n", 1, ["data"]), ("data\n", 0, [])):
         stdin = io.StringIO(answer)
         monkeypatch.setattr(stdin, "isatty", lambda: True)
         monkeypatch.setattr("sys.stdin", stdin)
         assert run_cli("volume.remove", "data")[0] == code
-        assert hosts.names("w1") == ["data"] * code
+        assert hosts.names("w1") == remaining
     assert "is not placed on a host" in run_cli("volume.restore", "data", "data.tar.gz", "--yes")[2]
     assert run_cli("volume.restore", "data", "data.tar.gz", "--host", "w2", "--yes")[0] == 0
     assert tree(hosts.volume_dir("w2", "data")) == before

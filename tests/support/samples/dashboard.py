@@ -156,7 +156,7 @@ def thirty_hosts(now: float) -> DashboardState:
     """Return a large cluster with traffic statistics and 24 hours of host history."""
     names = [host.name for host in THIRTY_HOSTS.hosts_with_role("worker")]
     services = [service(f"{kind}-{n}", *names[n : n + 3]) for n in range(0, 18, 2) for kind in ("web", "jobs")]
-    traffic = {s.name: Traffic(3.4 * n, 0.3 * (n == 5), 12.0 + n, 80.0 + 9 * n) for n, s in enumerate(services)}
+    traffic = {s.name: Traffic(3.4 * n, 0.3 if n == 5 else 0.0, 12.0 + n, 80.0 + 9 * n) for n, s in enumerate(services)}
     days = {
         h.name: tuple(None if 90 < p < 110 else 25 + 20 * math.sin(p / 30 + n) + p % 7 for p in range(288))
         for n, h in enumerate(THIRTY_HOSTS.hosts)

@@ -553,7 +553,7 @@ def test_unknown_host_is_rejected(run_command: Callable[..., tuple[int, list[str
 def test_optional_argument_may_have_the_name_of_a_command(name: str, word: str) -> None:
     required, option = OPTIONAL_POSITIONALS[name]
     program = NexusProgram(namespace())
-    program.parse_core(["inv", name, *["deploy"] * required, word])
+    program.parse_core(["inv", name, *(["deploy"] if required else []), word])
     program.parse_collection()
     program.parse_tasks()
     assert [(task.name, task.flags[option].value) for task in program.tasks] == [(name, word)]

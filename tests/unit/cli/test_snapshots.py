@@ -193,7 +193,7 @@ def record_drills(session: Session) -> None:
         seen.update(" ".join(option.split()) for option in options)
         omitted = len(options) - len(new_options)
         session.record(
-            f"{drill} --help", "".join([header, *new_options, f"  [{omitted} more, as above]\n" * bool(omitted), footer])
+            f"{drill} --help", "".join([header, *new_options, f"  [{omitted} more, as above]\n" if omitted else "", footer])
         )
     for record in (drill_records.passed(), drill_records.failed()):
         show_record(record, [record], None)

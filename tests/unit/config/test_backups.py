@@ -198,7 +198,7 @@ def test_volumes_keep_their_policies_without_a_services_file() -> None:
 )
 def test_one_warning_per_volume(service: Any, host: str, warning: str) -> None:
     warnings = find_backup_warnings(services(reader=PLAIN, db=service), BOTH, {"data": host})
-    assert [warning in text for text in warnings] == [True] * bool(warning)
+    assert [warning in text for text in warnings] == ([True] if warning else [])
 
 
 def test_master_key_never_changes() -> None:

@@ -81,4 +81,5 @@ def test_interrupted_command_has_a_hint_only_after_starting_a_change(
 
     with pytest.raises(Exit):
         command(interrupt_hint="resume it")(body)(Context())
-    assert capsys.readouterr().err == f"terminated (SIGTERM){': resume it' * changes}\n"
+    hint = ": resume it" if changes else ""
+    assert capsys.readouterr().err == f"terminated (SIGTERM){hint}\n"

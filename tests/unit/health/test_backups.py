@@ -91,8 +91,10 @@ def test_status_doctor_and_alerts_agree(case: str) -> None:
     values, is_problem = backup_values(NOW) | changes, state in ("failed", "overdue")
     report: Any = diagnostics(values).health.json()
     assert (report["backups"]["volumes"]["data"]["state"], report["healthy"]) == (state, not is_problem)
-    assert [finding.check for finding in diagnose(diagnostics(values)).problems] == ["scheduled backup"] * is_problem
-    assert list(alerts(values)) == ["backup:data:nearby"] * is_problem
+    assert [finding.check for finding in diagnose(diagnostics(values)).problems] == (
+        ["scheduled backup"] if is_problem else []
+    )
+    assert list(alerts(values)) == (["backup:data:nearby"] if is_problem else [])
 
 
 @pytest.mark.parametrize("state", [OwnershipState.RECOVERED, OwnershipState.SUPERSEDED])

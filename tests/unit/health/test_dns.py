@@ -76,7 +76,7 @@ def test_records_are_shown_with_host_names() -> None:
 )
 def test_only_an_adoption_is_planned_and_awaited(state: RecordState, detail: str, keys: Any, is_adopted: bool) -> None:
     health, dns = reading("lb1", state=state, detail=detail), DnsSettings(provider=DnsProvider.RFC2136, owner="", **keys)
-    assert [PUBLIC["lb1"] in line for line in describe_adoptions(health, dns, ["a.org"])] == [True] * is_adopted
+    assert [PUBLIC["lb1"] in line for line in describe_adoptions(health, dns, ["a.org"])] == ([True] if is_adopted else [])
     assert is_settled(health, dns, ["a.org"]) != is_adopted
     assert not is_settled(health, dns, ["unreported.org"])
 

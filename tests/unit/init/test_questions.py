@@ -107,7 +107,7 @@ def test_published_signing_key_is_replaced(tmp_path: Path, place: str) -> None:
     commit(tmp_path, files | ({".env": keys} if place == "tracked" else {}))
     app, _ = describe(tmp_path, files | {".env": keys} | ({".env.sample": keys} if place == "sample" else {}))
     is_published = place != "untracked"
-    assert (app.random_secrets, app.secrets["ENCRYPTION_KEY"]) == (["SECRET_KEY_BASE"] * is_published, KEY[::-1])
+    assert (app.random_secrets, app.secrets["ENCRYPTION_KEY"]) == (["SECRET_KEY_BASE"] if is_published else [], KEY[::-1])
     assert sum("is published in .env" in note for note in app.notes) == 2 * is_published
 
 

@@ -52,7 +52,9 @@ def test_doctor_names_the_environments_that_block_a_failover(size: int, is_block
     findings = [
         finding for finding in diagnosis.findings if finding.check == "environment memory" and "big" in finding.hosts
     ]
-    assert [[spec.app for spec in previews if spec.app in str(f)] for f in findings] == [["pr-s1", "pr-s2"]] * is_blocked
+    assert [[spec.app for spec in previews if spec.app in str(f)] for f in findings] == (
+        [["pr-s1", "pr-s2"]] if is_blocked else []
+    )
 
 
 def test_environments_are_read_from_the_applications_records() -> None:

@@ -96,4 +96,4 @@ def test_status_and_the_alert_agree(artifact: str, cause: Cause, has_holder: boo
     assert (gap.is_tolerated, problem.host, "\x1b" in problem.line) == (not is_problem, "w1", False)
     values = {keys.delivery_needs_key("w1"): RECORDS["w1"], **{keys.delivery_report_key(h): r for h, r in reports.items()}}
     cluster = AlertInputs(kv_snapshot(values), {"w1": True}, PrimaryLock(host="m1", epoch=1))
-    assert [c.id for c in delivery_conditions(cluster, {"delivery": 300}, 0)] == ["delivery:w1"] * is_problem
+    assert [c.id for c in delivery_conditions(cluster, {"delivery": 300}, 0)] == (["delivery:w1"] if is_problem else [])

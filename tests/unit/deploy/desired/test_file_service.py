@@ -17,7 +17,7 @@ from tests.unit.health.test_model import all_facts, evaluate
 @pytest.mark.parametrize(("host", "mesh", "is_needed"), [("m1", True, True), ("all1", False, False), ("w1", True, False)])
 def test_only_managers_with_other_hosts_need_the_package(host: str, mesh: bool, is_needed: bool) -> None:
     facts = bare_facts(lacks=frozenset({"cryptography"}))
-    assert missing_packages(CLUSTER.host(host), facts, mesh) == ("python3-cryptography",) * is_needed
+    assert missing_packages(CLUSTER.host(host), facts, mesh) == (("python3-cryptography",) if is_needed else ())
 
 
 def test_settings_have_only_derived_secrets() -> None:

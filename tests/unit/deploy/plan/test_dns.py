@@ -35,11 +35,13 @@ def test_only_managers_get_the_dns_credential(host: Host) -> None:
     secrets = replace(SECRETS, tokens=tokens, services=ServiceSecrets("key", 1, {"KEY": ServiceSecret("c2VjcmV0", 1, 1)}))
     files = desired_manifest(host.name, context=replace(CONTEXT, cluster=DNS_CLUSTER, secrets=secrets)).files
     holders, is_manager = [file for file in files if b"c2VjcmV0" in (file.content or b"")], host.has_role("manager")
-    assert [(f.path, f.mode, f.is_secret) for f in holders] == [(RECORDS_SETTINGS_FILE, "0600", True)] * is_manager
+    assert [(f.path, f.mode, f.is_secret) for f in holders] == (
+        [(RECORDS_SETTINGS_FILE, "0600", True)] if is_manager else []
+    )
     assert all(from_data(AgentSettings, json.loads(f.content or b"")).dns.owner.startswith("prod-") for f in holders)
     assert {file.path for file in files} <= set(MANAGED_PATHS)
     facts = replace(bare_facts(), lacks=frozenset({"dnspython"}))
-    assert missing_packages(host, facts, True, DNS) == ("python3-dnspython",) * is_manager
+    assert missing_packages(host, facts, True, DNS) == (("python3-dnspython",) if is_manager else ())
     assert missing_packages(host, facts, True) == ()
 
 

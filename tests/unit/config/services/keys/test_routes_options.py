@@ -212,7 +212,7 @@ def test_alias_that_bypasses_restricted_path_produces_warning(
 ) -> None:
     admin = {"domain": names, "path": "/admin", "allow_from": ["192.0.2.1"]}
     warnings = find_service_warnings(parse(web={**WEB, "domain": ["a.b", "c.d"], "routes": [admin], **options}), CLUSTER)
-    assert ["unrestricted at c.d;" in line for line in warnings] == [True] * warned
+    assert ["unrestricted at c.d;" in line for line in warnings] == ([True] if warned else [])
 
 
 @pytest.mark.parametrize(
@@ -230,4 +230,6 @@ def test_strip_that_exposes_restricted_path_produces_warning(
 ) -> None:
     routes = [{"domain": "a.b", "path": path, "allow_from": ["192.0.2.1"]} for path in ("/admin", *extra_paths)]
     web = {**WEB, "domain": "a.b", "ports": [9001], "routes": [*routes, {"domain": "a.b", "path": "/api", **api}]}
-    assert ["a.b/api/admin;" in line for line in find_service_warnings(parse(web=web), CLUSTER)] == [True] * warned
+    assert ["a.b/api/admin;" in line for line in find_service_warnings(parse(web=web), CLUSTER)] == (
+        [True] if warned else []
+    )
