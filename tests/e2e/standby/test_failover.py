@@ -41,11 +41,6 @@ def site(fresh_lab: Lab) -> Site:
     return site
 
 
-def hosts_in_sync(site: Site) -> tuple[str, str, str]:
-    eventually(lambda: site.standby()["can_take_over"], SECONDS, site.standby)
-    return site.hosts()
-
-
 def wait_until_active(site: Site, host: str) -> None:
     site.lab.eventually(host, "systemctl is-active nexus-svc-web && systemctl is-active nexus-svc-clock", SECONDS)
 
@@ -80,7 +75,7 @@ def dropping(lab: Lab, host: str, match: str) -> Iterator[None]:
 
 
 def test_standby_takes_over_after_a_power_off_and_nothing_is_deleted(site: Site) -> None:
-    lab, (active, standby, third) = site.lab, hosts_in_sync(site)
+    lab, (active, standby, third) = site.lab, site.hosts_in_sync()
     lab.inv("host.promote", active, "--yes")
     connection = reader_address(lab, third)
     with uploading() as uploads:
@@ -89,13 +84,13 @@ def test_standby_takes_over_after_a_power_off_and_nothing_is_deleted(site: Site)
             wait_until_active(site, standby)
             uploads.wait_for_more()
             eventually(lambda: reader_address(lab, third) != connection)
-    assert hosts_in_sync(site)[:2] == (standby, active)
+    assert site.hosts_in_sync()[:2] == (standby, active)
     assert report(site, uploads, fault_at) <= site.stored(active, site.old_copies(active, "media")[-1])
     assert f"{standby} takes over log, media, thumbs from {active}" in lab.inv_ok("events")
 
 
 def test_isolated_host_stops_writing_before_the_standby_starts_even_without_its_agents(site: Site) -> None:
-    lab, (active, standby, _) = site.lab, hosts_in_sync(site)
+    lab, (active, standby, _) = site.lab, site.hosts_in_sync()
     lab.run(active, f"systemctl kill --signal STOP nexus-worker nexus-standby@default && systemctl stop {_LEASE}")
     with dropping(lab, active, ""):
         wait_until_active(site, standby)
@@ -103,27 +98,27 @@ def test_isolated_host_stops_writing_before_the_standby_starts_even_without_its_
         assert int(lab.run(active, f"tail -n 1 {DIRECTORY}/log/ticks")) < started
         lab.run(active, "! systemctl is-active nexus-svc-web")
     lab.run(active, f"systemctl kill --signal CONT nexus-worker nexus-standby@default; systemctl start {_LEASE}")
-    assert hosts_in_sync(site)[:2] == (standby, active)
+    assert site.hosts_in_sync()[:2] == (standby, active)
 
 
 def test_single_faults_stop_and_move_nothing(site: Site) -> None:
-    lab, (active, standby, _) = site.lab, hosts_in_sync(site)
+    lab, (active, standby, _) = site.lab, site.hosts_in_sync()
     process = "systemctl show -P MainPID nexus-svc-clock"
     before = lab.run(active, process)
     lab.run(active, f"systemctl restart nexus-worker && systemctl kill --signal KILL {_LEASE} && systemctl stop consul")
     time.sleep(_OUTLASTS_A_LEASE)
     lab.run(active, "systemctl start consul")
     lab.wait_healthy()
-    hosts_in_sync(site)
+    site.hosts_in_sync()
     lab.inv("host.promote", standby, "--yes")
     with Postgres(lab).powered_off(standby):
         time.sleep(_OUTLASTS_A_LEASE)
-    assert hosts_in_sync(site)[0] == active
+    assert site.hosts_in_sync()[0] == active
     assert lab.run(active, process) == before
 
 
 def test_clean_shutdown_loses_nothing(site: Site) -> None:
-    lab, (active, standby, _) = site.lab, hosts_in_sync(site)
+    lab, (active, standby, _) = site.lab, site.hosts_in_sync()
     lab.wait_healthy()
     with uploading() as uploads:
         fault_at = time.monotonic()
@@ -136,7 +131,7 @@ def test_clean_shutdown_loses_nothing(site: Site) -> None:
 
 
 def test_drill_needs_consent_and_reports_the_takeover(site: Site) -> None:
-    lab, (_, standby, _) = site.lab, hosts_in_sync(site)
+    lab, (_, standby, _) = site.lab, site.hosts_in_sync()
     lab.wait_healthy()
     drill = ("chaos.lose-volume-host", "--target", "service:web", "--mode", "power-off", "--yes")
     assert "can lose the last writes" in lab.inv(*drill).stderr

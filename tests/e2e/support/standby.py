@@ -52,9 +52,10 @@ def upload_service(*, standby: bool = True) -> dict[str, Any]:
 
 @dataclass
 class Uploads:
-    """The monotonic time at which each upload was acknowledged, by number."""
+    """The monotonic time at which each upload was acknowledged, by number, and the numbers of the other uploads."""
 
     acknowledged: dict[int, float] = field(default_factory=dict)
+    failed: list[int] = field(default_factory=list)
 
     @property
     def longest_pause(self) -> float:
@@ -81,6 +82,8 @@ def uploading() -> Iterator[Uploads]:
             with suppress(OSError, HTTPException):
                 if fetch(target, make_tls_context(target))[0] == 200:
                     uploads.acknowledged[number] = time.monotonic()
+            if number not in uploads.acknowledged:
+                uploads.failed.append(number)
 
     with ThreadPoolExecutor(len(_ADDRESSES)) as pool:
         clients = pool.map(send, _ADDRESSES)
@@ -120,6 +123,11 @@ class Site:
         standby = self.standby()
         [third] = set(SERVERS) - {standby["active"], standby["host"]}
         return standby["active"], standby["host"], third
+
+    def hosts_in_sync(self) -> tuple[str, str, str]:
+        """Wait until the standby can take over, and return `hosts`."""
+        eventually(lambda: self.standby()["can_take_over"], SECONDS, self.standby)
+        return self.hosts()
 
     def stored(self, host: str, *names: str) -> set[int]:
         """Return the uploads that are complete in all these directories among the host's volumes."""

@@ -14,7 +14,7 @@ from fabfile.lab import compose
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.volumes import VolumePlacement
-from tests.e2e.support.lab import Lab, eventually, service_lines
+from tests.e2e.support.lab import Lab, service_lines
 from tests.e2e.support.postgres import Postgres
 from tests.e2e.support.standby import DIRECTORY, SECONDS, SERVERS, VOLUMES, Site, upload_service, uploading
 from tests.e2e.upgrade.test_from_release import PREVIOUS
@@ -54,11 +54,6 @@ def refusal_of(lab: Lab, toolkit: Path, *arguments: str) -> str:
     return result.stderr
 
 
-def hosts_in_sync(site: Site) -> tuple[str, str, str]:
-    eventually(lambda: site.standby()["can_take_over"], SECONDS, site.standby)
-    return site.hosts()
-
-
 def assert_nothing_starts(lab: Lab, *hosts: str) -> None:
     """Assert that the site has no process on these hosts for a while, and that no empty directory replaces a volume."""
     deadline = time.monotonic() + _SEVERAL_STARTS
@@ -79,19 +74,19 @@ def test_existing_volume_gets_a_standby_and_survives_its_host(site: Site) -> Non
     site.configure()
     with uploading() as converted:
         lab.inv_ok("deploy", "--yes", timeout=SECONDS)
-    active, standby, _ = hosts_in_sync(site)
+    active, standby, _ = site.hosts_in_sync()
     lab.inv_ok("volume.move", VOLUMES[0], active, "--yes")  # this waits for a current copy
-    hosts_in_sync(site)
+    site.hosts_in_sync()
     with Postgres(lab).powered_off(active):
         lab.eventually(standby, "systemctl is-active nexus-svc-web", SECONDS)
         with uploading() as after:
             pass
-    assert hosts_in_sync(site)[:2] == (standby, active)
+    assert site.hosts_in_sync()[:2] == (standby, active)
     assert [site.missing(uploads) for uploads in (before, converted, after)] == [set(), set(), set()]
 
 
 def test_older_toolkit_changes_no_standby_volume_and_a_rollback_is_refused(site: Site, old: Path) -> None:
-    lab, hosts = site.lab, hosts_in_sync(site)
+    lab, hosts = site.lab, site.hosts_in_sync()
     lab.inv_ok("volume.backup", VOLUMES[0])
     configure_without_the_key(site)
     assert "the agents are from Nexus Ops" in refusal_of(lab, old, "deploy")
@@ -101,11 +96,11 @@ def test_older_toolkit_changes_no_standby_volume_and_a_rollback_is_refused(site:
     site.configure()
     for host in hosts:
         assert "do not support the standby" in lab.inv("host.rollback", "--hosts", host, "--yes").stderr
-    assert hosts_in_sync(site) == hosts
+    assert site.hosts_in_sync() == hosts
 
 
 def test_host_that_the_older_toolkit_rolls_back_never_starts_on_a_copy_or_an_empty_directory(site: Site, old: Path) -> None:
-    lab, (active, standby, third) = site.lab, hosts_in_sync(site)
+    lab, (active, standby, third) = site.lab, site.hosts_in_sync()
     with uploading() as uploads:
         pass
     configure_without_the_key(site)
@@ -128,5 +123,5 @@ def test_host_that_the_older_toolkit_rolls_back_never_starts_on_a_copy_or_an_emp
 
     site.configure()
     lab.inv_ok("deploy", "--yes", timeout=2 * SECONDS)
-    assert hosts_in_sync(site)[:2] == (active, standby)
+    assert site.hosts_in_sync()[:2] == (active, standby)
     assert site.missing(uploads) == set()
