@@ -64,6 +64,10 @@ def plan_standby_move(state: StandbyState, target: str) -> StandbyMove:
     record = state.record
     if newest := state.newer_record:
         return _plan_adoption(state, newest, target)
+    if displaced := state.displaced:
+        name = min(displaced)
+        problem = f"{name} was restored on {displaced[name]}, so the data of its standby hosts is stale"
+        raise _blocked(record, target, problem, "first run inv deploy")
     if target == record.active:
         if target not in state.images:
             raise _blocked(record, target, "it is unavailable", "inv status")

@@ -55,6 +55,15 @@ class StandbyState:
         return {host: self.workload.hosts[host].address for host in hosts if host}
 
     @property
+    def displaced(self) -> dict[str, str]:
+        """The recorded volumes that are placed on neither of the record's hosts, each with the host that it is placed on.
+
+        A restore with Nexus Ops 0.6 causes this, because that release ignores the record. The image's data is then stale.
+        """
+        hosts = {name: self.placements[name].host for name in self.record.volumes if name in self.placements}
+        return {name: host for name, host in hosts.items() if host and host not in self.record.hosts}
+
+    @property
     def newer_record(self) -> StandbyRecord | None:
         """The newest record that a host has applied, or None unless it supersedes the record in Consul.
 
@@ -72,7 +81,9 @@ class StandbyPlan:
 
     Attributes:
         before: The record in Consul.
-        lost: The volumes in that record that the active host's image lacks. Any copy of them becomes an old copy.
+        lost: The volumes in that record whose current data the active host's image lacks. Any copy of them becomes an old
+            copy.
+        displaced: The lost volumes whose current data is on another host, with that host.
         created: The new volumes.
         converted: The existing volumes that get a standby, with their sizes in bytes.
         exported: The volumes that become plain directories.
@@ -87,6 +98,7 @@ class StandbyPlan:
     standby: str = ""
     addresses: Mapping[str, str] = field(default_factory=dict)
     lost: tuple[str, ...] = ()
+    displaced: Mapping[str, str] = field(default_factory=dict)
     created: tuple[str, ...] = ()
     converted: Mapping[str, int] = field(default_factory=dict)
     exported: tuple[str, ...] = ()
@@ -114,7 +126,11 @@ class StandbyPlan:
         """Yield a line for each change."""
         hosts = f"on {self.active}, with a standby on {self.standby}"
         yield from (f"+ package btrfs-progs on {host}" for host in self.installs)
-        yield from (f"- {name} has no standby until its data is restored" for name in self.lost if name not in self.volumes)
+        for name in self.lost:
+            if name in self.displaced:
+                yield f"- {name} stays on {self.displaced[name]}, where it was restored; its copies become old copies"
+            elif name not in self.volumes:
+                yield f"- {name} has no standby until its data is restored"
         yield from (f"+ {name} {hosts}" for name in self.created)
         for name, size in self.converted.items():
             copy = f", to copy {format_bytes(size)}" if size else ""
@@ -161,17 +177,21 @@ def plan_standby(state: StandbyState, wanted: Collection[str], unwanted: Collect
         )
     lost = _lost_volumes(state, exported)
     kept = [name for name in record.volumes if name not in lost]
-    created, hosts, waiting = _locate_joining(state, [name for name in sorted(wanted) if name not in kept])
+    displaced = state.displaced
+    created, hosts, waiting = _locate_joining(state, sorted(set(wanted) - {*kept, *displaced}))
+    warnings = [f"{name} gets its standby with the first deploy after its data is restored" for name in waiting]
+    warnings += [f"{name} gets a new standby with the next deploy" for name in displaced if name in wanted]
     held = {name for name, placement in state.placements.items() if placement.hold == DEPLOY_HOLD}
     plan = StandbyPlan(
         app=state.app,
         before=record,
         lost=lost,
+        displaced=displaced,
         created=created,
         converted={name: state.images[host].sizes[name] for name, host in hosts.items()},
         exported=tuple(name for name in exported if name not in lost),
         released=tuple(sorted(held.intersection((*record.volumes, *wanted, *unwanted)) - {*created, *hosts, *exported})),
-        warnings=tuple(f"{name} gets its standby with the first deploy after its data is restored" for name in waiting),
+        warnings=tuple(warnings),
     )
     if not (plan.volumes or plan.exported):
         return plan
@@ -198,11 +218,11 @@ def require_current_record(state: StandbyState) -> None:
 
 
 def _lost_volumes(state: StandbyState, exported: Collection[str]) -> tuple[str, ...]:
-    """Return the volumes that are in the record, but not in the active host's image. Raises RefusedError."""
+    """Return the recorded volumes whose current data is not in the active host's image. Raises RefusedError."""
     record = state.record
     finished = {name for name in exported if state.storage(name, record.active) is Storage.PLAIN}
     outside = (name for name in record.volumes if state.storage(name, record.active) is not Storage.IMAGE)
-    lost = tuple(name for name in outside if name not in finished)
+    lost = tuple(name for name in outside if name not in finished and name not in state.displaced)
     if lost and state.images[record.active].exists and not state.images[record.active].state:
         problem = f"{record.active} has not mounted the image with {', '.join(lost)}"
         raise RefusedError(Refusal.VOLUME_DATA_MISSING, problem, RUNBOOK)
@@ -214,7 +234,7 @@ def _lost_volumes(state: StandbyState, exported: Collection[str]) -> tuple[str, 
             f"{record.active} has no data for {', '.join(missing)}, but its standby may have",
             f"inv volume.move {missing[0]} {record.standby}, or restore a backup: inv volume.restore {missing[0]}",
         )
-    return lost
+    return (*lost, *state.displaced)
 
 
 def _locate_joining(state: StandbyState, names: Collection[str]) -> tuple[tuple[str, ...], dict[str, str], list[str]]:
@@ -245,6 +265,9 @@ def _locate_joining(state: StandbyState, names: Collection[str]) -> tuple[tuple[
             hosts[name] = host
         elif name in state.awaiting_data or found:
             waiting.append(name)
+        elif unmounted := [host for host, image in sorted(state.images.items()) if image.exists and not image.state]:
+            problem = f"cannot create {name}: {unmounted[0]} has not mounted the image that may have its data"
+            raise RefusedError(Refusal.VOLUME_DATA_MISSING, problem, RUNBOOK)
         else:
             created.append(name)
     return tuple(created), hosts, waiting

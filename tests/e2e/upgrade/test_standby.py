@@ -125,3 +125,21 @@ def test_host_that_the_older_toolkit_rolls_back_never_starts_on_a_copy_or_an_emp
     lab.inv_ok("deploy", "--yes", timeout=2 * SECONDS)
     assert site.hosts_in_sync()[:2] == (active, standby)
     assert site.missing(uploads) == set()
+
+
+def test_volumes_that_the_older_toolkit_restores_on_a_third_host_keep_their_newer_data(site: Site, old: Path) -> None:
+    lab, (_, _, third) = site.lab, site.hosts_in_sync()
+    for name in VOLUMES:
+        lab.inv_ok("volume.backup", name)
+    configure_without_the_key(site)
+    for name in VOLUMES:
+        print(lab.inv_from(old, "volume.restore", name, "--host", third, "--yes"))
+    with uploading() as uploads:
+        pass
+
+    site.configure()
+    assert f"was restored on {third}" in lab.inv("volume.move", VOLUMES[0], third, "--yes").stderr
+    for _ in range(2):
+        print(lab.inv_ok("deploy", "--yes", timeout=SECONDS))
+    assert site.hosts_in_sync()[0] == third
+    assert site.missing(uploads) == set()
