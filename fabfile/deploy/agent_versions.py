@@ -18,12 +18,13 @@ from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 
 
-def find_outdated(remotes: Iterable[Remote], path: str = AGENT_ZIPAPP) -> dict[str, tuple[int, int]]:
+def find_outdated(remotes: Iterable[Remote]) -> dict[str, tuple[int, int]]:
     """Return the major and minor version of the hosts whose agents are too old. Agents that do not run are omitted."""
-    return _too_old(fetch_releases(remotes, path))
+    return too_old(fetch_releases(remotes))
 
 
-def _too_old(releases: Mapping[str, tuple[int, int]]) -> dict[str, tuple[int, int]]:
+def too_old(releases: Mapping[str, tuple[int, int]]) -> dict[str, tuple[int, int]]:
+    """Return the entries of `releases`, by host name, that are older than the previous release."""
     return {host: release for host, release in releases.items() if release < PREVIOUS_RELEASE}
 
 
@@ -46,7 +47,7 @@ def require_supported_cluster(
         if not read_only:
             raise refusal
         print_warnings([f"{refusal.message}; {refusal.hint}"])
-    outdated = _too_old(releases)
+    outdated = too_old(releases)
     managers = [host.name for host in fleet.cluster.hosts_with_role("manager") if host.name in installed]
     if managers and all(name in outdated for name in managers):
         major, minor = max(outdated[name] for name in managers)

@@ -21,13 +21,14 @@ from ..consul_client.lock_holders import describe_cluster_lock
 from ..facts.diagnostics import ClockOffset
 from ..facts.model import Facts
 from ..facts.paths import AGENT_ZIPAPP, STORE_DIRECTORY
+from ..health.agent_releases import fetch_releases
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.queries import measure_clock_offset
 from ..state.cache import read_cached_state
 from ..state.inventory import find_undeployed_edits
 from ..volumes.risk_review import accept_risks, describe_accepted
 from . import plan_file
-from .agent_versions import find_outdated
+from .agent_versions import too_old
 from .data_risks import host_rollback_risks
 from .operations import DeployRequest, apply_deploy, confirm_deploy, prepare_deploy, refuse_dropped_hosts, run_deploy
 from .plan.model import DeployPlan, Observation
@@ -243,12 +244,14 @@ def rollback(
             if host.name not in deploy_plan.host_plans:
                 print_message(f"{host.name}: no previous generation")
         refuse_unlisted_primary(fleet, deploy_plan)
+        releases: dict[str, tuple[int, int]] = {}
         for name, plan in deploy_plan.host_plans.items():
-            agents = next((change.desired for change in plan.files if change.path == AGENT_ZIPAPP), None)
-            if agents and find_outdated([fleet[name]], STORE_DIRECTORY + agents.sha256):
-                message = f"the previous agents of {name} are too old for this cluster; nothing was changed"
-                raise RefusedError(Refusal.ROLLBACK_UNSUPPORTED, message, "fix the cause, then run inv deploy")
-        check_rollback_keeps_standbys(fleet, deploy_plan)
+            if agents := next((change.desired for change in plan.files if change.path == AGENT_ZIPAPP), None):
+                releases |= fetch_releases([fleet[name]], STORE_DIRECTORY + agents.sha256)
+        if outdated := too_old(releases):
+            message = f"the previous agents of {min(outdated)} are too old for this cluster; nothing was changed"
+            raise RefusedError(Refusal.ROLLBACK_UNSUPPORTED, message, "fix the cause, then run inv deploy")
+        check_rollback_keeps_standbys(fleet, deploy_plan, releases)
         risks = tuple(host_rollback_risks(deploy_plan.host_plans.values()))
         progress.plan(DeployPlan(cluster, Observation(facts, errors), deploy_plan, data_risks=risks), diffs=True)
         accept_risks(risks, parse_comma_list("--accept-risk", accept_risk), yes=yes)

@@ -9,12 +9,13 @@ from functools import partial
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.spec import ServiceSpec
-from nexus_agents.protocol.standby import LEASE_SCRIPT, StandbyRecord
+from nexus_agents.protocol.standby import StandbyRecord
 
 from ..common.errors import RefusedError
 from ..common.formatting import Reporter
 from ..common.refusals import Refusal
 from ..config.model.application import with_application
+from ..config.model.backups import describe_backup_stops
 from ..config.model.service import Published
 from ..console.output import print_message, print_warnings
 from ..consul_client.kv import KvStore
@@ -33,6 +34,8 @@ from .plan.observe import fetch_workload
 from .plan.planner import published_after
 from .progress_views import ConsoleProgress
 from .supply import install_packages
+
+_FIRST_RELEASE = (0, 7)  # the first whose agents support standby volumes
 
 
 def with_standbys(fleet: Fleet, plan: DeployPlan) -> DeployPlan:
@@ -64,6 +67,7 @@ def with_standbys(fleet: Fleet, plan: DeployPlan) -> DeployPlan:
         mounted = {mount.source for service in application.services for mount in service.volumes if mount.is_named}
         state = _fetch_state(fleet, plan, workload, app, records.get(app, StandbyRecord()), wanted)
         plans.append(plan_standby(state, wanted, mounted - wanted))
+        print_warnings(describe_backup_stops(application.services, plans[-1].exported))
         application = replace(application, standby=plans[-1] if plans[-1].has_changes else None)
     survey = VolumeSurvey(specs=tuple(workload.specs.values()))
     for each in plans:
@@ -119,20 +123,19 @@ def _find_marked(servers: Sequence[Remote], volumes: Collection[str]) -> frozens
     return frozenset(name for name in volumes for key in stored if key == keys.volume_marker_key(keys.host_of(key), name))
 
 
-def check_rollback_keeps_standbys(fleet: Fleet, plan: ClusterPlan) -> None:
+def check_rollback_keeps_standbys(fleet: Fleet, plan: ClusterPlan, releases: Mapping[str, tuple[int, int]]) -> None:
     """Refuse a host rollback to agents that do not support standby volumes, if such volumes depend on the host.
 
     Standby volumes depend on their active and standby hosts, where their services would stop, and on the managers, which
     decide on a failover. Only the records on reachable hosts are checked.
 
+    Args:
+        releases: The major and minor version of the agents that the rollback would install, by host name.
+
     Raises:
         RefusedError: The rollback would remove standby support from such a host.
     """
-    losing = {
-        name
-        for name, host_plan in plan.host_plans.items()
-        if any(change.path == LEASE_SCRIPT and change.desired is None for change in host_plan.files)
-    }
+    losing = {name for name, release in releases.items() if release < _FIRST_RELEASE}
     if not losing:
         return
     managers = {host.name for host in plan.cluster.hosts_with_role("manager")}

@@ -11,7 +11,7 @@ from nexus_agents.protocol.backups import BackupPolicies, BackupPolicy
 from ...common.formatting import format_bytes, format_interval
 from .cluster import Cluster
 from .postgres import ARCHIVE_RECIPE, recipe_of
-from .service import Services
+from .service import Services, writes_data
 
 _DATABASE_DRILL_INTERVAL = 86400.0  # seconds
 # These servers also rewrite their logs, so their volumes can shrink in normal operation.
@@ -40,13 +40,28 @@ def backup_policies(cluster: Cluster, services: Services) -> dict[str, BackupPol
                 load=(owner or service).restore,  # earlier backups may be dumps
                 dump_only=service.group is not None,
                 live=settings.live,
-                is_volatile=volume in services.standby_volumes and bool(_QUEUE_IMAGE.fullmatch(service.image or "")),
+                is_volatile=volume in services.standby_volumes and _holds_only_a_queue(volume, services),
                 drill_every=_DATABASE_DRILL_INTERVAL if is_default_drill else settings.drill or None,
                 is_default_drill=is_default_drill,
                 continuous=period if service.engine and recipe_of(service) >= ARCHIVE_RECIPE else 0,
                 limit_kib=settings.limit and settings.limit >> 10,
             )
     return policies
+
+
+def describe_backup_stops(services: Services, volumes: Collection[str]) -> list[str]:
+    """Return a warning for each of the volumes whose backups stop its services once it has no standby."""
+    return [
+        f"without a standby, the backup of {volume} stops its services every {format_interval(backup.every)}"
+        for service in services
+        for volume, backup in service.volume_backups.items()
+        if volume in volumes and backup and not (backup.live or services.dump_service(volume))
+    ]
+
+
+def _holds_only_a_queue(volume: str, services: Services) -> bool:
+    writers = [s for s in services if any(mount.source == volume and writes_data(mount) for mount in s.volumes)]
+    return bool(writers) and all(_QUEUE_IMAGE.fullmatch(service.image or "") for service in writers)
 
 
 def with_repositories(cluster: Cluster, published: BackupPolicies | None, now: float) -> BackupPolicies | None:

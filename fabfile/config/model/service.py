@@ -332,8 +332,8 @@ class Services:
         return writers
 
     def dump_service(self, volume: str) -> Service | None:
-        """Return the service whose `backup` command covers the volume, which must be its only one."""
-        return next((s for s in self.entries if s.backup and s.pinned_volumes == (volume,)), None)
+        """Return the service whose `backup` command covers the volume, or None."""
+        return find_dump_service(self.entries, volume)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -360,6 +360,11 @@ class Published:
 def host_path(mount: VolumeMount) -> str:
     """Return the path of a mount's source on a worker."""
     return f"{VOLUMES_DIRECTORY}/{mount.source}" if mount.is_named else mount.source
+
+
+def find_dump_service(services: Iterable[Service], volume: str) -> Service | None:
+    """Return the service whose `backup` command covers the volume, which must be its only one."""
+    return next((s for s in services if s.backup and s.pinned_volumes == (volume,)), None)
 
 
 def writes_data(mount: VolumeMount) -> bool:

@@ -24,7 +24,7 @@ from voluptuous import Schema
 from ...common.errors import InputError, KeyPath, ValidationError
 from ...common.formatting import quote_value
 from ...common.secret_detection import looks_secret
-from ..model.service import Service
+from ..model.service import Service, find_dump_service
 from ..yaml import schema, validators
 from ..yaml.document import YamlDocument
 from ..yaml.schema import Key, entry_name_validator
@@ -37,6 +37,7 @@ from .keys.table import SERVICE_KEYS
 from .root_access import find_root_access
 from .suggestions import suggest_service_key
 
+_STOPPING_BACKUP_INTERVAL = 86400.0  # seconds
 NAME_VARIABLE = "NEXUS_ENV"
 _HINT = "see Environments in docs/guides/applications.md"
 
@@ -260,10 +261,19 @@ def isolate(
         # A service that joins the shared network also joins the private one, where the environment's other services are.
         networks = {name.removeprefix(SHARED_NETWORK_PREFIX) for name in service.networks}
         networks.update(service.networks if override.get("networks") else ())
-        standby_volumes = service.standby_volumes if "volumes" in override else ()
-        isolated.append(replace(service, networks=tuple(sorted(networks)), standby_volumes=standby_volumes))
+        inherited = service if "volumes" in override else _without_standbys(service, services)
+        isolated.append(replace(inherited, networks=tuple(sorted(networks))))
     schema.raise_if_errors(errors, source, _HINT)
     return isolated
+
+
+def _without_standbys(service: Service, services: Sequence[Service]) -> Service:
+    """Return the service without standbys. A backup that then has to stop it runs at most once a day."""
+    backups = dict(service.volume_backups)
+    for volume in service.standby_volumes:
+        if (backup := backups.get(volume)) and not (backup.live or find_dump_service(services, volume)):
+            backups[volume] = replace(backup, every=max(backup.every, _STOPPING_BACKUP_INTERVAL))
+    return replace(service, standby_volumes=(), volume_backups=backups)
 
 
 def _is_overridden(path: KeyPath, override: Mapping[str, Any]) -> bool:

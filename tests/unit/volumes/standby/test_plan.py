@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from fabfile.common.errors import InputError, RefusedError
+from fabfile.config.model.backups import backup_policies, describe_backup_stops
 from fabfile.config.model.service import Services
 from fabfile.config.services.parser import parse_services
 from fabfile.placement.capacity import Workload
@@ -19,6 +20,7 @@ from fabfile.volumes.standby.move import MoveKind, plan_standby_move
 from fabfile.volumes.standby.plan import StandbyState, plan_standby
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.standby import ImageState, Snapshot, StandbyRecord, StandbyReport, evaluate_standby
+from tests.unit.deploy.desired.test_backups import CLUSTER
 
 DATA = "{source: data, target: /data, standby: true}"
 HOSTS = {f"w{n}": ClusterHost(address=f"10.9.{n}.1", roles=("worker",)) for n in (1, 2, 3)}
@@ -65,6 +67,14 @@ def test_environment_does_not_inherit_the_key() -> None:
     assert [s.standby_volumes for s in parse(service, environments, "staging")] == [()]
 
 
+def test_frequent_backup_stops_no_service_unnoticed_once_the_standby_is_gone() -> None:
+    service = "image: web, volumes: [{source: data, target: /data, standby: true, backup: {every: 10m, keep: 14d}}]"
+    staging = parse(service, "environments:\n  staging: {}\n", "staging")
+    assert [policy.every for policy in backup_policies(CLUSTER, staging).values()] == [86400]
+    [warning] = describe_backup_stops(parse(service.replace("true", "false")), ["data"])
+    assert "stops its services every 10m" in warning
+
+
 def test_existing_volume_stays_and_gets_a_suitable_standby() -> None:
     no_btrfs = replace(EMPTY, lacks=frozenset({Requirement.BTRFS}))
     state = make_state(StandbyRecord(), w1=no_btrfs, w2=PLAIN, w3=replace(EMPTY, lacks=frozenset({Requirement.PACKAGE})))
@@ -93,6 +103,21 @@ def test_volume_whose_data_is_missing_is_not_created_empty() -> None:
     assert not plan_standby(state, ["data"]).has_changes
     with pytest.raises(RefusedError, match="its standby may have"):
         plan_standby(make_state(w1=EMPTY, w2=STANDBY), ["data"])
+
+
+def test_volume_is_not_created_beside_an_unmounted_image() -> None:
+    state = make_state(StandbyRecord(), w1=replace(EMPTY, exists=True), w2=EMPTY, w3=EMPTY)
+    with pytest.raises(RefusedError, match="w1 has not mounted the image"):
+        plan_standby(state, ["data"])
+
+
+def test_volume_that_an_older_release_restored_on_a_third_host_never_returns_to_its_stale_image() -> None:
+    state = replace(make_state(w1=ACTIVE, w2=STANDBY, w3=PLAIN), placements={"data": Placement("data", "w3")})
+    for plan in (plan_standby(state, ["data"]), plan_standby(state, (), ["data"])):
+        assert (plan.lost, plan.volumes, plan.exported, plan.has_changes) == (("data",), (), (), True)
+    for target in HOSTS:
+        with pytest.raises(RefusedError, match="was restored on w3"):
+            plan_standby_move(state, target)
 
 
 def test_standby_that_is_down_stays_and_one_that_has_left_is_replaced() -> None:
