@@ -9,8 +9,17 @@ LC_ALL=C
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export LC_ALL PATH
 
+# Print one process ID per network namespace. lsns 2.38 fails without output if a process exits while it reads /proc.
+list_namespaces() {
+  for _ in 1 2 3 4 5; do
+    if lsns --type net --noheadings --output PID; then return; fi
+  done
+  return 1
+}
+
 main() {
-  for pid in $(lsns --type net --noheadings --output PID); do
+  pids=$(list_namespaces)
+  for pid in $pids; do
     # The process may have exited in the meantime.
     nsenter --target "$pid" --net ss --kill --tcp --numeric "$1" >/dev/null || :
   done
