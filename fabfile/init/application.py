@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -78,6 +78,7 @@ def describe_application(
     is_backup_local: bool = False,
     capacity: Mapping[str, ClusterHost] | None = None,
     has_standbys: bool = False,
+    plain_volumes: Collection[str] = (),
 ) -> Application:
     """Return the files and secrets that the application in `directory` needs.
 
@@ -90,6 +91,7 @@ def describe_application(
         is_backup_local: Whether all backups go to a size-limited repository on the cluster's only server.
         capacity: The available workers, each with the memory that this application can use.
         has_standbys: Whether enough servers support standby volumes.
+        plain_volumes: The application's volumes that the cluster already has without a standby.
 
     Raises:
         InputError: The application's files are invalid or cannot be converted, or it needs a Dockerfile.
@@ -99,7 +101,7 @@ def describe_application(
         repository, domain or ANY_DOMAIN, workers, parse_source(repository, source), questions or Questions()
     )
     if not os.path.lexists(directory / SERVICES_FILE):
-        return detector.describe(can_back_up, is_backup_local, capacity or {}, has_standbys)
+        return detector.describe(can_back_up, is_backup_local, capacity or {}, has_standbys, plain_volumes)
     if source:
         raise InputError([f"--from: {SERVICES_FILE} exists, and init does not change it"], "delete it to start again")
     return detector.review(can_back_up, is_backup_local)
@@ -142,7 +144,12 @@ class _Detector:
         return app
 
     def describe(
-        self, can_back_up: bool, is_backup_local: bool, capacity: Mapping[str, ClusterHost], has_standbys: bool
+        self,
+        can_back_up: bool,
+        is_backup_local: bool,
+        capacity: Mapping[str, ClusterHost],
+        has_standbys: bool,
+        plain_volumes: Collection[str],
     ) -> Application:
         """Generate a new services.yml, and return it with the other files, secrets and steps that it needs."""
         app, repository = self._app, self._repository
@@ -159,7 +166,7 @@ class _Detector:
             )
         convert_databases(repository, project, capacity, app)
         if has_standbys:
-            add_standbys(repository, project, app)
+            add_standbys(repository, project, app, plain_volumes)
         app.single_points += service_points(repository.parse(project), app.single_reasons)
         app.steps += list_service_steps(project)
         schedule_backups(repository, project, app, can_back_up=can_back_up, is_local=is_backup_local)

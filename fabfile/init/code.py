@@ -35,7 +35,7 @@ _GENERATED_NAMES = ("Dockerfile", "Dockerfile.production", "Dockerfile.nexus")
 _SERVER_CODE = r"""^(from|import) (flask|fastapi|django)\b|<\?php|(require\(|from )["']express["']"""
 _QUEUES = ("redis", "valkey", "rabbitmq")
 _QUEUE_WORKER = re.compile(r"\b(celery|rq)\b.* worker\b|\bsidekiq\b")  # these retry forever without a queue
-_BACKGROUND_PROCESS = re.compile(r"worker|celery|sidekiq|huey|jobs|consumer|scheduler|beat|clock")  # process names
+BACKGROUND_PROCESS = re.compile(r"worker|celery|sidekiq|huey|jobs|consumer|scheduler|beat|clock")  # process names
 _KEEPS_CLIENTS_IN_MEMORY = frozenset(("express-session", "socket.io", "flask-socketio"))
 
 
@@ -182,7 +182,7 @@ class CodeReader:
             if (release := process.keys.pop("release", None)) and not production.ignores_arguments(code):
                 project.services[0].keys["release"] = release
                 skipped = [name for name in skipped if name != "release"]
-            if _BACKGROUND_PROCESS.search(process.name):
+            if BACKGROUND_PROCESS.search(process.name):
                 project.services.append(process)
                 skipped = [name for name in skipped if name.lower().replace("_", "-") != process.name]
                 self.app.notes.append(f"the Procfile's {process.name} runs in the image of web")

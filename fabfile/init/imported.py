@@ -13,7 +13,7 @@ from ..importers.safety import is_signing_key
 from ..importers.secrets import is_secret
 from ..importers.values import as_list, single_variable_name, try_interpolate
 from . import production, stacks
-from .code import RAILS_MASTER_KEY
+from .code import BACKGROUND_PROCESS, RAILS_MASTER_KEY
 from .compose import replace_domain
 from .databases import REDIS, SQL_DATABASES, database_of_image
 from .model import Application, Settings
@@ -21,6 +21,7 @@ from .packages import PYTHON_MANIFESTS, read_dependencies
 from .production import Code
 from .repository import Repository
 from .sources import KAMAL_FILE
+from .storage import UPLOAD_PATH
 from .variables import (
     LOCAL_URL,
     Variables,
@@ -32,6 +33,10 @@ from .variables import (
 )
 
 _NOT_DATA = re.compile(r"/(static\w*|logs?|tmp|run|\.?cache|node_modules)(/|$)")
+# In a service's name or command. Such a service must not get production's data, which it may reset.
+_DEVELOPMENT_TOOL = re.compile(
+    r"(?<![a-z])((py|unit|vi)?tests?|r?spec|jest|e2e|lint|reset|seed|fixtures|staging|dev)(?![a-z])"
+)
 _NOT_PUBLIC = re.compile(rf"{LOCAL_URL.pattern}|^localhost:\d|your.?domain|//([\w-]+\.)*example\.(com|org)\b")
 _ONLY_LOCAL_HOSTS = re.compile(r"(\.?localhost|127\.0\.0\.1|0\.0\.0\.0|\[::1\]|[, ])*")
 
@@ -54,8 +59,8 @@ def complete_imported(top: Repository, project: ProjectDraft, domain: str, app: 
 
     `project` is changed in place and returned. `top` is the project directory, which contains the build contexts.
     """
-    inspected = set()  # services that share a build need one migration
-    for draft in sorted(project.services, key=lambda draft: not _is_served(draft)):
+    first: dict[tuple[str, str], ServiceDraft] = {}  # by build; services that share a build need one migration
+    for draft in sorted(project.services, key=lambda draft: (not _is_served(draft), _is_background(draft))):
         if not (paths := build_paths(draft)):
             continue
         with suppress(OSError):  # the conversion reports a missing or refused context
@@ -63,11 +68,11 @@ def complete_imported(top: Repository, project: ProjectDraft, domain: str, app: 
             repository = Repository(top.directory / paths[0], {})
             stage = read_stage(draft.keys["build"], top.files)
             code = Code(repository=repository, dependencies=frozenset(), stack=None, dockerfile=paths[1], stage=stage)
-            is_first = paths not in inspected and not draft.is_disabled and "schedule" not in draft.keys
+            is_first = paths not in first and not draft.is_disabled and "schedule" not in draft.keys
             if is_first:
-                inspected.add(paths)
+                first[paths] = draft
                 _complete_release(code, draft, project, app)
-            if is_first or _is_served(draft):
+            if is_first or (_is_served(draft) and not _is_worker_of(first.get(paths, draft), draft)):
                 _complete_volumes(code, draft, project, app)
             if not _is_served(draft):
                 continue
@@ -110,27 +115,47 @@ def _complete_volumes(code: Code, draft: ServiceDraft, project: ProjectDraft, ap
     production.add_volumes(draft, added, draft.name)
     if _is_served(draft):
         for other in project.services:
-            if other.keys.get("build") == draft.keys["build"] and not _is_served(other):
+            if _is_worker_of(draft, other):
                 _share_volumes(draft, other, app, added=added)
+
+
+def _is_worker_of(web: ServiceDraft, other: ServiceDraft) -> bool:
+    """Return whether `other` runs the image that `web` builds, and serves no pages of its own."""
+    if other is web or (_is_served(other) and not _is_background(other)):
+        return False
+    if paths := build_paths(other):
+        return paths == build_paths(web)
+    return "image" in other.keys and other.keys["image"] == web.keys.get("image")
+
+
+def _is_background(draft: ServiceDraft) -> bool:
+    """Return whether a service's name marks it as a background process. It may still have a port, such as for metrics."""
+    return "domain" not in draft.keys and bool(BACKGROUND_PROCESS.search(draft.name))
 
 
 def _share_volumes(web: ServiceDraft, worker: ServiceDraft, app: Application, *, added: list[str]) -> None:
     """Mount the web service's data volumes in a background service of the same build.
 
+    If the worker cannot mount a volume, or is a tool that could destroy the data, the operator gets a step instead.
+
     Args:
-        added: The paths of the volumes that `init` added to `web`. If the worker cannot mount a volume, the operator gets
-            a step.
+        added: The paths of the volumes that `init` added to `web`.
     """
-    missed = []
+    is_tool = _DEVELOPMENT_TOOL.search(" ".join((worker.name, *as_list(worker.keys.get("args")))))
+    shared, missed = [], []
     for mount, path in zip(web.keys.get("volumes", ()), web.volume_targets, strict=True):
         is_named = not str(as_mapping(mount).get("source", mount)).startswith(("/", "$"))
-        if path not in added and (not is_named or _NOT_DATA.search(path) or path in worker.volume_targets):
+        is_data = UPLOAD_PATH.search(path) or not _NOT_DATA.search(path)
+        if path not in added and (not (is_named and is_data) or path in worker.volume_targets):
             continue
         # The instances of a service with a volume must all be on that volume's host.
-        if str(worker.keys.get("replicas", 1)) == "1" and path not in worker.volume_targets:
+        if str(worker.keys.get("replicas", 1)) == "1" and path not in worker.volume_targets and not is_tool:
             worker.keys["volumes"] = [*worker.keys.get("volumes", ()), mount]
+            shared.append(path)
         else:
             missed.append(path)
+    if shared:
+        app.notes.append(f"{worker.name} shares {web.name}'s files in {', '.join(shared)}")
     if missed:
         app.steps.append(f"Check whether {worker.name} needs {web.name}'s files in {', '.join(missed)}: it lacks them")
 

@@ -100,9 +100,9 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
         else:
             pull_state(cluster)
             resolve_cluster_id(cluster, StateDirectory(cluster.state).cluster_id, read_identities(facts))
-        capacity = inventory.worker_capacity(
-            cluster.hosts, facts, _fetch_workload(cluster, facts), "" if is_new else DEFAULT_APP
-        )
+        workload = _fetch_workload(cluster, facts)
+        capacity = inventory.worker_capacity(cluster.hosts, facts, workload, "" if is_new else DEFAULT_APP)
+        with_standby = {name for record in workload.standbys.values() for name in record.volumes}
         workers = len(cluster.hosts_with_role("worker"))
         can_back_up = bool(cluster.backups)
         is_local = can_back_up and len(cluster.hosts) == 1 and all(entry.max_size for entry in cluster.backups.values())
@@ -112,6 +112,7 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
             is_backup_local=is_local,
             capacity=capacity,
             has_standbys=_supports_standbys(cluster, cluster.hosts_with_role("worker")),
+            plain_volumes=() if is_new else workload.volume_hosts.keys() - with_standby,
         )
     if application.has_backups and len(cluster.hosts) == 1 and not cluster.has_bucket:
         application.notes.append(f"{inventory.LOCAL_BACKUP_LIMIT}; add a bucket: docs/guides/back-up-volumes.md")

@@ -199,7 +199,7 @@ def ask_for_volumes(code: Code, settings: Settings, app: Application, service: s
     """
     workdir = code.stage.workdir or "/"
     guessed = [path for path in dict.fromkeys(settings.guessed_volumes) if not _is_inside(path, settings.volumes)]
-    guessed = _without_links(code, guessed, app, service)
+    _report_links(code, guessed, app, service)
     if is_declared and not guessed:
         return
 
@@ -216,22 +216,16 @@ def ask_for_volumes(code: Code, settings: Settings, app: Application, service: s
     settings.volumes += [path for path in paths(answer) if not _is_inside(path, settings.volumes)]
 
 
-def _without_links(code: Code, directories: list[str], app: Application, service: str) -> list[str]:
-    """Omit the directories that the image replaces with a link into a VOLUME, because a mount there would break the link.
+def _report_links(code: Code, directories: list[str], app: Application, service: str) -> None:
+    """Add a step for each directory that the image may replace with a link, which a volume there would break.
 
-    If a link points anywhere else, the directory is kept and the operator gets a step to check it, because a script may
-    create the link only on some platforms.
+    The directory keeps its volume, because a script may create the link only on some platforms.
     """
     dockerfile = code.repository.read(code.dockerfile) if code.dockerfile else ""
     text = f"{_COMMENT_LINE.sub('', dockerfile)}\n{with_called_scripts(code.repository, code.stage.command)}"
     links = {link: target for target, link in _SYMBOLIC_LINK.findall(text) if link in directories}
-    omitted = [link for link, target in links.items() if _is_inside(target, code.stage.volumes)]
     for link, target in links.items():
-        if link in omitted:
-            app.notes.append(f"{service} gets no volume at {link}, because the image links it to {target}")
-        else:
-            app.steps.append(f"Check whether {service} needs its volume at {target} instead of {link}, which may be a link")
-    return [path for path in directories if path not in omitted]
+        app.steps.append(f"Check whether {service} needs its volume at {target} instead of {link}, which may be a link")
 
 
 def add_volumes(draft: ServiceDraft, paths: Iterable[str], owner: str) -> None:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from ..config.model.service import Service, Services
+import re
+from collections.abc import Collection
+
+from ..config.model.service import Service, Services, writes_data
 from ..importers.model import ProjectDraft, ServiceDraft
 from ..importers.mounts import set_mount_keys
 from ..importers.safety import is_console
@@ -12,14 +15,21 @@ from .model import Application
 from .repository import Repository
 
 MIN_SERVERS = 3  # with fewer servers, losing the active host can also lose the quorum of the managers
+# Another image may name its own configuration file in its command, which `args` would replace.
+_OFFICIAL_REDIS = re.compile(r"(docker\.io/)?((library/)?redis|valkey/valkey)([:@].*)?")
 _NAMED_BY_HOSTNAME = ("rabbitmq",)  # these images store their data in a directory named after the host
 
 
-def add_standbys(repository: Repository, project: ProjectDraft, app: Application) -> None:
-    """Set `standby` on every volume for which it is valid, and note what a failover can lose."""
+def add_standbys(repository: Repository, project: ProjectDraft, app: Application, existing: Collection[str]) -> None:
+    """Set `standby` on every new volume for which it is valid, and note what a failover can lose.
+
+    Args:
+        existing: The volumes that the cluster already has without a standby. They get none, because the settings that come
+            with one would make Redis and RabbitMQ ignore their data.
+    """
     services = repository.parse(project)
     drafts = {draft.name: draft for draft in project.services}
-    if not (volumes := _eligible_volumes(services)):
+    if not (volumes := _eligible_volumes(services, existing)):
         return
     for service in services:
         draft = drafts[service.name]
@@ -31,17 +41,22 @@ def add_standbys(repository: Repository, project: ProjectDraft, app: Application
     app.notes.append(f"a second server has a copy of {', '.join(volumes)}; a failover to it can lose the last seconds")
 
 
-def _eligible_volumes(services: Services) -> list[str]:
+def _eligible_volumes(services: Services, existing: Collection[str]) -> list[str]:
     """Return the volumes of enabled services and jobs that can have a standby.
 
-    Volumes that must be on the same host fail over as a group. A group is excluded if one of its services cannot move: a
-    `postgres` entry, a service with `replicas: all`, or a service with placement labels.
+    Volumes that must be on the same host fail over as a group. A group is excluded if it has an `existing` volume, or if
+    one of its services cannot move.
     """
     specs = [service.spec() for service in services]
-    fixed = {name for s in services if s.postgres or s.replicas.all or s.labels for name in s.pinned_volumes}
+    fixed = {*existing, *(name for service in services if _cannot_move(service) for name in service.pinned_volumes)}
     used = dict.fromkeys(name for s in services if s.is_job or not s.replicas.is_zero for name in s.pinned_volumes)
     groups = (colocated_volumes(specs, name) for name in used)
     return list(dict.fromkeys(name for group in groups if fixed.isdisjoint(group) for name in group))
+
+
+def _cannot_move(service: Service) -> bool:
+    writes_to_host_path = any(writes_data(mount) and not mount.is_named for mount in service.volumes)
+    return bool(service.postgres or service.replicas.all or service.labels or writes_to_host_path)
 
 
 def _persist_at_once(service: Service, draft: ServiceDraft, app: Application) -> None:
@@ -58,7 +73,7 @@ def _make_redis_append(service: Service, draft: ServiceDraft, app: Application) 
 
     Otherwise, warn the operator about the data that a failover can lose.
     """
-    is_official = draft.image_name in ("redis", "valkey") and "bitnami" not in str(service.image)
+    is_official = _OFFICIAL_REDIS.fullmatch(service.image or "")
     has_settings = service.command or service.options.entrypoint or service.files or len(service.volumes) > 1
     if is_official and not any(mount.target == "/data" and not mount.read_only for mount in service.volumes):
         app.steps.append(f"Check where {service.name} stores its data: by default that is /data, which has no volume")

@@ -12,7 +12,9 @@ from .databases import REDIS, database_of_image
 from .model import Application
 from .repository import Repository
 
-_SCHEDULER = re.compile(r"\bcelery\b.* (beat|-B|--beat)\b|\b(rqscheduler|clockwork|supercronic|crond?)\b|\bschedule:work\b")
+_SCHEDULER = re.compile(
+    r"(?<![a-z])((celery)?beat|(rq)?scheduler|clock(work)?|supercronic|crond?|schedule:work)(?![a-z])|\bcelery\b.* -B\b"
+)
 
 
 def choose_update_order(repository: Repository, project: ProjectDraft, app: Application) -> None:
@@ -25,8 +27,10 @@ def choose_update_order(repository: Repository, project: ProjectDraft, app: Appl
     drafts = {draft.name: draft for draft in project.services}
     enabled = [service for service in services if not service.replicas.is_zero]
     for service in enabled:
-        command = " ".join((*(service.options.entrypoint or ()), *(service.command or ())))
-        if not service.update and _SCHEDULER.search(command):
+        # The name of a web service says what it serves, not what it runs.
+        name = "" if service.all_routes else service.name
+        description = " ".join((name, *(service.options.entrypoint or ()), *(service.command or ())))
+        if not (service.update or service.is_job) and _SCHEDULER.search(description):
             drafts[service.name].keys["update"] = "stop-first"
             drafts[service.name].note_decision("update", "two schedulers would run each task twice")
     if not any(s.postgres or database_of_image(s.image or "") not in (None, REDIS) for s in enabled):

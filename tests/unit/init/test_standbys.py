@@ -150,16 +150,16 @@ def test_other_processes_of_a_procfile_are_a_step_and_a_server_entrypoint_is_rep
     assert [step for step in app.steps if "redis, postdeploy, release" in step]
 
 
-@pytest.mark.parametrize(("declared", "target"), [("", "/app/uploads"), ("VOLUME /files\n", "/files")])
-def test_directory_that_becomes_a_link_to_a_volume_gets_none(tmp_path: Path, declared: str, target: str) -> None:
+@pytest.mark.parametrize("declared", ["", "VOLUME /files\n"])
+def test_directory_that_may_become_a_link_keeps_its_volume_and_gets_a_step(tmp_path: Path, declared: str) -> None:
     files = {
         **CODE,
         "Dockerfile": f'{CODE["Dockerfile"]}{declared}ENTRYPOINT ["./start.sh"]\n',
         "start.sh": 'rm -r /app/uploads && ln -s /files /app/uploads\nexec "$@"\n',
     }
     app, services = describe(tmp_path, files)
-    assert [volume.partition(":")[2] for volume in services["web"]["volumes"]] == [target]
-    assert ("may be a link" in str(app.steps)) == (not declared)
+    assert "/app/uploads" in [volume.partition(":")[2] for volume in services["web"]["volumes"]]
+    assert "may be a link" in str(app.steps)
 
 
 @pytest.mark.parametrize(("proxy", "api"), [("", "build: ."), (", depends_on: [api]", "image: team/api")])
@@ -179,3 +179,48 @@ def test_sqlite_beside_a_queue_gets_a_volume(tmp_path: Path, image: str) -> None
     code = {"app.py": 'import sqlite3\nsqlite3.connect("data/shop.db")\n'}
     _, services = propose(tmp_path, f"{WEB}, queue: {{image: '{image}'}}", code)
     assert [volume["target"] for volume in services["web"]["volumes"]] == ["/app/data"]
+
+
+@pytest.mark.parametrize("image", ["team/redis:7", "bitnami/redis", "ubuntu/redis"])
+def test_command_of_another_publishers_redis_is_not_replaced(tmp_path: Path, image: str) -> None:
+    _, services = propose(tmp_path, f"{WEB}, queue: {{image: '{image}', volumes: ['jobs:/data']}}")
+    assert "args" not in services["queue"]
+
+
+def test_redis_that_already_has_data_gets_no_standby_and_no_flag(tmp_path: Path) -> None:
+    app, services = propose(tmp_path, f"{WEB}, queue: {{image: redis, volumes: ['jobs:/data']}}", plain_volumes={"jobs"})
+    assert "args" not in services["queue"]
+    assert parse_services(app.files["services.yml"], Path("services.yml")).standby_volumes == {"web-app-uploads"}
+
+
+def test_service_that_writes_to_a_host_path_gets_no_standby(tmp_path: Path) -> None:
+    app, _ = propose(tmp_path, "web: {build: ., ports: ['8000:8000'], volumes: ['up:/app/uploads', '/srv/x:/x']}")
+    assert not parse_services(app.files["services.yml"], Path("services.yml")).standby_volumes
+
+
+def test_volume_that_a_queue_shares_with_other_data_is_checked_for_shrinking(tmp_path: Path) -> None:
+    web = "web: {build: ., ports: ['8000:8000'], volumes: ['data:/app/data']}"
+    app, _ = propose(tmp_path, f"{web}, queue: {{image: redis, volumes: ['data:/data']}}")
+    assert not backup_policies(CLUSTER, parse_services(app.files["services.yml"], Path("services.yml")))["data"].is_volatile
+
+
+@pytest.mark.parametrize("worker", ["build: ./", "build: ., expose: [9100]", "image: shop"])
+def test_worker_gets_the_uploads_however_it_names_the_build(tmp_path: Path, worker: str) -> None:
+    web = "web: {build: ., image: shop, ports: ['8000:8000'], volumes: ['up:/app/static/uploads']}"
+    app, services = propose(tmp_path, f"worker: {{{worker}, command: ./work}}, {web}")
+    assert [volume["source"] for volume in services["worker"]["volumes"]] == ["up", "web-app-uploads"]
+    assert [note for note in app.notes if "worker shares web's files" in note]
+
+
+@pytest.mark.parametrize("tool", ["check: {build: ., command: pytest}", "db: {build: ., command: flask reset-db}"])
+def test_development_tool_does_not_get_the_data(tmp_path: Path, tool: str) -> None:
+    app, services = propose(tmp_path, f"{WEB}, {tool}")
+    assert "volumes" not in services[tool.partition(":")[0]]
+    assert [step for step in app.steps if "needs web's files" in step]
+
+
+@pytest.mark.parametrize(
+    ("name", "command"), [("clock", "python tick.py"), ("timer", "/start-celerybeat"), ("dags", "airflow scheduler")]
+)
+def test_scheduler_is_recognized_by_its_name_or_command(tmp_path: Path, name: str, command: str) -> None:
+    assert propose(tmp_path, f"{WEB}, {name}: {{build: ., command: {command}}}")[1][name]["update"] == "stop-first"
