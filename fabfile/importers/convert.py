@@ -423,11 +423,11 @@ def _note_new_volumes(project: ProjectDraft) -> None:
         project.add_note(
             "decide",
             "volumes",
-            f"{', '.join(users)} start empty; each stays on the first worker that runs a service with that volume",
+            f"{', '.join(users)} start empty, each on the first worker that runs a service with that volume",
         )
     for name, affected in users.items() if len(users) == 1 else ():
         names = " or ".join(draft.name for draft in affected)
-        affected[0].note_decision("volumes", f"{name} starts empty and stays on the first worker that runs {names}")
+        affected[0].note_decision("volumes", f"{name} starts empty, on the first worker that runs {names}")
 
 
 def _close_private_domains(draft: ServiceDraft, lookup: VariableResolver, chosen_domain: str) -> None:

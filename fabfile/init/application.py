@@ -54,6 +54,7 @@ from .sources import (
 )
 from .stacks import loaded_files
 from .standbys import add_standbys
+from .storage import DATA_DIRECTORY, UPLOAD_PATH
 from .updates import choose_update_order
 
 _HELLO_PORT = 8080
@@ -62,6 +63,7 @@ _NOT_CODE = re.compile(r"\..*|README.*|LICENSE.*|hosts\.yml|hello")
 _DEBUG_SETTING = r"""^DEBUG\s*=\s*True|^[^#\n]*FLASK_DEBUG[=: '"]+(1|[Tt]rue)"""
 _DEBUG_SERVER = r"^[^#\n]*\.run\(.*debug\s*=\s*True"
 _PRODUCTION_SERVER = re.compile(r"gunicorn|uvicorn|waitress-serve|hypercorn|daphne|granian|uwsgi")
+_UPLOAD_FIELD = r"\bmodels\.(File|Image)Field\("
 _SERVES_UPLOADS = r"django\.views\.static"  # `static()` in urls.py works only in debug mode
 _HELLO_PAGE = "<!doctype html>\n<title>Hello</title>\n<h1>Hello from Nexus Ops</h1>\n"
 
@@ -306,7 +308,20 @@ class _Detector:
             domain = render_value(self._domain)
             app.steps.append(f"To serve a website, set its port and domain: {domain} in {SERVICES_FILE}; none was found")
         elif app.found and not app.is_static:
+            self._note_unserved_uploads(project.services)
             app.steps += self._steps_before_going_public(project.services)
+
+    def _note_unserved_uploads(self, services: Sequence[ServiceDraft]) -> None:
+        """Add a note if Django stores uploads on a volume that neither a view nor another image, such as a proxy, serves."""
+        app, repository = self._app, self._repository
+        images = {
+            build_paths(draft) or draft.image_name
+            for draft in services
+            for path in draft.volume_targets
+            if UPLOAD_PATH.search(path) or (path == DATA_DIRECTORY and DJANGO_SETTINGS in app.files)
+        }
+        if len(images) == 1 and any(repository.search(_UPLOAD_FIELD)) and not any(repository.search(_SERVES_UPLOADS)):
+            app.notes.append("no view for MEDIA_URL was found: docs/guides/uploads.md#serve-djangos-uploads")
 
     def _steps_before_going_public(self, services: Sequence[ServiceDraft]) -> list[str]:
         """Return the steps that fix settings that are unsuitable for a public site, such as a debug mode."""
@@ -315,11 +330,6 @@ class _Detector:
         texts = {**repository.sources, **{name: repository.read(name) for name in ("Dockerfile", "Procfile")}, **app.files}
         texts[SERVICES_FILE] = "\n".join(f"{draft.keys} {draft.env}" for draft in services)
         if DJANGO_SETTINGS in texts:
-            has_uploads = any(repository.search(r"\bmodels\.(File|Image)Field\(")) and any(
-                d.volume_targets for d in services if not d.is_database
-            )
-            if has_uploads and not any(repository.search(_SERVES_UPLOADS)):
-                app.notes.append("no view for MEDIA_URL was found: docs/guides/uploads.md#serve-djangos-uploads")
             return []
         built = (read_stage(draft.keys["build"], repository.files).command for draft in services if draft.builds_image)
         commands = with_called_scripts(repository, "\n".join((*built, *app.files.values(), texts[SERVICES_FILE])))

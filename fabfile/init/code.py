@@ -236,6 +236,8 @@ class CodeReader:
                     settings.env |= addresses
                 else:
                     self.app.steps.append(f"Give the application the address of the service {draft.name}")
+            elif BACKGROUND_PROCESS.search(draft.name):
+                self.app.steps.append(f"Add the Compose file's {draft.name} to {SERVICES_FILE} if production needs it")
             else:
                 self.app.notes.append(f"the Compose file's {draft.name} is not deployed")
         if code.stack is stacks.RAILS and self.repository.has(RAILS_MASTER_KEY):
@@ -252,7 +254,10 @@ class CodeReader:
         _apply(settings, project, databases)
         has_queue = any(draft.image_name in _QUEUES for draft in databases)
         for draft in project.services:
-            if not has_queue and _QUEUE_WORKER.search(" ".join(as_list(draft.keys.get("args")))):
+            worker = _QUEUE_WORKER.search(" ".join(as_list(draft.keys.get("args"))))
+            if worker and worker[1] == "rq" and "REDIS_URL" in draft.env:  # its command ignores the application's code
+                draft.env["RQ_REDIS_URL"] = draft.env["REDIS_URL"]
+            if worker and not has_queue:
                 self.app.steps.append(
                     f"Add a queue for {draft.name} to {SERVICES_FILE}, and give the application its address"
                 )

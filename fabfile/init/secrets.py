@@ -9,6 +9,7 @@ from dataclasses import replace
 
 from ..config.services.keys.secrets import decode_secret
 from ..config.yaml.interpolation import InterpolationError, Interpolator
+from ..importers.formats.compose_keys import OPTIONAL_SECRET_NOTE
 from ..importers.model import ProjectDraft
 from ..importers.safety import internal_secrets, is_guessable, is_weak
 from ..importers.writer import secret_names
@@ -75,6 +76,7 @@ def _comment_out(project: ProjectDraft, name: str) -> bool:
         draft.keys = {
             key: value for key, value in (draft.keys | {"secrets": secrets}).items() if key != "secrets" or secrets
         }
+        draft.notes = [note for note in draft.notes if note.text != OPTIONAL_SECRET_NOTE.format(name)]
         draft.note_decision(
             "secrets", f"{name} is optional; to use it, list it under secrets, and run inv secrets.set {name}"
         )

@@ -40,6 +40,7 @@ from ..values import (
 from .compose_networks import read_network_mode, read_service_networks
 from .proxy_labels import add_routes, read_proxy_labels
 
+OPTIONAL_SECRET_NOTE = "{} was optional, but a secret cannot be empty; remove it if you do not use it"
 # Compose key -> services.yml key that takes the same values.
 EQUIVALENT_KEYS: Mapping[str, str] = {
     "image": "image",
@@ -204,9 +205,7 @@ def _read_environment(draft: ServiceDraft, value: Any, context: ComposeContext) 
             continue
         draft.env[name] = f"${{{name}}}" if text is None else text
         if is_optional:
-            draft.note_decision(
-                "environment", f"{name} was optional, but a secret cannot be empty; remove it if you do not use it"
-            )
+            draft.note_decision("environment", OPTIONAL_SECRET_NOTE.format(name))
     if unset:
         draft.note_decision("environment", f"skipped {', '.join(unset)}: passed through only if set, and not set in .env")
 

@@ -53,7 +53,7 @@ def test_compose_file_for_development_gives_no_command_and_no_unused_database(
         build,
         None,
     )  # only a known language shows what is unused
-    assert ("Dockerfile" in app.files, "jobs" in str(app.notes)) == (False, True)
+    assert ("Dockerfile" in app.files, "jobs" in str(app.steps)) == (False, True)
 
 
 @pytest.mark.parametrize(

@@ -90,13 +90,16 @@ def test_optional_secret_is_a_comment(tmp_path: Path) -> None:
     app, services = propose(tmp_path, "web: {build: ., ports: ['8000:8000'], environment: {CHAT_TOKEN: '${CHAT_TOKEN:-}'}}")
     assert (app.missing_secrets, "secrets" in services["web"]) == ([], False)
     assert "CHAT_TOKEN is optional" in app.files["services.yml"]
+    assert "cannot be empty" not in app.files["services.yml"]
 
 
 def test_address_of_a_kept_queue_is_taken_from_the_development_file(tmp_path: Path) -> None:
     web = (
         "web: {build: ., command: flask run, volumes: ['.:/app'], ports: ['8000:8000'], environment: {BROKER: 'amqp://mq'}}"
     )
-    app, services = propose(tmp_path, f"{web}, mq: {{image: 'rabbitmq:4'}}")
+    worker = "worker: {build: ., command: ./work, volumes: ['.:/app']}"
+    app, services = propose(tmp_path, f"{web}, {worker}, mq: {{image: 'rabbitmq:4'}}")
+    assert [step for step in app.steps if "Add the Compose file's worker" in step]
     assert "is for development" in " ".join(app.notes)
     assert services["web"]["env"]["BROKER"] == "amqp://mq"
 
@@ -137,6 +140,7 @@ def test_procfile_beside_a_dockerfile_gives_its_worker_the_queue_and_the_uploads
     web, worker = services["web"], services["worker"]
     assert ("args" in web, web["release"], worker["args"]) == (False, ["flask", "seed"], ["rq", "worker"])
     assert (worker["env"]["REDIS_URL"], worker["volumes"]) == (web["env"]["REDIS_URL"], ["web-app-uploads:/app/uploads"])
+    assert worker["env"]["RQ_REDIS_URL"] == web["env"]["REDIS_URL"]
     assert app.steps == []
 
 
@@ -224,3 +228,27 @@ def test_development_tool_does_not_get_the_data(tmp_path: Path, tool: str) -> No
 )
 def test_scheduler_is_recognized_by_its_name_or_command(tmp_path: Path, name: str, command: str) -> None:
     assert propose(tmp_path, f"{WEB}, {name}: {{build: ., command: {command}}}")[1][name]["update"] == "stop-first"
+
+
+@pytest.mark.parametrize(
+    ("services", "is_noted"),
+    [
+        ("", True),
+        (WEB, True),
+        (
+            "web: {build: ., volumes: ['m:/app/media']}, nginx: {image: nginx, ports: ['80:80'], volumes: ['m:/media']}",
+            False,
+        ),
+    ],
+)
+def test_django_uploads_that_nothing_serves_are_noted(tmp_path: Path, services: str, is_noted: bool) -> None:
+    files = {
+        "Dockerfile": CODE["Dockerfile"],
+        "manage.py": 'os.environ.setdefault("DJANGO_SETTINGS_MODULE", "shop.settings")\n',
+        "requirements.txt": "django\n",
+        "shop/models.py": "photo = models.ImageField(upload_to='photos')\n",
+        "shop/settings.py": 'MEDIA_ROOT = BASE_DIR / "media"\nif os.environ.get("S3"):\n    STORAGES = {"default": S3}\n',
+    }
+    if services:
+        files["compose.yml"] = f"services: {{{services}}}"
+    assert ("no view for MEDIA_URL" in " ".join(describe(tmp_path, files)[0].notes)) == is_noted

@@ -17,7 +17,7 @@
 services:
   web:
     # volumes: . is the build context, so the image replaces the mount at /app; writes do not persist
-    # volumes: uploads starts empty and stays on the first worker that runs web
+    # volumes: uploads starts empty, on the first worker that runs web
     # replicas: skipped: 2 instances cannot share the volume uploads, which is stored on one host; use 1, or all for
     #   separate data on every worker. If every worker sees the same data (NFS), use {source: uploads, target:
     #   /app/uploads, shared: true}

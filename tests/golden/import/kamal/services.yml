@@ -7,7 +7,7 @@
 #   set MAIL_HOST in your environment, or in .env next to this file
 #   keep this file next to config/init.sql
 #
-# volumes: shop_storage, shop-db-data start empty; each stays on the first worker that runs a service with that volume
+# volumes: shop_storage, shop-db-data start empty, each on the first worker that runs a service with that volume
 #
 # Ignored (not needed or built in): aliases, builder.arch, registry.
 
