@@ -254,10 +254,7 @@ class CodeReader:
         _apply(settings, project, databases)
         has_queue = any(draft.image_name in _QUEUES for draft in databases)
         for draft in project.services:
-            worker = _QUEUE_WORKER.search(" ".join(as_list(draft.keys.get("args"))))
-            if worker and worker[1] == "rq" and "REDIS_URL" in draft.env:  # its command ignores the application's code
-                draft.env["RQ_REDIS_URL"] = draft.env["REDIS_URL"]
-            if worker and not has_queue:
+            if not has_queue and _QUEUE_WORKER.search(" ".join(as_list(draft.keys.get("args")))):
                 self.app.steps.append(
                     f"Add a queue for {draft.name} to {SERVICES_FILE}, and give the application its address"
                 )

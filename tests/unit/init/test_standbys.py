@@ -140,7 +140,6 @@ def test_procfile_beside_a_dockerfile_gives_its_worker_the_queue_and_the_uploads
     web, worker = services["web"], services["worker"]
     assert ("args" in web, web["release"], worker["args"]) == (False, ["flask", "seed"], ["rq", "worker"])
     assert (worker["env"]["REDIS_URL"], worker["volumes"]) == (web["env"]["REDIS_URL"], ["web-app-uploads:/app/uploads"])
-    assert worker["env"]["RQ_REDIS_URL"] == web["env"]["REDIS_URL"]
     assert app.steps == []
 
 
