@@ -63,6 +63,7 @@ _NOT_CODE = re.compile(r"\..*|README.*|LICENSE.*|hosts\.yml|hello")
 _DEBUG_SETTING = r"""^DEBUG\s*=\s*True|^[^#\n]*FLASK_DEBUG[=: '"]+(1|[Tt]rue)"""
 _DEBUG_SERVER = r"^[^#\n]*\.run\(.*debug\s*=\s*True"
 _PRODUCTION_SERVER = re.compile(r"gunicorn|uvicorn|waitress-serve|hypercorn|daphne|granian|uwsgi")
+_PROXIES = frozenset({"nginx", "haproxy", "caddy"})
 _UPLOAD_FIELD = r"\bmodels\.(File|Image)Field\("
 _SERVES_UPLOADS = r"django\.views\.static"  # `static()` in urls.py works only in debug mode
 _HELLO_PAGE = "<!doctype html>\n<title>Hello</title>\n<h1>Hello from Nexus Ops</h1>\n"
@@ -299,6 +300,11 @@ class _Detector:
             if public := [str(entry) for entry in draft.keys.get("publish", ()) if not str(entry).startswith("127.")]:
                 app.notes.append(
                     f"{draft.name} opens {', '.join(public)} to everyone; remove its publish key to prevent that"
+                )
+            if "domain" in draft.keys and "depends_on" in draft.keys and {draft.name, draft.image_name} & _PROXIES:
+                app.notes.append(
+                    f"{draft.name} is a second proxy after the load balancer; "
+                    "an application that trusts only one proxy sees the load balancer's address instead of the visitor's"
                 )
         is_dotenv_used = any(DOTENV_FILE in draft.keys.get("env_file", ()) for draft in project.services)
         if repository.has(DOTENV_FILE) and not is_dotenv_used and any(DOTENV_FILE in n for n in app.ignore.values()):

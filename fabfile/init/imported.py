@@ -29,7 +29,6 @@ from .variables import (
     find_fixed_signing_keys,
     library_values,
     own_address,
-    read_variables,
 )
 
 _NOT_DATA = re.compile(r"/(static\w*|logs?|tmp|run|\.?cache|node_modules)(/|$)")
@@ -197,7 +196,7 @@ def _complete_variables(code: Code, web: ServiceDraft, project: ProjectDraft, do
 
     Without its signing keys, the application would fail to start, or would use a publicly known default.
     """
-    variables = read_variables(code.repository, code.dockerfile)
+    variables = code.read_variables()
     _share_database_variables(variables, web, project)
     known = {name.removesuffix("_FILE") for name in (*web.variables, *web.keys.get("secrets", ()))}
     unset = [name for name in variables.names if name not in known]

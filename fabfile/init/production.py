@@ -55,6 +55,10 @@ class Code:
         """Whether the image has the generated settings, which replace the keys, paths and hosts in the code."""
         return self.is_generated and self.stack is DJANGO
 
+    def read_variables(self) -> Variables:
+        """Return the variables that the code and the image's start script read."""
+        return read_variables(self.repository, self.dockerfile, with_called_scripts(self.repository, self.stage.command))
+
     def settings_module(self, variables: Mapping[str, str]) -> str:
         """Return the Django settings module that these variables or the image select, or an empty string."""
         return {**dict(self.stage.env), **variables}.get(_SETTINGS_VARIABLE, "")
@@ -67,7 +71,7 @@ def configure(code: Code, domain: str, images: Mapping[str, str], app: Applicati
         images: The database images that the project uses in development, by `Database.name`.
     """
     stack = code.stack
-    variables = read_variables(code.repository, code.dockerfile)
+    variables = code.read_variables()
     implied = []
     if code.has_django_settings or stack is RAILS:
         implied.append("DATABASE_URL")

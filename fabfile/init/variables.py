@@ -108,10 +108,11 @@ class Variables:
         return [name for name in self.names if re.fullmatch(pattern, name)]
 
 
-def read_variables(repository: Repository, dockerfile: str) -> Variables:
+def read_variables(repository: Repository, dockerfile: str, start_script: str) -> Variables:
     """Find the application's variables in its code, app.json and an example file such as .env.example.
 
-    The example file can be next to `dockerfile` or at the top of the repository.
+    The example file can be next to `dockerfile` or at the top of the repository. `start_script` is the image's command with
+    the scripts that it calls, and is searched only for signing keys.
     """
     files = (posixpath.join(parent, name) for parent in (posixpath.dirname(dockerfile), "") for name in _EXAMPLE_FILES)
     file = next(filter(repository.has, files), "")
@@ -120,7 +121,8 @@ def read_variables(repository: Repository, dockerfile: str) -> Variables:
     names = [*examples, *(name for name in declared if name.isascii() and name.isidentifier())]
     names += (match[1] for pattern in _READS for _, match in repository.search(pattern))
     in_image = dict(parse_dockerfile(dockerfile and repository.read(dockerfile)).env)
-    names += filter(is_signing_key, (*in_image, *_library_variables(read_dependencies(repository))))
+    in_script = re.findall(rf"\$\{{?{_NAME}", start_script)
+    names += filter(is_signing_key, (*in_image, *in_script, *_library_variables(read_dependencies(repository))))
     if any(repository.search(r"\bdj_database_url\.config\(|\benv\.db(_url)?\((\)|default)")):
         names.append("DATABASE_URL")
     for _, match in repository.search(_DESTRUCTURING):

@@ -251,3 +251,17 @@ def test_django_uploads_that_nothing_serves_are_noted(tmp_path: Path, services: 
     if services:
         files["compose.yml"] = f"services: {{{services}}}"
     assert ("no view for MEDIA_URL" in " ".join(describe(tmp_path, files)[0].notes)) == is_noted
+
+
+@pytest.mark.parametrize("services", [WEB, ""])
+def test_signing_key_that_only_the_start_script_names_is_generated(tmp_path: Path, services: str) -> None:
+    """Otherwise each container would make up its own key, and a failover would end all sessions."""
+    files = {"Dockerfile": f'{CODE["Dockerfile"]}ENTRYPOINT ["./start.sh"]\n', "start.sh": "SECRET_KEY=${SECRET_KEY:-}\n"}
+    if services:
+        files["compose.yml"] = f"services: {{{services}}}"
+    assert describe(tmp_path, CODE | files)[0].random_secrets == ["SECRET_KEY"]
+
+
+def test_imported_proxy_is_noted(tmp_path: Path) -> None:
+    app, _ = propose(tmp_path, "front: {image: nginx, ports: ['80:80'], depends_on: [web]}, web: {build: .}")
+    assert [note for note in app.notes if "front is a second proxy" in note]
