@@ -1,4 +1,4 @@
-"""The virtual machine joins a container node's cluster, with the kernel's WireGuard, AppArmor and netem.
+"""The virtual machine joins a container node's cluster, with the kernel's WireGuard, AppArmor, netem and btrfs.
 
 QEMU lets the machine send nothing to the outside, so a pair of TUN devices links the two hosts through an SSH session.
 """
@@ -21,6 +21,7 @@ from tests.e2e.support.instances import instance, run_in_network
 from tests.e2e.support.lab import Lab, eventually, service_lines
 from tests.e2e.support.namespaces import exec_argv
 from tests.e2e.support.security_checks import ADDRESS
+from tests.e2e.support.standby import DIRECTORY, Site
 from tests.e2e.vm.conftest import LIMIT, VirtualMachine
 
 # Arguments: the local and the remote address. Relays IPv4 packets between a TUN device and stdio, until stdin is closed.
@@ -77,7 +78,14 @@ def link_to_m1(machine: VirtualMachine) -> Iterator[None]:
 
 
 @pytest.fixture(scope="module")
-def joined(fresh_lab: Lab, machine: VirtualMachine) -> Iterator[Lab]:
+def link() -> Iterator[ExitStack]:
+    """Holds the link between the two hosts, so that a test can close it and open another."""
+    with ExitStack() as stack:
+        yield stack
+
+
+@pytest.fixture(scope="module")
+def joined(fresh_lab: Lab, machine: VirtualMachine, link: ExitStack) -> Lab:
     """A cluster of m1 and the machine, with the services on-m1 and on-vm."""
     lab = fresh_lab
     if machine.ssh("test -e /etc/nexus").returncode == 0:
@@ -96,10 +104,22 @@ def joined(fresh_lab: Lab, machine: VirtualMachine) -> Iterator[Lab]:
         known_hosts.write(keys.known_hosts_file(vm.STATE_DIRECTORY).read_text())
     services = {f"on-{host}": {**_SERVER, "labels": {"host": host}} for host in inventory["hosts"]}
     lab.inventory.with_name("services.yml").write_text(f"services:\n{service_lines(services)}")
-    with link_to_m1(machine):
-        lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=LIMIT)
-        lab.wait_healthy(LIMIT)
-        yield lab
+    link.enter_context(link_to_m1(machine))
+    lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=LIMIT)
+    lab.wait_healthy(LIMIT)
+    return lab
+
+
+@contextmanager
+def reset_and_unlinked(machine: VirtualMachine, link: ExitStack) -> Iterator[None]:
+    """Reset the machine without a sync, which discards its page cache. It can reach m1 again only after the block."""
+    boot_id = "cat /proc/sys/kernel/random/boot_id"
+    before = machine.run(vm.NAME, boot_id)
+    link.close()
+    machine.run(vm.NAME, "(sleep 1; echo b >/proc/sysrq-trigger) >/dev/null 2>&1 &")
+    eventually(lambda: machine.run(vm.NAME, boot_id) != before, LIMIT)
+    yield
+    link.enter_context(link_to_m1(machine))
 
 
 def test_machine_uses_the_kernel_module(joined: Lab, machine: VirtualMachine) -> None:
@@ -145,3 +165,35 @@ def test_mesh_returns_after_its_unit_is_killed(joined: Lab, machine: VirtualMach
     eventually(lambda: machine.run(vm.NAME, main_pid) not in (before, "0\n"), LIMIT)
     joined.eventually("m1", f"curl -fsS -m 10 -o /dev/null {instance(joined, 'on-vm').url('/curl')}", LIMIT)
     joined.wait_healthy(LIMIT)
+
+
+def test_standby_volume_survives_hard_resets(joined: Lab, machine: VirtualMachine, link: ExitStack) -> None:
+    """Only a real kernel shows a missing sync: a container that is killed leaves its writes in the page cache."""
+    store = {"command": ["sleep", "infinity"], "volumes": [{"source": "data", "target": "/srv", "standby": True}]}
+    with joined.inventory.with_name("services.yml").open("a") as services:
+        services.write(service_lines({"store": store}))
+    joined.inv_ok("deploy", "--yes", timeout=LIMIT)
+    site, volume = Site(joined), f"{DIRECTORY}/data"
+
+    def write_and_confirm(lab: Lab, host: str) -> str:
+        """Write a file on the active host without a sync, and return all checksums once the standby has a current copy."""
+        joined.inv_ok("volume.move", "data", host, "--yes", timeout=LIMIT)
+        eventually(lambda: site.standby()["can_take_over"], LIMIT, site.standby)
+        checksums = lab.run(host, f"cd {volume}/ && head -c 5M /dev/urandom >from-{host} && sha256sum *")
+        joined.inv_ok("volume.move", "data", host, "--yes", timeout=LIMIT)  # this waits for a current copy
+        return checksums
+
+    checksums = write_and_confirm(joined, "m1")
+    with reset_and_unlinked(machine, link):
+        snapshots = f"{DIRECTORY}/.standby/default/mnt/snapshots"
+        machine.eventually(vm.NAME, f"test -d {snapshots}", LIMIT)
+        assert checksums in machine.run(vm.NAME, f"for copy in {snapshots}/*/data; do cd $copy && sha256sum * || :; done")
+    joined.wait_healthy(LIMIT)
+
+    checksums = write_and_confirm(machine, vm.NAME)
+    with reset_and_unlinked(machine, link):
+        joined.eventually("m1", "systemctl is-active nexus-svc-store", LIMIT)
+        assert joined.run("m1", f"cd {volume}/ && sha256sum *") == checksums
+        machine.run(vm.NAME, "! systemctl is-active nexus-svc-store")
+    eventually(lambda: site.standby()["can_take_over"], LIMIT, site.standby)
+    assert (site.standby()["active"], site.standby()["host"]) == ("m1", vm.NAME)
