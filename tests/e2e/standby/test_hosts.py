@@ -6,7 +6,7 @@ import pytest
 
 from fabfile.lab.demo_services import BUILD_SCRIPT, DEMO_IMAGE
 from tests.e2e.support.lab import Lab, eventually, service_hosts
-from tests.e2e.support.standby import DIRECTORY, SECONDS, SERVERS, Site, uploading
+from tests.e2e.support.standby import DIRECTORY, SECONDS, SERVERS, VOLUMES, Site, uploading
 
 BOXED = {"image": DEMO_IMAGE, "port": 8081, "volumes": [{"source": "queue", "target": "/queue", "standby": True}]}
 _FILL = f"fallocate -l $(df --output=avail -B1 {DIRECTORY} | tail -n 1) {DIRECTORY}/.ballast"
@@ -48,9 +48,14 @@ def test_removing_the_active_host_moves_the_volumes_and_builds_a_new_standby(sit
     if site.hosts()[0] != "w2":  # m1 has the backups
         lab.inv_ok("volume.move", "queue", "w2", "--yes")
     _, standby, third = site.hosts()
+    # If that host was the standby before the move, the image with its old copies fills its disk.
+    for name in ("queue", *VOLUMES):
+        for copy in site.old_copies(third, name):
+            lab.inv_ok("volume.remove", copy, "--host", third, "--yes")
+    lab.eventually(third, f"test ! -e {DIRECTORY}/.standby/default")
     lab.inv_ok("service.exec", "boxed", "--", "/bin/busybox", "touch", "/queue/job")
     with uploading() as uploads:
-        lab.inv_ok("host.remove", "w2", "--yes", timeout=SECONDS)
+        print(lab.inv_ok("host.remove", "w2", "--yes", timeout=SECONDS))
     assert site.hosts()[:2] == (standby, third)
     assert site.missing(uploads) == set()
     assert service_hosts(lab, "boxed") == [standby]
