@@ -41,7 +41,10 @@ class Cause(Enum):
     BALANCER = "no other load balancer is available", "give another host the role loadbalancer in hosts.yml"
     QUORUM = "nothing moves without a quorum of managers", "run three managers: docs/guides/high-availability.md"
     VOLUME = "the volume {} is not replicated", "set standby: true on it: docs/guides/standby-volumes.md"
-    NO_STANDBY = "the standby of {} cannot take over", "it needs a current copy, and enough memory: inv volume.list"
+    NO_STANDBY = (
+        "the standby of {} cannot take over",
+        "it must be current, have enough memory, and not be flapping: inv status",
+    )
     STANDBY = "the standby of {} must take over", ""
     POSTGRES = "the database is not replicated", "set replicas: 3, as in docs/guides/operate-postgres.md"
     MEMBERS = "no majority of its members would be ready", "inv status"

@@ -48,6 +48,8 @@ def plan_failovers(inputs: FailoverInputs) -> Iterator[FailoverStep]:
         state = next_state(
             _generation(record, stored, request), stored, request, is_down=is_down, obstacle=_find_obstacle(record, inputs)
         )
+        standby = inputs.workers.get(record.standby)
+        state = replace(state, is_standby_flapping=bool(standby and standby.flapping))
         if state != stored:
             yield FailoverStep([_check(values, record_key), _replace(state_key, state, values.index(state_key))])
         elif answer and state.generation == record.generation and may_promote(state, answer):

@@ -15,7 +15,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, field, replace
 
-from .codec import TIMESTAMP, short_text, wire, within
+from .codec import OPTIONAL, TIMESTAMP, short_text, wire, within
 
 LEASE_BY_PROFILE = {"lan": 25.0, "wan": 30.0}  # a lease's duration, counted from when its request was sent
 RENEW_INTERVAL = 1.0
@@ -37,6 +37,7 @@ class FailoverState:
         in_sync: Whether the active host is bound in this round. False releases the active host from the round.
         promoting: Whether the standby is asked to refuse the round, because the active host is down.
         obstacle: Why the standby does not take over although the active host is down.
+        is_standby_flapping: Whether the standby has failed so often that it would not take over. Only reports use this.
     """
 
     generation: int = field(default=0, metadata=_COUNTER)
@@ -44,6 +45,7 @@ class FailoverState:
     in_sync: bool = False
     promoting: bool = False
     obstacle: str = field(default="", metadata=_TEXT)
+    is_standby_flapping: bool = field(default=False, metadata=OPTIONAL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

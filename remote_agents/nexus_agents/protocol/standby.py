@@ -163,7 +163,7 @@ class StandbyHealth:
     """The state of one application's standby. `age` is in seconds, or None if the standby has no known copy.
 
     Attributes:
-        can_take_over: Whether the primary has recorded that the two hosts are in sync.
+        can_take_over: Whether the primary has recorded that the two hosts are in sync, and that the standby is not flapping.
         obstacle: Why the standby has not taken over from an active host that is down.
     """
 
@@ -235,4 +235,5 @@ def _read_standby(app: str, record: StandbyRecord, read: Reader, now: float) -> 
         health = replace(health, age=max(health.age, now - report.equal_at))
     answer = read(LeaseReport, keys.lease_report_key(record.standby, app))
     is_answered = state.promoting and answer and (answer.generation, answer.round) == (state.generation, state.round)
-    return replace(health, can_take_over=state.in_sync, obstacle=answer.obstacle if is_answered else state.obstacle)
+    can_take_over = state.in_sync and not state.is_standby_flapping
+    return replace(health, can_take_over=can_take_over, obstacle=answer.obstacle if is_answered else state.obstacle)

@@ -11,6 +11,7 @@ import pytest
 
 from fabfile.lab import compose
 from fabfile.lab.demo_services import BUILD_SCRIPT, DEMO_IMAGE
+from nexus_agents.orchestrator.cluster_view import FLAP_COOLDOWN
 from tests.e2e.support.lab import Lab, eventually, service_hosts
 from tests.e2e.support.postgres import Postgres
 from tests.e2e.support.standby import DIRECTORY, SECONDS, SERVERS, Site, Uploads, uploading
@@ -131,7 +132,8 @@ def test_clean_shutdown_loses_nothing(site: Site) -> None:
 
 
 def test_drill_needs_consent_and_reports_the_takeover(site: Site) -> None:
-    lab, (_, standby, _) = site.lab, site.hosts_in_sync()
+    # The earlier tests can leave the standby flapping.
+    lab, (_, standby, _) = site.lab, site.hosts_in_sync(FLAP_COOLDOWN + SECONDS)
     lab.wait_healthy()
     drill = ("chaos.lose-volume-host", "--target", "service:web", "--mode", "power-off", "--yes")
     assert "can lose the last writes" in lab.inv(*drill).stderr

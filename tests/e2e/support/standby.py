@@ -124,9 +124,9 @@ class Site:
         [third] = set(SERVERS) - {standby["active"], standby["host"]}
         return standby["active"], standby["host"], third
 
-    def hosts_in_sync(self) -> tuple[str, str, str]:
+    def hosts_in_sync(self, seconds: float = SECONDS) -> tuple[str, str, str]:
         """Wait until the standby can take over, and return `hosts`."""
-        eventually(lambda: self.standby()["can_take_over"], SECONDS, self.standby)
+        eventually(lambda: self.standby()["can_take_over"], seconds, self.standby)
         return self.hosts()
 
     def stored(self, host: str, *names: str) -> set[int]:
