@@ -127,19 +127,22 @@ def test_host_that_the_older_toolkit_rolls_back_never_starts_on_a_copy_or_an_emp
     assert site.missing(uploads) == set()
 
 
-def test_volumes_that_the_older_toolkit_restores_on_a_third_host_keep_their_newer_data(site: Site, old: Path) -> None:
-    lab, (_, _, third) = site.lab, site.hosts_in_sync()
-    for name in VOLUMES:
-        lab.inv_ok("volume.backup", name)
+def test_volume_that_the_older_toolkit_restores_on_a_third_host_keeps_its_newer_data(site: Site, old: Path) -> None:
+    volume = {"source": "notes", "target": "/srv", "standby": True, "backup": {"every": "1d", "keep": "7d"}}
+    editor = {"command": ["sh", "-c", "touch /srv/started; exec sleep infinity"], "volumes": [volume]}
+    site.configure(editor=editor)
+    site.lab.inv_ok("deploy", "--yes", timeout=SECONDS)
+    lab, (active, _, third) = site.lab, site.hosts_in_sync()
+    lab.inv_ok("volume.backup", "notes")
     configure_without_the_key(site)
-    for name in VOLUMES:
-        print(lab.inv_from(old, "volume.restore", name, "--host", third, "--yes"))
-    with uploading() as uploads:
-        pass
+    print(lab.inv_from(old, "volume.restore", "notes", "--host", third, "--yes"))
+    lab.run(third, f"echo newer >{DIRECTORY}/notes/note")
 
-    site.configure()
-    assert f"was restored on {third}" in lab.inv("volume.move", VOLUMES[0], third, "--yes").stderr
-    for _ in range(2):
-        print(lab.inv_ok("deploy", "--yes", timeout=SECONDS))
-    assert site.hosts_in_sync()[0] == third
-    assert site.missing(uploads) == set()
+    site.configure(editor=editor)
+    assert f"was restored on {third}" in lab.inv("volume.move", "notes", active, "--yes").stderr
+    print(lab.inv_ok("deploy", "--yes", timeout=SECONDS))
+    assert f"volume.move notes {active}" in lab.inv("deploy", "--yes").stderr
+    print(lab.inv_ok("volume.move", "notes", active, "--yes"))
+    print(lab.inv_ok("deploy", "--yes", timeout=SECONDS))
+    assert (site.hosts_in_sync()[0], "notes" in site.standby()["volumes"]) == (active, True)
+    assert lab.run(active, f"cat {DIRECTORY}/notes/note") == "newer\n"
