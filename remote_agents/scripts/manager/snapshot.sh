@@ -37,12 +37,16 @@ save() {
     "$root/usr/local/bin/consul" snapshot save -token-file="$root/etc/nexus/secret-snapshot-token" "$new" 2>&1
 }
 
-# Consul verifies the snapshot's checksums before the file gets its final name. Try twice: a connection reset or a leader
-# election can cause a failure, and the timer does not fire again for an hour.
+# Consul verifies the snapshot's checksums before the file gets its final name. Try five times, because the timer does not
+# fire again for an hour, and a follower's connection to the leader is often reset (hashicorp/consul issue 6893).
 take() {
   begin
-  save >/dev/null || { sleep 3; output=$(save); } ||
-    fail "failed to take a snapshot: $(printf %s "$output" | tr '\n' ' ' | cut -c 1-300)"
+  attempt=1
+  until output=$(save); do
+    [ "$attempt" -lt 5 ] || fail "failed to take a snapshot: $(printf %s "$output" | tr '\n' ' ' | cut -c 1-300)"
+    attempt=$((attempt + 1))
+    sleep 1
+  done
   encrypt "$new" "$3"
   install_snapshot "$(date -u +%Y%m%dT%H%M%SZ)-$(uname -n | tr -dc 'A-Za-z0-9-')-$1.snap" "$2"
   for older in "$directory"/[0-9]*.snap; do encrypt "$older" "$3"; done   # those taken before age was installed

@@ -69,8 +69,11 @@ def test_oldest_snapshots_are_pruned_per_kind(shell: str, root: Path) -> None:
 
 
 def test_interrupted_snapshot_is_retried(shell: str, root: Path) -> None:
-    first = '[ -e "$0.tried" ] || { : >"$0.tried"; echo half >"$4"; echo "connection reset by peer" >&2; exit 1; }\n'
-    (root / "usr/local/bin/consul").write_text(CONSUL.replace("\n", f"\n{first}", 1))
+    fail_twice = """
+echo >>"$0.calls"
+[ "$(wc -l <"$0.calls")" -gt 2 ] || { echo half >"$4"; echo "connection reset by peer" >&2; exit 1; }
+"""
+    (root / "usr/local/bin/consul").write_text(CONSUL.replace("\n", fail_twice, 1))
     name = run(shell, root, "take", "scheduled", "3").stdout.decode().strip()
     assert (snapshot_names(root), run(shell, root, "get", name).stdout) == ([name], b"state\n")
 

@@ -23,6 +23,8 @@ from .store import State
 INTERVAL = 3000.0  # seconds; shorter than the time between two checks of a repository, so that each check uploads
 KEEP = 30 * 86400.0  # seconds
 _CONSUL_TIMEOUT, _UPLOAD_TIMEOUT = 60.0, 600.0  # seconds
+_DOWNLOAD_ATTEMPTS = 5
+_DOWNLOAD_ERRORS = (OSError, http.client.HTTPException, EOFError, zlib.error)
 
 
 def fingerprint(state: State) -> str:
@@ -49,17 +51,38 @@ def upload(restic: Restic, settings: ManagerSettings, state: State) -> None:
     try:
         # The file has no name, so that a crash leaves no unencrypted tokens behind.
         with tempfile.TemporaryFile(dir=settings.cache, buffering=0) as file:
-            _download(settings, file)
+            download(settings.consul, read_token(settings.snapshot_token), file)
             file.seek(0)
             restic.run("backup", "--quiet", "--cleanup-cache", "--stdin", *options, stdin=file, timeout=_UPLOAD_TIMEOUT)
-    except (OSError, http.client.HTTPException, EOFError, zlib.error) as error:
+    except _DOWNLOAD_ERRORS as error:
         raise BackupError(FailureReason.DUMP_FAILED, f"cannot take a Consul snapshot: {error}") from error
 
 
-def _download(settings: ManagerSettings, file: IO[bytes]) -> None:
-    connect = UnixConnection if settings.consul.startswith("/") else http.client.HTTPConnection
-    with closing(connect(settings.consul, timeout=_CONSUL_TIMEOUT)) as connection:
-        connection.request("GET", "/v1/snapshot", headers={"X-Consul-Token": read_token(settings.snapshot_token)})
+def download(address: str, token: str, file: IO[bytes]) -> None:
+    """Replace the file's content with a complete snapshot from the Consul at `address`, a socket path or `HOST:PORT`.
+
+    A follower forwards the request to the leader, which often resets that connection before all data is read
+    (hashicorp/consul issue 6893). Such a failure is retried at once.
+
+    Raises:
+        OSError, http.client.HTTPException, EOFError, zlib.error: Consul timed out, or the last attempt failed.
+    """
+    for attempt in range(1, _DOWNLOAD_ATTEMPTS + 1):
+        file.seek(0)
+        file.truncate()
+        try:
+            _download_once(address, token, file)
+        except _DOWNLOAD_ERRORS as error:
+            if attempt == _DOWNLOAD_ATTEMPTS or isinstance(error, TimeoutError):
+                raise
+        else:
+            return
+
+
+def _download_once(address: str, token: str, file: IO[bytes]) -> None:
+    connect = UnixConnection if address.startswith("/") else http.client.HTTPConnection
+    with closing(connect(address, timeout=_CONSUL_TIMEOUT)) as connection:
+        connection.request("GET", "/v1/snapshot", headers={"X-Consul-Token": token})
         response = connection.getresponse()
         if response.status != 200:
             raise http.client.HTTPException(f"{response.status} {response.read(200).decode(errors='replace')}")
