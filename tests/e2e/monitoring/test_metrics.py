@@ -67,7 +67,8 @@ def test_metrics_token_can_write_only_its_own_history(cluster: Lab) -> None:
     """The second data point takes five minutes, so this checks only the permission to store it."""
     lab = cluster
     token = lab.run("w1", "cat /etc/nexus/secret-metrics-token").strip()
-    curl = "curl -s --unix-socket /run/consul/http.sock"
+    # Status 500 is no verdict. An agent answers with it when it first uses a connection to a server that has restarted.
+    curl = "curl -s --retry 3 --unix-socket /run/consul/http.sock"
     put = curl + " -o /dev/null -w '%{{http_code}}' -X PUT -d null -H @- localhost/v1/kv/{}"
     header = f"X-Consul-Token: {token}"
     codes = [
