@@ -67,14 +67,21 @@ def test_metrics_token_can_write_only_its_own_history(cluster: Lab) -> None:
     """The second data point takes five minutes, so this checks only the permission to store it."""
     lab = cluster
     token = lab.run("w1", "cat /etc/nexus/secret-metrics-token").strip()
-    # Status 500 is no verdict. An agent answers with it when it first uses a connection to a server that has restarted.
-    curl = "curl -s --retry 3 --unix-socket /run/consul/http.sock"
+    curl = "curl -s --unix-socket /run/consul/http.sock"
     put = curl + " -o /dev/null -w '%{{http_code}}' -X PUT -d null -H @- localhost/v1/kv/{}"
-    header = f"X-Consul-Token: {token}"
-    codes = [
-        lab.run("w1", put.format(key), stdin=header)
-        for key in (keys.metrics_key("w1"), keys.metrics_key("w2"), keys.PRIMARY_LOCK)
-    ]
+
+    def write_status(key: str) -> str:
+        statuses = []
+
+        def is_decided() -> bool:
+            # An agent answers with 500 when it first uses its connection to a server that has restarted.
+            statuses.append(lab.run("w1", put.format(key), stdin=f"X-Consul-Token: {token}"))
+            return statuses[-1] != "500"
+
+        eventually(is_decided)
+        return statuses[-1]
+
+    codes = [write_status(key) for key in (keys.metrics_key("w1"), keys.metrics_key("w2"), keys.PRIMARY_LOCK)]
     assert codes == ["200", "403", "403"]
 
 
