@@ -171,6 +171,8 @@ def test_local_image_is_not_replaced_by_a_registrys(fresh_lab: Lab, operator: Op
         operator.run("nexus deploy --yes --pull")
     assert [in_container(fresh_lab, FIRST, name, "cat /origin") for name in images] == ["local", "new"]
     remove_services(operator, *images)
+    # The cluster did not install these images, so `destroy` would keep Docker for them.
+    fresh_lab.run(FIRST, f"docker image rm --force {' '.join(images.values())}")
 
 
 def test_containers_resolve_outside_names_through_resolved(fresh_lab: Lab, operator: Operator) -> None:
