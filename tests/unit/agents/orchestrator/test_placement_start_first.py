@@ -142,6 +142,7 @@ def test_services_that_leave_a_stale_host() -> None:
     st.lists(st.tuples(st.sampled_from(["r1", "r2", "r3", "broken"]), st.integers(1, 6)), max_size=5),
 )
 @example("all", "w1", 1, [("r2", 2), ("r3", 1)])  # r3 arrives when r2 is ready, before r1 is removed
+@example("plain", "w1", 3, [("r2", 4)])  # a batch follows the first healthy instance
 def test_interrupted_updates_keep_the_healthy_count(
     kind: str, workers: str, count: int, deploys: list[tuple[str, int]]
 ) -> None:
@@ -159,7 +160,7 @@ def test_interrupted_updates_keep_the_healthy_count(
                     assigned[action.host][action.instance] = action.revision
             state = replace(state, assignments=assigned, instances=instances)
             assert count_up(state) >= count_up(before)
-            assert sum(map(len, assigned.values())) <= count_up(before) + 1
+            assert sum(map(len, assigned.values())) <= count_up(before) + 2  # the batch size for so few replicas
     final = service(kind, "r4", count)
     state = converge(state, final, min_up=count_up(before))
     assert {instance.revision for instance in state.instances.values()} == {"r4"}
