@@ -240,13 +240,16 @@ def test_worker_build_is_copied_although_the_pull_skips_a_layer(fresh_lab: Lab, 
     """The registry serves a layer without the compression with which the host has it (moby/moby#49473)."""
     with moving_registry(fresh_lab, [FIRST], image_of(fresh_lab, "web")) as registry:
         operator.run("mkdir layered")
-        operator.write("layered/Dockerfile", f"FROM {registry.push('recompressed:1', {})}\nRUN echo built >/origin\n")
+        base = registry.push("recompressed:1", {})
+        operator.write("layered/Dockerfile", f"FROM {base}\nRUN echo built >/origin\n")
         with editing(operator, "services.yml") as project:
             project["services"]["layered"] = {"build": "layered", "labels": {"host": "server"}, "tmpfs": ["/data"]}
         operator.run(f"{WITHOUT_DOCKER} nexus deploy --yes")
     assert in_container(fresh_lab, FIRST, "layered", "cat /origin") == "built"
     copy(fresh_lab, name_image(fresh_lab, FIRST, image_of(fresh_lab, "layered")), FIRST, SECOND)
     remove_services(operator, "layered", prefix=WITHOUT_DOCKER)
+    # Docker itself pulled the base image during the build, so `destroy` would keep Docker for it.
+    fresh_lab.run(FIRST, f"docker image rm --force {base}")
 
 
 def test_needrestart_defers_the_units_and_no_request_fails(fresh_lab: Lab, operator: Operator) -> None:
@@ -276,6 +279,7 @@ def test_reboot(fresh_lab: Lab, operator: Operator) -> None:
 def test_destroy_leaves_ufw_and_name_resolution_working(fresh_lab: Lab, operator: Operator) -> None:
     operator.run("nexus destroy --volumes --yes --cluster shop")
     for node in HOSTS.values():
+        assert fresh_lab.run(node, "docker image ls --digests; docker ps --all", check=False) == ""
         assert fresh_lab.run(node, "for p in docker nft wg dnsmasq; do command -v $p; done", check=False) == ""
         assert fresh_lab.run(node, "find /etc -name '*nexus*' ! -name '*nexus-lab*'") == ""
         assert fresh_lab.run(node, "ufw show added").splitlines()[1:] == ["ufw allow 22/tcp"]
