@@ -211,8 +211,14 @@ class PrimaryLoop:
 
     def _fail_over_volumes(self, workers: Mapping[str, Worker], *, is_paused: bool) -> bool:
         """Write the next steps for standby volumes, and return whether placement must be planned again."""
-        values, placements = self._view.standby_values(), self._view.volume_placements()
-        inputs = FailoverInputs(values=values, workers=workers, placements=placements, is_paused=is_paused, now=wall_time())
+        inputs = FailoverInputs(
+            values=self._view.standby_values(),
+            workers=workers,
+            placements=self._view.volume_placements(),
+            hosts_without_leases=self._view.hosts_without_leases(),
+            is_paused=is_paused,
+            now=wall_time(),
+        )
         steps = list(plan_failovers(inputs))
         for step in steps:
             self._lock.write(step.operations, step.events)

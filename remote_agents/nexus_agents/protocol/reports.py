@@ -136,7 +136,10 @@ class ReleaseReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkerReport:
-    """The state of one worker, which writes it to `keys.report_key`. `services` is keyed by instance name."""
+    """The state of one worker, which writes it to `keys.report_key`. `services` is keyed by instance name.
+
+    `enforces_leases` is false in the reports of Nexus Ops 0.6, which writes to standby volumes without a lease.
+    """
 
     epoch: int = field(default=0, metadata=LENIENT)  # of the latest assignment that it has seen
     index: int | None = field(default=None, metadata=wire(omit=True, lenient=True))  # that assignment's ModifyIndex
@@ -145,6 +148,7 @@ class WorkerReport:
     releases: Mapping[str, ReleaseReport] = field(
         default_factory=dict, metadata=wire(omit=True, lenient=True, skip_invalid=True)
     )
+    enforces_leases: bool = field(default=False, metadata=wire(omit=True, lenient=True))
 
 
 def stale_hosts(reports: Mapping[str, WorkerReport], marked: Mapping[str, float]) -> set[str]:

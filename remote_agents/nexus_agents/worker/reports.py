@@ -85,5 +85,5 @@ class Reporter(Thread):
             self._health.flush(report)
         at = round(wall_time(), 1)
         # Only the time is known before the first report. An empty `services` would claim that nothing runs.
-        value = to_data(replace(report, at=at)) if report else {"at": at}
+        value = to_data(replace(report, at=at, enforces_leases=True)) if report else {"at": at, "enforces_leases": True}
         self._consul.put(f"/v1/kv/{keys.report_key(self._host)}", value, timeout=8.0)
