@@ -42,8 +42,10 @@ class StandbyMove:
 
     @property
     def record(self) -> StandbyRecord:
-        """The record that the hosts follow now."""
-        return self.state.images[self.target].record if self.kind is MoveKind.ADOPT else self.state.record
+        """The record that the hosts follow now, without the volumes that were restored elsewhere."""
+        if self.kind is MoveKind.ADOPT:
+            return self.state.images[self.target].record
+        return replace(self.state.record, volumes=self.state.undisplaced)
 
     def risks(self, now: float) -> tuple[DataRisk, ...]:
         """Return the risk of a stale copy if the move is a promotion, and no risk otherwise. `now` is in Unix seconds."""
@@ -61,13 +63,14 @@ class StandbyMove:
 
 def plan_standby_move(state: StandbyState, target: str) -> StandbyMove:
     """Decide how to move the volumes to the target, without any I/O. Raises RefusedError if they cannot move there."""
-    record = state.record
     if newest := state.newer_record:
         return _plan_adoption(state, newest, target)
-    if displaced := state.displaced:
+    record = replace(state.record, volumes=state.undisplaced)
+    # While other volumes are on a lost host, a deploy cannot remove displaced volumes from the record. The promotion does.
+    if (displaced := state.displaced) and (record.active in state.images or not record.volumes):
         name = min(displaced)
         problem = f"{name} was restored on {displaced[name]}, so the data of its standby hosts is stale"
-        raise _blocked(record, target, problem, "first run inv deploy")
+        raise _blocked(state.record, target, problem, "first run inv deploy")
     if target == record.active:
         if target not in state.images:
             raise _blocked(record, target, "it is unavailable", "inv status")

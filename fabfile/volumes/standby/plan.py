@@ -56,12 +56,22 @@ class StandbyState:
 
     @property
     def displaced(self) -> dict[str, str]:
-        """The recorded volumes that are placed on neither of the record's hosts, each with the host that it is placed on.
+        """The recorded volumes whose data is on another host than the active one, each with that host.
 
         A restore with Nexus Ops 0.6 causes this, because that release ignores the record. The image's data is then stale.
         """
         hosts = {name: self.placements[name].host for name in self.record.volumes if name in self.placements}
-        return {name: host for name, host in hosts.items() if host and host not in self.record.hosts}
+        return {name: host for name, host in hosts.items() if host and self._may_have_restored_data(name, host)}
+
+    def _may_have_restored_data(self, volume: str, host: str) -> bool:
+        if host == self.record.standby and host in self.images:
+            return self.storage(volume, host) in (Storage.PLAIN, Storage.OTHER)
+        return host != self.record.active
+
+    @property
+    def undisplaced(self) -> tuple[str, ...]:
+        """The recorded volumes that are not `displaced`."""
+        return tuple(name for name in self.record.volumes if name not in self.displaced)
 
     @property
     def newer_record(self) -> StandbyRecord | None:
@@ -168,7 +178,7 @@ def plan_standby(state: StandbyState, wanted: Collection[str], unwanted: Collect
     # After an interrupted command, a volume can be in the image without being in the record.
     in_image = (name for name in unwanted if state.storage(name, record.active) is Storage.IMAGE)
     exported = tuple(sorted({*in_image, *(name for name in record.volumes if name in unwanted)}))
-    if record.volumes and record.active not in state.images.keys() & state.workload.hosts.keys():
+    if state.undisplaced and record.active not in state.images.keys() & state.workload.hosts.keys():
         if exported or not set(wanted) <= set(record.volumes):
             problem = f"{record.active}, the host of {', '.join(record.volumes)}, is unavailable"
             raise RefusedError(Refusal.HOST_UNREACHABLE, f"cannot change the standby volumes: {problem}", "inv status")
