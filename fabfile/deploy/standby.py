@@ -101,12 +101,10 @@ def _fetch_state(
 ) -> StandbyState:
     workers = (fleet[name] for name in sorted(workload.workers_for()) if name in plan.observed.facts)
     images = fetch_images(workers, app, sorted({*record.volumes, *wanted}))
-    for name in images.keys() & (plan.hosts.host_plans if plan.hosts else ()):
-        image = images[name]
-        if name == record.active and Requirement.AGENTS in image.lacks and image.exists and not image.state:
-            del images[name]  # the host was rolled back, and mounts its image again once the cluster flow has upgraded it
-        else:
-            images[name] = replace(image, lacks=image.lacks - {Requirement.AGENTS})  # the cluster flow installs them first
+    deployed = plan.hosts.host_plans if plan.hosts else ()
+    upgraded = {name: image for name, image in images.items() if name in deployed and Requirement.AGENTS in image.lacks}
+    for name, image in upgraded.items():
+        images[name] = replace(image, lacks=image.lacks - {Requirement.AGENTS})  # the cluster flow installs them first
     values = plan.observed.values
     placements = (parse_placement(key, value, 0) for key, value in values.items() if key.startswith(keys.VOLUMES))
     servers = fleet.select(running_managers(fleet.cluster, plan.observed.facts))
@@ -118,6 +116,7 @@ def _fetch_state(
         workload=workload,
         placements={placement.name: placement for placement in placements},
         awaiting_data=_find_marked(servers, joining) if plan.observed.published else frozenset(),
+        awaiting_upgrade=frozenset(name for name, image in upgraded.items() if image.exists and not image.state),
     )
 
 

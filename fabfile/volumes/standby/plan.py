@@ -33,6 +33,8 @@ class StandbyState:
         images: The state of the image on each reachable worker, by host name.
         workload: The cluster's workload as it will be after the command.
         awaiting_data: The volumes that once had data on a worker, or that have backups. They must not start empty.
+        awaiting_upgrade: The hosts that were rolled back to Nexus Ops 0.6, and will mount their image once the command has
+            upgraded them.
     """
 
     app: str
@@ -41,6 +43,7 @@ class StandbyState:
     workload: Workload
     placements: Mapping[str, Placement] = field(default_factory=dict)
     awaiting_data: frozenset[str] = frozenset()
+    awaiting_upgrade: frozenset[str] = frozenset()
 
     def specs(self, volumes: Collection[str]) -> list[ServiceSpec]:
         """Return the services that use any of the volumes."""
@@ -178,13 +181,17 @@ def plan_standby(state: StandbyState, wanted: Collection[str], unwanted: Collect
     # After an interrupted command, a volume can be in the image without being in the record.
     in_image = (name for name in unwanted if state.storage(name, record.active) is Storage.IMAGE)
     exported = tuple(sorted({*in_image, *(name for name in record.volumes if name in unwanted)}))
+    unchanged = StandbyPlan(
+        app=state.app, before=record, active=record.active, standby=record.standby, addresses=record.addresses
+    )
     if state.undisplaced and record.active not in state.images.keys() & state.workload.hosts.keys():
         if exported or not set(wanted) <= set(record.volumes):
             problem = f"{record.active}, the host of {', '.join(record.volumes)}, is unavailable"
             raise RefusedError(Refusal.HOST_UNREACHABLE, f"cannot change the standby volumes: {problem}", "inv status")
-        return StandbyPlan(
-            app=state.app, before=record, active=record.active, standby=record.standby, addresses=record.addresses
-        )
+        return unchanged
+    if rolled_back := ", ".join(sorted(state.awaiting_upgrade.intersection(record.hosts))):
+        warning = f"standby volumes change only after the upgrade of {rolled_back}; deploy again"
+        return replace(unchanged, warnings=(warning,))
     lost = _lost_volumes(state, exported)
     kept = [name for name in record.volumes if name not in lost]
     displaced = state.displaced

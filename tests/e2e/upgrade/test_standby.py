@@ -14,7 +14,7 @@ from fabfile.lab import compose
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.volumes import VolumePlacement
-from tests.e2e.support.lab import Lab, service_lines
+from tests.e2e.support.lab import Lab, eventually, service_lines
 from tests.e2e.support.postgres import Postgres
 from tests.e2e.support.standby import DIRECTORY, SECONDS, SERVERS, VOLUMES, Site, upload_service, uploading
 from tests.e2e.upgrade.test_from_release import PREVIOUS
@@ -123,6 +123,25 @@ def test_host_that_the_older_toolkit_rolls_back_never_starts_on_a_copy_or_an_emp
 
     site.configure()
     lab.inv_ok("deploy", "--yes", timeout=2 * SECONDS)
+    assert site.hosts_in_sync()[:2] == (active, standby)
+    assert site.missing(uploads) == set()
+
+
+def test_standby_does_not_take_over_from_a_host_that_was_rolled_back(site: Site, old: Path) -> None:
+    lab, (active, standby, third) = site.lab, site.hosts_in_sync()
+    configure_without_the_key(site)
+    lab.inv_from(old, "host.rollback", "--hosts", active, "--yes")
+    eventually(lambda: not site.standby()["can_take_over"], SECONDS, site.standby)
+    with uploading() as uploads:  # only the active host has these
+        pass
+    with Postgres(lab).powered_off(active):
+        eventually(lambda: "not in sync" in str(site.standby()), SECONDS, site.standby)
+        assert_nothing_starts(lab, standby, third)
+    lab.eventually(active, "systemctl is-active nexus-worker", SECONDS)
+
+    # services.yml still lacks the key, and that must not prevent the upgrade that brings the site back.
+    print(lab.inv_ok("deploy", "--yes", timeout=2 * SECONDS))
+    site.configure()
     assert site.hosts_in_sync()[:2] == (active, standby)
     assert site.missing(uploads) == set()
 

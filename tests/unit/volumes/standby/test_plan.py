@@ -145,6 +145,16 @@ def test_promotion_leaves_out_a_volume_that_an_older_release_restored_elsewhere(
     assert (move.kind, move.record.volumes) == (MoveKind.PROMOTE, ("uploads",))
 
 
+@pytest.mark.parametrize("host", RECORD.hosts)
+@pytest.mark.parametrize(("wanted", "unwanted"), [(["data"], []), ([], ["data"]), (["data", "new"], [])])
+def test_no_change_to_the_volumes_prevents_the_upgrade_of_a_rolled_back_host(
+    host: str, wanted: list[str], unwanted: list[str]
+) -> None:
+    images = {"w1": ACTIVE, "w2": STANDBY, "w3": EMPTY, host: replace(EMPTY, exists=True)}
+    plan = plan_standby(replace(make_state(), images=images, awaiting_upgrade=frozenset({host})), wanted, unwanted)
+    assert (plan.has_changes, len(plan.warnings)) == (False, 1)
+
+
 def test_standby_that_is_down_stays_and_one_that_has_left_is_replaced() -> None:
     state = replace(make_state(dead="w2", w1=ACTIVE, w3=EMPTY), placements={"data": Placement("data", "w1")})
     assert not plan_standby(state, ["data"]).has_changes
