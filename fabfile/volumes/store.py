@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys
 
@@ -33,6 +33,7 @@ from .model import (
     parse_volume_listing,
     volume_owners,
 )
+from .standby.hosts import RUNBOOK
 from .transfer import run_volume_script
 
 
@@ -155,12 +156,23 @@ def _applications_without_specs(published: Published, volume: str, app: str) -> 
 
 
 def record_discovered_volumes(
-    store: PlacementStore, workers: Sequence[Remote], services: Services, step: Callable[[str, str], None]
+    store: PlacementStore,
+    workers: Sequence[Remote],
+    services: Services,
+    step: Callable[[str, str], None],
+    *,
+    only_warn: bool = False,
 ) -> None:
     """Place each unplaced volume on the worker that already has its data, before the primary can choose another worker.
 
     Only workers with the labels that the services require are considered. If several have the data, the primary chooses,
     and a warning is reported through `step`.
+
+    Args:
+        only_warn: Report the refusal below as a warning, for a command that must not stop halfway.
+
+    Raises:
+        RefusedError: A volume's only trace is a link into a standby image, so its services would start without its data.
     """
     names = {name for service in services for name in named_volumes(service.spec())}
     if not names or not (unplaced := sorted(names - store.all().keys())):
@@ -168,7 +180,7 @@ def record_discovered_volumes(
     existing = _find_existing_volumes(workers, unplaced)
     for name in unplaced:
         users = [service for service in services if name in named_volumes(service.spec())]
-        with_data = [remote.host for remote in workers if name in existing[remote.host.name]]
+        with_data = [remote.host for remote in workers if name in existing[remote.host.name].directories]
         eligible = [host.name for host in with_data if all(service.can_run_on(host) for service in users)]
         if len(eligible) == 1:
             store.write(Placement(name, eligible[0]), eligible[0], None)
@@ -176,17 +188,31 @@ def record_discovered_volumes(
         elif with_data:
             hosts = ", ".join(host.name for host in with_data)
             step("volumes", f"warning: {name} has data on {hosts} but no placement yet; check it with inv volume.list")
+        elif linked := sorted(host for host, found in existing.items() if name in found.dangling_links):
+            problem = f"{linked[0]} has not mounted the image that may have its data"
+            if not only_warn:
+                raise RefusedError(Refusal.VOLUME_DATA_MISSING, f"cannot create {name}: {problem}", RUNBOOK)
+            step("volumes", f"warning: {name} has no placement, and {problem}; {RUNBOOK}")
 
 
-def _find_existing_volumes(workers: Sequence[Remote], names: Sequence[str]) -> Mapping[str, set[str]]:
-    """Return which of these volumes have a directory on each worker. Raises MultipleErrors if a worker fails."""
+@dataclass(frozen=True, slots=True)
+class _FoundVolumes:
+    """The volumes that have a directory on a worker, and those that have only a link into a standby image."""
+
+    directories: frozenset[str]
+    dangling_links: frozenset[str]
+
+
+def _find_existing_volumes(workers: Sequence[Remote], names: Sequence[str]) -> Mapping[str, _FoundVolumes]:
+    """Return which of these volumes each worker has. Raises MultipleErrors if a worker fails."""
     existing, errors = for_each_host(workers, lambda remote: _existing_volumes(remote, names))
     if errors:
         raise MultipleErrors(errors)
     return existing
 
 
-def _existing_volumes(remote: Remote, names: Sequence[str]) -> set[str]:
+def _existing_volumes(remote: Remote, names: Sequence[str]) -> _FoundVolumes:
     lines = run_volume_script(remote, "list", *names, repeat=True)
     with parsing_host_data(remote.host.name, "the volume list"):
-        return {directory.name for directory in parse_volume_listing(remote.host.name, lines)[1]}
+        directories = frozenset(directory.name for directory in parse_volume_listing(remote.host.name, lines)[1])
+    return _FoundVolumes(directories, frozenset(name for name in names if f"dangling {name}" in lines))

@@ -3,7 +3,8 @@
 #
 # usage: volume.sh ROOT list [NAME...]   print `free BYTES`, then `volume BYTES MTIME mount|image|- NAME` for each
 #                                        volume, with MTIME in Unix time; an extra field has a mount point's free bytes, or
-#                                        the application whose standby image has the volume
+#                                        the application whose standby image has the volume; print `dangling NAME` for a
+#                                        link into an image that is not mounted, or that is a standby's
 #        volume.sh ROOT layout NAME      print `symlink TARGET`, `image`, `disk`, `disk-missing`, `reserved PATH`, `mount PATH`,
 #                                        `linked PATH` or `overlap PATH` lines
 #        volume.sh ROOT users NAME       print possible writers: `assignments JSON`, `unit NAME STATE`, `process PID NAME`
@@ -174,6 +175,7 @@ list() {
   free_space .
   [ $# -gt 0 ] || set -- *
   for entry in "$@"; do
+    if [ -L "$entry" ] && [ ! -d "$entry" ] && [ -n "$(image_of "$entry")" ]; then printf 'dangling %s\n' "$entry"; fi
     if [ ! -d "$entry" ] || is_disk_missing "$entry"; then continue; fi
     if is_disk "$entry"; then
       measure "$entry/" "mount $entry $(free_space "$entry" | cut -d ' ' -f 2)"

@@ -70,7 +70,8 @@ def guard_recovered_volumes(servers: Sequence[Remote], workers: Sequence[Remote]
     """
     policies, store = read_backup_policies(servers), PlacementStore(servers)
     volumes = list(policies.volumes) if policies else []
-    record_discovered_volumes(store, workers, read_deployed_services(servers), lambda host, text: notice(f"{host}: {text}"))
+    services = read_deployed_services(servers)
+    record_discovered_volumes(store, workers, services, lambda host, text: notice(f"{host}: {text}"), only_warn=True)
     placed_on = {name: [placement.host] for name, placement in store.all().items() if placement.host}
     all_workers = [host.name for host in servers[0].cluster.hosts_with_role("worker")]
     for volume in sorted(volumes):

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from fabfile.common.errors import RefusedError
 from fabfile.config.services.parser import parse_services
 from fabfile.volumes.store import record_discovered_volumes
 from nexus_agents.protocol import keys
@@ -33,3 +34,17 @@ def test_only_single_copy_on_eligible_worker_is_recorded(tmp_path: Path) -> None
         )
         assert {name: placement.host for name, placement in store.all().items()} == {"known": "w1", "left": "w2"}
         assert [text.split()[1] for text in hosts.messages if text.startswith("warning")] == ["barred", "twice"]
+
+
+def test_volume_in_an_unmounted_standby_image_is_not_created_empty(tmp_path: Path) -> None:
+    with volume_hosts(tmp_path) as hosts:
+        link = hosts.volume_dir("w2", "left")
+        link.parent.mkdir(parents=True, exist_ok=True)
+        link.symlink_to(".standby/default/mnt/live/left")
+        store, workers = hosts.context().placements, [hosts.fleet["w1"], hosts.fleet["w2"]]
+        services = parse_services(SERVICES, tmp_path / "services.yml")
+        with pytest.raises(RefusedError, match="cannot create left: w2 has not mounted the image"):
+            record_discovered_volumes(store, workers, services, lambda *_: None)
+        hosts.volume_dir("w1", "left").mkdir(parents=True)
+        record_discovered_volumes(store, workers, services, lambda *_: None)
+        assert store.all()["left"].host == "w1"
