@@ -126,19 +126,20 @@ def _find_marked(servers: Sequence[Remote], volumes: Collection[str]) -> frozens
     return frozenset(name for name in volumes for key in stored if key == keys.volume_marker_key(keys.host_of(key), name))
 
 
-def check_rollback_keeps_standbys(fleet: Fleet, plan: ClusterPlan, releases: Mapping[str, tuple[int, int]]) -> None:
+def check_rollback_keeps_standbys(fleet: Fleet, plan: ClusterPlan, releases: Mapping[str, tuple[int, int] | None]) -> None:
     """Refuse a host rollback to agents that do not support standby volumes, if such volumes depend on the host.
 
     Standby volumes depend on their active and standby hosts, where their services would stop, and on the managers, which
     decide on a failover. Only the records on reachable hosts are checked.
 
     Args:
-        releases: The major and minor version of the agents that the rollback would install, by host name.
+        releases: The major and minor version of the agents that the rollback would install, by host name. None if those
+            agents did not report it.
 
     Raises:
         RefusedError: The rollback would remove standby support from such a host.
     """
-    losing = {name for name, release in releases.items() if release < _FIRST_RELEASE}
+    losing = {name for name, release in releases.items() if release is None or release < _FIRST_RELEASE}
     if not losing:
         return
     managers = {host.name for host in plan.cluster.hosts_with_role("manager")}
