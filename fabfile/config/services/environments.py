@@ -270,8 +270,9 @@ def isolate(
 def _without_standbys(service: Service, services: Sequence[Service]) -> Service:
     """Return the service without standbys. A backup that then has to stop it runs at most once a day."""
     backups = dict(service.volume_backups)
-    for volume in service.standby_volumes:
-        if (backup := backups.get(volume)) and not (backup.live or find_dump_service(services, volume)):
+    with_standby = {volume for each in services for volume in each.standby_volumes}  # another service may set the key
+    for volume, backup in service.volume_backups.items():
+        if volume in with_standby and backup and not (backup.live or find_dump_service(services, volume)):
             backups[volume] = replace(backup, every=max(backup.every, _STOPPING_BACKUP_INTERVAL))
     return replace(service, standby_volumes=(), volume_backups=backups)
 
