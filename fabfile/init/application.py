@@ -94,7 +94,7 @@ def describe_application(
         is_backup_local: Whether all backups go to a size-limited repository on the cluster's only server.
         capacity: The available workers, each with the memory that this application can use.
         has_standbys: Whether enough servers support standby volumes.
-        plain_volumes: The application's volumes that the cluster already has without a standby.
+        plain_volumes: The application's volumes that the workers already have without a standby.
 
     Raises:
         InputError: The application's files are invalid or cannot be converted, or it needs a Dockerfile.

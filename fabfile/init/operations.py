@@ -19,6 +19,7 @@ from ..common.errors import HostError, InputError, MultipleErrors, NexusError, R
 from ..common.paths import display_path, home_directory
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster, Host
+from ..config.model.service import VOLUMES_DIRECTORY
 from ..console.output import prompt_with_default
 from ..deploy.plan.checks import check_host_requirements, require_reachable
 from ..facts.identity import read_identities, resolve_cluster_id
@@ -90,6 +91,7 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
             is_backup_local=is_local,
             capacity=capacity,
             has_standbys=_supports_standbys(cluster, hosts),
+            plain_volumes=_list_stored_volumes(cluster, hosts),
         )
         backups = inventory.render_repositories(proposed, facts) if application.has_backups else ""
         files[HOSTS_FILE], cluster = _render(request, proposed, env, backups)
@@ -103,16 +105,16 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
         workload = _fetch_workload(cluster, facts)
         capacity = inventory.worker_capacity(cluster.hosts, facts, workload, "" if is_new else DEFAULT_APP)
         with_standby = {name for record in workload.standbys.values() for name in record.volumes}
-        workers = len(cluster.hosts_with_role("worker"))
+        workers = cluster.hosts_with_role("worker")
         can_back_up = bool(cluster.backups)
         is_local = can_back_up and len(cluster.hosts) == 1 and all(entry.max_size for entry in cluster.backups.values())
         application = describe(
-            workers=workers,
+            workers=len(workers),
             can_back_up=can_back_up,
             is_backup_local=is_local,
             capacity=capacity,
-            has_standbys=_supports_standbys(cluster, cluster.hosts_with_role("worker")),
-            plain_volumes=() if is_new else workload.volume_hosts.keys() - with_standby,
+            has_standbys=_supports_standbys(cluster, workers),
+            plain_volumes=() if is_new else {*workload.volume_hosts, *_list_stored_volumes(cluster, workers)} - with_standby,
         )
     if application.has_backups and len(cluster.hosts) == 1 and not cluster.has_bucket:
         application.notes.append(f"{inventory.LOCAL_BACKUP_LIMIT}; add a bucket: docs/guides/back-up-volumes.md")
@@ -227,6 +229,15 @@ def _supports_standbys(cluster: Cluster, workers: Sequence[Host]) -> bool:
         images = fetch_images(fleet, DEFAULT_APP, ()).values()
     lacking = {Requirement.BTRFS, Requirement.LOOP}  # a deploy installs the other requirements
     return sum(lacking.isdisjoint(image.lacks) and image.usable >= MIN_IMAGE_SIZE for image in images) >= MIN_SERVERS
+
+
+def _list_stored_volumes(cluster: Cluster, workers: Sequence[Host]) -> set[str]:
+    """Return the volumes on the reachable workers' disks, which include those that a destroyed cluster has left behind."""
+    if len(workers) < MIN_SERVERS:  # no volume gets a standby
+        return set()
+    with Fleet(cluster, workers) as fleet:
+        listings, _ = for_each_host(fleet, lambda remote: remote.run(["ls", VOLUMES_DIRECTORY], repeat=True))
+    return {name for listing in listings.values() for name in listing.stdout.decode("utf-8", "replace").split()}
 
 
 def _fetch_workload(cluster: Cluster, facts: Mapping[str, Facts]) -> Workload:

@@ -24,7 +24,7 @@ def add_standbys(repository: Repository, project: ProjectDraft, app: Application
     """Set `standby` on every new volume for which it is valid, and note what a failover can lose.
 
     Args:
-        existing: The volumes that the cluster already has without a standby. They get none, because the settings that come
+        existing: The volumes that the workers already have without a standby. They get none, because the settings that come
             with one would make Redis and RabbitMQ ignore their data.
     """
     services = repository.parse(project)

@@ -6,6 +6,8 @@ import json
 import urllib.request
 from pathlib import Path
 
+import yaml
+
 from fabfile.lab import compose
 from tests.e2e.support.lab import Lab, eventually
 from tests.e2e.support.new_user import new_user
@@ -41,6 +43,22 @@ def get(host: str, query: str = "") -> str:
             return str(response.read().decode())
     except OSError as error:
         return str(error)
+
+
+def test_redis_whose_data_a_destroyed_cluster_has_left_keeps_its_settings(fresh_lab: Lab, tmp_path: Path) -> None:
+    queues = ", ".join(f"{name}: {{image: 'redis:7', volumes: ['{name}:/data']}}" for name in ("old", "new"))
+    compose_file = f"services: {{web: {{build: ., ports: ['80:3000']}}, {queues}}}"
+    fresh_lab.run("m2", "mkdir -p /var/lib/nexus-volumes/old")
+    try:
+        with new_user(fresh_lab, tmp_path, tuple(ADDRESSES)) as user:
+            user.run("git init -q shop && cd shop")
+            for name, text in (FILES | {"compose.yml": compose_file}).items():
+                (user.directory / name).write_text(text)
+            user.run(f"nexus init {' '.join(f'root@{address}' for address in ADDRESSES.values())}")
+            services = yaml.safe_load((user.directory / "services.yml").read_text())["services"]
+    finally:
+        fresh_lab.run("m2", "rm -r /var/lib/nexus-volumes")
+    assert (services["old"].get("args"), services["new"].get("args")) == (None, ["--appendonly", "yes"])
 
 
 def test_upload_survives_the_loss_of_its_host(fresh_lab: Lab, tmp_path: Path) -> None:
