@@ -21,6 +21,10 @@ from tests.e2e.upgrade.test_from_release import PREVIOUS
 from tests.support.toolkit_releases import checked_out
 
 _SEVERAL_STARTS = 20  # seconds in which a worker tries to start an instance more than once
+_EDITOR = {
+    "command": ["sh", "-c", "touch /srv/started; exec sleep infinity"],
+    "volumes": [{"source": "notes", "target": "/srv", "standby": True, "backup": {"every": "1d", "keep": "7d"}}],
+}
 
 
 @pytest.fixture(scope="module")
@@ -147,9 +151,7 @@ def test_standby_does_not_take_over_from_a_host_that_was_rolled_back(site: Site,
 
 
 def test_volume_that_the_older_toolkit_restores_on_a_third_host_keeps_its_newer_data(site: Site, old: Path) -> None:
-    volume = {"source": "notes", "target": "/srv", "standby": True, "backup": {"every": "1d", "keep": "7d"}}
-    editor = {"command": ["sh", "-c", "touch /srv/started; exec sleep infinity"], "volumes": [volume]}
-    site.configure(editor=editor)
+    site.configure(editor=_EDITOR)
     site.lab.inv_ok("deploy", "--yes", timeout=SECONDS)
     lab, (active, _, third) = site.lab, site.hosts_in_sync()
     lab.inv_ok("volume.backup", "notes")
@@ -157,7 +159,7 @@ def test_volume_that_the_older_toolkit_restores_on_a_third_host_keeps_its_newer_
     print(lab.inv_from(old, "volume.restore", "notes", "--host", third, "--yes"))
     lab.run(third, f"echo newer >{DIRECTORY}/notes/note")
 
-    site.configure(editor=editor)
+    site.configure(editor=_EDITOR)
     assert f"was restored on {third}" in lab.inv("volume.move", "notes", active, "--yes").stderr
     print(lab.inv_ok("deploy", "--yes", timeout=SECONDS))
     assert f"volume.move notes {active}" in lab.inv("deploy", "--yes").stderr
@@ -165,3 +167,23 @@ def test_volume_that_the_older_toolkit_restores_on_a_third_host_keeps_its_newer_
     print(lab.inv_ok("deploy", "--yes", timeout=SECONDS))
     assert (site.hosts_in_sync()[0], "notes" in site.standby()["volumes"]) == (active, True)
     assert lab.run(active, f"cat {DIRECTORY}/notes/note") == "newer\n"
+
+
+def test_promotion_keeps_a_volume_that_the_older_toolkit_restored_on_the_standby(site: Site, old: Path) -> None:
+    lab, (active, standby, _) = site.lab, site.hosts_in_sync()
+    configure_without_the_key(site)
+    lab.run(standby, f"rm {DIRECTORY}/notes")  # that toolkit refuses the link, and its hint is to remove it
+    print(lab.inv_from(old, "volume.restore", "notes", "--host", standby, "--yes"))
+    lab.run(standby, f"echo newest >{DIRECTORY}/notes/note")
+
+    site.configure(editor=_EDITOR)
+    assert f"was restored on {standby}" in lab.inv("volume.move", "notes", active, "--yes").stderr
+    with Postgres(lab).powered_off(active):
+        eventually(lambda: "does not take over" in str(site.standby()), SECONDS, site.standby)
+        print(lab.inv_ok("volume.move", VOLUMES[0], standby, "--yes", "--accept-risk", "stale-copy:default"))
+        with uploading() as uploads:
+            pass
+    site.hosts_in_sync()
+    print(lab.inv_ok("deploy", "--yes", timeout=SECONDS))
+    assert (site.hosts_in_sync()[0], "notes" in site.standby()["volumes"]) == (standby, True)
+    assert (lab.run(standby, f"cat {DIRECTORY}/notes/note"), site.missing(uploads)) == ("newest\n", set())
