@@ -177,7 +177,8 @@ def publish_stopped(
 ) -> ApplicationPlan:
     """Apply the plan of an application whose services are stopped, and return it with its final digests."""
     with application_lock(_servers(fleet, plan), plan.after.name, command, print_message) as lock:
-        return _deliver_and_publish(fleet, deploy, replace(plan, handover=Handover()), None, lock, progress)
+        stopped = replace(plan, handover=Handover())
+        return _deliver_and_publish(fleet, deploy, stopped, None, lock, progress, is_recovery=True)
 
 
 def _deliver_and_publish(
@@ -187,12 +188,14 @@ def _deliver_and_publish(
     hosts: DesiredHosts | None,
     lock: ApplicationLock,
     progress: ConsoleProgress,
+    *,
+    is_recovery: bool = False,
 ) -> ApplicationPlan:
     store_passwords(fleet.cluster, plan.databases.passwords)
     _require_current(fleet, deploy, plan, lock)
     with progress.running():
         delivered = _deliver(fleet, _servers(fleet, plan), deploy, plan, progress)
-        _publish(fleet, deploy, delivered, hosts, lock, progress)
+        _publish(fleet, deploy, delivered, hosts, lock, progress, is_recovery=is_recovery)
     return delivered
 
 
@@ -241,6 +244,8 @@ def _publish(
     hosts: DesiredHosts | None,
     lock: ApplicationLock,
     progress: ConsoleProgress,
+    *,
+    is_recovery: bool,
 ) -> None:
     """Make sure that no service starts without its files or data, and publish the application or its interim state."""
     servers = _servers(fleet, plan)
@@ -255,7 +260,8 @@ def _publish(
     workers = fleet.select(host for host in fleet.cluster.hosts_with_role("worker") if host.name in plan.facts)
     refuse_unplanned_risks(servers, deploy, state.values)
     require_no_orphaned_workers(state.values, workers)
-    record_discovered_volumes(PlacementStore(servers), workers, plan.services, progress.notice)
+    # A recovery goes on to restore the volumes, and the operator has confirmed those that start empty.
+    record_discovered_volumes(PlacementStore(servers), workers, plan.services, progress.notice, only_warn=is_recovery)
     if plan.after.policies:
         guard_existing_backups(servers, plan.after.policies, plan.secrets, partial(progress.notice, "backups"))
     if plan.standby:

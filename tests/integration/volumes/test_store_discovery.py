@@ -45,6 +45,8 @@ def test_volume_in_an_unmounted_standby_image_is_not_created_empty(tmp_path: Pat
         services = parse_services(SERVICES, tmp_path / "services.yml")
         with pytest.raises(RefusedError, match="cannot create left: w2 has not mounted the image"):
             record_discovered_volumes(store, workers, services, lambda *_: None)
+        record_discovered_volumes(store, workers, services, lambda _, text: hosts.messages.append(text), only_warn=True)
+        assert any(text.startswith("warning: left has no placement") for text in hosts.messages)
         hosts.volume_dir("w1", "left").mkdir(parents=True)
         record_discovered_volumes(store, workers, services, lambda *_: None)
         assert store.all()["left"].host == "w1"
