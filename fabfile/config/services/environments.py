@@ -12,7 +12,7 @@ A key in an override is used as written, but `isolate` treats a YAML alias of th
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence, Set
+from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 from fnmatch import fnmatchcase
 from functools import reduce
@@ -252,6 +252,9 @@ def isolate(
         InputError: A service inherits a setting that leads to the original's data or credentials.
     """
     errors, isolated = [], []
+    # One service can give a volume its standby, and another its backup.
+    kept = {name for each in services if "volumes" in (overrides.get(each.name) or {}) for name in each.standby_volumes}
+    dropped = {name for each in services for name in each.standby_volumes} - kept
     for service in services:
         override = overrides.get(service.name) or {}
         for path, problem, example in _find_shared_resources(service, tree, contents):
@@ -261,18 +264,17 @@ def isolate(
         # A service that joins the shared network also joins the private one, where the environment's other services are.
         networks = {name.removeprefix(SHARED_NETWORK_PREFIX) for name in service.networks}
         networks.update(service.networks if override.get("networks") else ())
-        inherited = service if "volumes" in override else _without_standbys(service, services)
+        inherited = service if "volumes" in override else _without_standbys(service, services, dropped)
         isolated.append(replace(inherited, networks=tuple(sorted(networks))))
     schema.raise_if_errors(errors, source, _HINT)
     return isolated
 
 
-def _without_standbys(service: Service, services: Sequence[Service]) -> Service:
-    """Return the service without standbys. A backup that then has to stop it runs at most once a day."""
+def _without_standbys(service: Service, services: Sequence[Service], dropped: Collection[str]) -> Service:
+    """Return the service without standbys. A backup of a `dropped` volume that has to stop it runs at most once a day."""
     backups = dict(service.volume_backups)
-    with_standby = {volume for each in services for volume in each.standby_volumes}  # another service may set the key
     for volume, backup in service.volume_backups.items():
-        if volume in with_standby and backup and not (backup.live or find_dump_service(services, volume)):
+        if volume in dropped and backup and not (backup.live or find_dump_service(services, volume)):
             backups[volume] = replace(backup, every=max(backup.every, _STOPPING_BACKUP_INTERVAL))
     return replace(service, standby_volumes=(), volume_backups=backups)
 

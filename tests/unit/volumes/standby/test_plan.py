@@ -75,10 +75,11 @@ def test_frequent_backup_stops_no_service_unnoticed_once_the_standby_is_gone() -
     assert "stops its services every 10m" in warning
 
 
-def test_environment_slows_a_backup_that_another_service_of_the_volume_declares() -> None:
+@pytest.mark.parametrize(("overrides", "every"), [("{}", 86400), (f"{{web: {{volumes: [{DATA}]}}}}", 600)])
+def test_environment_slows_another_services_backup_only_if_the_standby_is_gone(overrides: str, every: int) -> None:
     other = "  jobs: {image: web, volumes: [{source: data, target: /data, backup: {every: 10m, keep: 14d}}]}\n"
-    staging = parse(f"image: web, volumes: [{DATA}]", f"{other}environments:\n  staging: {{}}\n", "staging")
-    assert [policy.every for policy in backup_policies(CLUSTER, staging).values()] == [86400]
+    staging = parse(f"image: web, volumes: [{DATA}]", f"{other}environments:\n  staging: {overrides}\n", "staging")
+    assert [policy.every for policy in backup_policies(CLUSTER, staging).values()] == [every]
 
 
 def test_existing_volume_stays_and_gets_a_suitable_standby() -> None:
