@@ -29,6 +29,9 @@ def add_standbys(repository: Repository, project: ProjectDraft, app: Application
     """
     services = repository.parse(project)
     drafts = {draft.name: draft for draft in project.services}
+    for service in services:
+        if stored := [name for name in service.pinned_volumes if name in existing]:
+            _ask_for_earlier_settings(service, drafts[service.name], stored[0], app)
     if not (volumes := _eligible_volumes(services, existing)):
         return
     for service in services:
@@ -59,9 +62,22 @@ def _cannot_move(service: Service) -> bool:
     return bool(service.postgres or service.replicas.all or service.labels or writes_to_host_path)
 
 
+def _is_redis(service: Service, draft: ServiceDraft) -> bool:
+    return ("redis" in draft.image_name and not is_console(draft)) or database_of_image(service.image or "") is REDIS
+
+
+def _ask_for_earlier_settings(service: Service, draft: ServiceDraft, volume: str, app: Application) -> None:
+    """Add a step if the service finds its existing data only with a setting that an earlier `init` may have added."""
+    start = f"{volume} already has data. If {service.name} wrote it"
+    if _is_redis(service, draft) and not service.command:
+        app.steps.append(f'{start} with the append-only file, set this again: args: [--appendonly, "yes"]')
+    if draft.image_name in _NAMED_BY_HOSTNAME and "hostname" not in draft.keys:
+        app.steps.append(f"{start} with a `hostname`, set the same one again, or {service.name} starts without its queues")
+
+
 def _persist_at_once(service: Service, draft: ServiceDraft, app: Application) -> None:
     """Add the settings that Redis and RabbitMQ need to resume from the standby's copy of their data."""
-    if ("redis" in draft.image_name and not is_console(draft)) or database_of_image(service.image or "") is REDIS:
+    if _is_redis(service, draft):
         _make_redis_append(service, draft, app)
     if draft.image_name in _NAMED_BY_HOSTNAME and "hostname" not in draft.keys:
         draft.keys["hostname"] = service.name.replace("_", "-")

@@ -50,6 +50,13 @@ def test_redis_with_its_own_settings_keeps_them(tmp_path: Path) -> None:
     assert services["queue"]["args"] == ["--save", "1 1"]
 
 
+def test_existing_data_gets_a_step_for_the_settings_that_it_may_need(tmp_path: Path) -> None:
+    others = "queue: {image: 'redis:7', volumes: ['jobs:/data']}, mq: {image: rabbitmq, volumes: ['mq:/var/lib/rabbitmq']}"
+    app, services = propose(tmp_path, f"{WEB}, {others}", plain_volumes={"jobs", "mq"})
+    assert ("args" in services["queue"], "hostname" in services["mq"]) == (False, False)
+    assert [step.split()[0] for step in app.steps if "already has data" in step] == ["jobs", "mq"]
+
+
 def test_fewer_servers_get_no_standby(tmp_path: Path) -> None:
     assert "standby" not in propose(tmp_path, WEB, has_standbys=False)[0].files["services.yml"]
 
