@@ -97,13 +97,14 @@ def check_no_earlier_cluster(state: RepositoryContents, *, has_run_before: bool)
             f"{format_second(newest.snapshot.at)}: no service was started",
             f"inv snapshot.restore latest (see {_RUNBOOK}); {_START_OVER}",
         )
-    for name, error in state.errors.items():
-        if isinstance(error, HostRunError) and error.failure.reason is FailureReason.WRONG_KEY:
-            raise RefusedError(
-                Refusal.OTHER_CLUSTER,
-                f"{name} has the backups of a cluster with other secrets: no service was started",
-                f"to recover that cluster, see {_RUNBOOK}; otherwise give {name} another prefix or path",
-            )
+    reasons = {name: error.failure.reason for name, error in state.errors.items() if isinstance(error, HostRunError)}
+    if foreign := " and ".join(name for name, reason in reasons.items() if reason is FailureReason.WRONG_KEY):
+        raise RefusedError(
+            Refusal.OTHER_CLUSTER,
+            f"the backups in {foreign} belong to a cluster with other secrets: no service was started",
+            f"to recover that cluster, see {_RUNBOOK}; to start again, as after inv destroy, "
+            f"give {foreign} another prefix or path in hosts.yml",
+        )
     if state.errors and has_run_before:
         raise RefusedError(
             Refusal.BACKUPS_EXIST,

@@ -9,6 +9,7 @@ import pytest
 from fabfile.backups.host_runs import HostRunError
 from fabfile.backups.model import Backup
 from fabfile.backups.repositories import RepositoryContents
+from fabfile.common.errors import RefusedError
 from fabfile.common.refusals import Refusal
 from fabfile.consul_client.kv import KvStore
 from fabfile.deploy.rollout.existing_backups import (
@@ -42,6 +43,12 @@ def test_only_empty_repositories_allow_a_start(has_run_before: bool) -> None:
         )
     with refused(Refusal.OTHER_CLUSTER):
         check_no_earlier_cluster(failing(FailureReason.WRONG_KEY), has_run_before=has_run_before)
+
+
+def test_refusal_names_every_repository_of_another_cluster() -> None:
+    errors = {name: HostRunError("m1", Failure(reason=FailureReason.WRONG_KEY)) for name in ("copy1", "copy2")}
+    with pytest.raises(RefusedError, match="copy1 and copy2"):
+        check_no_earlier_cluster(RepositoryContents(errors=dict(errors)), has_run_before=False)
 
 
 def test_unreachable_repository_stops_only_a_cluster_that_has_run_before() -> None:
