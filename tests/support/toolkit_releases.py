@@ -17,6 +17,7 @@ RELEASE_COMMITS = {
     "0.4.0": "e93f862cd21655ca94b0f6a69114f69ea9ba9682",
     "0.5.0": "263de9cbbc29344f8577bb44d33c87d4ec0e10d9",
     "0.6.0": "7c19b5e1f4a3280494c570e39c3670b3fdbc7587",
+    "0.7.0": "b1f9adc91928c3f14de8280d9219ea82341bf48d",
 }
 # Development versions from before the first release, whose clusters are refused but whose backups still restore.
 BEFORE_FORMATS = "39f0c0e9d4592fdb7545cefbbc4d89481f8742c5"
