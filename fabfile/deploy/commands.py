@@ -27,6 +27,7 @@ from ..ssh.queries import measure_clock_offset
 from ..state.cache import read_cached_state
 from ..state.inventory import find_undeployed_edits
 from ..volumes.risk_review import accept_risks, describe_accepted
+from ..workspace.vault.storage import enable_cache
 from . import plan_file
 from .agent_versions import too_old
 from .data_risks import host_rollback_risks
@@ -206,6 +207,8 @@ def deploy(
         if progress:
             progress.end(int(exit_request.code or 0))
         raise
+    if saved_plan.hosts if saved_plan else hosts:  # even without changes: this machine is meant to deploy the hosts
+        enable_cache(cluster.state)
     if progress:
         progress.end(0)
 
@@ -261,6 +264,7 @@ def rollback(
             print_message("nothing to roll back")
             return
         confirm(f"Restore the previous generation on {', '.join(deploy_plan.host_plans)}{describe_accepted(risks)}?", yes)
+        enable_cache(cluster.state)
         with progress.running():
             roll_out(fleet, deploy_plan, f"host.rollback --hosts {hosts}", progress)
     print_message(

@@ -32,7 +32,7 @@ from ..state.inventory import check_hosts_listed
 from ..state.operations import push_inventory
 from ..volumes.risk_review import accept_risks, describe_accepted, may_not_occur, show_risks
 from ..volumes.risks import parse_data_state
-from ..workspace.state import REPLICATED_FILE
+from ..workspace.state import PULLED_FILE, REPLICATED_FILE
 from ..workspace.vault.service_secrets import require_secrets
 from ..workspace.vault.store import Vault
 from .agent_versions import refuse_outdated, require_supported_cluster
@@ -137,7 +137,8 @@ def _require_secrets(fleet: Fleet, services: Services) -> None:
         state, known_hosts = fleet.cluster.state, fleet.cluster.ssh.known_hosts
         if fleet.cluster.is_lab and known_hosts and not known_hosts.exists():  # lab.up writes it, and the demo's secret
             raise InputError(error.problems, "start the lab first: inv lab.up") from error
-        may_be_renamed = read_cached_state(state) is None and any(state.parent.glob(f"*/{REPLICATED_FILE}"))
+        has_pulled = any(any(state.parent.glob(f"*/{name}")) for name in (REPLICATED_FILE, PULLED_FILE))
+        may_be_renamed = has_pulled and read_cached_state(state) is None
         if may_be_renamed:  # after a change of `cluster`, every secret seems to be unset
             check_identity(fleet.cluster, fleet.probe(fleet.select(fleet.cluster.hosts_with_role("manager")))[0])
         raise

@@ -43,6 +43,7 @@ from ..workspace.editing import read_config_text
 from ..workspace.hosts_file import find_host_entry
 from ..workspace.state import StateDirectory
 from ..workspace.vault.credentials import token_names
+from ..workspace.vault.storage import enable_cache
 from . import drain as hosts_drain
 from .checks import REMOVAL_DRAIN_REASON, Removal, check_removal, describe_removal, replacement_drain_reason
 from .clean import clean_host, undo_faults
@@ -138,6 +139,7 @@ def remove_from_cluster(
     Args:
         replacement_address: The address of the machine that takes over the host's name, if any.
     """
+    enable_cache(fleet.cluster.state)  # the host may have the only current copy
     is_replaced = bool(replacement_address)
     reason = replacement_drain_reason(replacement_address) if replacement_address else REMOVAL_DRAIN_REASON
     purpose = DrainPurpose.REPLACE if is_replaced else DrainPurpose.REMOVE

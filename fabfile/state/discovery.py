@@ -90,7 +90,7 @@ def discover_cluster(entry_points: Cluster, env: Mapping[str, str], cwd: Path) -
         remote.host = next((h for h in cluster.hosts if _is_same_login(h, remote.host)), remote.host)
         remote.cluster = cluster
         share_remote(remote)
-    warnings = [*restrict_permissions(cluster.state), *pull_state(cluster)]
+    warnings = [*restrict_permissions(cluster.state), *pull_state(cluster, first)]
     current = read_cached_state(cluster.state)
     if current is None or current.cluster_id != first.state.cluster_id:
         hint = f"if the cluster was destroyed and created again, delete {cluster.state}; otherwise {_DEPLOY_HINT}"

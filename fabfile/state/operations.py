@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from itertools import chain
 from secrets import token_hex
 
 from ..common.errors import HostError, NexusError, RefusedError
@@ -23,8 +24,9 @@ from ..config.model.secrets import Secrets
 from ..facts.identity import check_incarnation, check_secrets_current, read_identities
 from ..ssh.fleet import Fleet, shared_remote
 from ..workspace.state import StateDirectory
+from ..workspace.vault.storage import enable_cache
 from ..workspace.vault.store import Vault
-from .cache import DEPLOY_FILES, HISTORY_FILES, cache_state, read_cached_state, read_local_records, read_local_secrets
+from .cache import DEPLOY_FILES, HISTORY_FILES, cache_state, has_seen_cluster, read_cached_state, read_local_records
 from .copies import Copy, CopyChangedError, CopyReader, delete_copy, write_copy
 from .inventory import as_successor, compare_inventory, describe_inventory, record_match
 from .model import NO_VERSION, STATE_FILE, ClusterState, has_same_keys, newest_version
@@ -54,14 +56,19 @@ class _Survey:
     rejected: ClusterState | None
 
 
-def _survey(cluster: Cluster, grace: float = 0.0) -> _Survey:
-    """Read copies until a majority settles the current version, and then for another `grace` seconds."""
-    cached, local = read_cached_state(cluster.state), read_local_secrets(cluster.state)
+def _survey(cluster: Cluster, grace: float = 0.0, first: Copy | None = None) -> _Survey:
+    """Read copies until a majority settles the current version, and then for another `grace` seconds.
+
+    `first` is a copy that has just been read. Its manager is not queried again.
+    """
+    cached = read_cached_state(cluster.state)
     # Secrets that have never been deployed, such as those of a plan, give way to the cluster's.
-    is_deployed = cached or (local and local.management)
+    is_deployed = cached or has_seen_cluster(cluster.state)
     own_id = cached.cluster_id if cached else read_local_records(cluster.state, "cluster.json").get("id")
     managers = cluster.hosts_with_role("manager")
-    reader = CopyReader([shared_remote(cluster, host) for host in managers], cached)
+    at_hand = [first] if first and first.remote.host in managers else []
+    remotes = [shared_remote(cluster, host) for host in managers if not (first and host == first.remote.host)]
+    reader = CopyReader(remotes, first.state if first else cached)
     copies: dict[str, Copy] = {}
 
     def add(copy: Copy) -> None:
@@ -79,7 +86,7 @@ def _survey(cluster: Cluster, grace: float = 0.0) -> _Survey:
     def rejects_cache(state: ClusterState | None) -> bool:
         return bool(state and cached and not (state.includes(cached) and state.is_same_incarnation(cached)))
 
-    for copy in reader.answers():
+    for copy in chain(at_hand, reader.answers()):
         add(copy)
         with suppress(RefusedError):  # the remaining managers may resolve a conflict, or confirm the cache
             state, count = newest(), sum(bool(c.state) for c in copies.values())
@@ -91,13 +98,18 @@ def _survey(cluster: Cluster, grace: float = 0.0) -> _Survey:
     return _Survey(copies, tuple(reader.errors), state, cached if rejects_cache(state) else None)
 
 
-def pull_state(cluster: Cluster) -> list[str]:
-    """Update the state directory from the managers, and return warnings. Unreachable managers are no error.
+def pull_state(cluster: Cluster, first: Copy | None = None) -> list[str]:
+    """Read the state from the managers, and return warnings. Unreachable managers are no error.
+
+    The secrets stay in memory, unless the state directory has a cache to update.
+
+    Args:
+        first: A copy that the caller has just read.
 
     Raises:
         RefusedError: The copies have diverged, or a newer version of Nexus Ops wrote one.
     """
-    survey, warnings = _survey(cluster), []
+    survey, warnings = _survey(cluster, first=first), []
     if survey.newest is None:
         return []
     if backup := cache_state(cluster.state, survey.newest, survey.rejected):
@@ -232,7 +244,7 @@ def _remaining_managers(state: ClusterState, cluster: Cluster) -> tuple[str, ...
 
 
 def push_state(cluster: Cluster, planned: Secrets, demoted: Collection[Host] = ()) -> None:
-    """Store the secrets of a confirmed plan on the managers. Call this before the first host changes.
+    """Store the secrets of a confirmed plan in the cache and on the managers. Call this before the first host changes.
 
     Args:
         demoted: The hosts that the plan demotes. Their copies are deleted.
@@ -249,6 +261,7 @@ def push_state(cluster: Cluster, planned: Secrets, demoted: Collection[Host] = (
             raise RefusedError(Refusal.SECRETS_OUTDATED, message, "run this command again")
         return replace(current, secrets=local, managers=_remaining_managers(current, cluster))
 
+    enable_cache(cluster.state)
     _commit(cluster, change, adds_copies=True)
     for host in demoted:
         delete_copy(shared_remote(cluster, host))
@@ -321,4 +334,5 @@ class ClusterVault(Vault):
         if read_cached_state(cluster.state) is not None:
             with suppress(_NoCopiesError):
                 return _commit(cluster, lambda current: replace(current, secrets=change(current.secrets))).secrets
+            enable_cache(cluster.state)  # no manager has a copy, so the change would be lost in memory
         return super().update(change)

@@ -5,15 +5,16 @@
 
 from __future__ import annotations
 
+import hashlib
 import time
 from contextlib import suppress
 from pathlib import Path
 
 from ..common.errors import NexusError
-from ..common.paths import file_sha256
 from ..facts.diagnostics import MaintenanceHistory
 from .state import SECRETS_FILE, StateDirectory
 from .vault.pki import read_certificate
+from .vault.storage import SecretStorage
 from .vault.store import Vault
 
 _VOLUME_KEY_PREFIX = "volume "  # followed by the volume's name
@@ -22,7 +23,11 @@ _EMPTY_HISTORY = MaintenanceHistory(exported_at=0.0)
 
 def record_export(directory: Path) -> None:
     """Record that the current secrets have been exported."""
-    _record(directory, {"exported": time.time(), "copy": file_sha256(directory / SECRETS_FILE)})
+    _record(directory, {"exported": time.time(), "copy": _secrets_checksum(directory)})
+
+
+def _secrets_checksum(directory: Path) -> str:
+    return hashlib.sha256(SecretStorage(directory).read(SECRETS_FILE) or b"").hexdigest()
 
 
 def record_recovery_key(directory: Path) -> None:
@@ -58,7 +63,7 @@ def read_maintenance_history(directory: Path) -> MaintenanceHistory:
         rotated_at["certs"] = issued_at
     return MaintenanceHistory(
         records.get("exported"),
-        "copy" in records and records["copy"] != file_sha256(directory / SECRETS_FILE),
+        "copy" in records and records["copy"] != _secrets_checksum(directory),
         rotated_at,
         {key.removeprefix(_VOLUME_KEY_PREFIX): at for key, at in records.items() if key.startswith(_VOLUME_KEY_PREFIX)},
         secrets.pending_rotations,

@@ -1,7 +1,8 @@
 """Manage a cluster's local state directory: its files, permissions and archiving.
 
 The directory is `.nexus/<cluster>/` next to hosts.yml, or `$NEXUS_STATE/<cluster>/`, and is ignored by Git. It caches the
-cluster's ID, secrets, binary versions and host addresses, which the managers store (see the package `state`).
+cluster's ID, binary versions and host addresses, which the managers store (see the package `state`). It has the secrets only
+in the cases that `vault.storage` describes.
 
 Only the owner may access it (mode 0700). Backups, copies and Git restore files with looser permissions, so these are
 checked and tightened. After a cluster is destroyed, its files are archived so that the next deploy creates a new cluster.
@@ -31,6 +32,7 @@ from ..common.strict_json import JsonError, parse_json_object
 from ..facts.addresses import HostAddress
 
 SECRETS_FILE, REPLICATED_FILE = "secrets.json", "replicated.json"
+PULLED_FILE = "pulled.json"  # without a cache: the part of replicated.json that is not secret
 SNAPSHOT_DIRECTORY, SNAPSHOT_SUFFIX, ENCRYPTED_SUFFIX = "snapshots", ".snap", ".age"
 _PULL_HINT = "delete it; the managers have a copy. If they are lost: inv secrets.import FILE"
 _REGENERATE_HINT = "delete it; it is recreated automatically"
@@ -44,6 +46,7 @@ RECOVERY_HINTS: Mapping[str, str] = {
     "maintenance.json": _REGENERATE_HINT,
     "unrecorded.json": "delete it; its records will be missing from inv audit",
     REPLICATED_FILE: _PULL_HINT,
+    PULLED_FILE: _REGENERATE_HINT,
 }
 _ARCHIVE_NAME_FORMAT = "before-destroy-{}"
 _CLUSTER_FILES = (SECRETS_FILE, *RECOVERY_HINTS, SNAPSHOT_DIRECTORY)  # only these secrets can decrypt the snapshots
@@ -170,6 +173,10 @@ def _check_string(value: object) -> str:
     return "" if valid else "must be a non-empty ASCII string"
 
 
+def _check_object(value: object) -> str:
+    return "" if isinstance(value, dict) else "must be a JSON object"
+
+
 def _check_version(_: str, value: object) -> str:
     valid = isinstance(value, str) and re.fullmatch(r"v?\d+\.\d+\.\d+[\w.+~:-]*", value, re.ASCII)
     return "" if valid else "must be a version like 1.22.7"
@@ -196,8 +203,9 @@ _FIELD_CHECKS: Mapping[str, Callable[[str, Any], str]] = {
     "acl.json": lambda key, value: _check_string(value) if key == "digest" else "",
     "verified.json": lambda key, value: _check_timestamp(value) if key == "at" else "",
     "maintenance.json": lambda key, value: _check_string(value) if key == "copy" else _check_timestamp(value),
-    "unrecorded.json": lambda _, value: "" if isinstance(value, dict) else "must be a JSON object",
+    "unrecorded.json": lambda _, value: _check_object(value),
     REPLICATED_FILE: lambda *_: "",
+    PULLED_FILE: lambda key, value: _check_object(value) if key.endswith(".json") else "",
 }
 _REQUIRED_FIELDS: Mapping[str, str] = {"cluster.json": "id"}  # by file name
 

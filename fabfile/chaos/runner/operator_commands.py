@@ -17,6 +17,7 @@ from ...deploy.data_risks import refuse_pending_risks
 from ...health.ownership import owner_duties
 from ...ssh import sudo
 from ...ssh.fleet import Fleet
+from ...workspace.vault.storage import enable_cache
 from .state import DrillRun
 from .waits import elapsed_seconds
 
@@ -45,6 +46,7 @@ class OperatorCommands:
         if self.run.plan.fault.injected_by == "wipe":  # the repair applies hosts.yml, and must not be refused then
             require_hosts_file(str(self.run.cluster.source))
             refuse_pending_risks(self.fleet)
+            enable_cache(self.run.cluster.state)  # the repair needs the secrets after the managers have lost them
         if any(command[0] == "takeover" for command in self.run.plan.fault.commands) and owner_duties(self.fleet.cluster):
             ownership = read_ownership(self.fleet.select(self.fleet.cluster.hosts_with_role("manager")))
             if not ownership.is_owner:

@@ -15,7 +15,6 @@ from ...console.inputs import load_inventory
 from ...console.output import print_message
 from ...consul_client.tunnels import forward_consul_port, open_manager, run_consul
 from ...ssh.forwarding import find_free_port
-from ...workspace.state import SECRETS_FILE
 
 
 @command(help={"port": "local port (default: 8500, or the next free one)", "host": "manager to connect to (default: any)"})
@@ -28,7 +27,7 @@ def consul_ui(c: Context, host: str = "", port: int = 0, inventory_: str = "", d
     local_port = find_free_port(port, 8500)
     with open_manager(cluster, host) as remote, forward_consul_port(remote, local_port):
         print_message(f"Consul for {cluster.name}, via {remote.host.name}:  http://127.0.0.1:{local_port}/ui/")
-        print_message(f'Log in (top right) with the token named "management" in {cluster.state / SECRETS_FILE}')
+        print_message("Log in (top right) with the SecretID from: inv consul -- acl token read -self")
         print_message("Builds without a web UI (Debian's 1.8.7) serve only /v1/. Press Ctrl-C to close the tunnel.")
         try:
             while not remote.is_disconnected:

@@ -24,6 +24,7 @@ from ...health.queries import fetch_services_health
 from ...ssh.fleet import Fleet
 from ...volumes.risk_review import review_risks
 from ...workspace.state import StateDirectory, archive_state, has_state
+from ...workspace.vault.storage import enable_cache
 from .. import destroy as hosts_destroy
 from .. import views
 from ..checks import check_destroy_quorum, remaining_hosts
@@ -96,6 +97,7 @@ def destroy(
         confirm_by_name(
             f"{_confirmation_prompt(inventory, to_clean, plan, volumes=volumes)}{accepted}.", inventory.name, yes
         )
+        enable_cache(inventory.state)  # the managers' copies are about to be deleted
         progress = create_progress()
         with progress.running():
             cleaned, errors = hosts_destroy.destroy_hosts(

@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import dataclasses
 import json
-import os
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from itertools import count
 from pathlib import Path
 from secrets import token_hex
@@ -28,6 +27,7 @@ from ..state import REPLICATED_FILE, SECRETS_FILE, StateDirectory
 from . import store
 from .mesh import with_new_keys
 from .serialization import parse_secrets, serialize_secrets
+from .storage import SecretStorage
 
 _EXPORTED_FILES = (
     SECRETS_FILE,
@@ -50,21 +50,26 @@ def export_state(directory: Path, passphrase: str) -> bytes:
         RefusedError: The directory has no secrets.
         NexusError: A file is corrupt.
     """
-    if not os.path.lexists(directory / SECRETS_FILE):
+    storage = SecretStorage(directory)
+    if storage.read(SECRETS_FILE) is None:
         raise RefusedError(
             Refusal.SECRETS_MISSING, f"{display_path(directory)} has no secrets to share", "run inv deploy to create them"
         )
     state = StateDirectory(directory)
     with state.locked():
-        files = {name: (directory / name).read_bytes() for name in _EXPORTED_FILES if os.path.lexists(directory / name)}
+        files = _read_files(storage, _EXPORTED_FILES)
     validate_state_files(files, state)
     content = {"cluster": directory.name, "files": {name: text.decode() for name, text in files.items()}}
     encrypted: bytes = age.encrypt(json.dumps(content).encode(), passphrase)
     return encrypted
 
 
+def _read_files(storage: SecretStorage, names: Iterable[str]) -> dict[str, bytes]:
+    return {name: content for name in names if (content := storage.read(name)) is not None}
+
+
 def import_state(file: Path, directory: Path, passphrase: str, replace: bool, *, new_hosts: bool = False) -> Path | None:
-    """Import an export into the state directory. With `new_hosts`, it becomes a new incarnation of the cluster.
+    """Import an export into the cache on disk. With `new_hosts`, it becomes a new incarnation of the cluster.
 
     Returns:
         The directory that contains a backup of the replaced files, or None if no backup was needed.
@@ -80,7 +85,7 @@ def import_files(
     files: Mapping[str, bytes], file: Path, directory: Path, replace: bool, *, new_hosts: bool = False
 ) -> Path | None:
     """Like `import_state`, for the decrypted `files` by name. `file` is used in error messages."""
-    state = StateDirectory(directory)
+    state, storage = StateDirectory(directory), SecretStorage(directory)
     try:
         validate_state_files(files, state)
     except NexusError as error:
@@ -89,13 +94,17 @@ def import_files(
     if new_hosts:
         files = _as_new_incarnation(files)
     with state.locked():
-        before = {name: (directory / name).read_bytes() for name in _IRREPLACEABLE_FILES if (directory / name).is_file()}
+        before = _read_files(storage, _IRREPLACEABLE_FILES)
         conflicting = {name: content for name, content in before.items() if name in files and files[name] != content}
         if not replace and (conflict := next((n for n in conflicting if n != "versions.json"), None)):
             difference = "different secrets" if conflict == SECRETS_FILE else "a different cluster ID"
             reason = Refusal.SECRETS_CONFLICT if conflict == SECRETS_FILE else Refusal.OTHER_CLUSTER
+            if conflict == SECRETS_FILE and not storage.is_on_disk:
+                hint = "commands read the secrets from the managers; only if theirs are outdated, use --replace"
+                raise RefusedError(reason, f"the managers already have {difference}", hint)
             hint = "if the local file is outdated, use --replace (a backup is kept)"
             raise RefusedError(reason, f"{display_path(directory / conflict)} already has {difference}", hint)
+        storage.use_disk()
         backup = back_up_files(directory, before) if conflicting else None
         if new_hosts or SECRETS_FILE in conflicting:
             (directory / REPLICATED_FILE).unlink(missing_ok=True)  # it describes the replaced secrets

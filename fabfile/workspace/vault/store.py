@@ -18,7 +18,6 @@ from typing import TypeVar
 
 from pyrage import x25519
 
-from ...common.atomic_write import write_atomically
 from ...common.errors import NexusError, RefusedError
 from ...common.paths import display_path
 from ...common.refusals import Refusal
@@ -30,29 +29,28 @@ from . import serialization
 from .credentials import token_names
 from .mesh import add_missing_nodes, without_keys
 from .pki import create_authority, issue_certificate
+from .storage import SecretStorage
 
 T = TypeVar("T")
 _RESTORE_HINT = "make a manager reachable, which has a copy; or run inv secrets.import FILE --replace"
 
 
 class Vault:
-    """A cluster's secrets.json. Every update holds the state directory's lock from read to write."""
+    """A cluster's secrets.json, in memory or on disk. Every update holds the state directory's lock from read to write."""
 
     def __init__(self, directory: Path) -> None:
         self.path = directory / SECRETS_FILE
-        self._state = StateDirectory(directory)
+        self._state, self._storage = StateDirectory(directory), SecretStorage(directory)
 
     def load(self) -> Secrets | None:
         """Return the secrets, or None if the file does not exist. Raises NexusError if it is unreadable or invalid."""
         try:
-            content = self.path.read_bytes()
-        except FileNotFoundError:
-            if self.path.is_symlink():
-                raise NexusError(f"{display_path(self.path)} is a broken symbolic link", _RESTORE_HINT) from None
-            return None
+            content = self._storage.read(SECRETS_FILE)
         except OSError as error:
             raise NexusError(f"{display_path(self.path)} cannot be read: {error.strerror}", _RESTORE_HINT) from error
-        return parse_vault_file(content, self.path)
+        if content is None and self.path.is_symlink():
+            raise NexusError(f"{display_path(self.path)} is a broken symbolic link", _RESTORE_HINT)
+        return None if content is None else parse_vault_file(content, self.path)
 
     def save(self, secrets: Secrets) -> None:
         """Replace the file atomically, regardless of its current content."""
@@ -117,7 +115,7 @@ class Vault:
             self.update(remove_credentials)
 
     def _write(self, secrets: Secrets) -> None:
-        write_atomically(self.path, serialization.serialize_secrets(secrets))
+        self._storage.write(SECRETS_FILE, serialization.serialize_secrets(secrets))
 
 
 def parse_vault_file(content: bytes, path: Path) -> Secrets:

@@ -13,7 +13,7 @@ from pathlib import Path
 from fabfile.state.model import STATE_FILE
 from fabfile.workspace.hosts_file import load_hosts_file
 from tests.e2e.support.lab import HOSTS, MANAGERS, Lab
-from tests.e2e.support.security_checks import deployed_files
+from tests.e2e.support.security_checks import assert_no_secrets_on_disk, deployed_files
 
 
 def test_omitted_host_keeps_its_tokens(lab: Lab, tmp_path: Path) -> None:
@@ -63,8 +63,9 @@ def test_state_survives_a_deleted_cache_and_a_manager_that_missed_a_change(lab: 
     assert lab.run("m1", f"stat -c '%a %U' {STATE_FILE}") == "600 root\n"
     shutil.rmtree(lab.state)
     assert lab.inv("plan").returncode == 0
+    assert ((lab.state / "verified.json").exists(), (lab.state / "secrets.json").exists()) == (True, False)
+    assert "nothing changed" in lab.inv_ok("deploy", "--hosts", "all", "--yes")
     assert (lab.secrets(), stored_versions(lab)) == (secrets, versions)
-    assert (lab.state / "verified.json").exists()
 
     (tmp_path / "value").write_text("set while m1 was down")
     first, second = ({"NEXUS_STATE": str(tmp_path / name)} for name in ("first", "second"))
@@ -85,6 +86,7 @@ def test_state_of_a_rotation_reaches_other_operators(lab: Lab, tmp_path: Path) -
     lab.inv_ok("secrets.rotate", "tokens", "--yes", env={"NEXUS_STATE": str(tmp_path / "state")})
     assert lab.inv("plan").returncode == 0
     assert lab.secrets()["management"] != before["management"]
+    assert json.loads((tmp_path / "state/lab/secrets.json").read_text()) == lab.secrets()
 
 
 def test_state_serves_a_project_without_hosts_yml(lab: Lab, tmp_path: Path) -> None:
@@ -102,3 +104,4 @@ def test_state_serves_a_project_without_hosts_yml(lab: Lab, tmp_path: Path) -> N
     assert json.loads(project.inv("status", "--json", env=home).stdout)["healthy"]
     with without_ssh(lab, "m1"):
         assert "reached" in project.inv_ok("host.exec", "w2", "--", "echo", "reached", env=home)
+    assert_no_secrets_on_disk(tmp_path, lab.secrets())

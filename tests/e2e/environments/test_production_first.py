@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import shutil
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,7 @@ from nexus_agents.protocol import keys
 from tests.e2e.support.backups import REPOSITORIES, VOLUMES, backup_health, write_project
 from tests.e2e.support.baseline import Baseline
 from tests.e2e.support.lab import Lab, eventually, service_host, service_hosts
+from tests.e2e.support.security_checks import assert_no_secrets_on_disk
 
 _GUIDE = Path(__file__).parents[3] / "docs/guides/restore-volume.md"
 _IDLE = {"command": ["sleep", "infinity"], "replicas": 1, "memory": "32M"}
@@ -52,6 +54,22 @@ def cluster(baseline: Baseline) -> Lab:
     lab.inv_ok("deploy", "--env", "staging", "--yes")
     eventually(lambda: all(health["last_backup"] for health in backup_health(lab).values()), 120, lambda: backup_health(lab))
     return lab
+
+
+def test_fresh_clone_retains_no_secrets(cluster: Lab, tmp_path: Path) -> None:
+    """As in a CI job, which has hosts.yml but changes only applications."""
+    project = shutil.copytree(cluster.inventory.parent, tmp_path / "clone", ignore=shutil.ignore_patterns(".nexus"))
+    clone = Lab(project / "hosts.yml")
+    env = dict.fromkeys(("HOME", "TMPDIR"), str(tmp_path))
+    (token := tmp_path / "token").write_text("a value for staging")
+    clone.inv_ok("service.list", "--env", "staging", env=env)
+    clone.inv_ok("secrets.set", "FROM_CI", "--file", str(token), "--env", "staging", env=env)
+    clone.inv_ok("deploy", "--env", "staging", "--yes", env=env)
+    clone.inv_ok("status", env=env)
+    assert "nothing changed" in clone.inv_ok("deploy", "--yes")
+    assert cluster.secrets()["management"] in clone.inv_ok("consul", "--", "acl", "token", "read", "-self", env=env)
+    assert "FROM_CI" in cluster.inv_ok("secrets.list", "--env", "staging")
+    assert_no_secrets_on_disk(tmp_path, cluster.secrets())
 
 
 @pytest.mark.parametrize("volume", ["data", "dumped"])

@@ -73,6 +73,12 @@ def secret_values(secrets: dict[str, Any]) -> list[str]:
     return [value for value in (secrets["gossip"], secrets["management"], *tokens, *bodies, *mesh_keys) if value]
 
 
+def assert_no_secrets_on_disk(directory: Path, secrets: dict[str, Any]) -> None:
+    """Assert that no file below a local directory contains one of the cluster's keys or tokens."""
+    for file in filter(Path.is_file, directory.rglob("*")):
+        assert_no_secrets(file.read_text("latin-1"), secret_values(secrets), str(file))
+
+
 def assert_no_secrets(text: str, values: list[str], where: str) -> None:
     """Assert that `text` contains none of the values. The failure message gives their indexes, never the values."""
     leaks = [i for i, value in enumerate(values) if value in text]

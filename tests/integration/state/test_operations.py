@@ -74,7 +74,8 @@ def test_fresh_clone_gets_everything_without_waiting_for_a_hung_manager(
     monkeypatch.setattr(Remote, "run", hang)
     assert pull_state(bo) == []
     released.set()
-    for name in ("secrets.json", "cluster.json", "versions.json", "verified.json"):
+    assert Vault(bo.state).load() == Vault(ann.state).load()
+    for name in ("cluster.json", "versions.json", "verified.json"):
         assert (bo.state / name).read_bytes() == (ann.state / name).read_bytes()
     assert {host: site.file(host).stat().st_mode & 0o777 for host in site.versions()} == dict.fromkeys(MANAGERS, 0o600)
     opened = shared_remote(bo, bo.host("m2"))
