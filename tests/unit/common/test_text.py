@@ -17,3 +17,14 @@ def test_another_encoding_is_refused_with_its_line(data, line):
     with pytest.raises(NotUtf8Error) as caught:
         decode_text(data, "notes.txt")
     assert caught.value.problems == (f"notes.txt:{line}: is not UTF-8",)
+
+
+@pytest.mark.parametrize("foreign", [False, True])
+def test_utf16_that_powershell_appended_is_refused(foreign):
+    with pytest.raises(NotUtf8Error) as caught:
+        decode_text(b"a\n" + "b\r\n".encode("utf-16-le"), "f", foreign=foreign)
+    assert caught.value.line == 2
+
+
+def test_foreign_file_retains_invalid_bytes():
+    assert decode_text(b"\xef\xbb\xbf# B\xe4r", "f", foreign=True).encode(errors="surrogateescape") == b"# B\xe4r"
