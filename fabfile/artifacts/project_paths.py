@@ -18,7 +18,7 @@ from typing import IO
 from ..common.paths import canonical_path, display_path
 from ..common.secret_detection import has_private_key, is_archive, looks_secret
 from ..config.yaml.document import MAX_YAML_BYTES
-from ..config.yaml.file_reader import PathRefusedError
+from ..config.yaml.file_reader import PathRefusedError, PrivateKeyError
 from .archive_scan import scan_archive
 
 _STATE_NAME = ".nexus"
@@ -81,10 +81,14 @@ class ProjectPaths:
         """Return up to MAX_YAML_BYTES + 1 bytes of a file. Raises PathRefusedError or another OSError."""
         path = self.resolve(name)
         if path.exists() and not path.is_file():  # opening a pipe would block
-            raise OSError(errno.EINVAL, "is not a regular file", name)
+            raise OSError(errno.EISDIR if path.is_dir() else errno.EINVAL, "is not a regular file", name)
         with path.open("rb") as file:
             content = file.read(MAX_YAML_BYTES + 1)
-        scan_chunks(name, path, iter([content]), lambda: io.BytesIO(content))
+        try:
+            scan_chunks(name, path, iter([content]), lambda: io.BytesIO(content))
+        except PrivateKeyError as error:
+            error.content = content
+            raise
         return content
 
     def check_hard_link(self, name: str | Path, path: Path) -> None:
@@ -130,7 +134,7 @@ def scan_chunks(name: str, path: Path, chunks: Iterator[bytes], reopen: Callable
     """
     start = next(chunks, b"")
     if has_private_key(chain([start], chunks)):
-        raise PathRefusedError(name, _PRIVATE_KEY_MESSAGE)
+        raise PrivateKeyError(name, _PRIVATE_KEY_MESSAGE)
     if is_archive(name, start):
         with reopen() as file:
             if scan_archive(name, file):

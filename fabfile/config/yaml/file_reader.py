@@ -20,6 +20,12 @@ class PathRefusedError(OSError):
         return f"{self.filename} {self.strerror}"
 
 
+class PrivateKeyError(PathRefusedError):
+    """A file must not be uploaded, because it contains a private key. `content` is for reading its other parts."""
+
+    content = b""
+
+
 def describe_read_error(error: OSError) -> str:
     """Describe why a `FileReader` failed, phrased to follow the file's name."""
     reason = error.strerror or str(error)

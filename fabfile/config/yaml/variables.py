@@ -14,16 +14,19 @@ from typing import Any
 
 from voluptuous import Invalid, Schema
 
+from ...common.errors import InputError
+from ...common.formatting import quote_value
+from ...common.text import NotUtf8Error, decode_text
 from . import validators
 from .document import MAX_YAML_BYTES
-from .file_reader import FileReader, describe_read_error
+from .file_reader import FileReader, PrivateKeyError, describe_read_error
 from .interpolation import InterpolationError, InterpolationLimitError, Interpolator, VariableLookup
 from .schema import validator
 
 DOTENV_FILE = ".env"
 
 _BLANKS_AND_COMMENTS = re.compile(r"(?:\s+|#[^\n]*)*")
-_ASSIGNMENT = re.compile(r"(?:export[ \t]+)?([A-Za-z_][A-Za-z0-9_.-]*)[ \t]*(?:[=:]|(?=\n|#|\Z))")
+_ASSIGNMENT = re.compile(r"(?:export[ \t]+)?([\w.\[\]-]+)[ \t]*(?:[=:]|(?=\n|#|\Z))")
 _QUOTED_VALUE = re.compile(
     r"""[ \t]*(?:'([^'\\]*(?:\\.[^'\\]*)*)'|"([^"\\]*(?:\\.[^"\\]*)*)")[ \t]*(?:\#[^\n]*)?(?=\n|\Z)""", re.DOTALL
 )
@@ -33,15 +36,26 @@ _ESCAPES = {"n": "\n", "r": "\r", "t": "\t", "\\": "\\", '"': '"', "$": "$"}
 
 @dataclass(frozen=True, slots=True)
 class EnvVariable:
-    """One variable of an env file. `value` is None if the line has only a name and that variable is not set."""
+    """One variable of an env file. `value` is None if the line has only a name and that variable is not set.
+
+    `error` is why the value cannot be determined, with the line. It is empty in the result of `parse_env_file`.
+    """
 
     name: str
     value: str | None
     line: int
+    error: str = ""
 
 
 class EnvFileError(ValueError):
     """An invalid env file. The message is phrased to follow the file's name, and never contains a value."""
+
+
+class DotenvError(InputError):
+    """A variable cannot be looked up in `.env`. Falling back to a default would deploy the wrong value."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__([f"{DOTENV_FILE}: {reason}"], "see docs/guides/configuration.md#use-variables-in-servicesyml")
 
 
 @validator(validators.validate_local_path.schema)
@@ -71,53 +85,67 @@ def parse_env_file(data: bytes, lookup: VariableLookup) -> dict[str, EnvVariable
     Raises:
         EnvFileError: The file is invalid.
     """
+    variables = _parse_variables(data, lookup)
+    if error := next((variable.error for variable in variables.values() if variable.error), ""):
+        raise EnvFileError(error)
+    return variables
+
+
+def _parse_variables(data: bytes, lookup: VariableLookup) -> dict[str, EnvVariable]:
+    """Like `parse_env_file`, but a failed substitution affects only its variable and those that refer to it."""
     if len(data) > MAX_YAML_BYTES:
         raise EnvFileError(f"is larger than {MAX_YAML_BYTES >> 20} MiB")
     try:
-        text = data.decode("utf-8-sig").replace("\r\n", "\n")
-    except UnicodeDecodeError as error:
-        raise EnvFileError(f"is not valid UTF-8 (line {data.count(10, 0, error.start) + 1})") from None
+        text = re.sub(r"\r\n?", "\n", decode_text(data, DOTENV_FILE))
+    except NotUtf8Error as error:
+        raise EnvFileError(f"is not UTF-8 (line {error.line}); save it as UTF-8") from None
     variables: dict[str, EnvVariable] = {}
 
     def resolve(name: str) -> str | None:
         inherited = lookup(name)
-        return inherited if inherited is not None or name not in variables else variables[name].value
+        if inherited is not None or name not in variables:
+            return inherited
+        if variables[name].error:
+            raise EnvFileError(variables[name].error)
+        return variables[name].value
 
-    for name, value, line in _parse_assignments(
-        text, Interpolator(resolve, True, _ESCAPES), Interpolator(resolve, True, {"$": "$"})
-    ):
-        variables[name] = EnvVariable(name, resolve(name) if value is None else value, line)
+    interpolators = {'"': Interpolator(resolve, True, _ESCAPES), "": Interpolator(resolve, True, {"$": "$"})}
+    for name, quote, written, line in _parse_assignments(text):
+        value, problem = None, ""
+        try:
+            if written is None:
+                value = resolve(name)
+            else:
+                value = written.replace("\\'", "'") if quote == "'" else interpolators[quote].interpolate(written)
+        except InterpolationLimitError as error:
+            raise EnvFileError(f"line {line}: {error}") from None
+        except InterpolationError:
+            cause = "a $ in the value refers to an unset variable; use single quotes for a literal $"
+            problem = f"line {line}: {quote_value(name)}: {cause}"
+        except EnvFileError as error:
+            problem = str(error)
+        variables[name] = EnvVariable(name, value, line, problem)
     return variables
 
 
-def _parse_assignments(text: str, quoted: Interpolator, unquoted: Interpolator) -> Iterator[tuple[str, str | None, int]]:
-    """Yield the name, value and line of each variable. The value is None if the line has only a name."""
+def _parse_assignments(text: str) -> Iterator[tuple[str, str, str | None, int]]:
+    """Yield the name, quote character, value as written and line of each variable. A bare name has the value None."""
     position, line, counted_to = _skip_blanks(text, 0), 1, 0
     while position < len(text):
         line, counted_to = line + text.count("\n", counted_to, position), position
         name = _ASSIGNMENT.match(text, position)
         if name is None:
             raise EnvFileError(f"line {line} is not of the form NAME=value")
-        position = name.end()
-        if name[0][-1] in "=:":
-            value = _QUOTED_VALUE.match(text, position)
-            end = value.end() if value else _line_end(text, position)
-            try:
-                parsed = (
-                    _parse_quoted_value(value, quoted)
-                    if value
-                    else unquoted.interpolate(_parse_unquoted_value(text[position:end], line))
-                )
-            except InterpolationLimitError as error:
-                raise EnvFileError(f"line {line}: {error}") from None
-            except InterpolationError:
-                problem = "a $ in the value refers to an unset variable; use single quotes for a literal $"
-                raise EnvFileError(f"line {line}: {name[1]}: {problem}") from None
-            yield name[1], parsed, line
-            position = end
+        end = name.end()
+        if name[0][-1] not in "=:":
+            yield name[1], "", None, line
+        elif quoted := _QUOTED_VALUE.match(text, end):
+            end = quoted.end()
+            yield (name[1], '"', quoted[2], line) if quoted[1] is None else (name[1], "'", quoted[1], line)
         else:
-            yield name[1], None, line
-        position = _skip_blanks(text, position)
+            end = _line_end(text, end)
+            yield name[1], "", _parse_unquoted_value(text[name.end() : end], line), line
+        position = _skip_blanks(text, end)
 
 
 def _skip_blanks(text: str, position: int) -> int:
@@ -129,11 +157,6 @@ def _skip_blanks(text: str, position: int) -> int:
 def _line_end(text: str, position: int) -> int:
     newline = text.find("\n", position)
     return len(text) if newline < 0 else newline
-
-
-def _parse_quoted_value(match: re.Match[str], quoted: Interpolator) -> str:
-    single, double = match.groups()
-    return quoted.interpolate(double) if single is None else single.replace("\\'", "'")
 
 
 def _parse_unquoted_value(rest: str, line: int) -> str:
@@ -165,24 +188,58 @@ def load_env_file(
         return {}, ReadFailure(str(error))
 
 
+@dataclass(frozen=True, slots=True)
+class _Dotenv:
+    """The variables of `.env`, or why it is unusable and which `words` it has. They are None if it was not read in full."""
+
+    variables: Mapping[str, EnvVariable]
+    error: str = ""
+    words: frozenset[bytes] | None = None
+
+    def may_hide(self, name: str) -> bool:
+        """Return whether the file is unusable and may set the variable. Otherwise it can belong to another program."""
+        if self.words is None:  # every project looks up GIT_COMMIT, even if it uses no variables
+            return bool(self.error) and name != "GIT_COMMIT"
+        return name.encode(errors="surrogateescape") in self.words
+
+
+def _load_dotenv(read: FileReader, lookup: VariableLookup) -> _Dotenv:
+    try:
+        data = read(DOTENV_FILE)
+    except (FileNotFoundError, IsADirectoryError):  # `.env` is also a usual name for a Python virtual environment
+        return _Dotenv({})
+    except PrivateKeyError as error:  # the file itself is not uploaded
+        data = error.content
+    except OSError as error:
+        return _Dotenv({}, describe_read_error(error))
+    try:
+        return _Dotenv(_parse_variables(data, lookup))
+    except EnvFileError as error:
+        words = frozenset(re.findall(rb"[\w.-]+", data.replace(b"\0", b"")))  # UTF-16 has a NUL beside each letter
+        return _Dotenv({}, str(error), words if len(data) <= MAX_YAML_BYTES else None)
+
+
 class VariableResolver:
     """A `VariableLookup` for services.yml. `.env` is read on the first lookup that the environment cannot answer.
 
-    Attributes:
-        dotenv_error: Why `.env` is unusable, for reporting when a variable is not found. Empty if it is valid or absent.
+    A lookup raises DotenvError if an error in `.env` can affect that variable.
     """
+
+    dotenv_error = ""
 
     def __init__(self, environment: Mapping[str, str], read: FileReader) -> None:
         self.environment = environment
-        self.dotenv_error = ""
         self._read = read
-        self._dotenv: Mapping[str, EnvVariable] | None = None
+        self._dotenv: _Dotenv | None = None
 
     def __call__(self, name: str) -> str | None:
         if name in self.environment:
             return self.environment[name]
-        if self._dotenv is None:
-            self._dotenv, failure = load_env_file(DOTENV_FILE, self._read, self.environment.get)
-            if failure and not failure.is_missing:
-                self.dotenv_error = f"{DOTENV_FILE} next to this file: {failure.reason}"
-        return self._dotenv[name].value if name in self._dotenv else None
+        self._dotenv = self._dotenv or _load_dotenv(self._read, self.environment.get)
+        if self._dotenv.may_hide(name):
+            raise DotenvError(self._dotenv.error)
+        if (variable := self._dotenv.variables.get(name)) is None:
+            return None
+        if variable.error:
+            raise DotenvError(variable.error)
+        return variable.value

@@ -179,16 +179,6 @@ def test_env_errors_do_not_leak_values(entry: str, expected: list[str]) -> None:
     assert not any("secret" in error and "Kamal" not in error for error in errors)
 
 
-def test_malformed_dotenv_is_reported_only_if_variable_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The .env file may belong to another program."""
-    monkeypatch.setitem(FILES, ".env", b"not a line")
-    assert web("{image: 'x:${TAG}'}").image == "x:1.2"
-    assert web("{image: 'x:${NO:-1}'}").image == "x:1"
-    errors = parse_errors("services: {a: {image: 'x:${NO}'}, b: {image: 'x:${NO}'}}")
-    assert [error[:70] for error in errors][:1] == [" .env next to this file: line 1 is not of the form NAME=value"]
-    assert len(errors) == 3
-
-
 MERGED = """\
 x-logging: {anything: [goes, here]}
 x-app: &app
