@@ -45,6 +45,7 @@ REFERENCE_HINT = "inv service.keys lists all keys"
 MINIMAL_FILE_HINT = "define at least one service under services: NAME: [PROGRAM, ARGUMENT]"
 # Measured as JSON. It is base64-encoded into a Consul transaction, which is limited to 512 KiB.
 MAX_DESIRED_SERVICES_BYTES = 256 << 10
+MAX_SERVICES = 1000  # more never fit that size, which is known only after all the validation
 
 _COMMAND_SCHEMA = Schema(schema_for_keys(SERVICE_KEYS, suggestions.suggest_service_key))
 # With an image, `command` is the same as `args`.
@@ -161,6 +162,7 @@ def parse_services(
     if environment:
         tree, overrides = environments.apply_environment(tree, environment, source.name)
         variables = {**variables, environments.NAME_VARIABLE: environment}
+    _check_service_count(tree, source)
     tree, replicated = expand_databases(normalize_services(tree, variables, read), _KEY_NAMES)
     contents, read_errors = read_referenced_files(tree, read)
     value, tree = _validate(tree, source, [*read_errors, *find_route_file_errors(tree, contents)])
@@ -189,6 +191,12 @@ def parse_services(
         limit = f"the services total {size >> 10} KiB; the limit is {MAX_DESIRED_SERVICES_BYTES >> 10} KiB"
         raise InputError([f"{source.name}: {limit}"], "move large env values, arguments and pages into files on the hosts")
     return services
+
+
+def _check_service_count(tree: YamlDocument, source: Path) -> None:
+    if tree.has_entries_at(("services",)) and (count := len(tree.value["services"])) > MAX_SERVICES:
+        problem = f"the file is too large: it has {count:,} services, and the limit is {MAX_SERVICES:,}"
+        raise InputError([f"{source.name}: {problem}"], "split them into applications: see docs/guides/applications.md")
 
 
 def _validate(tree: YamlDocument, source: Path, file_errors: Sequence[ValidationError]) -> tuple[Any, YamlDocument]:

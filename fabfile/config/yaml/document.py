@@ -7,31 +7,34 @@ become `AmbiguousScalar` for the schema to report.
 
 from __future__ import annotations
 
+import codecs
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import date
+from itertools import cycle
 from typing import Any
 
 import yaml
 
 from ...common.errors import InputError, KeyPath, ValidationError
 from ...common.formatting import quote_value
+from ...common.text import decode_text
 
 # The C loader is ten times faster, but PyYAML may be built without it.
 YAML_LOADER: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 MAX_YAML_BYTES = 1 << 20  # per file
 MAX_DEPTH = 32  # nesting levels; the configuration files need five
-MAX_NODES = 50_000  # after alias expansion; a thousand hosts need about ten thousand
+MAX_NODES = 50_000  # values, after alias expansion; a thousand hosts need about ten thousand
 MERGE_TAG = "tag:yaml.org,2002:merge"
 PLAIN_NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?")
 
 _MAX_MERGE_DEPTH = 32  # length of a chain of merge keys
 _TAG_PREFIX = "tag:yaml.org,2002:"
 _SCALAR_TAGS = ("str", "value", "merge", "int", "float", "bool", "null", "timestamp")
-_ALIAS_LIMIT_MESSAGE = "aliases (*name) exceed the expansion limit"
+_ALIAS_LIMIT_MESSAGE = f"aliases (*name) exceed the expansion limit of {MAX_NODES:,} values or {MAX_DEPTH} levels"
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x84\x86-\x9f\ud800-\udfff\ufffe\uffff]")
 _TAB_INDENT = re.compile(r"^ *\t[ \t]*[^\s#]")
 
@@ -40,6 +43,10 @@ NodePair = tuple[Any, Any]
 
 class InvalidMergeError(ValueError):
     """The value of a merge key (`<<`) is neither a mapping nor a list of mappings."""
+
+
+class _LimitError(yaml.MarkedYAMLError):
+    """The document is valid YAML, but too large or too deep."""
 
 
 def is_merge_key(key: yaml.Node) -> bool:
@@ -83,6 +90,8 @@ def describe_syntax_error(text: str, error: yaml.YAMLError) -> ValidationError:
     mark = getattr(error, "problem_mark", None) or getattr(error, "context_mark", None)
     # The parser reports truncated input after the last line, but the operator needs to look at the last line.
     line = min(mark.line, text.count("\n", 0, len(text) - 1)) + 1 if mark else None
+    if isinstance(error, _LimitError):
+        return ValidationError((), str(error.problem), line)
     if isinstance(error, yaml.reader.ReaderError):
         return ValidationError(
             (), "contains a control character, which YAML does not allow", _first_matching_line(text, _CONTROL_CHARACTER)
@@ -179,12 +188,7 @@ def decode_yaml(data: bytes, source: str) -> str:
     """Decode a file, preserving line endings and any BOM. Raises InputError if it is too large or not UTF-8."""
     if len(data) > MAX_YAML_BYTES:
         raise InputError([f"{source}: is larger than {MAX_YAML_BYTES >> 20} MiB; is this the right file?"])
-    try:
-        return data.decode("utf-8")
-    except UnicodeDecodeError as e:
-        line = data.count(b"\n", 0, e.start) + 1
-        hint = "save the file as UTF-8 in your editor"
-        raise InputError([f"{source}:{line}: byte {data[e.start]:#04x} is not valid UTF-8"], hint) from None
+    return ("\ufeff" if data.startswith(codecs.BOM_UTF8) else "") + decode_text(data, source)  # an edit writes it back
 
 
 def parse_yaml(text: str, merges: bool = False) -> YamlDocument:
@@ -197,7 +201,7 @@ def parse_yaml(text: str, merges: bool = False) -> YamlDocument:
     text = text.removeprefix("\ufeff")
     converter = _NodeConverter(merges)
     try:
-        _check_depth(text)
+        _check_limits(text)
         node = YAML_LOADER(text).get_single_node()
         value = None if node is None else converter.convert(node, ())
     except yaml.YAMLError as e:
@@ -207,17 +211,25 @@ def parse_yaml(text: str, merges: bool = False) -> YamlDocument:
     return YamlDocument(value, converter.spellings, converter.lines, tuple(converter.errors))
 
 
-def _check_depth(text: str) -> None:
-    """Check the nesting depth on the event stream, because composing nodes recurses in C without a limit."""
-    depth = 0
+def _check_limits(text: str) -> None:
+    """Check the depth and the size on the event stream, because composing nodes recurses in C without a limit."""
+    is_key: list[Iterator[bool]] = []  # for each open collection, whether its next node is a key
+    values = 0
     for event in yaml.parse(text, Loader=YAML_LOADER):
-        depth += isinstance(event, yaml.CollectionStartEvent) - isinstance(event, yaml.CollectionEndEvent)
-        if depth > MAX_DEPTH:
-            raise _yaml_error(f"nested more than {MAX_DEPTH} levels deep", event.start_mark)
+        if isinstance(event, yaml.NodeEvent):
+            values += not (is_key and next(is_key[-1]))
+        if isinstance(event, yaml.CollectionStartEvent):
+            is_key.append(cycle((isinstance(event, yaml.MappingStartEvent), False)))
+        elif isinstance(event, yaml.CollectionEndEvent):
+            is_key.pop()
+        if len(is_key) > MAX_DEPTH:
+            raise _limit_error(f"is nested more than {MAX_DEPTH} levels deep", event.start_mark)
+        if values > MAX_NODES:
+            raise _limit_error(f"the file is too large: it has more than {MAX_NODES:,} values", event.start_mark)
 
 
-def _yaml_error(problem: str, mark: Any) -> yaml.YAMLError:
-    return yaml.MarkedYAMLError(problem=problem, problem_mark=mark)
+def _limit_error(problem: str, mark: Any) -> yaml.YAMLError:
+    return _LimitError(problem=problem, problem_mark=mark)
 
 
 class _NodeConverter:
@@ -234,12 +246,12 @@ class _NodeConverter:
     def _consume_budget(self, node: yaml.Node) -> None:
         self._budget -= 1
         if self._budget < 0:
-            raise _yaml_error(_ALIAS_LIMIT_MESSAGE, node.start_mark)
+            raise _limit_error(_ALIAS_LIMIT_MESSAGE, node.start_mark)
 
     def convert(self, node: yaml.Node, path: KeyPath) -> Any:
         self._consume_budget(node)
         if len(path) > MAX_DEPTH:
-            raise _yaml_error(_ALIAS_LIMIT_MESSAGE, node.start_mark)
+            raise _limit_error(_ALIAS_LIMIT_MESSAGE, node.start_mark)
         line = self.lines.setdefault(path, node.start_mark.line + 1)
         if isinstance(node, yaml.MappingNode) and node.tag == _TAG_PREFIX + "map":
             return self._convert_mapping(node, path)

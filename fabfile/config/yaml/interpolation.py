@@ -23,6 +23,7 @@ _MAX_NESTING = 8  # defaults within defaults
 _EXPRESSION = re.compile(r"([A-Za-z_][A-Za-z0-9_]*)(?:(:?)([-?+])(.*))?", re.DOTALL)
 _SECRET_EXPRESSION = re.compile(r"secret:(?![-?+])(.*)", re.DOTALL)  # a variable called `secret` may have a default
 _SECRET_REFERENCE = re.compile(r"([A-Za-z_][A-Za-z0-9_]*)(:url)?")
+_BRACE = re.compile(r"[{}]")
 _LITERAL_TEXT = re.compile(r"[^$\\'\"]+")
 _UNBRACED_VARIABLE = re.compile(r"\$([A-Za-z_][A-Za-z0-9_]*)")
 
@@ -166,13 +167,18 @@ class Interpolator:
 
 
 def _find_closing_brace(text: str, start: int) -> int:
-    """Return the index of the brace that closes the `${` at `start`."""
+    """Return the index of the brace that closes the `${` at `start`.
+
+    As in Compose, the braces in a default are paired, and the last one closes it if they do not balance.
+    """
     depth = 0
-    for match in re.compile(r"\$\$|\$\{|\}").finditer(text, start):
-        depth += {"${": 1, "}": -1}.get(match[0], 0)
+    for match in _BRACE.finditer(text, start):
+        depth += 1 if match[0] == "{" else -1
         if depth == 0:
             return match.start()
-    raise InterpolationError("contains ${ without a closing }; write $${ for a literal ${")
+    if (last := text.rfind("}", start)) < 0:
+        raise InterpolationError("contains ${ without a closing }; write $${ for a literal ${")
+    return last
 
 
 def _unset_variable_message(name: str, reason: str | None, empty: bool) -> str:

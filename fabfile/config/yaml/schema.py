@@ -16,6 +16,7 @@ All errors in a document are reported at once, each with its line, path and valu
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from difflib import SequenceMatcher
@@ -25,7 +26,7 @@ from voluptuous import DictInvalid, Invalid, MultipleInvalid, Optional, Required
 
 from ...common.errors import InvalidFile, KeyPath, ValidationError
 from ...common.formatting import quote_value
-from .document import AmbiguousScalar, YamlDocument, describe_scalar, parse_yaml
+from .document import PLAIN_NUMBER, AmbiguousScalar, YamlDocument, describe_scalar, parse_yaml
 
 ANY_NAME = "NAME"  # placeholder for a user-defined name: hosts.NAME, services.NAME
 
@@ -151,6 +152,7 @@ def _to_validation_error(error: Invalid, document: YamlDocument) -> ValidationEr
     return document.error_at(path, _error_message(error, value, document.spellings.get(path)))
 
 
+_LEADING_ZERO = re.compile(r"0{1,9}?(0|[1-9][0-9]{0,19})")
 _EXPECTED_TYPES: Mapping[type[Invalid], str] = {
     DictInvalid: "a mapping",
     ExpectedNumberError: "a number",
@@ -177,10 +179,15 @@ def _error_message(error: Invalid, value: object, text: str | None) -> str:
     if text is not None and isinstance(error, ExpectedStringError):
         spelling = _truncate(text)
         return f"YAML reads {spelling} as {_describe_parsed_value(value)}; write it in quotes: {json.dumps(spelling)}"
+    written = value.text if isinstance(value, AmbiguousScalar) else value
+    if isinstance(error, ExpectedNumberError) and isinstance(written, str) and (zero := _LEADING_ZERO.fullmatch(written)):
+        if isinstance(value, str) and text is not None:
+            return f"the value of {quote_value(text)} has a leading zero; remove it"
+        return f"{written} has a leading zero; write {zero[1]}"
     if isinstance(value, AmbiguousScalar):
         advice = "; write it in plain digits" if isinstance(error, ExpectedNumberError) else f", which {error.msg}"
         return f"YAML reads {_truncate(text or '')} as {value.parsed_as}{advice}"
-    is_quoted_number = isinstance(value, str) and value.isdecimal() and isinstance(error, ExpectedNumberError)
+    is_quoted_number = isinstance(value, str) and PLAIN_NUMBER.fullmatch(value) and isinstance(error, ExpectedNumberError)
     if isinstance(value, str) and text is not None:  # show the source text, because a substituted value may be a secret
         return f"the value of {quote_value(text)} {error.msg}"
     quoted = isinstance(value, str) and _was_quoted(value)

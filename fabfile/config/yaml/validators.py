@@ -17,6 +17,13 @@ from .schema import ExpectedNumberError, ExpectedStringError, Validator, validat
 STRING_JSON_SCHEMA = {"type": "string"}
 
 _MAX_LINE_LENGTH = 8192  # characters in one argument or value
+# Line breaks, control characters, overrides of the text direction, surrogates, a stray byte order mark, and the
+# noncharacters, which systemd rejects. `str.isprintable` would also exclude no-break spaces, joiners and recent emoji.
+_NON_TEXT = re.compile(
+    "[\x00-\x1f\x7f-\x9f\u2028\u2029\u202d\u202e\ud800-\udfff\ufeff\ufdd0-\ufdef"
+    + "".join(f"{chr(plane << 16 | 0xFFFE)}{chr(plane << 16 | 0xFFFF)}" for plane in range(17))
+    + "]"
+)
 _DURATION_UNITS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600}
 _AMOUNT = r"([0-9]{1,9}(\.[0-9]{1,9})?)"
 _DURATION = f"({_AMOUNT}h)?({_AMOUNT}m)?({_AMOUNT}s)?({_AMOUNT}ms)?|{_AMOUNT}"
@@ -53,7 +60,7 @@ validate_variable_name = pattern_validator(
 
 
 def validate_line(value: object) -> str:
-    """Accept a single line without control or invisible characters."""
+    """Accept a single line without control characters."""
     text = validate_string(value)
     if problem := single_line_error(text):
         raise Invalid(problem)
@@ -64,12 +71,8 @@ def single_line_error(text: str) -> str:
     """Return why `text` is not a valid single line, or an empty string. The message never quotes the text."""
     if len(text) > _MAX_LINE_LENGTH:
         return f"is longer than {_MAX_LINE_LENGTH} characters"
-    unprintable = next((c for c in text if not c.isprintable()), None) if not text.isprintable() else None
-    return (
-        ""
-        if unprintable is None
-        else f"contains a line break, control character or invisible character (U+{ord(unprintable):04X})"
-    )
+    found = _NON_TEXT.search(text)
+    return f"contains a line break, control character or invisible character (U+{ord(found[0]):04X})" if found else ""
 
 
 validate_service_name = pattern_validator(
@@ -258,7 +261,7 @@ def validate_local_path(value: object) -> str:
     """Accept a path on the operator's machine that contains nothing that a shell or ssh would expand."""
     if not validate_string(value) or len(validate_string(value)) > 1024 or validate_string(value).startswith("-"):
         raise Invalid("is not a valid path (1 to 1024 characters; must not start with -)")
-    if not validate_string(value).isprintable() or re.search(r"[%$;|&<>\"'`{}*?\\]", validate_string(value)):
+    if single_line_error(validate_string(value)) or re.search(r"[%$;|&<>\"'`{}*?\\]", validate_string(value)):
         raise Invalid("is not a plain path (no control characters, no % $ ; | & < > \" ' ` { } * ? \\)")
     if re.match(r"~[^/]|~$", validate_string(value)):
         raise Invalid("is not a valid path: only ~/… is expanded")

@@ -187,7 +187,7 @@ def test_unreadable_hosts_file_raises_input_error(tmp_path: Path) -> None:
     for name, message in [
         ("none.yml", "none.yml: not found"),
         (".", "is a directory, not a file"),
-        ("latin.yml", "latin.yml:1: byte 0xe4 is not valid UTF-8"),
+        ("latin.yml", "latin.yml:1: is not UTF-8"),
         ("large.yml", "large.yml: is larger than 1 MiB"),
         ("a\0b", "cannot be read"),
     ]:

@@ -185,6 +185,8 @@ def _program_error(argv: Sequence[object]) -> str | None:
     too_long = any(len(part.encode()) > 255 for part in program.split("/"))
     if too_long or program in (".", "..") or any(c in program for c in "\"'\\"):
         return "is not a valid program for systemd (no quotes or backslashes, at most 255 bytes per name)"
+    if invisible := next((char for char in program if not char.isprintable()), ""):  # usually pasted from a web page
+        return f"has an invisible character (U+{ord(invisible):04X}) in the program's name"
     if "/" in program:
         invalid = not program.startswith("/") or program.endswith("/")
         return "is not an absolute path to a program, or a name to look up in PATH" if invalid else None

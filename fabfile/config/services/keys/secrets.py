@@ -22,7 +22,7 @@ from ...model.service import Service, Services
 from ...yaml.document import YamlDocument
 from ...yaml.interpolation import SecretTemplate
 from ...yaml.schema import Key, entry_name_validator, validator
-from ...yaml.validators import pattern_validator, validate_variable_name
+from ...yaml.validators import pattern_validator, single_line_error, validate_variable_name
 from .files import is_reserved_target
 
 MAX_SECRET_BYTES = 64 << 10
@@ -168,7 +168,7 @@ def find_password_errors(service: Service, values: Mapping[str, str]) -> Iterato
 def _password_error(value: str) -> str:
     if not _PASSWORD_BYTES_RANGE[0] <= len(value.encode()) <= _PASSWORD_BYTES_RANGE[1]:
         return f"is not a valid password: it must be {_PASSWORD_BYTES_RANGE[0]} to {_PASSWORD_BYTES_RANGE[1]} bytes long"
-    return "" if value.isprintable() else "is not a valid password: it contains a line break or a control character"
+    return "is not a valid password: it contains a line break or a control character" if single_line_error(value) else ""
 
 
 @validator(

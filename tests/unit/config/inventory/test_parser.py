@@ -124,7 +124,7 @@ hosts:
         "hosts.yml:5: hosts.m1.roles[1]: wroker is not a role (manager, worker, loadbalancer); did you mean worker?",
         "hosts.yml:5: hosts.m1.port: 70000 is not a port (1-65535)",
         "hosts.yml:6: hosts.m1: duplicate key, on lines 5 and 6",
-        "hosts.yml:7: hosts.w1.port: YAML reads 022 as the number 18; write it in plain digits",
+        "hosts.yml:7: hosts.w1.port: 022 has a leading zero; write 22",
         "hosts.yml:7: hosts.w1.ssh: is required: an address, DNS name or ssh_config alias to connect to",
     ]
 

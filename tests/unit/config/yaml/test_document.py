@@ -157,7 +157,7 @@ def test_unclosed_quote_or_bracket_error_names_opening_line(text: str, expected:
 
 
 def test_non_utf8_or_oversized_file_is_refused() -> None:
-    with pytest.raises(InputError, match=r"f.yml:2: byte 0xe4 is not valid UTF-8"):
+    with pytest.raises(InputError, match=r"f.yml:2: is not UTF-8"):
         decode_yaml("a: 1\nb: Bär".encode("latin-1"), "f.yml")
     with pytest.raises(InputError, match="larger than 1 MiB"):
         decode_yaml(b"x" * (MAX_YAML_BYTES + 1), "f.yml")
