@@ -11,12 +11,13 @@ import stat
 import tarfile
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from io import BytesIO
 from pathlib import Path
 
-from ..common.dockerfile import logical_lines
+from ..common.dockerfile import decode_docker_file, logical_lines
 from ..common.errors import NexusError
 from ..common.formatting import Reporter, sanitize_line
 from ..common.paths import display_path, file_sha256
@@ -86,7 +87,7 @@ def read_context(build: ImageBuild, directory: Path) -> BuildContext:
     try:
         dockerfile = (directory / build.dockerfile).read_bytes()
         candidates = (directory / f"{build.dockerfile}.dockerignore", directory / ".dockerignore")
-        ignore = next((file.read_text(encoding="utf-8-sig", errors="replace") for file in candidates if file.is_file()), "")
+        ignore = next((_read_text(file) for file in candidates if file.is_file()), "")
         names = sorted(_list_files(directory, "", PathPatterns(ignore.splitlines())))
         names = _copied_names(directory, names, _copied_patterns(dockerfile))
         index = _open_index("digests", directory, build.dockerfile)
@@ -125,6 +126,10 @@ def check_isolation(dockerfile: bytes, tag: str) -> None:
             f"cannot build the image {tag} on a worker: this step could use the host's network\n{sanitize_line(line)}",
             f"{fix}; or build with Docker on this machine",
         )
+
+
+def _read_text(file: Path) -> str:
+    return decode_docker_file(file.read_bytes(), display_path(file))
 
 
 def _list_files(root: Path, prefix: str, ignored: PathPatterns) -> Iterator[str]:
@@ -186,16 +191,19 @@ def check_context(build: ImageBuild, directory: Path, state: Path, tag: str, rep
         state: The cluster's state directory, which must not be in the build context.
 
     Raises:
-        NexusError: The build context is missing or refused.
+        NexusError: The build context is missing or refused, or Docker cannot read the encoding of its instructions.
     """
     paths, context_path = ProjectPaths(directory, state), Path(build.context).expanduser()
     try:
         context = paths.resolve(context_path)
-        paths.resolve(context_path / build.dockerfile)
+        dockerfile = paths.resolve(context_path / build.dockerfile)
     except PathRefusedError as error:
         raise NexusError(f"cannot build the image {tag}: {sanitize_line(str(error))}", _HINT) from None
     if not context.is_dir():
         raise NexusError(f"cannot build the image {tag}: directory {build.context} not found", _HINT)
+    if dockerfile.is_file():
+        with suppress(OSError):  # the build reports it
+            _read_text(dockerfile)
     for name in _scan_context(paths, context, build.dockerfile, tag):
         problem = f"{sanitize_line(name)} in the build context of {tag} looks like a secret {secret_reason(name)}"
         report(f"warning: {problem}; add it to .dockerignore")
@@ -207,7 +215,7 @@ def _scan_context(paths: ProjectPaths, context: Path, dockerfile: str, tag: str)
     # BuildKit prefers it to .dockerignore; the legacy builder ignores it.
     dockerfile_ignore = context / f"{dockerfile}.dockerignore"
     ignore_files = {
-        file: file.read_text(encoding="utf-8-sig", errors="replace") if file.is_file() else ""
+        file: _read_text(file) if file.is_file() else ""
         for file in (context / ".dockerignore", *([dockerfile_ignore] if dockerfile_ignore.exists() else []))
     }
     pending, index = [(context, "")], _open_index("secrets", context, dockerfile)

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
-from ..common.dockerfile import parse_dockerfile
+from ..common.dockerfile import decode_docker_file, parse_dockerfile
 from ..config.model.image import ImageBuild
 from ..config.yaml.file_reader import FileReader
 from .dockerignore import PathPatterns
@@ -21,8 +21,9 @@ def locate_files(build: ImageBuild, names: Iterable[str], read: FileReader) -> I
 
     def read_first(*files: str) -> str:
         for file in files:
+            path = posixpath.normpath(posixpath.join(build.context, file))
             with suppress(OSError):
-                return read(posixpath.normpath(posixpath.join(build.context, file))).decode("utf-8-sig", "replace")
+                return decode_docker_file(read(path), path)
         return ""
 
     stage = parse_dockerfile(read_first(build.dockerfile), build.target)

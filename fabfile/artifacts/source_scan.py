@@ -3,7 +3,7 @@
 The source is a directory or a tar file, and `source_entries` defines what is included. A file is read only if its status
 has changed since the last scan, according to the `FileIndex`.
 
-An invalid source raises a ValueError that names the offending path. OSErrors propagate unchanged.
+An invalid source raises a ValueError that names the offending path. OSError and NotUtf8Error propagate unchanged.
 """
 
 from __future__ import annotations
@@ -33,7 +33,8 @@ from nexus_agents.protocol.source_manifest import (
     split_records,
 )
 
-from ..common.paths import canonical_path
+from ..common.paths import canonical_path, display_path
+from ..common.text import decode_text
 from ..config.yaml import variables
 from .file_index import FileIndex, Finding, signature_of
 from .project_paths import ProjectPaths, scan_chunks
@@ -228,7 +229,7 @@ def _walk(root: Path, paths: ProjectPaths, store: SourceStore) -> Iterator[tuple
     if (root / IGNORE_FILE).exists():
         if not (root / IGNORE_FILE).is_file():  # reading a pipe would block forever
             raise ValueError(f"{IGNORE_FILE} must be a regular file")
-        ignored = parse_ignore_file((root / IGNORE_FILE).read_text(encoding="utf-8"))
+        ignored = parse_ignore_file(decode_text((root / IGNORE_FILE).read_bytes(), display_path(root / IGNORE_FILE)))
     top = os.path.join(root, "")
     while pending:
         parent = pending.pop()

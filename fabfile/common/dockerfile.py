@@ -8,10 +8,17 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 
+from .text import decode_text
+
 _BACKTICK_ESCAPE = re.compile(r"(?i)(\s*#[^=\n]*=.*\n)*\s*#\s*escape\s*=\s*`")
 _ASSIGNMENT = re.compile(r"""(\w+)[= ]("[^"]*"|'[^']*'|\S*)""")
 _HERE_DOCUMENT = re.compile(r"""<<-?["']?(\w+)""")
 _WEB_SERVER_IMAGE = re.compile(r"(.*/)?((nginx|httpd|caddy)([:@].*)?|(php|wordpress):.*apache.*)")
+
+
+def decode_docker_file(data: bytes, source: str = "Dockerfile") -> str:
+    """Decode a Dockerfile or a .dockerignore file. Raises NotUtf8Error for UTF-16, which Docker cannot read either."""
+    return decode_text(data, source, foreign=True)
 
 
 def logical_lines(dockerfile: str | bytes) -> list[str]:
@@ -19,7 +26,7 @@ def logical_lines(dockerfile: str | bytes) -> list[str]:
 
     The content of here-documents is included. Safety checks need that, because Docker may read it as instructions.
     """
-    text = (dockerfile if isinstance(dockerfile, str) else dockerfile.decode(errors="replace")).removeprefix("\ufeff")
+    text = dockerfile.removeprefix("\ufeff") if isinstance(dockerfile, str) else decode_docker_file(dockerfile)
     escape = "`" if _BACKTICK_ESCAPE.match(text) else "\\"
     lines = (line.rstrip() for line in text.split("\n") if line.strip() and not line.lstrip().startswith("#"))
     return [line.strip() for line in "\n".join(lines).replace(f"{escape}\n", "").split("\n") if line]
@@ -168,7 +175,7 @@ def parse_dockerfile(text: str, target: str = "") -> Stage:
                 variables.update(pair for pair in values if pair[1])
                 stage = replace(stage, env=(*stage.env, *values)) if instruction.upper() == "ENV" else stage
             case "EXPOSE":
-                ports = [int(port[1]) for word in words if (port := re.fullmatch(r'"?([0-9]{1,5})(/tcp)?"?', word))]
+                ports = [int(port[1]) for word in words if (port := re.fullmatch(r'"?([0-9]{1,5})(/tcp)?"?', word.lower()))]
                 stage = replace(stage, ports=(*stage.ports, *ports))
             case "VOLUME":
                 stage = replace(stage, volumes=(*stage.volumes, *re.findall(r'(?<![^\s"])/[^\s",\]]+', rest)))

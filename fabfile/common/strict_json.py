@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
 from .formatting import quote_value
+from .text import NotUtf8Error, decode_text
 
 MAX_JSON_BYTES = 16 << 20  # the secrets of a thousand hosts take about 4 MiB
 
@@ -22,8 +24,8 @@ def parse_json_object(data: bytes) -> dict[str, Any]:
     if not data.strip():
         raise JsonError("is empty")
     try:
-        parsed = json.loads(data.decode(), object_pairs_hook=_reject_duplicate_keys, parse_constant=_reject_constant)
-    except UnicodeDecodeError:
+        parsed = json.loads(decode_text(data, ""), object_pairs_hook=_reject_duplicate_keys, parse_constant=_reject_constant)
+    except NotUtf8Error:
         raise JsonError("is not valid UTF-8") from None
     except json.JSONDecodeError as error:
         raise JsonError(f"is not valid JSON (line {error.lineno}: {error.msg})") from None
@@ -41,8 +43,7 @@ def parse_json_object(data: bytes) -> dict[str, Any]:
 def _reject_duplicate_keys(pairs: Sequence[tuple[str, Any]]) -> dict[str, Any]:
     parsed = dict(pairs)
     if len(parsed) < len(pairs):
-        names = [name for name, _ in pairs]
-        duplicate = next(name for name in names if names.count(name) > 1)
+        duplicate = next(name for name, count in Counter(name for name, _ in pairs).items() if count > 1)
         raise JsonError(f"has a duplicate key {quote_value(duplicate)}")
     return parsed
 

@@ -28,7 +28,7 @@ from ..artifacts.build_context import BuildContext, check_context, check_isolati
 from ..artifacts.image_files import locate_files
 from ..artifacts.project_paths import ProjectPaths
 from ..common.concurrency import run_concurrently
-from ..common.dockerfile import arguments_without_default, base_images
+from ..common.dockerfile import arguments_without_default, base_images, decode_docker_file
 from ..common.errors import NexusError
 from ..common.formatting import Reporter, join_truncated, sanitize_line
 from ..common.resources import REMOTE_DIR
@@ -137,10 +137,10 @@ class ImageBuilder:
         repositories, used = {_repository(job.service) for job in jobs}, set[str]()
         for _, build, _ in jobs:
             try:
-                dockerfile = ProjectPaths(self.directory).read(posixpath.join(build.context, build.dockerfile))
+                dockerfile = _read_dockerfile(self.directory, build)
             except OSError:  # the build reports it
                 return repositories
-            names = base_images(dockerfile.decode(errors="replace"), build.args)
+            names = base_images(dockerfile, build.args)
             if any("$" in name for name in names):
                 return repositories
             used.update(map(model.image_repository, names))
@@ -356,10 +356,10 @@ def unset_argument_warnings(services: Services) -> Iterator[str]:
         if not ((build := service.image_build) and services.source) or build.recipe:
             continue
         try:
-            dockerfile = ProjectPaths(services.source.parent).read(posixpath.join(build.context, build.dockerfile))
+            dockerfile = _read_dockerfile(services.source.parent, build)
         except OSError:  # the build reports it
             continue
-        unset = arguments_without_default(dockerfile.decode(errors="replace")).difference(build.args)
+        unset = arguments_without_default(dockerfile).difference(build.args)
         if names := ", ".join(sorted(unset.intersection(service.env))):
             yield (
                 f"{service.name}: the build gets no value for ARG {names}, because env applies only at run time; "
@@ -367,8 +367,13 @@ def unset_argument_warnings(services: Services) -> Iterator[str]:
             )
 
 
+def _read_dockerfile(directory: Path, build: ImageBuild) -> str:
+    name = posixpath.join(build.context, build.dockerfile)
+    return decode_docker_file(ProjectPaths(directory).read(name), posixpath.normpath(name))
+
+
 def _base_names(build: ImageBuild, context: BuildContext, arch: str) -> set[str]:
-    return base_images(context.dockerfile.decode(errors="replace"), {"TARGETARCH": docker_arch(arch), **build.args})
+    return base_images(decode_docker_file(context.dockerfile), {"TARGETARCH": docker_arch(arch), **build.args})
 
 
 def _reference(service: Service) -> str:

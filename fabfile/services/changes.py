@@ -14,6 +14,7 @@ from nexus_agents.protocol.spec import Replicas, ServiceSpec, member_names
 from ..artifacts.project_paths import ProjectPaths
 from ..common.errors import InputError, OutdatedPlanError
 from ..common.formatting import quote_value
+from ..common.text import decode_text
 from ..config.model.application import ApplicationState, application_in
 from ..config.model.cluster import Cluster
 from ..config.services.keys.files import maintenance_page_error
@@ -81,7 +82,7 @@ def read_maintenance_page(cluster: Cluster, file: str) -> str:
         raise InputError([f"--page {quote_value(file)}: {error.strerror}"], "the path is relative to services.yml") from None
     if problem := maintenance_page_error(content):
         raise InputError([f"--page {quote_value(file)}: {problem}"])
-    return content.decode("utf-8-sig")
+    return decode_text(content, file)
 
 
 def with_maintenance(

@@ -19,6 +19,8 @@ from paramiko import AuthenticationException, BadAuthenticationType, PKey, SSHEx
 from paramiko.agent import Agent, AgentKey, AgentSSH
 from paramiko.ssh_exception import PasswordRequiredException
 
+from ..common.text import decode_text
+
 _MAX_KEYS = 20  # by default, sshd disconnects after 6 (MaxAuthTries)
 _AGENT_TIMEOUT = 10.0  # seconds; a working agent responds immediately
 _DEFAULT_KEY_NAMES = ("id_rsa", "id_ecdsa", "id_ed25519")
@@ -175,7 +177,7 @@ def _read_public_key(file: Path) -> bytes | None:
     """Read the public key from `FILE.pub`, or from the file itself. Returns None if neither contains one."""
     for candidate in (file.with_name(f"{file.name}.pub"), file):
         with suppress(Exception):
-            kind, encoded = candidate.read_text().split(None, 2)[:2]
+            kind, encoded = decode_text(candidate.read_bytes(), str(candidate), foreign=True).split(None, 2)[:2]
             if kind.startswith(("ssh-", "ecdsa-", "sk-")):
                 return binascii.a2b_base64(encoded)
     return None

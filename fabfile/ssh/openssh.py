@@ -22,6 +22,7 @@ from pathlib import Path
 
 from ..common.errors import InputError, NexusError
 from ..common.paths import explain_read_error
+from ..common.text import NotUtf8Error, decode_text
 from ..config.model.cluster import SshDefaults
 from .settings import LocalEnvironment, SshSettings, parse_ssh_settings
 
@@ -95,7 +96,9 @@ def _check_config_file(file: Path) -> None:
 def affects_connections(file: Path, depth: int = 0) -> bool:
     """Return whether the file, or a file that it includes, has a setting that affects how hosts are reached."""
     try:
-        lines = file.read_bytes().decode("utf-8", "replace").splitlines()
+        lines = decode_text(file.read_bytes(), str(file), foreign=True).splitlines()
+    except NotUtf8Error:
+        return True  # ssh decides what it means
     except OSError:
         return False
     for line in lines:

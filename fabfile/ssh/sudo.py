@@ -17,6 +17,7 @@ from pathlib import Path
 
 from ..common.errors import InputError
 from ..common.paths import display_path, explain_read_error
+from ..common.text import NotUtf8Error, decode_text
 
 PASSWORD_FILE_VARIABLE = "NEXUS_SUDO_PASSWORD_FILE"
 INPUT_LOST = "sudo discarded the input of the command"
@@ -96,9 +97,9 @@ def _read_password_file(name: str) -> str | None:
         with file.open("rb") as stream:
             # On macOS, all threads that open /dev/fd/N share one offset, so only the first `read` would get the password.
             content = os.pread(stream.fileno(), _MAX_FILE_BYTES, 0) if stream.seekable() else stream.read()
-        lines = content.decode().splitlines()
-    except (OSError, UnicodeError, RuntimeError) as error:
-        reason = explain_read_error(file, error)[0] if isinstance(error, OSError) else "is not a readable text file"
+        lines = decode_text(content, name).splitlines()
+    except (OSError, NotUtf8Error, RuntimeError) as error:
+        reason = explain_read_error(file, error)[0] if isinstance(error, OSError) else "is not a readable UTF-8 file"
         raise InputError(
             [f"{PASSWORD_FILE_VARIABLE}: {display_path(file)} {reason}"], "use a file with the password on its first line"
         ) from None

@@ -209,6 +209,21 @@ cgroup_parent() {
   if [ "$driver" = systemd ]; then echo nexus.slice; else echo /nexus.slice; fi
 }
 
+# Become the Docker client. An env file cannot hold a multi-line value, so the client takes it from its own environment.
+# The variables are the service's: they are exported last, so that they affect neither this script nor its programs.
+exec_with_exports() {
+  previous=
+  for argument in "$@"; do
+    if [ "$previous" = --env-file ]; then
+      # shellcheck source=/dev/null  # written by the worker agent
+      [ ! -e "$argument.sh" ] || . "$argument.sh"
+      break
+    fi
+    previous=$argument
+  done
+  exec "$@"
+}
+
 docker_run() {
   id=$1
   case "$2" in *:*) read -r resolver internal_resolver <"$runtime/apps/${2#*:}/resolvers" ;; esac
@@ -226,7 +241,7 @@ docker_run() {
     set -- --network "$network" --ip "$address" --mac-address "$mac" --cidfile "$id_file" "$@"
   fi
   [ -z "$resolver" ] || set -- --dns "$resolver" "$@"
-  exec /usr/bin/docker run --cgroup-parent "$(cgroup_parent </dev/null)" "$@"
+  exec_with_exports /usr/bin/docker run --cgroup-parent "$(cgroup_parent </dev/null)" "$@"
 }
 
 # The host answers ARP for every address, so traffic between two local instances is routed and filtered like all other.

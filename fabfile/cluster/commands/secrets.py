@@ -24,10 +24,11 @@ from ...common.errors import InputError, RefusedError
 from ...common.formatting import quote_value
 from ...common.paths import display_path, explain_read_error, validate_output_path
 from ...common.refusals import Refusal
+from ...common.text import decode_text
 from ...config.model.cluster import Cluster
 from ...config.model.secrets import scoped_secret_name
 from ...config.model.service import Services
-from ...config.services.keys.secrets import MAX_SECRET_BYTES, decode_secret
+from ...config.services.keys.secrets import MAX_SECRET_FILE_BYTES, decode_secret
 from ...config.yaml.schema import with_suggestion
 from ...config.yaml.validators import validate_variable_name
 from ...console.audit_hooks import record_change_start
@@ -189,9 +190,7 @@ def read_passphrase(file: str, twice: bool = False) -> str:
     """
     if file:
         try:
-            lines = Path(file).read_text(encoding="utf-8").splitlines()
-        except UnicodeError:
-            raise InputError([f"--passphrase-file {quote_value(file)}: is not UTF-8 text"], PASSPHRASE_HELP) from None
+            lines = decode_text(Path(file).read_bytes(), f"--passphrase-file {quote_value(file)}").splitlines()
         except OSError as error:
             reason, hint = explain_read_error(Path(file), error)
             raise InputError([f"--passphrase-file {quote_value(file)}: {reason}"], hint or PASSPHRASE_HELP) from None
@@ -361,4 +360,4 @@ def _prompt(label: str) -> str:
 
 
 def _read_limited(source: BinaryIO) -> bytes:
-    return source.read(MAX_SECRET_BYTES + 3)  # enough to detect an oversized value without reading all of it
+    return source.read(MAX_SECRET_FILE_BYTES + 1)  # enough to detect an oversized value without reading all of it

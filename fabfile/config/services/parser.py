@@ -276,6 +276,8 @@ def _find_service_errors(service: Mapping[str, Any], path: KeyPath, tree: YamlDo
     for key, message in (*schedule.find_schedule_conflicts(service), *source.find_static_errors(service, _KEY_NAMES)):
         yield tree.error_at((*path, key), message)
     yield from find_secret_env_conflicts(service, path, tree)
+    for variable, message in process.find_multiline_errors(service):
+        yield tree.error_at((*path, "env", variable), message)
     if error := process.release_command_error(service):
         yield tree.error_at((*path, "release"), error)
     user = str(service.get("user", ""))

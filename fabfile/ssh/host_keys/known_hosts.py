@@ -27,6 +27,7 @@ from paramiko import MissingHostKeyPolicy, PKey, SSHClient, Transport
 
 from ...common.errors import InputError
 from ...common.paths import explain_read_error
+from ...common.text import NotUtf8Error, decode_text
 from ..transport import OrderedTransport
 from .certificates import verify_host_certificate
 
@@ -61,7 +62,7 @@ class KnownHostsEntry:
             blob = base64.b64decode(self.key, validate=True)
         except (ValueError, binascii.Error):
             return None
-        kind = self.key_type.encode()
+        kind = self.key_type.encode(errors="surrogateescape")
         return blob if blob[:4] == len(kind).to_bytes(4, "big") and blob[4 : 4 + len(kind)] == kind else None
 
     def matches(self, name: str) -> bool:
@@ -149,7 +150,8 @@ def read_known_hosts(file: Path) -> KnownHosts:
 
 @lru_cache(maxsize=8)
 def _read_cached(file: Path, *_signature: int) -> KnownHosts:
-    return KnownHosts(file.read_bytes().decode("utf-8", "replace"))
+    # Like ssh, skip only the damaged lines: a crash can leave NUL bytes in the file.
+    return KnownHosts(decode_text(file.read_bytes().replace(b"\0", b"\xff"), str(file), foreign=True))
 
 
 class UntrustedKeyError(Exception):
@@ -327,7 +329,10 @@ def _revocation_reason(file: Path, key: str) -> str:
     except OSError as error:
         return f"RevokedHostKeys {file} cannot be read ({(error.strerror or str(error)).lower()}), so no key is trusted"
     if not content.startswith(_KRL_HEADER):
-        entries = [line.split() for line in content.decode("utf-8", "replace").splitlines()]
+        try:
+            entries = [line.split() for line in decode_text(content, str(file), foreign=True).splitlines()]
+        except NotUtf8Error:
+            return f"RevokedHostKeys {file} is not UTF-8, so no key is trusted"
         return f"revoked by {file}" if any(key.split()[1] in line for line in entries) else ""
     with tempfile.NamedTemporaryFile("w", suffix=".pub") as key_file:
         key_file.write(f"{key}\n")

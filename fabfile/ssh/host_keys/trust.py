@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import hmac
 import socket
 from base64 import b64decode
@@ -90,7 +91,7 @@ def pin_key(file: Path, name: str, key: Any, replace: bool = False) -> None:
     check_known_hosts_writable(file)
     file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     with lock_file(file):  # ssh or another run may be adding lines too
-        old = file.read_bytes()
+        old = file.read_bytes().removeprefix(codecs.BOM_UTF8)  # it would hide the first entry's name
         lines = old.splitlines(keepends=True)
         if lines and not lines[-1].endswith((b"\n", b"\r")):
             lines[-1] += b"\n"

@@ -24,6 +24,7 @@ _CAPABILITY_VERSION_3 = 0x20080522  # see capset(2)
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _CGROUP_ROOT = "/sys/fs/cgroup"
 _MAX_ATTEMPTS = 50
+_ASSIGNMENT = re.compile(r'^(\w+)="((?:[^"\\]|\\.)*)"$', re.M)  # a value can span lines
 
 
 def instance_environment(instance: str, pid: int) -> dict[str, str]:
@@ -32,15 +33,13 @@ def instance_environment(instance: str, pid: int) -> dict[str, str]:
     Its environment file takes precedence, because a program can overwrite what /proc shows.
     """
     for _ in range(_MAX_ATTEMPTS):  # the environment is briefly empty during an exec
-        with open(f"/proc/{pid}/environ", encoding="utf-8", errors="surrogateescape") as file:
+        with open(f"/proc/{pid}/environ", encoding="utf-8", errors="surrogateescape", newline="") as file:
             if text := file.read():
                 break
         sleep(0.01)
     from_proc = dict(re.findall(r"(?:^|\0)([A-Za-z_]\w*)=([^\0]*)", text))
-    with open(env_path(instance), encoding="utf-8") as file:
-        from_file = {
-            name: re.sub(r"\\(.)", r"\1", value) for name, value in re.findall(r'^(\w+)="(.*)"$', file.read(), re.M)
-        }
+    with open(env_path(instance), encoding="utf-8", newline="") as file:
+        from_file = {name: re.sub(r"\\(.)", r"\1", value) for name, value in _ASSIGNMENT.findall(file.read())}
     return {"PATH": _PATH, **from_proc, **from_file}
 
 

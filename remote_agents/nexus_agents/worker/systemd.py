@@ -29,7 +29,8 @@ from .images.pulls import (
     render_pull_unit,
 )
 from .lifecycle import Unit
-from .units.service import RUNTIME_DIR, UNIT_DIR, env_path, parse_address, parse_revision, render_env, render_unit
+from .units.environment import write_environment
+from .units.service import RUNTIME_DIR, UNIT_DIR, env_path, exports_path, parse_address, parse_revision, render_unit
 from .volumes.mounts import VOLUMES_DIR, create_marker_path, pinned_volumes, standby_apps, volumes_unit
 from .volumes.setup_unit import render_volumes_unit
 
@@ -225,7 +226,7 @@ def _write_instance(spec: ServiceSpec, host: str) -> None:
     write_atomically(_start_marker(name), "", 0o600)
     staging.install(files, name, RUNTIME_DIR)
     temporary.create(spec, name)
-    write_atomically(env_path(name), render_env(spec, host, files.environment), 0o600)
+    write_environment(spec, host, files.environment)
     if (volumes := render_volumes_unit(spec)) is not None:
         write_atomically(f"{UNIT_DIR}/{volumes_unit(name)}", volumes, 0o644)
         allow_new_volumes(spec)
@@ -253,7 +254,7 @@ def remove(names: Collection[str]) -> None:
     for name in names:
         staging.remove(name, RUNTIME_DIR)
         temporary.remove(name)
-        _unlink(env_path(name), _start_marker(name), anonymous_volumes.inspect_path(name, RUNTIME_DIR))
+        _unlink(env_path(name), exports_path(name), _start_marker(name), anonymous_volumes.inspect_path(name, RUNTIME_DIR))
         _unlink(f"{UNIT_DIR}/{volumes_unit(name)}", f"{UNIT_DIR}/{unit_name(name)}")  # last, so an interruption is repaired
     if names:
         systemctl("daemon-reload")

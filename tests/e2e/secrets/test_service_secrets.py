@@ -16,7 +16,7 @@ from fabfile.state.model import STATE_FILE
 from tests.e2e.support.backups import set_secret
 from tests.e2e.support.cluster_state import fingerprint
 from tests.e2e.support.instances import http_get, instance, instances
-from tests.e2e.support.lab import HOSTS, MANAGERS, Lab, eventually, service_hosts, service_lines
+from tests.e2e.support.lab import HOSTS, MANAGERS, Lab, eventually, extra_services, service_hosts, service_lines
 from tests.e2e.support.security_checks import assert_no_secrets
 
 WORKERS = ("m1", "w1", "w2")
@@ -251,3 +251,33 @@ def test_corrupt_secrets_file_stops_no_instance_and_is_restored(consumers: Secre
     finally:
         consumers.lab.deploy()
     consumers.wait_until_current()
+
+
+def test_multiline_variables_arrive_unchanged_and_stay_private(consumers: SecretServices) -> None:
+    """This applies to commands, containers and their one-off runs, and to secret and plain values."""
+    lab, marker, plain = consumers.lab, secrets.token_hex(24), "10\u00a0€\u3000a\u200cb\n\tsecond line"
+    certificate = f"-----BEGIN CERTIFICATE-----\n{marker}\r\n'\"$HOME`id`\\\nA=b\n-----END CERTIFICATE-----\n"
+    expected = hashlib.sha256(f"{certificate}|ca:{certificate}|{plain}".encode()).hexdigest()
+    on_host = 'printf "%s|%s|%s" "$LAB_CERT" "$LAB_BUNDLE" "$LAB_PLAIN" | sha256sum'
+    in_image = on_host.replace("sha256sum", "/bin/busybox sha256sum")
+    shells = {"lines": ["sh", "-c", on_host], "boxlines": ["/bin/busybox", "sh", "-c", in_image]}
+    common = {"secrets": ["LAB_CERT"], "env": {"LAB_BUNDLE": "ca:${secret:LAB_CERT}", "LAB_PLAIN": plain}}
+    entries = {
+        "lines": {"command": ["sh", "-c", f"{on_host} >hash; exec python3 -m http.server 8093"], "port": 8093, **common},
+        "boxlines": {
+            "image": demo_services.DEMO_IMAGE,
+            "args": ["/bin/busybox", "sh", "-c", f"{in_image} >/www/hash; exec /bin/busybox httpd -f -p 8094 -h /www"],
+            "port": 8094,
+            **common,
+        },
+    }
+    set_secret(lab, "LAB_CERT", certificate)
+    with extra_services(lab, service_lines(entries)):
+        for service, shell in shells.items():
+            [target] = instances(lab, service)
+            assert http_get(lab, target, "/hash").split()[0] == expected
+            for verb in ("exec", "run"):
+                result = lab.inv(f"service.{verb}", service, "--", *shell)
+                assert (result.returncode, result.stdout.split()[:1]) == (0, [expected]), result.stderr
+            public = "ps -eww -o args; cat /run/systemd/system/nexus-svc-*.service; journalctl -n 2000"
+            assert marker not in lab.run(target.host, public)

@@ -57,7 +57,7 @@ def test_unwritable_output_path_is_reported(directory: Path, monkeypatch: pytest
 
 
 @pytest.mark.parametrize(
-    ("content", "message"), [(None, "not found"), (b"\xffpassphrase", "is not UTF-8 text"), ("directory", "is a directory")]
+    ("content", "message"), [(None, " not found"), (b"\xffpassphrase", "1: is not UTF-8"), ("directory", " is a directory")]
 )
 def test_unreadable_passphrase_file_is_reported(
     directory: Path, capsys: pytest.CaptureFixture[str], content: object, message: str
@@ -70,8 +70,8 @@ def test_unreadable_passphrase_file_is_reported(
     with pytest.raises(Exit):
         secrets.export(Context(), "out", passphrase_file="p")
     error, hint = capsys.readouterr().err.splitlines()
-    assert error.startswith(f"error: --passphrase-file p: {message}")
-    assert hint == "hint: file whose first line is the passphrase (default: prompt)"
+    assert error.startswith(f"error: --passphrase-file p:{message}")
+    assert ("as UTF-8" if isinstance(content, bytes) else "first line is the passphrase") in hint
 
 
 def test_result_is_printed_even_if_writing_it_fails(

@@ -46,7 +46,7 @@ def test_password_is_read_from_a_private_file(tmp_path: Path, monkeypatch: pytes
         ("", 0o600, "is empty"),
         ("\n", 0o600, "is empty"),
         (None, 0, "not found"),
-        (b"\xff\xfe", 0o600, "is not a readable text file"),
+        (b"\xff\xfe", 0o600, "is not a readable UTF-8 file"),
     ],
 )
 def test_unusable_password_file_is_rejected(

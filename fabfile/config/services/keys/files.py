@@ -18,6 +18,7 @@ from nexus_agents.protocol.spec import FileMount
 
 from ....common.errors import KeyPath, ValidationError
 from ....common.formatting import quote_value
+from ....common.text import NotUtf8Error, decode_text
 from ...model.routes import ServiceRoute
 from ...model.service import Services
 from ...yaml import validators
@@ -173,20 +174,27 @@ def find_route_file_errors(tree: YamlDocument, contents: Mapping[str, bytes]) ->
 def maintenance_page_error(content: bytes) -> str:
     """Return why the load balancers cannot serve this page, or an empty string."""
     try:
-        text = content.decode("utf-8-sig")
-    except UnicodeDecodeError:
-        return "is not UTF-8 text"
+        text = decode_text(content, "")
+    except NotUtf8Error as error:
+        return f"is not UTF-8 text (line {error.line})"
     if len(content) > MAX_MAINTENANCE_PAGE_BYTES:
         return f"exceeds the size limit of {MAX_MAINTENANCE_PAGE_BYTES >> 10} KiB; host images elsewhere"
-    if "\0" in text or not text.strip():
-        return "is empty or contains a NUL byte"
+    if not text.strip():
+        return "is empty"
     escape = re.search(r"\\[{}]", text)  # some Caddy versions remove the backslash and others do not
     return f"contains {escape[0]}, which Caddy may alter; remove the backslash" if escape else ""
 
 
+def _decode_chain(content: bytes) -> str:
+    """Decode a PEM file. The text around its blocks, such as the names that OpenSSL exports, may have any encoding."""
+    return re.sub("[\udc80-\udcff]", "\ufffd", decode_text(content, "", foreign=True))
+
+
 def _certificate_error(content: bytes, domains: list[str]) -> str:
     try:
-        leaf = parse_leaf_certificate(content.decode("utf-8", "replace"))
+        leaf = parse_leaf_certificate(_decode_chain(content))
+    except NotUtf8Error as error:
+        return f"is not a PEM certificate in UTF-8 (line {error.line})"
     except ValueError as error:
         return str(error)
     uncovered = ", ".join(quote_value(domain) for domain in domains if domain != "*" and not leaf.covers(domain))
@@ -199,14 +207,14 @@ def attach_route_files(services: Services, contents: Mapping[str, bytes]) -> Ser
     def with_chain(route: ServiceRoute) -> ServiceRoute:
         if route.tls is None:
             return route
-        chain = contents[route.tls.file].decode("utf-8", "replace")
+        chain = _decode_chain(contents[route.tls.file])
         return replace(route, tls=replace(route.tls, chain=chain))
 
     entries = []
     for service in services:
         maintenance = service.maintenance
         if maintenance and maintenance.file:
-            maintenance = replace(maintenance, page=contents[maintenance.file].decode("utf-8-sig"))
+            maintenance = replace(maintenance, page=decode_text(contents[maintenance.file], maintenance.file))
         entries.append(replace(service.map_routes(with_chain), maintenance=maintenance))
     return replace(services, entries=tuple(entries))
 

@@ -34,7 +34,7 @@ BUILD_KEYS = (
     Key("dockerfile", validators.validate_local_path, "the Dockerfile, relative to the context", "`Dockerfile`"),
     Key(
         "args",
-        {entry_name_validator(validators.validate_variable_name): process.validate_env_value},
+        {entry_name_validator(validators.validate_variable_name): process.validate_line_or_number},
         "build arguments (`ARG`), readable by anyone who has the image: a mapping, or a list of `NAME=value`",
         "none",
         schema={

@@ -18,6 +18,8 @@ from typing import Any
 
 from voluptuous import Invalid, MultipleInvalid
 
+from ....common.formatting import quote_value
+from ....common.secret_detection import has_private_key
 from ...yaml import schema, validators
 from ...yaml.schema import Key, entry_name_validator, validator
 from ...yaml.validators import validate_line
@@ -54,6 +56,13 @@ validate_env_name = validators.pattern_validator(
 
 _ARGUMENT_JSON_SCHEMA = {"type": ["string", "integer"]}
 _COMMAND_RANGE_DOC = "up to 8192 characters per argument; in a list, an argument after the first can have several lines"
+
+# A container's multi-line variable passes through the environment of the Docker client, which runs as root. These names
+# would configure the client, the Go runtime, the C library or the shell that starts it.
+_CLIENT_VARIABLE = re.compile(
+    r"(DOCKER|BUILDKIT|BUILDX|NOTARY|OTEL|GRPC|XDG|LD|GLIBC|MALLOC|LC|BASH)_.*|(?i:(HTTPS?|ALL|NO)_PROXY)|SSL_CERT_(FILE|DIR)"
+    r"|GO(DEBUG|GC|MAXPROCS|MEMLIMIT|TRACEBACK)|HOME|PATH|TMPDIR|GCONV_PATH|LOCPATH|NLSPATH|HOSTALIASES|LANG|TZ|OPTIND"
+)
 
 _HOME_ROOTS = ("/home", "/root")
 _HOME_PATH_ARGUMENT = re.compile(r"(?:^|[\s=:'\"])(/(?:home|root)/[^\s:;'\"]+)")
@@ -92,6 +101,11 @@ def validate_line_or_integer(value: object) -> Any:
     if isinstance(value, int) and not isinstance(value, bool) and abs(value) < 10**18:
         return value
     return validate_line(value)
+
+
+def validate_line_or_number(value: object) -> Any:
+    """Like `validate_line_or_integer`, but also accept a decimal."""
+    return value if isinstance(value, float) else validate_line_or_integer(value)
 
 
 def _validate_argument(value: object, is_first: bool) -> None:
@@ -195,11 +209,41 @@ def _program_error(argv: Sequence[object]) -> str | None:
 
 @validator(
     {"type": ["string", "number"]},
-    "names: letters, digits and `_`, plus `.` and `-` for an image; values: one line of up to 8192 characters",
+    "names: letters, digits and `_`, plus `.` and `-` for an image; values: up to 8192 characters, on one or more lines",
 )
 def validate_env_value(value: object) -> Any:
-    """Accept a single line or a number. The parser later restores the number's original spelling (`1.10`)."""
-    return value if isinstance(value, float) else validate_line_or_integer(value)
+    """Accept text or a number. The parser later restores the number's original spelling (`1.10`)."""
+    if not isinstance(value, str):
+        return validate_line_or_number(value)
+    if problem := env_value_error(value):
+        raise (schema.MessageOnlyError if "\n" in value else Invalid)(problem)  # several lines may be a private key
+    return value
+
+
+def env_value_error(text: str) -> str:
+    """Return why `text` cannot be the value of a variable that is not a secret, or an empty string."""
+    if problem := validators.single_line_error(re.sub(r"\r?\n|\t", " ", text)):
+        return problem.replace("line break, control character", "control character")
+    if "\n" in text and has_private_key([text.encode()]):
+        return "contains a private key; store it with inv secrets.set, and list it under secrets"
+    return ""
+
+
+def multiline_name_error(variable: str) -> str:
+    """Return why a container's variable cannot have several lines, or an empty string."""
+    if _CLIENT_VARIABLE.fullmatch(variable) or not variable.isidentifier():
+        return (
+            f"a container cannot get several lines in a variable named {quote_value(variable)}; use another name, or a file"
+        )
+    return ""
+
+
+def find_multiline_errors(service: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield (variable, message) for the multi-line values in an unvalidated service's `env` that it cannot get."""
+    env = service.get("env")
+    for name, value in env.items() if "image" in service and isinstance(env, dict) else ():
+        if isinstance(value, str) and "\n" in value and (error := multiline_name_error(name)):
+            yield name, error
 
 
 def is_in_home_directory(path: str) -> bool:

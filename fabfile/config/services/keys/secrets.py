@@ -16,6 +16,7 @@ from voluptuous import Invalid, MultipleInvalid, Schema
 
 from ....common.errors import InputError, KeyPath, ValidationError
 from ....common.formatting import quote_value
+from ....common.text import NotUtf8Error, decode_text
 from ...model.postgres import ADMIN_PASSWORD_VARIABLE, PASSWORD_VARIABLE
 from ...model.secrets import Secrets
 from ...model.service import Service, Services
@@ -24,11 +25,14 @@ from ...yaml.interpolation import SecretTemplate
 from ...yaml.schema import Key, entry_name_validator, validator
 from ...yaml.validators import pattern_validator, single_line_error, validate_variable_name
 from .files import is_reserved_target
+from .process import multiline_name_error
 
 MAX_SECRET_BYTES = 64 << 10
+MAX_SECRET_FILE_BYTES = MAX_SECRET_BYTES + len("\ufeff\r\n".encode())
 _MAX_ENV_VALUE_BYTES = 32 << 10  # Docker limits a line of an env file to 64 KiB, including the variable name
-# systemd or Docker drop these from a variable or truncate it there: control characters except tab, and noncharacters.
-_INVALID_ENV_CHARS = re.compile("[\x00-\x08\x0a-\x1f\x7f\ufdd0-\ufdef]")
+# systemd or Docker drop these from a variable or truncate it there: noncharacters, and control characters except tab
+# and line ends.
+_INVALID_ENV_CHARS = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\x7f\ufdd0-\ufdef]|\r(?!\n)")
 
 _SECRET_IN_URL_USERINFO = re.compile(r"[a-z][a-z0-9+.-]*://[^/?#\s]*\0[^/?#\s]*@.*", re.IGNORECASE)  # user and password
 _URL_UNSAFE_CHARS = re.compile(r"[/?#@\[\]\s]|%(?![0-9A-Fa-f]{2})")
@@ -82,25 +86,41 @@ def validate_secret_value(value: object) -> str:
 def decode_secret(data: bytes) -> str:
     """Decode a secret that was read from a file or a pipe.
 
-    A single line loses its trailing newline, which `echo` and editors add. Multi-line values are unchanged.
+    A byte order mark is removed, and so is the trailing newline of a single line, because editors and `echo` add them.
 
     Raises:
         ValueError: As for `validate_secret_value`.
     """
-    if len(data) > MAX_SECRET_BYTES + len("\r\n"):
+    if len(data) > MAX_SECRET_FILE_BYTES:
         raise ValueError(f"is longer than {MAX_SECRET_BYTES >> 10} KiB")
     try:
-        text = data.decode()
-    except UnicodeDecodeError:
-        raise ValueError("is not UTF-8 text; encode a binary file as base64") from None
+        text = decode_text(data, "")
+    except NotUtf8Error:
+        raise ValueError("is not UTF-8 text; save it as UTF-8, or encode a binary file as base64") from None
     line = text.removesuffix("\n").removesuffix("\r")
     return validate_secret_value(text if "\n" in line else line)
 
 
 def fits_env_variable(value: str) -> bool:
-    """Return whether an environment variable can hold the value intact: one short line without control characters."""
+    """Return whether an environment variable can hold the value intact: short text without control characters."""
     has_invalid_chars = _INVALID_ENV_CHARS.search(value) or any(ord(char) & 0xFFFE == 0xFFFE for char in value)
     return not has_invalid_chars and len(value.encode()) <= _MAX_ENV_VALUE_BYTES
+
+
+def _variable_error(service: Service, variable: str, name: str, value: str, copies: int = 1) -> str:
+    """Return why the secret `name` cannot be in a variable, or an empty string. `copies` secrets share the size limit."""
+    if not fits_env_variable(value * copies):
+        return (
+            f"the secret {quote_value(name)} is too long for a variable, or has control characters; list it under "
+            f"secret_files and read /run/secrets/{name}"
+        )
+    if "\n" not in value:
+        return ""
+    if service.postgres:
+        return f"the secret {quote_value(name)} must be a single line for a database"
+    if "\n" not in value.strip():  # as a password, it would silently fail to match
+        return f"the secret {quote_value(name)} is one line beside an empty one; set it again without the empty line"
+    return multiline_name_error(variable) if service.image else ""
 
 
 def split_secret_env(env: Mapping[str, Any]) -> dict[str, Any]:
@@ -115,27 +135,24 @@ def secret_names_in_env(env: Mapping[str, Sequence[str]]) -> set[str]:
     return {part.partition(":")[0] for parts in env.values() for part in parts[1::2]}
 
 
-def find_secret_env_errors(env: Mapping[str, Sequence[str]], values: Mapping[str, str]) -> Iterator[tuple[str, str]]:
-    """Yield (variable, message) for each error in a `secret_env`. `values` has the secrets that are set, by name."""
-    for variable, parts in env.items():
+def find_secret_env_errors(service: Service, values: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    """Yield (variable, message) for each error in the `secret_env`. `values` has the secrets that are set, by name."""
+    for variable, parts in service.secret_env.items():
         if unset := sorted(secret_names_in_env({variable: parts}) - values.keys()):
             yield from ((variable, f"the secret {quote_value(name)} is not set") for name in unset)
         else:
-            yield from (
-                (variable, error) for n in range(1, len(parts), 2) if (error := _embedded_secret_error(parts, n, values))
-            )
+            errors = (_embedded_secret_error(service, variable, n, values) for n in range(1, len(parts), 2))
+            yield from ((variable, error) for error in errors if error)
 
 
-def _embedded_secret_error(parts: Sequence[str], n: int, values: Mapping[str, str]) -> str:
-    """Return why the secret in `parts[n]` cannot be embedded there, or an empty string."""
+def _embedded_secret_error(service: Service, variable: str, n: int, values: Mapping[str, str]) -> str:
+    """Return why the secret in part `n` of the variable's template cannot be embedded there, or an empty string."""
+    parts = service.secret_env[variable]
     name, encoded, _ = parts[n].partition(":")
     value = values[name]
     worst_case = "%00" * len(value.encode()) if encoded else value  # URL encoding yields one line of at most this length
-    if not fits_env_variable(worst_case * (len(parts) // 2)):  # all secrets in the value share the size limit
-        return (
-            f"the secret {quote_value(name)} is not a single short line, so it cannot be used in a variable; list it "
-            f"under secret_files and read /run/secrets/{name}"
-        )
+    if error := _variable_error(service, variable, name, worst_case, copies=len(parts) // 2):
+        return error
     text = "".join(("\0" if i == n else "x") if i % 2 else part for i, part in enumerate(parts))
     if not encoded and _SECRET_IN_URL_USERINFO.fullmatch(text) and _URL_UNSAFE_CHARS.search(value):
         return f"the secret {quote_value(name)} has characters that break a URL; use ${{secret:{name}:url}} to encode them"
@@ -247,7 +264,7 @@ def check_service_secrets(services: Services, secrets: Secrets | None, generated
     for service in services:
         values = dict.fromkeys(generated, "generated") | (secrets.app_values(service.app) if secrets else {})
         problems: list[tuple[KeyPath, str]] = [((key,), message) for key, message in _find_secret_errors(service, values)]
-        problems += [(("env", name), message) for name, message in find_secret_env_errors(service.secret_env, values)]
+        problems += [(("env", name), message) for name, message in find_secret_env_errors(service, values)]
         for path, message in problems:
             errors.append(service.error_at(path, message).render(services.file_name))
         unset |= dict.fromkeys(name for name in all_secret_names(service) if name not in values)
@@ -266,14 +283,8 @@ def _find_secret_errors(service: Service, values: Mapping[str, str]) -> Iterator
         yield from ((key, _unset_secret_message(name)) for name in use(service) if name not in values)
     yield from find_password_errors(service, values)
     for variable, name in service.secrets.items():
-        if name in values and not fits_env_variable(values[name]):
-            yield (
-                "secrets",
-                (
-                    f"{quote_value(name)} is not a single short line, so it cannot be used in {variable}; "
-                    f"list it under secret_files and read /run/secrets/{name}"
-                ),
-            )
+        if name in values and (error := _variable_error(service, variable, name, values[name])):
+            yield "secrets", error
 
 
 def _unset_secret_message(name: str) -> str:
@@ -292,7 +303,7 @@ SECRET_KEYS = (
         validate_secrets,
         "[secrets](../guides/configuration.md#pass-secrets) from the vault (`inv secrets.set NAME`): a list of names, or "
         "`{VARIABLE: NAME}`. Each is "
-        "provided as the file `/run/secrets/NAME` and as an environment variable, so it must be a single line",
+        "provided as the file `/run/secrets/NAME` and as an environment variable",
         "none",
     ),
     Key(

@@ -21,7 +21,8 @@ from ..files import staging, temporary
 from ..images import anonymous_volumes
 from ..volumes.mounts import persistent_user, volumes_unit
 from ..volumes.setup_unit import render_volumes_unit
-from .service import RUNTIME_DIR, UNIT_DIR, env_path, render_env, render_unit
+from .environment import write_environment
+from .service import RUNTIME_DIR, UNIT_DIR, env_path, exports_path, render_unit
 
 
 def one_off_spec(spec: ServiceSpec, name: str, argv: Sequence[str]) -> ServiceSpec:
@@ -80,7 +81,7 @@ def prepare_one_off(spec: ServiceSpec, name: str, host: str) -> None:
     files = staging.collect(spec, RUNTIME_DIR)
     staging.install(files, name, RUNTIME_DIR)
     temporary.create(spec, name)
-    write_atomically(env_path(name), render_env(spec, host, files.environment, name), 0o600)
+    write_environment(spec, host, files.environment, name)
     if spec.network is NetworkMode.CLUSTER:
         write_atomically(network.lease_request_path(name), network.render_lease_request(spec), 0o600)
     if (volumes := render_volumes_unit(spec)) is not None:
@@ -91,6 +92,7 @@ def clean_up_one_off(name: str, *extra_paths: str) -> None:
     """Remove the files of a one-off run, and `extra_paths`."""
     for path in (
         env_path(name),
+        exports_path(name),
         network.lease_request_path(name),
         f"{UNIT_DIR}/{volumes_unit(name)}",
         anonymous_volumes.inspect_path(name, RUNTIME_DIR),

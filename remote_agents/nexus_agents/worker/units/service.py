@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import shlex
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 
@@ -306,8 +307,16 @@ def env_path(instance: str) -> str:
     return f"{RUNTIME_DIR}/{instance}.env"
 
 
+def exports_path(instance: str) -> str:
+    """Return the path of a container's multi-line variables, where instance-network.sh looks for them."""
+    return f"{env_path(instance)}.sh"
+
+
 def render_env(spec: ServiceSpec, host: str, secrets: Mapping[str, str] = MappingProxyType({}), one_off: str = "") -> str:
     """Render the environment file: quoted for systemd, or unquoted for Docker, which reads values literally.
+
+    Docker's format has no multi-line values. Such a variable has only its name there, so that the client takes the value
+    from its own environment (see `render_exports`).
 
     `one_off` is the name of a one-off run, which replaces that of the instance.
     """
@@ -318,8 +327,14 @@ def render_env(spec: ServiceSpec, host: str, secrets: Mapping[str, str] = Mappin
     defaults |= {"PORT": str(port)} if port else {}
     values = {**defaults, **spec.env, **secrets}
     if spec.image is not None:
-        return "".join(f"{k}={v}\n" for k, v in sorted(values.items()))
+        return "".join(f"{k}\n" if "\n" in v else f"{k}={v}\n" for k, v in sorted(values.items()))
     return "".join(f'{k}="{_escape_env_value(v)}"\n' for k, v in sorted(values.items()))
+
+
+def render_exports(spec: ServiceSpec, secrets: Mapping[str, str]) -> str:
+    """Render the script that gives a container's multi-line variables to the Docker client. Empty if there are none."""
+    values = {**spec.env, **secrets} if spec.image is not None else {}
+    return "".join(f"export {shlex.quote(f'{k}={v}')}\n" for k, v in sorted(values.items()) if "\n" in v)
 
 
 def _escape_env_value(value: str) -> str:

@@ -21,7 +21,7 @@ needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root may become 
 @pytest.mark.linux
 def test_instance_environment_comes_from_unit_env_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A process may overwrite its own environment, for example when it sets its title."""
-    env = {f"V{n}": value for n, value in enumerate(HOSTILE)}
+    env = {f"V{n}": value for n, value in enumerate((*HOSTILE, 'a\\\nV0="b"\r\n'))}
     file = tmp_path / "web.env"
     file.write_text(render_env(spec(env=env), "w1"))
     monkeypatch.setattr(namespaces, "env_path", lambda _: str(file))

@@ -27,7 +27,7 @@ ENVIRONMENT = {
     "N": "3",
     "PW": "a b'$HOME ${TAG}",
     "YES": "yes",
-    "ODD": "x\ny",
+    "ODD": "x\ry",
     "LIST": "[a, b]",
 }
 FILES = {
@@ -167,8 +167,8 @@ def test_secret_overrides_same_name_in_env_file() -> None:
         ),
         ('{image: "x:${NO}"}', ["image: NO is not set; set it in your environment or in .env next to this file"]),
         ('{image: "x:${ODD}"}', ['image: the value of "x:${ODD}" is not an image']),
-        ('{image: x, env: {A: "${ODD}"}}', ['env.A: the value of "${ODD}" contains a line break']),
-        ("{image: x, env: [ODD]}", ["env.ODD: the value of ODD contains a line break"]),
+        ('{image: x, env: {A: "${ODD}"}}', ['env.A: the value of "${ODD}" contains a control character']),
+        ("{image: x, env: [ODD]}", ["env.ODD: the value of ODD contains a control character"]),
         ('{image: x, port: "${YES}"}', ['port: the value of "${YES}" is not a port']),
     ],
 )

@@ -502,7 +502,7 @@ INVALID_IN_STRICT_KEYS = [
 def test_control_characters_are_refused_in_free_text(value: str) -> None:
     entry = {"image": "x", "port": 1, "domain": "a.b", "args": [value], "env": {"A": value}, "headers": {"A": value}}
     errors = parse_errors(json.dumps({"services": {"a": ["run", value], "b": RUN | {"command": value}, "c": entry}}))
-    assert len(errors) == (4 if value == "a\nb" else 5)  # an argument after the first can have several lines
+    assert len(errors) == (3 if value == "a\nb" else 5)  # a variable, or an argument after the first, can have several lines
     assert all(error.isprintable() for error in errors)
 
 

@@ -203,10 +203,11 @@ def systemd_accepts_program(program: str) -> bool:
 def systemd_environment(text: str) -> dict[str, str]:
     """Parse an EnvironmentFile whose values are all double-quoted."""
     parsed = {}
-    for line in text.splitlines():
-        parts = re.fullmatch(r'([^=\s]+)="((?:[^"\\]|\\.)*)"', line)
-        assert parts, line
+    while text:
+        parts = re.match(r'([^=\s]+)="((?:[^"\\]|\\.)*)"\n', text)
+        assert parts, text
         parsed[parts[1]] = re.sub(r"\\(.)", lambda m: m[1] if m[1] in '"\\`$' else m[0], parts[2])
+        text = text[parts.end() :]
     return parsed
 
 
@@ -292,6 +293,7 @@ def test_unit_contains_no_environment_values() -> None:
 
 @given(ENVS)
 @example({f"V{n}": text for n, text in enumerate(HOSTILE)})
+@example({"A": 'a\\\nB="b"\r\n# c\n'})
 def test_command_environment_round_trips(env: dict[str, str]) -> None:
     assume(all(is_valid(process.validate_env_value, v) for v in env.values()))
     defaults = {"NEXUS_SERVICE": "web", "NEXUS_INSTANCE": "web", "NEXUS_HOST": "w1", "PORT": "8080"}
@@ -302,7 +304,7 @@ def test_command_environment_round_trips(env: dict[str, str]) -> None:
 @example({f"V{n}": text for n, text in enumerate(HOSTILE)})
 def test_container_environment_round_trips(env: dict[str, str]) -> None:
     """Docker uses everything after the first `=`, including quotes and spaces."""
-    assume(all(is_valid(process.validate_env_value, v) for v in env.values()))
+    assume(all(is_valid(process.validate_env_value, v) and "\n" not in v for v in env.values()))
     defaults = {"NEXUS_SERVICE": "web", "NEXUS_INSTANCE": "web", "NEXUS_HOST": "w1", "PORT": "8080"}
     assert docker_environment(render_env(spec(image="nginx", env=env), "w1")) == {**defaults, **env}
 

@@ -73,14 +73,35 @@ def test_all_missing_secrets_are_reported_with_hint() -> None:
     check_service_secrets(parse_web(), None)
 
 
-def test_multiline_secret_is_refused_as_variable() -> None:
-    """Both forms of `secrets` are refused; `secret_files` accepts the value."""
-    with pytest.raises(InputError, match=r"read /run/secrets/KEY") as caught:
-        check_service_secrets(parse_web(secrets={"TLS": "KEY"}), make_secrets(KEY="HUSH\nHUSH"))
+@pytest.mark.parametrize("settings", [{}, {"image": "x"}])
+@pytest.mark.parametrize("value", ["a\nb", "a\r\nb\r\n"])
+def test_multiline_secret_can_be_a_variable(settings: dict[str, Any], value: str) -> None:
+    services = parse_web(secrets={"SSL_CERT": "KEY"}, env={"BOTH": "${secret:KEY}\nmore"}, **settings)
+    assert check_service_secrets(services, make_secrets(KEY=value)) is None
+
+
+@pytest.mark.parametrize("variable", ["LD_PRELOAD", "DOCKER_HOST", "HOME", "https_proxy", "GODEBUG"])
+def test_multiline_variable_cannot_configure_the_docker_client(variable: str) -> None:
+    """The client runs as root, and only multi-line values pass through its environment."""
+    for settings in ({"secrets": {variable: "KEY"}}, {"env": {variable: "${secret:KEY}"}}, {"env": {variable: "a\nb"}}):
+        check_service_secrets(parse_web(**settings), make_secrets(KEY="HUSH\nHUSH"))
+        with pytest.raises(InputError, match=f"variable named {variable}") as caught:
+            check_service_secrets(parse_web(image="x", **settings), make_secrets(KEY="HUSH\nHUSH"))
+        assert "HUSH" not in caught.value.message
+
+
+@pytest.mark.parametrize(("value", "expected"), [("HUSH\n\n", "empty line"), ("HUSH\x1b", "/run/secrets/KEY")])
+def test_secret_that_is_only_usable_as_a_file_is_refused_as_variable(value: str, expected: str) -> None:
+    with pytest.raises(InputError, match=expected) as caught:
+        check_service_secrets(parse_web(secrets=["KEY"]), make_secrets(KEY=value))
     assert "HUSH" not in caught.value.message
-    with pytest.raises(InputError, match=r"services\.web\.secrets: KEY .* under secret_files"):
-        check_service_secrets(parse_web(secrets=["KEY"]), make_secrets(KEY="a\nb"))
-    check_service_secrets(parse_web(secret_files=["KEY"]), make_secrets(KEY="a\nb"))
+    check_service_secrets(parse_web(secret_files=["KEY"]), make_secrets(KEY=value))
+
+
+def test_private_key_must_be_a_secret() -> None:
+    with pytest.raises(InputError, match="contains a private key") as caught:
+        parse_web(env={"KEY": f"-----BEGIN PRIVATE KEY-----\n{'HUSH' * 16}\n"})
+    assert "HUSH" not in caught.value.message
 
 
 def test_services_by_secret_includes_unset_secrets() -> None:

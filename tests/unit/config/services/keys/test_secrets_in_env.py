@@ -81,14 +81,14 @@ def test_secret_that_breaks_url_requires_url_encoding(value: str) -> None:
         check_service_secrets(parse_web(env={"URL": template}), make_secrets(DB=value))
 
 
-def test_multiline_or_oversized_secret_is_refused() -> None:
+def test_unprintable_or_oversized_secret_is_refused() -> None:
     """The size limit applies to the whole value after substitution."""
-    with pytest.raises(InputError, match=r"URL: the secret DB is not a single short line.* read /run/secrets/DB") as caught:
-        check_service_secrets(parse_web(env={"URL": URL}), make_secrets(DB="HUSH\nHUSH"))
+    with pytest.raises(InputError, match=r"URL: the secret DB is too long.* read /run/secrets/DB") as caught:
+        check_service_secrets(parse_web(env={"URL": URL}), make_secrets(DB="HUSH\x1bHUSH"))
     assert "HUSH" not in caught.value.message
     long_value = "x" * (20 << 10)
     check_service_secrets(parse_web(env={"A": "${secret:DB}"}), make_secrets(DB=long_value))
-    with pytest.raises(InputError, match="not a single short line"):
+    with pytest.raises(InputError, match="too long for a variable"):
         check_service_secrets(parse_web(env={"A": "${secret:DB}${secret:DB}"}), make_secrets(DB=long_value))
 
 
