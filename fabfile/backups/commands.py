@@ -41,7 +41,7 @@ from .model import Backup
 from .recovery_points import describe_gaps, list_periods
 from .releases import describe_undone_releases, list_undone_releases
 from .rename import copy_backups, prepare_copies
-from .repositories import list_backups, load_keyring
+from .repositories import fetch_policy, list_backups, load_keyring
 from .restore import Restore, finish_restore, plan_restore, prepare_plan, prepare_restore, restore_volume
 from .restore_plan import RestoreOptions, describe_loss, has_current_data, missing_companions
 from .target import parse_target
@@ -282,7 +282,7 @@ def apply_restore(context: VolumeContext, prepared: Restore, content: Iterable[b
     elif not missing:
         wait_for_services(context, name, stopped_at)
     finish_restore(context, name)
-    if plan and plan.has_newer:
+    if plan and plan.has_newer and not fetch_policy(context.servers, name):  # otherwise a backup is due now
         print_message(f"hint: run inv volume.backup {name}, because the newest backup still has the data that you replaced")
     return {"name": name, "host": prepared.host, "backup": plan and plan.source.json(), "waiting_for": missing}
 

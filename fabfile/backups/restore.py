@@ -294,7 +294,7 @@ def _commit(context: VolumeContext, restore: Restore, holder: LockHolder) -> Non
         if restore.pending:  # before the hold is released, so that a rerun never discards what the services write
             committed = replace(restore.pending, committed=True, at=time.time())
             context.kv_store.put(keys.pending_restore_key(name), committed)
-        context.placements.write(current, restore.host, None)
+        context.placements.write(replace(current, restore_id=holder.id), restore.host, None)
 
 
 def _replace_data(context: VolumeContext, name: str, host: str, copy_id: str) -> None:

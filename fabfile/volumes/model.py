@@ -41,6 +41,7 @@ class Placement:
         index: The ModifyIndex of the KV entry. 0 if there is no entry.
         command: The command that set the hold.
         fenced: The hosts that may still run the volume's services on a stale copy; see the `fence` module.
+        restore_id: Identifies the last restore. A new value makes a backup due.
     """
 
     name: str
@@ -50,11 +51,12 @@ class Placement:
     index: int = 0
     command: str = ""
     fenced: tuple[str, ...] = ()
+    restore_id: str = ""
 
     def value(self) -> VolumePlacement:
         """Return the value to store in the KV entry."""
         hold = None if self.hold is None else VolumeHold(reason=self.hold, since=self.since, command=self.command)
-        return VolumePlacement(host=self.host, hold=hold, fenced=self.fenced)
+        return VolumePlacement(host=self.host, hold=hold, fenced=self.fenced, restore_id=self.restore_id)
 
 
 @dataclass(frozen=True, slots=True)
@@ -272,7 +274,9 @@ def parse_placement(key: str, value: bytes | str | None, index: int) -> Placemen
     hold = placement.hold or VolumeHold()
     reason = sanitize_line(hold.reason) if placement.hold else None
     name = key.removeprefix(keys.VOLUMES)
-    return Placement(name, placement.host, reason, float(hold.since), index, hold.command, fenced=placement.fenced)
+    return Placement(
+        name, placement.host, reason, float(hold.since), index, hold.command, placement.fenced, placement.restore_id
+    )
 
 
 def parse_volume_listing(host: str, lines: Iterable[str]) -> tuple[int, list[VolumeDirectory]]:

@@ -47,14 +47,16 @@ class BackupRun:
         self._key = keys.backup_report_key(settings.host, source.volume)
         self._report = try_from_data(BackupReport, consul.read(self._key)[1]) or BackupReport()
         self._results: dict[str, BackupResult] = {}
+        self._placement = VolumePlacement()  # as read when the run began
 
     def scheduled(self, progress: Progress) -> BackupReport:
         """Record the failure of a previous run that was killed, and back up to the destinations that are due."""
         policies = try_from_data(BackupPolicies, self._consul.read(keys.BACKUP_POLICIES)[1]) or BackupPolicies()
         if (policy := policies.volumes.get(self._source.volume)) is None:
             return BackupReport()
-        self._report = after_interruption(policy, self._report)
-        if due := due_destinations(policy, self._report, wall_time()):
+        restore_id = self._read_placement().restore_id
+        self._report = after_interruption(policy, self._report, restore_id)
+        if due := due_destinations(policy, self._report, wall_time(), restore_id):
             return self.run(BackupRequest(policy=replace(policy, destinations=due)), progress)
         self._publish()
         return BackupReport()
@@ -62,10 +64,10 @@ class BackupRun:
     def run(self, request: BackupRequest, progress: Progress) -> BackupReport:
         """Run the backup, and return each destination's result. Raises BackupError if this host does not hold the volume."""
         volume, host = self._source.volume, self._settings.host
-        placement = try_from_data(VolumePlacement, self._consul.read(keys.volume_key(volume), consistent=True)[1])
+        placement = self._placement = self._read_placement()
         # Every member dumps the same data, and the primary may have moved the placement since the operator read it.
         is_manual_dump = request.policy.dump_only and request.credentials
-        if not holds_volume(placement, placement.host if placement and is_manual_dump else host):
+        if not holds_volume(placement, placement.host if placement.host and is_manual_dump else host):
             raise BackupError(FailureReason.OTHER, f"{volume} is not on {host}, or a move or restore has not finished")
         started = wall_time()
         self._report = replace(self._report, running_since=started)
@@ -80,6 +82,10 @@ class BackupRun:
             raise
         self._finish(REPORT_TIMEOUT)
         return BackupReport(results=self._results)
+
+    def _read_placement(self) -> VolumePlacement:
+        value = self._consul.read(keys.volume_key(self._source.volume), consistent=True)[1]
+        return try_from_data(VolumePlacement, value) or VolumePlacement()
 
     def _capture(self, request: BackupRequest, progress: Progress) -> Failure:
         """Run the backup, and return the failure of any destination that is left without a result."""
@@ -101,7 +107,7 @@ class BackupRun:
         return Failure(reason=FailureReason.NO_KEY, detail="the managers do not know this destination; run nexus deploy")
 
     def _record(self, destination: str, result: BackupResult) -> None:
-        self._results[destination] = result
+        result = self._results[destination] = replace(result, restore_id=self._placement.restore_id)
         self._report = with_result(self._report, destination, result)
         self._publish()
 

@@ -22,18 +22,21 @@ def holds_volume(placement: VolumePlacement | None, host: str) -> bool:
     return placement is not None and placement.host == host and not placement.hold
 
 
-def due_destinations(policy: BackupPolicy, report: BackupReport, now: float) -> tuple[str, ...]:
+def due_destinations(policy: BackupPolicy, report: BackupReport, now: float, restore_id: str = "") -> tuple[str, ...]:
     """Return the destinations to back up to now. Destinations whose last backup failed come last.
 
     A regular backup goes to all destinations, so that the services stop only once. A retry goes only to those that failed.
+    `restore_id` is that of the volume's placement: a restore makes a backup due at once.
     """
     failed = {name for name, result in report.results.items() if result.failure}
-    due = [name for name in policy.destinations if _is_due(policy, report.results.get(name), now)]
+    due = [name for name in policy.destinations if _is_due(policy, report.results.get(name), now, restore_id)]
     return tuple(due if failed.issuperset(due) else sorted(policy.destinations, key=lambda name: name in failed))
 
 
-def _is_due(policy: BackupPolicy, last: BackupResult | None, now: float) -> bool:
-    if last is None or last.at > now + CLOCK_TOLERANCE:  # the clock was set back
+def _is_due(policy: BackupPolicy, last: BackupResult | None, now: float, restore_id: str) -> bool:
+    if last is None or last.restore_id != restore_id:
+        return True
+    if last.at > now + CLOCK_TOLERANCE:  # the clock was set back
         return True
     if last.failure is None:
         return now >= last.at + policy.every
@@ -75,13 +78,13 @@ def with_result(report: BackupReport, destination: str, result: BackupResult) ->
     return replace(report, results={**report.results, destination: result})
 
 
-def after_interruption(policy: BackupPolicy, report: BackupReport) -> BackupReport:
+def after_interruption(policy: BackupPolicy, report: BackupReport, restore_id: str = "") -> BackupReport:
     """Close the report of a run that was killed: each destination that was due and has no new result has failed."""
     if (started := report.running_since) is None:
         return report
     failure = Failure(reason=FailureReason.INTERRUPTED, detail="the backup was killed, or its host went down")
     for name in policy.destinations:
         last = report.results.get(name)
-        if last is None or (last.at < started and _is_due(policy, last, started)):
-            report = with_result(report, name, BackupResult(at=started, failure=failure))
+        if last is None or (last.at < started and _is_due(policy, last, started, restore_id)):
+            report = with_result(report, name, BackupResult(at=started, failure=failure, restore_id=restore_id))
     return replace(report, running_since=None)

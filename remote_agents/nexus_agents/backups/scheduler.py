@@ -81,7 +81,8 @@ class Scheduler:
         return runs
 
     def _is_due(self, values: KvSnapshot, volume: str, policy: BackupPolicy, unix_now: float) -> bool:
-        if not holds_volume(values.get(VolumePlacement, keys.volume_key(volume)), self._host):
+        placement = values.get(VolumePlacement, keys.volume_key(volume)) or VolumePlacement()
+        if not holds_volume(placement, self._host):
             return False
         report = values.get(BackupReport, keys.backup_report_key(self._host, volume)) or BackupReport()
         # The members of a group share one schedule. Otherwise every rolling restart would start dumps, and interrupt them.
@@ -90,8 +91,8 @@ class Scheduler:
                 status = values.get(RepositoryStatus, keys.repository_status_key(volume, name)) or RepositoryStatus()
                 own = report.results.get(name, BackupResult(at=0))
                 if status.newest and status.newest.host != self._host and status.newest.at > own.at:
-                    report = with_result(report, name, BackupResult(at=status.newest.at))
-        return report.running_since is not None or bool(due_destinations(policy, report, unix_now))
+                    report = with_result(report, name, BackupResult(at=status.newest.at, restore_id=own.restore_id))
+        return report.running_since is not None or bool(due_destinations(policy, report, unix_now, placement.restore_id))
 
     def _is_ready(self, volume: str, waited: float) -> bool:
         """Return whether the volume exists and its services are healthy, or the backup has waited for READY_TIMEOUT.

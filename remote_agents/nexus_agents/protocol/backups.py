@@ -323,6 +323,8 @@ class BackupResult:
     snapshot: SnapshotInfo | None = field(default=None, metadata=OPTIONAL)  # of the last success, also after a failure
     added: int = field(default=0, metadata=OPTIONAL)  # uploaded
     stopped_for: float = field(default=0, metadata=OPTIONAL)  # the outage of a short stop, including the restart
+    # The placement's when the attempt began. After another restore, the newest backup has the data that was replaced.
+    restore_id: str = field(default="", metadata=OPTIONAL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -59,6 +59,7 @@ class VolumePlacement:
     hold: VolumeHold | None = field(default=None, metadata=wire(clean=_hold))
     # The hosts that were unavailable when a restore replaced their copy. They may still run the volume's services.
     fenced: tuple[str, ...] = field(default=(), metadata=wire(omit=True, lenient=True, skip_invalid=True))
+    restore_id: str = field(default="", metadata=wire(omit=True, lenient=True))  # of the last restore; see `BackupResult`
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from fabfile.common.formatting import format_local_time
+from nexus_agents.protocol import keys
 from tests.e2e.support.backups import VOLUME, await_staging_cleanup, drill_record, sql
 from tests.e2e.support.lab import Lab, eventually, service_host
 from tests.e2e.support.volumes import other_worker, volumes
@@ -85,6 +86,21 @@ def test_restore_at_a_time_on_another_host_survives_kills_of_the_primary(cluster
     assert (restore.returncode, steps) == (0, [])
     assert (service_host(lab, "db"), read(lab)) == (new, "earlier")
     assert [host for name, host in volumes(lab) if name.startswith(f"{VOLUME}.moved-")] == [old]
+
+
+def test_restored_data_becomes_the_newest_backup(cluster: Lab) -> None:
+    lab, good = cluster, back_up(cluster, "good")
+    damaged = back_up(lab, "damaged")
+    report(lab, *RESTORE, "--at", good["id"])
+    key = keys.backup_report_key(service_host(lab, "db"), VOLUME)
+
+    def newest() -> set[str]:
+        return {result["snapshot"]["id"] for result in json.loads(lab.consul("m1", f"kv get {key}"))["results"].values()}
+
+    eventually(lambda: damaged["id"] not in newest(), 90)
+    write(lab, "later")
+    report(lab, *RESTORE)
+    assert read(lab).strip() == "good"
 
 
 def test_failed_restore_command_does_not_touch_production(cluster: Lab) -> None:

@@ -123,3 +123,17 @@ def test_member_continues_the_schedule_of_another(scheduler: Scheduler) -> None:
     values = snapshot_of({keys.BACKUP_POLICIES: policies, keys.volume_key("a"): HERE, **statuses})
     runs = [scheduler.runs_to_start(values, now, DAY + now) for now in (0, 5, POLICY.every, POLICY.every + 5)]
     assert runs == [[], [], [], [("run", "a")]]
+
+
+@pytest.mark.parametrize("dump_only", [False, True])
+@pytest.mark.parametrize(("backed_up", "runs"), [("", [("run", "a")]), ("first", [("run", "a")]), ("second", [])])
+def test_restore_makes_a_backup_due(scheduler: Scheduler, backed_up: str, runs: list[object], dump_only: bool) -> None:
+    report = BackupReport(results=dict.fromkeys(POLICY.destinations, replace(GOOD, restore_id=backed_up)))
+    values = {
+        keys.BACKUP_POLICIES: BackupPolicies(volumes={"a": replace(POLICY, dump_only=dump_only)}),
+        keys.volume_key("a"): replace(HERE, restore_id="second"),
+        keys.backup_report_key("w1", "a"): report,
+        keys.repository_status_key("a", "far"): RepositoryStatus(newest=SnapshotInfo(id="b", at=DAY + 1, host="w2")),
+    }
+    scheduler.runs_to_start(snapshot_of(values), 0, DAY + 2)
+    assert scheduler.runs_to_start(snapshot_of(values), READY_TIMEOUT, DAY + 2) == runs
