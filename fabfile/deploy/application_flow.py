@@ -42,6 +42,8 @@ from ..facts.model import Facts
 from ..facts.service_files import app_of_path
 from ..health.services import ServicesHealth
 from ..health.url_checks import UrlTarget, find_working_urls
+from ..placement.capacity import Workload
+from ..placement.pins import PinInputs, with_pins
 from ..postgres.logins import apply_password_changes, with_password_changes
 from ..postgres.operations import plan_databases, prepare_volumes, retire_former_members
 from ..postgres.passwords import store_passwords
@@ -81,13 +83,19 @@ from .wait import wait_for_services
 
 
 def prepare_application(
-    fleet: Fleet, services: Services, facts: Mapping[str, Facts], published: Published, secrets: Secrets
+    fleet: Fleet,
+    services: Services,
+    facts: Mapping[str, Facts],
+    published: Published,
+    secrets: Secrets,
+    workload: Callable[[], Workload | None],
 ) -> ApplicationPlan:
     """Check the services, build their release, and plan the changes. Changes no host.
 
     Args:
         facts: Those of the reachable hosts that are deployed, or are about to be.
         published: The state that the cluster flow leaves, if that runs first.
+        workload: See `PinInputs`.
 
     Raises:
         NexusError: A precondition or a build fails.
@@ -95,10 +103,12 @@ def prepare_application(
     cluster, hosts = fleet.cluster, [host for host in fleet.cluster.hosts if host.name in facts]
     expanded = plan_databases(fleet, with_domain_owners(services, published), facts, published, secrets)
     check_application(cluster, expanded.services, facts, expanded.published)
-    absent_paths = check_host_paths(fleet, services, facts, published)
+    missing_paths = check_host_paths(fleet, services, facts, published)
     docker_installs = plan_docker_installs(fleet, expanded.services, hosts, facts)
     print_warnings(unset_argument_warnings(services))  # before the build, which may fail because of them
     release = build_release(fleet, expanded.services, facts, expanded.published, expanded.secrets, print_message)
+    pins = PinInputs(expanded.published, workload, missing_paths.by_host)
+    release = replace(release, services=with_pins(release.services, pins))
     expanded = with_password_changes(fleet, expanded, release.services)
     supply = Supply(
         docker_installs=docker_installs,
@@ -114,7 +124,9 @@ def prepare_application(
     recovering = {name for name, stop in published.stops.items() if stop.for_recovery}  # their earlier versions are lost
     unavailable = [e for e in supply.artifacts.unavailable if e.need.is_current or e.need.service not in recovering]
     print_warnings(unavailable_warnings(unavailable), hidden_file_warnings(services))
-    plan = replace(plan, ancestry=ancestry, failed_releases=tuple(f.service for f in failed), absent_paths=absent_paths)
+    plan = replace(
+        plan, ancestry=ancestry, failed_releases=tuple(f.service for f in failed), absent_paths=missing_paths.everywhere
+    )
     return plan.with_undone_releases(undone)
 
 
@@ -261,7 +273,10 @@ def _publish(
     refuse_unplanned_risks(servers, deploy, state.values)
     require_no_orphaned_workers(state.values, workers)
     # A recovery goes on to restore the volumes, and the operator has confirmed those that start empty.
-    record_discovered_volumes(PlacementStore(servers), workers, plan.services, progress.notice, only_warn=is_recovery)
+    in_use = {volume for spec in plan.before.specs.values() for volume in spec.pinned_volumes}
+    record_discovered_volumes(
+        PlacementStore(servers), workers, plan.services, progress.notice, in_use=in_use, only_warn=is_recovery
+    )
     if plan.after.policies:
         guard_existing_backups(servers, plan.after.policies, plan.secrets, partial(progress.notice, "backups"))
     if plan.standby:

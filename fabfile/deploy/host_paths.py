@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field
 
 from ..common.errors import InputError, ValidationError
 from ..config.model.cluster import Cluster
@@ -16,8 +17,16 @@ _LIST_MISSING = 'for path; do [ -e "$path" ] || printf "%s\\n" "$path"; done'
 _SYSTEM_DIRECTORIES = ("/etc/", "/run/", "/usr/", "/var/lib/", "/var/log/", "/var/run/")
 
 
-def check_host_paths(fleet: Fleet, services: Services, facts: Mapping[str, Facts], published: Published) -> frozenset[str]:
-    """Look for the added and removed host paths on the reachable workers. Return those that no worker has.
+@dataclass(frozen=True, slots=True)
+class MissingPaths:
+    """The added and removed host paths that each reachable worker lacks, and those that no worker has."""
+
+    by_host: Mapping[str, Collection[str]] = field(default_factory=dict)
+    everywhere: frozenset[str] = frozenset()
+
+
+def check_host_paths(fleet: Fleet, services: Services, facts: Mapping[str, Facts], published: Published) -> MissingPaths:
+    """Look for the added and removed host paths on the reachable workers.
 
     Raises:
         InputError: None of a service's workers has its new path. If only some lack it, that is a warning.
@@ -25,7 +34,7 @@ def check_host_paths(fleet: Fleet, services: Services, facts: Mapping[str, Facts
     deployed = (spec for spec in published.services.values() if spec.app == services.app)
     old, new = ({(s.name, v.source) for s in specs for v in s.volumes if not v.is_named} for specs in (deployed, services))
     if not (paths := sorted({path for _, path in old ^ new})):
-        return frozenset()
+        return MissingPaths()
     workers, argv = fleet.cluster.hosts_with_role("worker"), ["sh", "-c", _LIST_MISSING, "sh", *paths]
     results, _ = for_each_host(fleet.select(h for h in workers if h.name in facts), lambda r: r.run(argv, repeat=True))
     missing = {host: result.stdout.decode("utf-8", "replace").splitlines() for host, result in results.items()}
@@ -35,7 +44,7 @@ def check_host_paths(fleet: Fleet, services: Services, facts: Mapping[str, Facts
     if errors := [error.render(services.file_name) for error, is_everywhere in problems if is_everywhere]:
         raise InputError(errors, "create it there, or use a named volume, as in data:/data; nothing was changed")
     print_warnings(f"{error.render(services.file_name)}; create it, or set labels" for error, _ in problems)
-    return frozenset(path for path in paths if all(path in missing.get(host.name, ()) for host in workers))
+    return MissingPaths(certain, frozenset(p for p in paths if all(p in missing.get(host.name, ()) for host in workers)))
 
 
 def _find_problems(
@@ -44,6 +53,9 @@ def _find_problems(
     """Yield an error for each mount that a worker of its service lacks, and whether all of them lack it."""
     for service in services:
         eligible = [host.name for host in cluster.hosts if service.can_run_on(host)]
+        suitable = [host for host in eligible if not any(m.source in missing.get(host, ()) for m in service.volumes)]
+        if suitable and service.written_host_paths and not (service.replicas.all or service.pinned_volumes):
+            continue  # the deploy ties it to workers that have its paths
         for path in (mount.source for mount in service.volumes):
             if hosts := [host for host in eligible if path in missing.get(host, ())]:
                 error = service.error_at(service.volume_key(path), f"{path} does not exist on {', '.join(hosts)}")

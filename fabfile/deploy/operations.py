@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
+from functools import cache, partial
 
 from invoke.exceptions import Exit
 
@@ -24,8 +25,11 @@ from ..console.inputs import load_inventory
 from ..console.output import confirm, print_message, print_warnings
 from ..facts.identity import read_identities
 from ..facts.managers import running_managers
+from ..health.agent_releases import fetch_releases
 from ..health.queries import fetch_services_health
 from ..health.url_checks import UrlFinding
+from ..placement.capacity import Workload
+from ..placement.pins import PINS_SINCE
 from ..ssh.fleet import Fleet
 from ..state.cache import read_cached_state
 from ..state.inventory import check_hosts_listed
@@ -150,9 +154,12 @@ def _prepare_application(
     """Plan against the state that the cluster flow leaves, or else against the cluster as it is."""
     cluster, deployed = fleet.cluster, {*read_identities(observed.facts), *(hosts.host_plans if hosts else ())}
     facts = {name: fact for name, fact in observed.facts.items() if name in deployed}
+    workload = cache(partial(_fetch_workload_for_pins, fleet, observed, hosts))
     if hosts:
         print_warnings(unknown_state_warnings(observed, hosts))
-        return prepare_application(fleet, services, facts, published_after(hosts, observed.published), hosts.secrets)
+        return prepare_application(
+            fleet, services, facts, published_after(hosts, observed.published), hosts.secrets, workload
+        )
     check_identity(cluster, facts)
     published, secrets = observed.published, Vault(cluster.state).load()
     if not (published and published.hosts and secrets):
@@ -164,7 +171,15 @@ def _prepare_application(
         raise OutdatedPlanError("the hosts")  # they were added while this command waited for the cluster lock
     check_hosts_listed(cluster, published.hosts.hosts)
     fleet.cluster = with_published_roles(cluster, published.hosts)
-    return prepare_application(fleet, services, facts, published, secrets)
+    return prepare_application(fleet, services, facts, published, secrets, workload)
+
+
+def _fetch_workload_for_pins(fleet: Fleet, observed: Observation, hosts: ClusterPlan | None) -> Workload | None:
+    """Return what runs where, or None if Consul is down or some agents would ignore a new hostname or list of hosts."""
+    unchanged = read_identities(observed.facts).keys() - (hosts.host_plans if hosts else {}).keys()
+    if any(release < PINS_SINCE for release in fetch_releases(fleet[name] for name in unchanged).values()):
+        return None
+    return fetch_workload(fleet.select(running_managers(fleet.cluster, observed.facts)), observed)
 
 
 def unknown_state_warnings(observed: Observation, hosts: ClusterPlan) -> list[str]:
@@ -186,10 +201,12 @@ def _with_effects(fleet: Fleet, plan: DeployPlan, read_only: bool) -> DeployPlan
         plan = replace(plan, data_risks=(*find_deploy_risks(plan), *outdated))
     if application:  # the retry of a failed version replaces containers too
         by_host = fetch_services_health(servers).workload.assignments if application.before.unreadable else {}
-        replaced = replaced_specs(application, (spec for specs in by_host.values() for spec in specs.values()))
         assigned = parse_data_state(plan.observed.values).assigned_hosts
+        replaced = replaced_specs(application, (spec for specs in by_host.values() for spec in specs.values()), assigned)
         standby_risks = application.standby.risks if application.standby else ()
-        in_containers = fetch_container_risks(fleet, plan.observed.facts, list(replaced), assigned)
+        in_containers = fetch_container_risks(
+            fleet, plan.observed.facts, list(replaced), assigned, application.after.specs.values()
+        )
         plan = replace(plan, data_risks=(*plan.data_risks, *in_containers, *application.databases.risks, *standby_risks))
     if read_only or (hosts and hosts.host_changes) or (application and (application.changes or application.retries)):
         workload = fetch_workload(servers, plan.observed)

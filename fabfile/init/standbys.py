@@ -25,7 +25,7 @@ def add_standbys(repository: Repository, project: ProjectDraft, app: Application
 
     Args:
         existing: The volumes that the workers already have without a standby. They get none, because the settings that come
-            with one would make Redis and RabbitMQ ignore their data.
+            with one would make Redis ignore its data.
     """
     services = repository.parse(project)
     drafts = {draft.name: draft for draft in project.services}
@@ -39,8 +39,8 @@ def add_standbys(repository: Repository, project: ProjectDraft, app: Application
         for n, mount in enumerate(service.volumes):
             if mount.source in volumes:
                 set_mount_keys(draft, n, standby=True)
-        if not set(volumes).isdisjoint(service.pinned_volumes):
-            _persist_at_once(service, draft, app)
+        if not set(volumes).isdisjoint(service.pinned_volumes) and _is_redis(service, draft):
+            _make_redis_append(service, draft, app)
     app.notes.append(f"a second server has a copy of {', '.join(volumes)}; a failover to it can lose the last seconds")
 
 
@@ -73,15 +73,6 @@ def _ask_for_earlier_settings(service: Service, draft: ServiceDraft, volume: str
         app.steps.append(f'{start} with the append-only file, set this again: args: [--appendonly, "yes"]')
     if draft.image_name in _NAMED_BY_HOSTNAME and "hostname" not in draft.keys:
         app.steps.append(f"{start} with a `hostname`, set the same one again, or {service.name} starts without its queues")
-
-
-def _persist_at_once(service: Service, draft: ServiceDraft, app: Application) -> None:
-    """Add the settings that Redis and RabbitMQ need to resume from the standby's copy of their data."""
-    if _is_redis(service, draft):
-        _make_redis_append(service, draft, app)
-    if draft.image_name in _NAMED_BY_HOSTNAME and "hostname" not in draft.keys:
-        draft.keys["hostname"] = service.name.replace("_", "-")
-        draft.note_decision("hostname", "its data is stored under this name, which must be the same on the standby")
 
 
 def _make_redis_append(service: Service, draft: ServiceDraft, app: Application) -> None:

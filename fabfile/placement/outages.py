@@ -16,7 +16,6 @@ from nexus_agents.protocol.spec import ServiceSpec, member_names
 
 from ..common.formatting import join_truncated, sanitize_line
 from ..config.model.cluster import majority
-from ..config.model.service import writes_data
 from ..config.services.keys.image import database_data_directory
 from .capacity import Shortages, Workload, failover_shortages, movable_standbys, shortage_hint, shortages_without
 from .dependencies import find_dependencies
@@ -235,7 +234,7 @@ class _Failure:
             return replace(_impact(spec, Effect.DEGRADED, Cause.CAPACITY), shortage=shortage) if shortage else None
         if obstacle := self._find_obstacle(spec):
             return obstacle
-        if paths := [mount.source for mount in spec.volumes if writes_data(mount) and not (mount.is_named or mount.shared)]:
+        if paths := spec.written_host_paths:
             return _impact(spec, Effect.FAILOVER, Cause.HOST_PATH, paths[0])
         if self._count(spec) > 1 or spec.replicas.all:
             return _impact(spec, Effect.FAILOVER, Cause.ONE_HOST)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from nexus_agents.protocol.capacity import named_hosts
 from nexus_agents.protocol.hosts import OperatorRequest
 from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import Replicas, ServiceSpec, member_names
@@ -69,6 +70,9 @@ def with_replicas(spec: ServiceSpec, count: int) -> ServiceSpec:
             f"cannot have {count} replicas: they cannot share the volume {spec.pinned_volumes[0]}, which is on one host"
         )
         hint = "see docs/guides/volumes.md"
+    elif spec.written_host_paths and count > len(hosts := named_hosts(spec.labels)) > 0:
+        problem = f"cannot have {count} replicas: its data in {spec.written_host_paths[0]} is on {', '.join(sorted(hosts))}"
+        hint = "to give each replica its own directory, change `replicas` in services.yml, then run inv deploy"
     else:
         return replace(spec, replicas=Replicas(min=count, max=count))
     raise InputError([f"{spec.name} {problem}"], hint)

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from enum import Enum
 
 from nexus_agents.protocol.backups import BackupPolicy
+from nexus_agents.protocol.capacity import named_hosts
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.protocol.volumes import RENAMING, VOLUME_NAME
 
@@ -36,6 +37,17 @@ def move_errors(survey: VolumeSurvey, placement: Placement, target: Host) -> lis
     elif directory is None:
         errors.append(f"{placement.host} has no data for it")
     return errors
+
+
+def _host_path_errors(survey: VolumeSurvey, name: str, target: Host) -> list[str]:
+    """Return an error for each service that would leave a host path behind, unless its labels name the target."""
+    return [
+        f"{spec.name} also writes to {path}, which does not move; copy it to {target.name}, and deploy "
+        f"`labels: {{host: {target.name}}}` first"
+        for spec in survey.specs
+        if name in spec.pinned_volumes and target.name not in named_hosts(spec.labels)
+        for path in spec.written_host_paths
+    ]
 
 
 def target_host_errors(survey: VolumeSurvey, name: str, host: Host) -> list[str]:
@@ -86,6 +98,7 @@ def plan_move(survey: VolumeSurvey, cluster: Cluster, name: str, host: str) -> l
     adopted = [p for p in (placement, *others) if survey.can_adopt(p, host)]
     to_move = [p for p in (placement, *others) if p.host != host and p not in adopted]
     errors = [error for p in to_move for error in move_errors(survey, p, target)]
+    errors += [error for p in to_move for error in _host_path_errors(survey, p.name, target)]
     errors += [error for p in adopted for error in target_host_errors(survey, p.name, target)]
     if to_move and not errors:
         on_own_disk = [p for p in to_move if (directory := survey.directory(p.name, host)) and directory.mounted]

@@ -11,9 +11,10 @@ from dataclasses import dataclass, field, replace
 from itertools import combinations_with_replacement
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.applications import short_name
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.backups import BackupPolicies
-from nexus_agents.protocol.capacity import missing_labels
+from nexus_agents.protocol.capacity import missing_labels, named_hosts
 from nexus_agents.protocol.codec import StrEnum, try_decode
 from nexus_agents.protocol.network import DesiredHosts
 from nexus_agents.protocol.spec import DesiredServices, Replicas, ServiceSpec, VolumeMount
@@ -24,6 +25,7 @@ from ..config.model.backups import backup_policies, with_repositories, with_volu
 from ..config.model.cluster import Cluster
 from ..config.model.postgres import find_databases
 from ..config.model.service import Services, host_path, writes_data
+from ..config.services.keys.image import unprotected_data_directory
 
 # The KV prefixes that `parse_data_state` needs.
 STATE_PREFIXES = (keys.DESIRED, keys.ASSIGNMENTS, keys.VOLUMES, keys.BACKUP_POLICIES)
@@ -35,8 +37,8 @@ class RiskKind(StrEnum):
     REMOVE = "remove"
     DETACH = "detach"
     SHARE = "share"
-    NO_VOLUME = "no-volume"  # a container that is replaced has a database outside every volume
-    UNSCANNED = "unscanned"  # the search for such a database has failed
+    NO_VOLUME = "no-volume"  # a container has, or would have, a database or uploads outside every volume
+    UNSCANNED = "unscanned"  # the search for such data has failed
     STALE_COPY = "stale-copy"  # a database or a standby continues from a copy that may lack writes
     STANDBY_OFF = "standby-off"
     EMPTY = "empty"  # a recovery starts a volume without its data
@@ -165,6 +167,7 @@ def find_data_risks(before: DataState, after: DataState) -> tuple[DataRisk, ...]
     risks = (
         *_removed_services(before, after),
         *_detached_data(before, after),
+        *_databases_without_volumes(before, after),
         *_new_writers(before, after),
         *_reduced_backups(before.backups, after.backups),
     )
@@ -240,10 +243,21 @@ def _detachment(mount: VolumeMount, old: ServiceSpec, new: ServiceSpec, before: 
     changes_scope = not mount.shared and old.replicas.all != new.replicas.all and has_choice and not is_pause
     if mount.is_named and (mount.shared != successor.shared or changes_scope):
         return f"{mount.source} changes from {_storage(mount, old)} to {_storage(successor, new)}"
+    if mount.source in new.written_host_paths and has_choice and _has_one_directory(old) and _has_several_instances(new):
+        return f"{mount.source} changes from a single directory to a directory on each worker"
     follows_data = successor.shared or (mount.is_named and not old.replicas.all)
     if not follows_data and (hosts := _hosts_left(old, new, before, after)):
         return f"{mount.source} stays on {', '.join(sorted(hosts))} when the service moves"
     return ""
+
+
+def _has_one_directory(spec: ServiceSpec) -> bool:
+    """Return whether a service uses one host's directory. A service that is scaled to 0 retains its hosts."""
+    return not spec.replicas.all and (spec.replicas.max or len(named_hosts(spec.labels))) == 1
+
+
+def _has_several_instances(spec: ServiceSpec) -> bool:
+    return spec.replicas.all or spec.replicas.max > 1
 
 
 def _targets(spec: ServiceSpec) -> set[str]:
@@ -255,7 +269,9 @@ def _storage(mount: VolumeMount, spec: ServiceSpec) -> str:
 
 
 def _hosts_left(old: ServiceSpec, new: ServiceSpec, before: DataState, after: DataState) -> set[str]:
-    """Return the hosts with local data that the service leaves. Only hosts that are workers in both states count."""
+    """Return the hosts with local data that the service leaves, including a removed worker that its labels named."""
+    if removed := named_hosts(old.labels) - named_hosts(new.labels) - after.workers.keys():
+        return removed
     workers = before.workers.keys() & after.workers.keys()
     previous, possible = before.possible_hosts(old) & workers, after.possible_hosts(new) & workers
     if (assigned := before.assigned_hosts.get(old.name)) and not old.is_job:
@@ -271,6 +287,15 @@ def _rename_hint(mount: VolumeMount, new: ServiceSpec, after: DataState) -> str:
     if not name or is_used or name in after.volume_hosts or mount.source not in after.volume_hosts:
         return ""
     return f"to keep its data and backups, first run: inv volume.rename {mount.source} {name}"
+
+
+def _databases_without_volumes(before: DataState, after: DataState) -> Iterator[DataRisk]:
+    """Yield a risk for each new database server whose first crash would delete its data."""
+    for name, spec in after.specs.items():
+        if name not in before.specs and (directory := unprotected_data_directory(spec)):
+            message = f"{name} has no volume, so every restart would delete its data in {directory}"
+            volume = f"{short_name(spec.app, name)}:{directory}"
+            yield DataRisk(RiskKind.NO_VOLUME, (name,), message, f"list that in `tmpfs`, or keep it: volumes: [{volume}]")
 
 
 def _concurrent_writers(state: DataState) -> Iterator[tuple[VolumeMount, frozenset[str]]]:

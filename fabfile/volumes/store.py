@@ -7,7 +7,7 @@ because `destroy` left it behind or an operator copied it to a worker.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from nexus_agents.protocol import keys
@@ -161,18 +161,19 @@ def record_discovered_volumes(
     services: Services,
     step: Callable[[str, str], None],
     *,
+    in_use: Collection[str] = (),
     only_warn: bool = False,
 ) -> None:
     """Place each unplaced volume on the worker that already has its data, before the primary can choose another worker.
 
-    Only workers with the labels that the services require are considered. If several have the data, the primary chooses,
-    and a warning is reported through `step`.
+    Only workers with the labels that the services require are considered. A volume that is `in_use` without a placement
+    had `replicas: all`, and the primary chooses one of its running copies.
 
     Args:
-        only_warn: Report the refusal below as a warning, for a command that must not stop halfway.
+        only_warn: Report a refusal as a warning, for a command that must not stop halfway.
 
     Raises:
-        RefusedError: A volume's only trace is a link into a standby image, so its services would start without its data.
+        RefusedError: A volume's services could start without its data, or with a stale copy.
     """
     names = {name for service in services for name in named_volumes(service.spec())}
     if not names or not (unplaced := sorted(names - store.all().keys())):
@@ -187,6 +188,10 @@ def record_discovered_volumes(
             step(eligible[0], f"has existing data for the volume {name}, which is now placed there")
         elif with_data:
             hosts = ", ".join(host.name for host in with_data)
+            if not (only_warn or name in in_use):
+                problem = "so it is unknown which copy to use" if eligible else "which the labels of its services exclude"
+                hint = f"choose a copy with `labels: {{host: NAME}}`, or delete one: inv volume.remove {name} --host NAME"
+                raise RefusedError(Refusal.VOLUME_NOT_PLACED, f"the new volume {name} has data on {hosts}, {problem}", hint)
             step("volumes", f"warning: {name} has data on {hosts} but no placement yet; check it with inv volume.list")
         elif linked := sorted(host for host, found in existing.items() if name in found.dangling_links):
             problem = f"{linked[0]} has not mounted the image that may have its data"

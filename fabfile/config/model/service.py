@@ -27,6 +27,7 @@ from nexus_agents.protocol.spec import (
     ServiceSpec,
     VolumeMount,
 )
+from nexus_agents.protocol.spec import writes_data as writes_data
 from nexus_agents.protocol.versions import ServiceVersions, with_current_settings
 
 from ...common.errors import KeyPath, ValidationError
@@ -39,10 +40,6 @@ from .routes import MaintenancePage, ServiceRoute
 
 VOLUMES_DIRECTORY = "/var/lib/nexus-volumes"  # on each worker; has one subdirectory per named volume
 OLD_COPY_PATTERN = re.compile(r"(?P<name>.+)\.(?P<why>moved|replaced|failed)-[0-9]{8}T[0-9]{6}Z")
-# Host paths that are commonly mounted without `:ro`, but hold no data of the service.
-_NON_DATA_PATH = re.compile(
-    r"/(dev|proc|run|sys|var/run|lib/modules)(/.*)?|/(tmp|var/log|etc/(localtime|timezone))|/.*\.sock"
-)
 
 # Keys of services.yml that have no field of their own -> the field that they are part of
 KEY_TO_PARENT_FIELD: Mapping[str, str] = {
@@ -365,11 +362,6 @@ def host_path(mount: VolumeMount) -> str:
 def find_dump_service(services: Iterable[Service], volume: str) -> Service | None:
     """Return the service whose `backup` command covers the volume, which must be its only one."""
     return next((s for s in services if s.backup and s.pinned_volumes == (volume,)), None)
-
-
-def writes_data(mount: VolumeMount) -> bool:
-    """Return whether a mount is writable, and is not a socket, a device or a similar system path."""
-    return not (mount.read_only or _NON_DATA_PATH.fullmatch(mount.source))
 
 
 def is_skipped_by_pull(spec: ServiceSpec) -> bool:

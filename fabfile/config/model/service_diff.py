@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
+from nexus_agents.protocol.capacity import named_hosts
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.rollouts import running_spec
 from nexus_agents.protocol.routes import Route
@@ -26,6 +27,7 @@ _INTERNAL_FIELDS = (
     "exclusive",
     "awaited_releases",
     "check_host",
+    "default_hostname",
     "route_check",
     "routed",
     "home_paths",
@@ -62,7 +64,7 @@ def diff_services(published: Published, services: Services) -> tuple[str, ...]:
     restored = {name for name in changed if running.get(name) == after[name].revision}
     changed -= restored
     lines = [
-        f"+ {name}{_describe_exposure(None, spec)}{_describe_waits(spec, changed)}"
+        f"+ {name}{_describe_exposure(None, spec)}{_describe_data_hosts(None, spec)}{_describe_waits(spec, changed)}"
         for name, spec in after.items()
         if name not in before
     ]
@@ -72,6 +74,7 @@ def diff_services(published: Published, services: Services) -> tuple[str, ...]:
         elif name in before and before[name] != spec:
             old = before[name]
             details = _describe_exposure(old, spec) + _describe_waits(spec, changed) + _describe_changed_keys(old, spec)
+            details += _describe_data_hosts(old, spec)
             change = _REVERT_ENDS if name in restored else _describe_change(old, spec, services.service(name))
             if name in changed:
                 if is_rolled_back(old) and not (spec.rolled_back_from or _keeps_rolled_back_digest(old, spec)):
@@ -90,6 +93,14 @@ def _describe_exposure(before: ServiceSpec | None, after: ServiceSpec) -> str:
     if after.network != NetworkMode.HOST or (before and before.network == NetworkMode.HOST):
         return opened
     return f"{opened}{';' if opened else ':'} on the host's network, with one instance per host and no isolation"
+
+
+def _describe_data_hosts(before: ServiceSpec | None, after: ServiceSpec) -> str:
+    """Return `; stays on w1, with /srv/data` if a service with a host path gets other hosts."""
+    hosts = named_hosts(after.labels)
+    if not (hosts and after.written_host_paths) or (before and named_hosts(before.labels) == hosts):
+        return ""
+    return f"; stays on {', '.join(sorted(hosts))}, with {', '.join(after.written_host_paths)}"
 
 
 def _describe_waits(spec: ServiceSpec, changed: set[str]) -> str:
@@ -133,6 +144,8 @@ def _describe_change(before: ServiceSpec, after: ServiceSpec, service: Service) 
         return "new static files"
     if before.architectures != after.architectures or before.variants != after.variants:
         return f"can run on {', '.join(after.architectures) or 'any architecture'}"
+    if before.default_hostname != after.default_hostname:
+        return f"keeps the hostname {after.default_hostname} on any host"
     if before.aliases != after.aliases:
         return "DNS names"
     if without_rollback_marker(before) == after:

@@ -16,8 +16,8 @@ from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.secret_detection import looks_secret
 from ..model.cluster import Cluster
-from ..model.service import Published, Service, Services, writes_data
-from .keys.image import database_data_directory, stores_data_by_hostname
+from ..model.service import Published, Service, Services
+from .keys.image import database_data_directory
 from .keys.process import find_hidden_home_path, find_shell_only_argument
 from .network_warnings import find_network_warnings
 from .private_names import looks_private
@@ -159,20 +159,11 @@ def _service_warnings(service: Service, cluster: Cluster) -> KeyWarnings:
             f"its data is stored in the container and lost on every restart; "
             f"to keep it, set volumes: [{service.short_name}:{directory}]",
         )
-    if service.volumes and not service.hostname and stores_data_by_hostname(service.image or "", service.env):
-        yield (
-            ("env",),
-            (
-                "RabbitMQ stores its data by host name, so it would start empty on another host; "
-                "set RABBITMQ_NODENAME: rabbit@localhost before its first start"
-            ),
-        )
     if not replicas.all and replicas.max == 0 and service.schedule is None and not service.is_member:
         yield ("replicas",), "is 0, so the service does not run"
     if service.all_routes and not cluster.hosts_with_role("loadbalancer"):
         key = "domain" if service.domain else "routes"
         yield (key,), f"no host has the role loadbalancer, so {service.all_routes[0].domain} is not served"
-    yield from _host_path_warnings(service, eligible_workers)
     yield from _loopback_bind_warnings(service)
     yield from _domain_bypass_warnings(service)
     yield from _strip_bypass_warnings(service)
@@ -187,22 +178,6 @@ def _secret_file_warnings(service: Service, contents: Mapping[str, bytes]) -> Ke
             yield ("files",), f"{file.source} looks like a secret, and the plan shows its content; use secret_files"
     if (page := service.maintenance) and looks_secret(page.file, page.page.encode()):
         yield ("maintenance",), f"{page.file} looks like a secret and will be published; use an HTML page"
-
-
-def _host_path_warnings(service: Service, eligible_workers: int) -> KeyWarnings:
-    """Warn if a service writes to a host path but is not pinned to that host."""
-    if eligible_workers < 2 or service.replicas.all or any(volume.is_pinned for volume in service.volumes):
-        return
-    for volume in service.volumes:
-        if writes_data(volume) and not volume.shared:
-            yield (
-                ("volumes",),
-                (
-                    f"the service can run on {eligible_workers} workers, and data in {volume.source} is left behind when it "
-                    "moves; use a named volume, labels that select one host, :ro, or shared: true for "
-                    "shared storage"
-                ),
-            )
 
 
 def _loopback_bind_warnings(service: Service) -> KeyWarnings:

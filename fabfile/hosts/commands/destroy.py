@@ -87,7 +87,7 @@ def destroy(
                 if not volumes:
                     risks += fetch_instance_risks(fleet, workload, hosts=to_clean)
             except HostError:  # a broken cluster must remain removable
-                print_message("warning: Consul does not respond, so containers were not checked for databases")
+                print_message("warning: Consul does not respond, so containers were not checked for data")
         accepted = review_risks(risks, accept_risk, yes=yes, json=json, dry_run=dry_run)
         if dry_run or not (to_clean or must_archive):
             if json:

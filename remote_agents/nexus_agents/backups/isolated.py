@@ -22,7 +22,7 @@ from ..protocol.applications import short_name
 from ..protocol.backups import FailureReason
 from ..protocol.keys import instance_id
 from ..protocol.rollouts import HEALTHY_DEADLINE
-from ..protocol.spec import CheckKind, NetworkMode, ServiceSpec, VolumeMount
+from ..protocol.spec import CheckKind, NetworkMode, ServiceSpec, VolumeMount, container_hostname
 from ..worker.files.secret_masking import make_masker
 from ..worker.health.checks import build_check
 from ..worker.health.exec_checks import check_container, make_result
@@ -30,7 +30,6 @@ from ..worker.health.failure_reason import JOURNAL_LINES, explain, read_journal
 from ..worker.health.process_check import MAX_OUTPUT
 from ..worker.images.pulls import PULL_TIMEOUT_MINUTES, render_pull_unit
 from ..worker.namespaces import instance_environment, make_enter_hook
-from ..worker.network import container_hostname
 from ..worker.systemd import SystemdError, systemctl
 from ..worker.units.one_off import parse_exec_start, prepare_one_off, render_one_off_unit
 from ..worker.units.sandbox import DATABASE_SOCKET_DIRS
@@ -88,7 +87,7 @@ def describe_isolation(spec: ServiceSpec, volume: str) -> str:
 def isolated_spec(spec: ServiceSpec, mounts: Sequence[VolumeMount], host: str) -> ServiceSpec:
     """Return the spec of the copy. In a container, the service's own names resolve to the copy, as in `psql -h db`."""
     name = short_name(spec.app, spec.name)
-    hostname = spec.hostname or container_hostname(name, host)  # some programs store it with their data
+    hostname = spec.unassigned().stable_hostname or container_hostname(name, host)  # some programs store it with their data
     own_names = tuple(f"{each}:{_LOOPBACK}" for each in dict.fromkeys((name, hostname, *spec.aliases)))
     return replace(
         spec.unassigned(),

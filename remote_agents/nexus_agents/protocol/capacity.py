@@ -9,6 +9,7 @@ from .codec import LENIENT, OPTIONAL, StrEnum
 from .spec import ServiceSpec
 
 # For a service without `memory`. It is not a limit. Six such services and a rollout fit on a 1 GB host with all roles.
+HOST_LABEL = "host"
 DEFAULT_REQUEST_MB = 64
 MIN_DATABASE_COPY_MB = 96  # the smallest limit of the PostgreSQL server in a restore drill
 BASE_RESERVE_MB = 192  # the kernel, systemd, sshd, a Consul client and the agents that every host runs
@@ -36,9 +37,18 @@ def drill_request_mb(spec: ServiceSpec) -> int:
     return MIN_DATABASE_COPY_MB if spec.engine else request_mb(spec)
 
 
+def named_hosts(required: Mapping[str, str]) -> set[str]:
+    """Return the hosts that the label `host` names. Only a deploy lists several, separated by commas."""
+    return set(required[HOST_LABEL].split(",")) if HOST_LABEL in required else set()
+
+
 def missing_labels(required: Mapping[str, str], host: str, labels: Mapping[str, str]) -> dict[str, str]:
     """Return the `required` labels that a host lacks. Besides its `labels`, it has the label `host`, set to its name."""
-    return {key: value for key, value in required.items() if labels.get(key, host if key == "host" else None) != value}
+    return {
+        key: value
+        for key, value in required.items()
+        if (labels.get(key, host) not in named_hosts(required) if key == HOST_LABEL else labels.get(key) != value)
+    }
 
 
 def can_run_on(architectures: Collection[str], architecture: str | None) -> bool:

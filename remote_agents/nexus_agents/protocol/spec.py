@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
@@ -22,6 +23,10 @@ DEFAULT_JOB_TIMEOUT = 3600.0  # seconds
 DEFAULT_RELEASE_TIMEOUT = 300.0  # seconds
 DEFAULT_DRAIN_TIMEOUT = 30.0  # seconds
 DEFAULT_RESTART_AFTER = 60.0  # seconds; the default timeout of a route
+# Host paths that are commonly mounted without `:ro`, but hold no data of the service.
+_NON_DATA_PATH = re.compile(
+    r"/(dev|proc|run|sys|var/run|lib/modules)(/.*)?|/(tmp|var/log|etc/(localtime|timezone))|/.*\.sock"
+)
 
 
 class CheckKind(StrEnum):
@@ -125,6 +130,11 @@ class VolumeMount(Extensible):
         return self.is_named and not self.shared
 
 
+def writes_data(mount: VolumeMount) -> bool:
+    """Return whether a mount is writable, and is not a socket, a device or a similar system path."""
+    return not (mount.read_only or _NON_DATA_PATH.fullmatch(mount.source))
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FileMount(Extensible):
     """A file from the directory of services.yml, mounted at `target`."""
@@ -214,6 +224,7 @@ UNVERSIONED_KEYS = frozenset(
         "slot",
         "address",
         "aliases",
+        "default_hostname",
         "prefer_local",
         "auto_revert",
         "drain_timeout",
@@ -266,6 +277,7 @@ class ServiceSpec(Extensible):
     internal: bool = field(default=False, metadata=OPTIONAL)  # all its networks are internal
     aliases: tuple[str, ...] = field(default=(), metadata=OPTIONAL)  # additional DNS names
     hostname: str | None = field(default=None, metadata=OPTIONAL)  # of its containers; also a DNS name
+    default_hostname: str = field(default="", metadata=OPTIONAL)  # see `stable_hostname`; chosen by a deploy
     https_ports: tuple[int, ...] = field(default=(), metadata=OPTIONAL)
     h2c_ports: tuple[int, ...] = field(default=(), metadata=OPTIONAL)
     working_dir: str | None = field(default=None, metadata=OPTIONAL)
@@ -386,6 +398,24 @@ class ServiceSpec(Extensible):
         """The sorted names of the volumes whose data is on a single host."""
         return tuple(sorted({volume.source for volume in self.volumes if volume.is_pinned}))
 
+    @property
+    def written_host_paths(self) -> tuple[str, ...]:
+        """The sorted host paths in which it stores data that only its own host has."""
+        return tuple(sorted({v.source for v in self.volumes if writes_data(v) and not (v.is_named or v.shared)}))
+
+    @property
+    def has_movable_container(self) -> bool:
+        """Whether it is a container whose data can follow it to another host."""
+        return bool(self.image and self.pinned_volumes) and not self.replicas.all
+
+    @property
+    def stable_hostname(self) -> str:
+        """The hostname that the instance has on any host, or an empty string. Some programs store their data under it."""
+        if self.hostname or not (self.default_hostname and self.has_movable_container):
+            return self.hostname or ""
+        is_second_copy = self.can_overlap and self.slot > 1
+        return container_hostname(self.default_hostname[:60], str(self.slot)) if is_second_copy else self.default_hostname
+
     def for_run(self, run_id: str) -> ServiceSpec:
         """Return the spec that assigns one run of this job."""
         return replace(self, revision=f"{self.revision}.{run_id}", run_id=run_id)
@@ -404,6 +434,11 @@ class DesiredServices(TracksRejected):
     """
 
     services: Mapping[str, ServiceSpec] = field(metadata=wire(skip_invalid=True))
+
+
+def container_hostname(instance: str, host: str) -> str:
+    """Return a hostname of at most 63 characters. Each instance has its own, because job queues identify workers by it."""
+    return f"{instance}-{host}".replace("_", "-").replace(".", "-")[:63].strip("-")
 
 
 def member_names(specs: Mapping[str, ServiceSpec], group: str) -> list[str]:

@@ -14,7 +14,7 @@ from pathlib import Path
 from ..common.router_files import APPS_DIR, RESOLV_CONF, ROUTED_DIR, SCRIPT
 from ..protocol.applications import DEFAULT_APP, short_name
 from ..protocol.network import DNS_DOMAIN
-from ..protocol.spec import NetworkMode, ServiceSpec
+from ..protocol.spec import NetworkMode, ServiceSpec, container_hostname
 
 _RESOLV_CONF_TARGET = "/etc/resolv.conf"
 _RESOLV_CONF_SPARE = "/run/.resolv.conf"  # see `rebind_resolver` in the script
@@ -59,7 +59,7 @@ def docker_run(spec: ServiceSpec) -> list[str]:
 def docker_flags(spec: ServiceSpec, host: str, targets: Collection[str] = ()) -> list[str]:
     """Return the flags for the network mode, hostname, DNS and `extra_hosts`. See `service_lines` for `targets`."""
     options = spec.options
-    flags = ["--hostname", spec.hostname or container_hostname(short_name(spec.app, spec.instance), host)]
+    flags = ["--hostname", spec.stable_hostname or container_hostname(short_name(spec.app, spec.instance), host)]
     flags += [word for entry in options.extra_hosts for word in ("--add-host", entry)]
     if spec.network is NetworkMode.NONE:
         return [*flags, "--network", "none"]
@@ -74,11 +74,6 @@ def docker_flags(spec: ServiceSpec, host: str, targets: Collection[str] = ()) ->
         # Docker's resolver would answer a local container's hostname with that instance's address, which is not stable.
         flags += ["--mount", f"type=bind,source={_resolv_conf(spec)},target={_RESOLV_CONF_TARGET},readonly"]
     return flags
-
-
-def container_hostname(instance: str, host: str) -> str:
-    """Return a hostname of at most 63 characters. Each instance has its own, because job queues identify workers by it."""
-    return f"{instance}-{host}".replace("_", "-").replace(".", "-")[:63].strip("-")
 
 
 def lease_request_path(name: str) -> str:

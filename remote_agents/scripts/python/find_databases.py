@@ -1,7 +1,8 @@
 """Find the databases and uploads that services have written inside their containers, and that are lost with them.
 
-Sent on stdin, followed by a line `main(["nexus-svc-web", …])` with the container names, without a slot. Prints a JSON object
-with the `databases` and `uploads` of each container, or its `errors`. Nothing is written to the host.
+Sent on stdin, followed by a line `main({"nexus-svc-web": ["/app/previews"], …})` with the container names, without a slot,
+and the directories to skip in each. Prints a JSON object with the `databases` and `uploads` of each container, or its
+`errors`. Nothing is written to the host.
 
 A container is untrusted: its symlinks are not followed, only regular files are opened, and only their headers are read.
 """
@@ -40,7 +41,14 @@ MARKER = re.compile(
 DISPOSABLE = re.compile(
     r"^/(dev|proc|sys|run|var/run|var/lib/(rpm|dnf))/|/([._]?caches?|\w+_cache|te?mp|\.npm|\.pki|\.mozilla|chromium)/", re.I
 )
-UPLOAD = re.compile(r"\.(jpe?g|png|gif|webp|avif|hei[cf]|tiff?|bmp|svg|pdf|docx?|xlsx?|pptx?|od[tsp]|rtf|epub)$", re.I)
+UPLOAD = re.compile(
+    r"\.(jpe?g|png|gif|webp|avif|hei[cf]|tiff?|bmp|svg|psd|pdf|docx?|xlsx?|pptx?|od[tsp]|rtf|epub"
+    r"|mp[34]|m4[abv]|mov|mkv|avi|webm|og[agv]|opus|flac|wav)$"
+    r"|/storage/\w\w/\w\w/[a-z0-9]{24,28}$"  # Rails' Active Storage
+    # Any other file in such a directory, except the placeholders, styles and logs that applications create there.
+    r"|/(uploads|attachments)/(.*/)?[^./][^/]*(?<!\.css)(?<!\.js)(?<!\.php)(?<!\.html)(?<!\.log)(?<!\.pyc)(?<!\.py)$",
+    re.I,
+)
 # A container may collect assets or install packages at its start. Some applications also store uploads among their assets.
 ASSETS = re.compile(
     r"/((\w+[_-])?static[_-]?(files|root)?|assets|packs|bundles|dist|build|\.next|\.nuxt|\.output|themes|plugins"
@@ -81,7 +89,7 @@ def find_databases(root: str, paths: Iterable[str], since: float, target: str = 
 
 
 def find_uploads(root: str, paths: Iterable[str], since: float, target: str = "") -> Iterator[str]:
-    """Yield the pictures and documents among `paths`. The container has `root` at `target`."""
+    """Yield the uploads among `paths`. The container has `root` at `target`."""
     paths = list(paths)
     styled = {path.rpartition("/css/")[0] for path in paths if "/css/" in path and path.endswith(".css")}
     for path in paths:
@@ -101,20 +109,27 @@ def query(url: str) -> Any:
     return json.loads(body) if status == 200 else None
 
 
-def inspect(container: Any) -> dict[str, list[str]]:
+def outside(paths: Iterable[str], skipped: Iterable[str], target: str = "") -> list[str]:
+    """Return the paths that are in none of the `skipped` directories. The container has them below `target`."""
+    prefixes = tuple(f"{directory.rstrip('/')}/" for directory in skipped)
+    return [path for path in paths if not (target + path).startswith(prefixes)]
+
+
+def inspect(container: Any, skipped: list[str]) -> dict[str, list[str]]:
     """Return the databases and some uploads of a running container. Files from the image are older than the container."""
     url, since = f"/containers/{container['Id']}", container["Created"]
     if not (details := query(f"{url}/json")):
         return {"databases": [], "uploads": []}
     root, changes = f"/proc/{details['State']['Pid']}/root", query(f"{url}/changes") or ()
-    databases = set(find_databases(root, (change["Path"] for change in changes), since))
-    added = (change["Path"] for change in changes if change["Kind"] == ADDED)
+    databases = set(find_databases(root, outside((change["Path"] for change in changes), skipped), since))
+    added = outside((change["Path"] for change in changes if change["Kind"] == ADDED), skipped)
     uploads = set(islice(find_uploads(root, added, since), MAX_PATHS))
     for mount in details["Mounts"]:
         # An image's VOLUME is not among the changes, but Docker removes it with the container.
         if mount["Type"] == "volume" and not mount["Name"].startswith("nexus-"):
             root = mount["Source"]
             files = [f"{directory[len(root) :]}/{name}" for directory, _, names in os.walk(root) for name in names]
+            files = outside(files, skipped, mount["Destination"])
             databases.update(find_databases(root, files, since, mount["Destination"]))
             uploads.update(islice(find_uploads(root, files, since, mount["Destination"]), MAX_PATHS))
     found = {"databases": databases, "uploads": uploads}
@@ -125,20 +140,21 @@ def time_out(*_: object) -> None:
     raise RuntimeError(f"timed out after {TIMEOUT} s")  # an OSError would count as a deleted file
 
 
-def try_inspect(container: Any) -> dict[str, list[str]]:
+def try_inspect(container: Any, skipped: list[str]) -> dict[str, list[str]]:
     print(flush=True)  # restarts the operator's timeout; JSON allows leading whitespace
     signal.alarm(TIMEOUT)
     try:
-        return inspect(container)
+        return inspect(container, skipped)
     except Exception as error:  # the other containers are still scanned
         return {"errors": [str(error) or type(error).__name__]}
     finally:
         signal.alarm(0)
 
 
-def main(names: list[str]) -> None:
+def main(skipped: dict[str, list[str]]) -> None:
     signal.signal(signal.SIGALRM, time_out)
     # A request would start a stopped Docker through its socket.
     is_running = subprocess.run(["systemctl", "is-active", "--quiet", "docker.service"], check=False).returncode == 0
     containers = {name[1:]: item for item in (query("/containers/json") if is_running else ()) for name in item["Names"]}
-    print(json.dumps({name: try_inspect(item) for name, item in containers.items() if name.partition(".")[0] in names}))
+    selected = {name: skipped[prefix] for name in containers if (prefix := name.partition(".")[0]) in skipped}
+    print(json.dumps({name: try_inspect(containers[name], directories) for name, directories in selected.items()}))

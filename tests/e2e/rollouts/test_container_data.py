@@ -1,4 +1,4 @@
-"""A deploy does not silently delete a database inside a container, and requests the URLs. The tests run in order."""
+"""A deploy does not silently delete the data inside a container, and requests the URLs. The tests run in order."""
 
 from __future__ import annotations
 
@@ -52,8 +52,14 @@ def test_database_in_a_container_is_a_risk_and_can_be_kept(cluster: Lab, tmp_pat
     in_container(cluster, "busybox mkdir /data /tmp; busybox cp /www/seed /tmp/a; busybox chown 7 /www/seed")
     configure(cluster, env={"VERSION": "2"})
     in_container(cluster, "busybox mkdir /assets; busybox touch /assets/logo.png /data/photo.jpg")
-    output = cluster.deploy()
-    assert ("no-volume" in output, "logo.png" in output, "/data/photo.jpg" in output) == (False, False, True)
+    result = cluster.inv("deploy", "--yes")
+    assert (result.returncode, "no-volume:web" in result.stderr, "volume: /data/\n" in result.stderr) == (1, True, True)
+    assert "would lose uploads" in cluster.inv("chaos.kill-service", "--yes").stderr
+    assert in_container(cluster, "busybox ls /data") == "photo.jpg\n"
+    configure(cluster, env={"VERSION": "2"}, tmpfs=["/data:size=1m"])  # declares the pictures disposable
+    assert "no-volume" not in cluster.deploy()
+    configure(cluster, env={"VERSION": "2"})
+    cluster.deploy()
     in_container(cluster, "busybox mkdir /data; busybox cp /www/seed /data/users; busybox cp /www/seed /anonymous/other")
     in_container(cluster, "busybox chown -R 7:7 /data; busybox mkfifo /data/fifo; busybox ln -s /etc /data/link")
     assert cluster.inv("plan").returncode == 0

@@ -23,14 +23,18 @@ SERVICES = """services:
 
 
 def test_only_single_copy_on_eligible_worker_is_recorded(tmp_path: Path) -> None:
-    """Other copies cause a warning, and an existing placement is kept."""
+    """Other copies are refused unless their services run already, and an existing placement is kept."""
     with volume_hosts(tmp_path) as hosts:
         for host, name in (("w2", "left"), ("w1", "twice"), ("w2", "twice"), ("w2", "barred"), ("w2", "known")):
             hosts.volume_dir(host, name).mkdir(parents=True)
         hosts.consul.put(keys.volume_key("known"), {"host": "w1", "hold": None})
         store, workers = hosts.context().placements, [hosts.fleet["w1"], hosts.fleet["w2"]]
+        services = parse_services(SERVICES, tmp_path / "services.yml")
+        for in_use, name in (("twice", "barred"), ("barred", "twice")):
+            with pytest.raises(RefusedError, match=f"the new volume {name} has data"):
+                record_discovered_volumes(store, workers, services, lambda *_: None, in_use=[in_use])
         record_discovered_volumes(
-            store, workers, parse_services(SERVICES, tmp_path / "services.yml"), lambda _, text: hosts.messages.append(text)
+            store, workers, services, lambda _, text: hosts.messages.append(text), in_use=["barred", "twice"]
         )
         assert {name: placement.host for name, placement in store.all().items()} == {"known": "w1", "left": "w2"}
         assert [text.split()[1] for text in hosts.messages if text.startswith("warning")] == ["barred", "twice"]

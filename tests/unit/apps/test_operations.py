@@ -90,4 +90,4 @@ def test_containers_without_a_published_spec_are_checked_for_data(name: str, ima
     plan = plan_application(
         CLUSTER, Release(services), no_databases(withheld, SECRETS), facts={}, record=ApplicationRecord(), supply=Supply()
     )
-    assert list(replaced_specs(plan, running)) == running[:count]
+    assert list(replaced_specs(plan, running, {})) == running[:count]

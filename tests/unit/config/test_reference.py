@@ -53,6 +53,7 @@ def test_every_service_key_maps_to_model_field() -> None:
     derived -= {"slot", "address", "internal", "routed", "restart_id", "restart_after", "awaited_releases", "exclusive"}
     derived -= {"route_check", "route_check_for"}
     assert derived == {
+        "default_hostname",
         "engine",
         "group",
         "prefer_local",

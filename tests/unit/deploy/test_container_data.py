@@ -15,7 +15,7 @@ import pytest
 
 from fabfile.common.errors import InputError
 from fabfile.common.scripts import PROGRAMS
-from fabfile.deploy.container_data import ContainerData, container_risks, fetch_instance_risks, upload_warnings
+from fabfile.deploy.container_data import ContainerData, container_risks, fetch_instance_risks
 from fabfile.volumes.risk_review import accept_risks
 from tests.support.samples.workloads import DATABASE, running, sized
 
@@ -79,6 +79,13 @@ def test_links_and_fifos_are_not_opened(tmp_path: Path) -> None:
         ("/rails/public/assets/logo.png", 20, False),
         ("/app/node_modules/a/logo.png", 20, False),
         ("/app/png.log", 1, False),
+        ("/app/media/talk.mp4", 1, True),
+        ("/app/uploads/2027/prices.csv", 1, True),
+        ("/app/uploads/0f3a9c", 1, True),
+        ("/rails/storage/ab/3d/ab3dk2m4xq8z7w1v5t9r6p0n2j4h", 1, True),
+        ("/app/uploads/.htaccess", 1, False),
+        ("/app/wp-content/uploads/theme/style.css", 1, False),
+        ("/app/uploads/__pycache__/models.cpython-311.pyc", 1, False),
     ],
 )
 def test_uploads_are_recognized(tmp_path: Path, path: str, seconds_after_start: int, is_upload: bool) -> None:
@@ -88,12 +95,14 @@ def test_uploads_are_recognized(tmp_path: Path, path: str, seconds_after_start: 
     assert find(tmp_path, path, "/deleted.png", since=100, kind="uploads") == ({path} if is_upload else set())
 
 
-def test_uploads_are_one_warning_per_service_and_no_risk() -> None:
+def test_uploads_are_a_risk_whose_message_does_not_change_with_each_file() -> None:
     services = {"nexus-svc-web": "web", "nexus-svc-we": "we"}
-    found = {host: {"nexus-svc-web.2": ContainerData(uploads=("/a.png", "/b.pdf"))} for host in ("w1", "w2")}
-    [warning] = upload_warnings(services, found)
-    assert "/a.png in nexus-svc-web.2 on w1" in warning
-    assert container_risks(services, found) == ()
+    [one], [two] = (
+        container_risks(services, {host: {"nexus-svc-web.2": ContainerData(uploads=uploads)} for host in ("w1", "w2")})
+        for uploads in (("/media/a.png",), ("/media/a.png", "/media/b.pdf"))
+    )
+    assert (one.id, one.message, "nexus-svc-web.2 on w1" in one.hint) == ("no-volume:web", two.message, True)
+    assert one.message.endswith(": /media/")
 
 
 def test_failed_check_is_a_risk() -> None:

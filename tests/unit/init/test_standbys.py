@@ -37,7 +37,7 @@ def test_every_valid_volume_gets_a_standby_and_frequent_backups(tmp_path: Path) 
     for name in ("web", "queue", "mq"):
         [volume] = services[name]["volumes"]
         assert (volume["standby"], volume["backup"]) == (True, {"every": "10m", "keep": "14d"})
-    assert (services["queue"]["args"], services["mq"]["hostname"]) == (["--appendonly", "yes"], "mq")
+    assert services["queue"]["args"] == ["--appendonly", "yes"]
     parsed = parse_services(app.files["services.yml"], Path("services.yml"))
     assert "own" not in parsed.standby_volumes
     assert not {"queue", "mq"} & {point.subject for point in app.single_points}

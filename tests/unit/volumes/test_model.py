@@ -41,7 +41,7 @@ def spec(name: str, *volumes: str, **fields: Any) -> ServiceSpec:
 
 W1 = Host("w1", "w1", ("worker",), labels={"disk": "ssd"})
 CLUSTER = Cluster("c", (Host("m1", "m1", ("manager",)), W1, Host("w2", "w2", ("worker",))), Path("hosts.yml"), Path(), "c")
-DB = spec("db", "data", "/srv/media")
+DB = spec("db", "data", "/run/db.sock")
 FREE = {"m1": 100 * GB, "w1": 100 * GB, "w2": 100 * GB}
 PLACEMENTS = {"data": Placement("data", "w1", index=7)}
 DATA_ON_W1 = VolumeDirectory("data", "w1", GB, 1000)
@@ -105,6 +105,13 @@ def test_list_includes_copies_leftovers_and_shared_volumes() -> None:
 
 def test_move_to_eligible_worker_is_allowed() -> None:
     assert volumes_checks.plan_move(survey(), CLUSTER, "data", "w2") == [PLACEMENTS["data"]]
+
+
+def test_move_leaves_a_host_path_behind_only_if_the_labels_name_the_target() -> None:
+    db = spec("db", "data", "/srv/media")
+    with refused(Refusal.VOLUME_TRANSFER_BLOCKED, naming="/srv/media"):
+        volumes_checks.plan_move(survey(specs=(db,)), CLUSTER, "data", "w2")
+    assert volumes_checks.plan_move(survey(specs=(replace(db, labels={"host": "w2"}),)), CLUSTER, "data", "w2")
 
 
 def test_volumes_of_one_service_move_together() -> None:

@@ -413,7 +413,8 @@ CONTAINER_OPTION_KEYS = (
     Key(
         "tmpfs",
         validate_tmpfs,
-        "in-memory directories in the container, empty at each start; one path or a list",
+        "in-memory directories in the container, empty at each start, for "
+        "[disposable files](../guides/data-risks.md#move-data-into-a-volume); one path or a list",
         "none",
         requires=_REQUIRES_IMAGE,
     ),

@@ -6,10 +6,12 @@ With `source`, `build` can instead be the command that builds the source. The `s
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from voluptuous import Invalid, Schema
+
+from nexus_agents.protocol.spec import ServiceSpec
 
 from ...model.image import ImageBuild
 from ...yaml import validators
@@ -80,6 +82,8 @@ _DATABASE_DATA_DIRS = {
     "meilisearch": "/meili_data",
     "minio": "/data",
 }
+_CACHES = ("redis", "valkey")
+_SERVER_COMMANDS = ("postgres", "mysqld", "mariadbd", "mongod", "server")
 _POSTGRES_18_DATA_DIR = "/var/lib/postgresql"  # since version 18, the image uses one subdirectory per major version
 
 
@@ -202,12 +206,16 @@ def with_image_build(values: Mapping[str, Any]) -> dict[str, Any]:
     return {**rest, "image_build": ImageBuild(**build)}
 
 
-def stores_data_by_hostname(image: str, variables: Collection[str]) -> bool:
-    """Return whether the image's data path depends on the host name.
+def unprotected_data_directory(spec: ServiceSpec) -> str | None:
+    """Return the data directory of a known database server that has no volume, and does not declare it as `tmpfs`.
 
-    RabbitMQ stores its data in mnesia/rabbit@HOSTNAME, unless the environment `variables` include a node name.
+    Redis and Valkey are commonly used as caches. With another command, the image probably runs one of its clients.
     """
-    return _repository_and_tag(image)[0] == "rabbitmq" and "RABBITMQ_NODENAME" not in variables
+    directory, program = database_data_directory(spec.image or ""), next(iter(spec.command or ()), "-")
+    is_server = not spec.options.entrypoint and (program.startswith("-") or program in _SERVER_COMMANDS)
+    if not is_server or spec.is_job or spec.engine or spec.volumes or _repository_and_tag(spec.image or "")[0] in _CACHES:
+        return None
+    return None if any(entry.partition(":")[0] == directory for entry in spec.options.tmpfs) else directory
 
 
 def _repository_and_tag(image: str) -> tuple[str, str]:

@@ -98,7 +98,7 @@ NETWORK_KEYS = (
         "hostname",
         validate_hostname,
         "the container's host name, which is also a DNS name of the service",
-        "`INSTANCE-HOST`",
+        "`INSTANCE-HOST`; with a named volume, `SERVICE-0` or the name that it had before it got one",
         requires=(("image", "requires image; to give a command another DNS name, use aliases"),),
     ),
 )

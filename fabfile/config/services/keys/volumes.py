@@ -302,6 +302,9 @@ def find_standby_errors(services: Services) -> Iterator[ValidationError]:
                 key, "cannot have a standby with `replicas: all`, which has separate data on every worker"
             )
         else:
+            for path in service.written_host_paths:
+                problem = f"{path} has no copy on the standby of {own[0]}; use a named volume, :ro, or `shared: true`"
+                yield service.error_at(service.volume_key(path), problem)
             for name in (name for name in service.pinned_volumes if name not in with_standby):
                 problem = f"{name} needs `standby: true` too, or the service could not follow {own[0]} to its standby"
                 yield service.error_at(service.volume_key(name), problem)

@@ -38,6 +38,7 @@ def one_off_spec(spec: ServiceSpec, name: str, argv: Sequence[str]) -> ServiceSp
         name=name,
         slot=1,
         address=None,
+        default_hostname="",
         command=tuple(argv),
         options=options,
         user=persistent_user(spec) or spec.user,

@@ -793,20 +793,3 @@ def test_revisions_are_equal_only_for_equal_instance_settings(a: dict[str, Any],
 def test_arguments_that_do_not_bind_port_produce_warning(settings: str, expected: str) -> None:
     warnings = find_service_warnings(parse(f"services: {{web: {{port: 3000, {settings}}}}}"), cluster(w1={}))
     assert [expected in line for line in warnings] == ([True] if expected else [])
-
-
-@pytest.mark.parametrize(
-    ("volumes", "count"),
-    [
-        ("['/srv/a:/a']", 1),
-        ("['/srv/a:/a:ro']", 0),
-        ("['/srv/a:/a', 'data:/b']", 0),
-        ("['/srv/a:/a'], replicas: all", 0),
-        ("[{source: /srv/a, target: /a, shared: true}]", 0),
-        ("['/run/a.sock:/a']", 0),
-    ],
-)
-def test_writable_bind_mount_of_movable_service_produces_warning(volumes: str, count: int) -> None:
-    services = parse(f"services: {{web: {{image: x, volumes: {volumes}}}}}")
-    assert sum("is left behind" in line for line in find_service_warnings(services, cluster(w1={}, w2={}))) == count
-    assert find_service_warnings(services, cluster(w1={})) == ()

@@ -52,6 +52,7 @@ def make_state(record: StandbyRecord = RECORD, *, dead: str = "", **images: Host
         (f"postgres: 17, volumes: [{DATA}]", "with `postgres`"),
         (f"image: web, replicas: all, volumes: [{DATA}]", "with `replicas: all`"),
         (f"image: web, volumes: [{DATA}, 'cache:/cache']", "cache needs `standby: true` too"),
+        (f"image: web, volumes: [{DATA}, '/srv/media:/media']", "/srv/media has no copy"),
         ("image: web, volumes: [{source: data, target: /data, shared: true, standby: true}]", "not shared"),
         ("image: web, volumes: [{source: /srv, target: /data, standby: true}]", "named volume"),
     ],

@@ -18,8 +18,16 @@ from fabfile.config.yaml.validators import validate_user_name as user_name
 from fabfile.facts.paths import STOP_INSTANCE_SCRIPT
 from nexus_agents.common import docker_api
 from nexus_agents.protocol.codec import decode, encode
-from nexus_agents.protocol.spec import CheckKind, ContainerOptions, HealthCheck, NetworkMode, ServiceSpec, VolumeMount
-from nexus_agents.worker.network import container_hostname, render_lease_request
+from nexus_agents.protocol.spec import (
+    CheckKind,
+    ContainerOptions,
+    HealthCheck,
+    NetworkMode,
+    ServiceSpec,
+    VolumeMount,
+    container_hostname,
+)
+from nexus_agents.worker.network import render_lease_request
 from nexus_agents.worker.units.one_off import parse_exec_start
 from nexus_agents.worker.units.service import env_path, parse_revision, quote_argv, render_env, render_unit
 from nexus_agents.worker.volumes.mounts import service_user

@@ -189,13 +189,6 @@ def test_database_without_volume_produces_warning() -> None:
     assert warnings_for(dump={"image": "postgres:16", "schedule": "0 3 * * *", "command": "pg_dumpall"}) == ()
 
 
-def test_rabbitmq_without_fixed_node_name_produces_warning() -> None:
-    queue = {"image": "rabbitmq:4-management", "volumes": ["mq:/var/lib/rabbitmq"]}
-    (warning,) = warnings_for(mq=queue)
-    assert warning.endswith("set RABBITMQ_NODENAME: rabbit@localhost before its first start")
-    assert warnings_for(mq={**queue, "env": {"RABBITMQ_NODENAME": "rabbit@localhost"}}) == ()
-
-
 def test_anonymous_image_volume_produces_warning() -> None:
     """The local Docker or a worker running the same image reports the volumes. A tmpfs marks data as disposable."""
 
