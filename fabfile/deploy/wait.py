@@ -252,6 +252,8 @@ def _outcome_lines(service: ServiceHealth, record: Rollout, configured: Service 
     """Describe what runs after a version has failed."""
     if not service.is_reverted:
         reason = "Its named volumes have changed" if configured and configured.auto_revert else "auto_revert is off"
+        if record.new_volumes:
+            reason = f"It was not reverted, because it may have stored data in {', '.join(record.new_volumes)}"
         old = sum(i.passing and not i.current for i in service.instances)
         yield f"{reason}. Ready instances: {old} of the previous version, {service.passing - old} of this one."
         return

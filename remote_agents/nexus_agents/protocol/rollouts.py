@@ -82,6 +82,8 @@ class Rollout:
     linked: bool = field(default=False, metadata=OPTIONAL)
     route_check: RouteCheckState = field(default=RouteCheckState.OFF, metadata=wire(omit=True, lenient=True))
     allows_400: bool = field(default=False, metadata=OPTIONAL)  # see `RouteCheck`
+    # The volumes and host paths that `previous` does not write to, and in which a later version has stored data.
+    new_volumes: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
 
     @property
     def reverted_with(self) -> str:

@@ -25,7 +25,7 @@ from ...protocol.rollouts import (
     RouteCheckState,
     code_of,
 )
-from ...protocol.spec import ServiceSpec
+from ...protocol.spec import ServiceSpec, writes_data
 from ..assignments import Assignments, Specs
 from ..placement.backoff import MAX_PER_SERVICE
 from ..placement.model import InstanceReports, ObservedState
@@ -175,7 +175,9 @@ class RolloutTracker:
         record = Rollout(
             revision=spec.revision, state=RolloutState.UPDATING, previous=previous, linked=changes_code(previous, spec)
         )
-        record = replace(record, allows_400=superseded.allows_400) if superseded else record
+        if superseded:
+            written = _written_volumes(spec).intersection(superseded.new_volumes) - _written_volumes(previous)
+            record = replace(record, allows_400=superseded.allows_400, new_volumes=tuple(sorted(written)))
         has_answered = superseded and superseded.route_check is RouteCheckState.REQUIRED
         is_checked = spec.route_check and (has_answered or _can_compare(previous, instances))
         return _with_route_check(record, spec, instances, 0.0) if is_checked else record
@@ -214,6 +216,9 @@ class RolloutTracker:
         failures, is_complete = attempt.detector.update(new, now), _is_complete(spec.revision, instances)
         attempt.has_server_errors = any(i.own_report and i.own_report.check_status in SERVER_ERRORS for i in new)
         attempt.has_server_errors |= attempt.detector.awaits_route
+        # An instance can pass its check and crash between two cycles, or while there is no primary.
+        if any(i.is_up for i in new) or any(not failure.at_start for failure in failures):
+            record = _after_serving(spec, record)
         if record.has_failed:
             if failures or not is_complete:
                 del self._attempts[key]  # it has recovered only after a whole period without a failure
@@ -341,14 +346,17 @@ def _revert_with(cause: Rollout, spec: ServiceSpec, inputs: RolloutInputs, step:
         if (saved.is_job, saved.generation) != (spec.is_job, spec.generation):
             return
         record = Rollout(revision=spec.revision, state=RolloutState.MONITORING, previous=saved, linked=True)
+        record = _after_serving(spec, record)
     is_affected = changes_code(record.previous, spec) or are_peers(cause.previous, spec)
-    if cause.failure and is_affected and not _has_left_volumes(spec, record, inputs):
+    if cause.failure and is_affected and not (record.new_volumes or _has_left_volumes(spec, record, inputs)):
         step.records[spec.name], step.events[spec.name] = _fail(spec, record, cause.failure, inputs)
 
 
 def _fail(spec: ServiceSpec, record: Rollout, failure: RolloutFailure, inputs: RolloutInputs) -> tuple[Rollout, Event]:
     if not spec.auto_revert:
         state, outcome = RolloutState.FAILED, "was not reverted (auto_revert is false)"
+    elif record.new_volumes:
+        state, outcome = RolloutState.FAILED, f"was not reverted (it has served with {', '.join(record.new_volumes)})"
     elif _has_left_volumes(spec, record, inputs):
         state, outcome = RolloutState.FAILED, "was not reverted (its named volumes have changed)"
     else:
@@ -371,6 +379,16 @@ def _has_left_volumes(spec: ServiceSpec, record: Rollout, inputs: RolloutInputs)
         or not (previous.replicas.all or pinned <= inputs.observed.volume_placements.keys())
         or any(pinned & _named_volumes(other) for other in inputs.published.values())
     )
+
+
+def _after_serving(spec: ServiceSpec, record: Rollout) -> Rollout:
+    """Record the volumes whose data a revert would hide, once the version has served."""
+    added = tuple(sorted(_written_volumes(spec) - _written_volumes(record.previous)))
+    return record if added == record.new_volumes else replace(record, new_volumes=added)
+
+
+def _written_volumes(spec: ServiceSpec) -> set[str]:
+    return {volume.source for volume in spec.volumes if writes_data(volume)}
 
 
 def _named_volumes(spec: ServiceSpec) -> set[str]:

@@ -437,3 +437,21 @@ def test_release_commands_run_one_at_a_time_where_two_copies_do_not_fit(small: C
     small.deploy(*(replace(spec, revision="b", release=("migrate",)) for spec in specs), service("other", memory_mb=50))
     assert list(small.get(keys.release_assignment_key("m1"))["releases"]) == ["api"]
     assert list(small.assigned()) == ["api", "web"]
+
+
+@pytest.mark.parametrize("fails_over", [False, True])
+@pytest.mark.parametrize("mount", [DATA, replace(DATA, source="/srv/data")], ids=["volume", "host path"])
+def test_no_revert_after_serving_with_a_new_volume(cluster: Cluster, mount: VolumeMount, fails_over: bool) -> None:
+    cluster.always_fails_over = fails_over
+    cluster.roll(web("a"), web("b", in_place=True, volumes=(mount,)))
+    cluster.settle(1, b=CRASHED)
+    assert (cluster.state(), cluster.record().new_volumes) == ((FAILED, ["b"]), (mount.source,))
+    cluster.roll(web("bad", in_place=True, volumes=(mount,)))  # the last version that worked is still the one without it
+    assert cluster.state() == (FAILED, ["bad"])
+
+
+@pytest.mark.parametrize(("mount", "first"), [(DATA, EXITING), (replace(DATA, read_only=True), UP)])
+def test_new_volume_without_new_data_is_reverted(cluster: Cluster, mount: VolumeMount, first: InstanceReport) -> None:
+    cluster.roll(web("a"), web("b", in_place=True, volumes=(mount,)), b=first)
+    cluster.settle(1, b=CRASHED)
+    assert cluster.state() == (REVERTED, ["a"])
