@@ -25,7 +25,7 @@ from .report.live import LiveView
 from .runner.drivers import PowerSwitch
 from .runner.execute import run_drill
 from .runner.plan import DrillPlan, DrillRequest, plan_drill
-from .runner.preflight import list_unmanaged_containers, read_cluster_state
+from .runner.preflight import list_unmanaged_containers, read_cluster_state, refuse_container_data_loss
 from .verdict.evaluate import outage_hint
 from .verdict.record import DrillRecord
 
@@ -47,6 +47,8 @@ def prepare_drill(fleet: Fleet, name: str, request: DrillRequest) -> PreparedDri
     """
     fault, state = get_fault(name), read_cluster_state(fleet)
     plan = plan_drill(fault, request, state, cluster_guarantees(fleet.cluster, state.timing))
+    if not request.force:
+        refuse_container_data_loss(fleet, plan, state.services_health.workload)
     if plan.fault.stops_containers:
         plan = replace(plan, unmanaged_containers=list_unmanaged_containers([fleet[host] for host in plan.target.hosts]))
     return PreparedDrill(plan, _require_power_switch(plan, fleet.cluster))

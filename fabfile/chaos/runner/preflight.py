@@ -17,15 +17,17 @@ from ...common.refusals import Refusal
 from ...config.model.postgres import find_databases
 from ...consul_client.api import Consul
 from ...consul_client.published_services import read_deployed_services
+from ...deploy.container_data import fetch_instance_risks
 from ...facts.addresses import resolve_addresses
 from ...facts.identity import read_identities
 from ...health.postgres.members import query_members
 from ...health.queries import fetch_consul_status, manager_remotes
 from ...network.timing import deployed_profile
+from ...placement.capacity import Workload
 from ...ssh.fleet import Fleet
 from ...ssh.remote import Remote
 from ...workspace.state import StateDirectory
-from .plan import DrillInputs
+from .plan import DrillInputs, DrillPlan
 from .prober import Observation, steady_state_problems
 
 _POLL_INTERVAL = 0.5  # seconds
@@ -65,6 +67,16 @@ def read_cluster_state(fleet: Fleet) -> DrillInputs:
         {name: query_members(fleet, database.members) for name, database in find_databases(services).items()},
         status.gaps,
     )
+
+
+def refuse_container_data_loss(fleet: Fleet, plan: DrillPlan, workload: Workload) -> None:
+    """Raise RefusedError if the fault could delete a container that has a database or uploads outside its volumes."""
+    if "instances" not in plan.fault.losses:
+        return
+    service = plan.target.service if plan.fault.targets_instance else None
+    if risks := fetch_instance_risks(fleet, workload, service=service or "", hosts=plan.target.hosts):
+        hint = "see docs/guides/data-risks.md, or use --force 'REASON' to run it anyway; nothing was injected"
+        raise RefusedError(Refusal.DATA_AT_RISK, "\n".join(risk.message for risk in risks), hint)
 
 
 def wait_until_settled(fleet: Fleet, timeout: float) -> tuple[str, ...]:
