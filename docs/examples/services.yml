@@ -120,7 +120,7 @@ services:
     strip: true                  # remove /v1 before forwarding a request
     sticky: true                 # a cookie keeps each client on one instance
     compress: true               # compress text responses with zstd or gzip
-    allow_from: [203.0.113.0/24] # the networks that can connect; default: any address
+    allow_from: [203.0.113.0/24] # the networks that can connect, also to the paths below
     basic_auth: {alice: ALICE_PASSWORD}  # each user, and the secret with the password
     tls: {certificate: api.pem, key: API_KEY}  # a custom certificate file, and the secret with its key
     share: {/v1/pay: billing}    # a path that another application can serve

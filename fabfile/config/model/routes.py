@@ -7,6 +7,11 @@ from dataclasses import dataclass, field
 
 from nexus_agents.protocol.routes import Route
 
+from ...common.errors import KeyPath
+
+ACCESS_KEYS = ("allow_from", "basic_auth", "forward_auth")
+EVERYONE = ("0.0.0.0/0", "::/0")  # as a value of `allow_from`
+ANY_ADDRESS = 'allow_from: [0.0.0.0/0, "::/0"]'  # the same, for messages
 _UNKNOWN_DIGEST = "unknown"  # of a certificate, until a deploy has read its key
 
 
@@ -40,11 +45,20 @@ class MaintenancePage:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServiceRoute(Route):
-    """A route as services.yml declares it. `Service.route_entries` adds the settings that belong to the whole service."""
+    """A route as services.yml declares it. `Service.route_entries` adds the settings that belong to the whole service.
+
+    Attributes:
+        opened: The `ACCESS_KEYS` that it explicitly opens.
+        inherited: For each of the `ACCESS_KEYS` whose value is another route's, the domain and path of that route.
+        derived_from: For a route that `access.resolve_access` has added, the key path of the one that it is a part of.
+    """
 
     service: str = ""
     basic_auth: Mapping[str, str] = field(default_factory=dict)  # user -> the name of the secret with the password
     tls: CustomCertificate | None = None
+    opened: tuple[str, ...] = ()
+    inherited: Mapping[str, str] = field(default_factory=dict)
+    derived_from: KeyPath | None = None
 
     def __post_init__(self) -> None:
         # Only a deploy knows the hashes. An account without one makes the load balancer reject the route, whereas a

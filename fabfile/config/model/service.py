@@ -222,14 +222,21 @@ class Service(ServiceSpec):
         """All routes, starting with `route`."""
         return (self.route, *self.routes) if self.route else self.routes
 
+    @property
+    def keyed_routes(self) -> list[tuple[KeyPath, ServiceRoute]]:
+        """All routes, each with the key path that declares it, relative to the service."""
+        main: list[tuple[KeyPath, ServiceRoute]] = [((), self.route)] if self.route else []
+        return main + [(("routes", n) if r.derived_from is None else r.derived_from, r) for n, r in enumerate(self.routes)]
+
     def map_routes(self, change: Callable[[ServiceRoute], ServiceRoute]) -> Service:
         """Return the service with `change` applied to all routes."""
         return replace(self, route=change(self.route) if self.route else None, routes=tuple(map(change, self.routes)))
 
     def route_entries(self) -> list[Route]:
         """Return the routes to publish, completed with the settings that belong to the whole service."""
-        entries = [
-            replace(
+        entries = []
+        for key, route in self.keyed_routes:
+            entry = replace(
                 _as_message(Route, route),
                 service=self.name,
                 app=self.app,
@@ -237,10 +244,9 @@ class Service(ServiceSpec):
                 scheme=self._scheme_of(route.port or self.port),
                 maintenance=None if self.maintenance is None else self.maintenance.page or True,
             )
-            for route in self.all_routes
-        ]
-        if self.route and self.static:
-            entries[0] = replace(entries[0], static_sha256=self.static_sha256, static_only=self.is_static_site, spa=self.spa)
+            if self.static and not key:
+                entry = replace(entry, static_sha256=self.static_sha256, static_only=self.is_static_site, spa=self.spa)
+            entries.append(entry)
         return entries
 
     def _scheme_of(self, port: int | None) -> Scheme:

@@ -15,7 +15,7 @@ from nexus_agents.protocol.spec import VARIANT_KEYS, NetworkMode, ServiceSpec
 from .application import application_in
 from .ports import describe_opened_ports
 from .postgres import INTERNAL_VARIABLES, PARAMETER_PREFIX
-from .routes import restrictions
+from .routes import ServiceRoute, restrictions
 from .service import Published, Service, Services, desired_services
 from .versions import YAML_KEYS, differs_only_in_digest, flatten_options, is_rolled_back, without_rollback_marker
 
@@ -81,9 +81,9 @@ def diff_services(published: Published, services: Services) -> tuple[str, ...]:
                     details += _ROLLBACK_ENDS
                 details += _describe_alternative(spec, services.service(name))
             lines.append(f"~ {name} ({change}){details}")
-    for service in (s for s in services if s.name in before or any(r.owner or r.share for r in s.all_routes)):
+    for service in (s for s in services if s.name in before or any(r.owner or r.share or r.inherited for r in s.all_routes)):
         old_routes = (route.with_window(None) for route in published.routes if route.service == service.name)
-        lines += _diff_routes(service.name, _routes_by_url(old_routes), _routes_by_url(service.route_entries()))
+        lines += _diff_routes(service, _routes_by_url(old_routes))
     removed = (*before, *deployed.unreadable, *(route.service for route in deployed.routes))
     return (*lines, *(f"- {name}" for name in dict.fromkeys(removed) if name not in after))
 
@@ -188,19 +188,21 @@ def _variable_key(name: str) -> str:
     return "postgres" if name in INTERNAL_VARIABLES else f"env.{name}"
 
 
-def _diff_routes(service: str, before: Mapping[str, Route], after: Mapping[str, Route]) -> Iterator[str]:
+def _diff_routes(service: Service, before: Mapping[str, Route]) -> Iterator[str]:
     """Yield the route changes of a service: `~ route example.org/ of web: basic_auth removed`."""
+    name, after = service.name, _routes_by_url(service.route_entries())
+    origins = {route.domain + route.path: _describe_inherited(route) for route in service.all_routes}
     for url in _changed_fields(before, after):
         if url not in after:
-            yield f"- route {url} of {service}{_describe_access(before[url])}"
+            yield f"- route {url} of {name}{_describe_access(before[url])}"
         elif url not in before:
-            yield f"+ route {url} of {service}{_describe_access(after[url])}"
+            yield f"+ route {url} of {name}{_describe_access(after[url])}{origins[url]}"
         else:
             old, new = to_data(before[url]), to_data(after[url])
             changes = ", ".join(
                 f"{_ROUTE_KEYS.get(key, key)} {_change_verb(key, old, new)}" for key in _changed_fields(old, new)
             )
-            yield f"~ route {url} of {service}: {changes or 'changed'}{_describe_guests(after[url])}"
+            yield f"~ route {url} of {name}: {changes or 'changed'}{_describe_guests(after[url])}{origins[url]}"
 
 
 def _routes_by_url(routes: Iterable[Route]) -> dict[str, Route]:
@@ -217,6 +219,11 @@ def _describe_access(route: Route) -> str:
     """Describe a route's access restrictions, so that a moved route cannot lose them unnoticed."""
     keys = restrictions(route) + ([f"the access rules of {route.owner}"] if route.owner else [])
     return (f", with {', '.join(keys)}" if keys else ", open to everyone") + _describe_guests(route)
+
+
+def _describe_inherited(route: ServiceRoute) -> str:
+    """Return `; restricted like example.org/admin`, or an empty string if the route inherits nothing."""
+    return f"; restricted like {' and '.join(dict.fromkeys(route.inherited.values()))}" if route.inherited else ""
 
 
 def _describe_guests(route: Route) -> str:

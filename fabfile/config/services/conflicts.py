@@ -122,8 +122,7 @@ def _domain_conflicts(service: Service, routes: Sequence[Route], complete: Set[s
         routes: The routes of other applications on their own domains.
         complete: The domains that have a route for `/`. The domain `*` gets the remaining paths of the others.
     """
-    keys: list[KeyPath] = [("domain",)] if service.route else []
-    keys += [("routes", n, "domain") for n in range(len(service.routes))]
+    keys = [(*key, "domain") for key, _ in service.keyed_routes]
     for key, route in zip(keys, service.route_entries(), strict=True):
         if route.owner:
             if not (sharing := find_sharing_route(route, routes)):

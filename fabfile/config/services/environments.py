@@ -21,9 +21,12 @@ from typing import Any
 
 from voluptuous import Schema
 
+from nexus_agents.protocol.shared_paths import path_contains
+
 from ...common.errors import InputError, KeyPath, ValidationError
 from ...common.formatting import quote_value
 from ...common.secret_detection import looks_secret
+from ..model.routes import ACCESS_KEYS
 from ..model.service import Service, find_dump_service
 from ..yaml import schema, validators
 from ..yaml.document import YamlDocument
@@ -31,7 +34,7 @@ from ..yaml.schema import Key, entry_name_validator
 from .keys.application import MAX_APP_LENGTH
 from .keys.image import with_default_image_name
 from .keys.network import SHARED_NETWORK_PREFIX
-from .keys.routes import MAIN_ROUTE_KEYS, declared_routes, route_domains
+from .keys.routes import MAIN_ROUTE_KEYS, declared_routes, is_opening, route_domains
 from .keys.source import is_static_site
 from .keys.table import SERVICE_KEYS
 from .root_access import find_root_access
@@ -44,7 +47,6 @@ _HINT = "see Environments in docs/guides/applications.md"
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?")
 _PROGRAM_KEYS = frozenset(("command", "image", "build", "source", "static", "postgres"))
 _NEVER_INHERITED = frozenset(("domain", "routes", "redirect", "tls", "share", "maintenance", "publish"))
-_RESTRICTIONS = frozenset(("allow_from", "basic_auth", "forward_auth"))
 _SYSTEM_FILE = re.compile(r"/etc/(localtime|timezone|ssl/certs(/.*)?)|/usr/share/(zoneinfo|fonts|ca-certificates)(/.*)?")
 _SENSITIVE_VARIABLE = re.compile(r"PASS|PWD|SECRET|TOKEN|KEY|CREDENTIAL|DSN|HOST|BUCKET", re.IGNORECASE)
 _OPERATOR_VARIABLE = re.compile(rf"\$\{{(?!{NAME_VARIABLE}\b|GIT_COMMIT\b|secret:\w)(\w+)")
@@ -125,7 +127,8 @@ def apply_environment(tree: YamlDocument, environment: str, source: str) -> tupl
         [*schema.validate_document(_ENVIRONMENTS_SCHEMA, declared)[1], *find_override_errors(tree)], source, _HINT
     )
     overrides: Overrides = tree.value["environments"][key] or {}
-    schema.raise_if_errors(_find_lost_restrictions(tree, overrides, key), source, _HINT)
+    lost = [*_find_lost_restrictions(tree, overrides, key)] or _find_replaced_restrictions(tree, overrides, key)
+    schema.raise_if_errors(lost, source, _HINT)
     merger, merged = _Merger(tree), {}
     for name in {**services, **overrides}:
         if (override := overrides.get(name, {})) is None:
@@ -181,12 +184,60 @@ def _find_lost_restrictions(tree: YamlDocument, overrides: Overrides, key: str) 
         override = overrides.get(name, {})
         for path, route in declared_routes(service):
             needed = "routes" if path else "domain"
-            if override is None or needed in override or not _RESTRICTIONS & route.keys():
+            if override is None or needed in override or not _restrictions(route):
                 continue
             if name in exposed or domains.intersection(route_domains(route)):
                 problem = "restricts access, but an environment inherits no routes, so its path could become public"
                 fix = f"set environments.{key}.{name}.{needed}, or set it to null to do without"
                 yield tree.error_at(("services", name, *(path or ("domain",))), f"{problem}; {fix}")
+
+
+def _find_replaced_restrictions(tree: YamlDocument, overrides: Overrides, key: str) -> Iterator[ValidationError]:
+    """Yield an error for each route of an environment whose pages the original restricts, if no override mentions that.
+
+    This happens if the override of `routes` omits an entry, or if a service is no longer below another one's route.
+    """
+    services = {name: service for name, service in tree.value["services"].items() if isinstance(service, dict)}
+    original = [(name, path, route) for name, service in services.items() for path, route in declared_routes(service)]
+    restricted = [(name, path, route) for name, path, route in original if route_domains(route) and _restrictions(route)]
+    own = [
+        (name, path, route if path else {**services[name], **route})
+        for name in services
+        for path, route in declared_routes(overrides.get(name) or {})
+        if route_domains(route)
+    ]
+    for name, path, route in own:
+        port, domains = route.get("port", services[name].get("port")), {*route_domains(route)}
+        for owner, at, old in restricted:
+            if owner == name:
+                is_replaced = bool(at and (overrides.get(name) or {}).get("routes"))
+                applies = is_replaced and old.get("port", services[name].get("port")) == port
+            else:
+                applies = overrides.get(owner, {}) is not None and any(
+                    other == name and _is_below(below, old) and _path(below) == _path(route) for other, _, below in original
+                )
+            outer, inner = sorted((_path(route), _path(old)), key=len)
+            if not (applies and path_contains(outer, inner)):
+                continue
+            related = [r for n, _, r in own if n == name or domains.intersection(route_domains(r))]
+            mentioned = {kind for r in related if path_contains(_path(r), inner) for kind in r}
+            if lost := " and ".join(kind for kind in _restrictions(old) if kind not in mentioned):
+                problem = f"serves {inner} without the {lost} of {route_domains(old)[0]}{_path(old)}"
+                fix = "set that on a route of the environment, either to restrict the path or to open it"
+                yield tree.error_at(("environments", key, name, *(path or ("domain",))), f"{problem}; {fix}")
+
+
+def _restrictions(route: Mapping[str, Any]) -> list[str]:
+    """Return the keys that restrict an unvalidated route."""
+    return [key for key in ACCESS_KEYS if key in route and not is_opening(key, route[key])]
+
+
+def _path(route: Mapping[str, Any]) -> str:
+    return str(route.get("path") or "/")
+
+
+def _is_below(route: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
+    return path_contains(_path(other), _path(route)) and not {*route_domains(route)}.isdisjoint(route_domains(other))
 
 
 class _Merger:

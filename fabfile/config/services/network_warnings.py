@@ -76,16 +76,11 @@ def _localhost_warnings(service: Service, others: list[Service]) -> _Warnings:
 
 
 def _bypass_warnings(service: Service, others: list[Service]) -> _Warnings:
-    """Warn if a route's port can be reached without the load balancers, which enforce its access control."""
+    """Warn if other services can reach a route's port without the load balancers, which enforce its access control."""
     restricted = [route for route in service.all_routes if route.is_restricted]
     if not restricted:
         return
     problem = f"{restricted[0].domain}{restricted[0].path} is restricted"
-    targets = {_port_targets(service).get(route.port or service.port or 0) for route in restricted}
-    for port in service.ports:
-        is_open = port.public and not (port.address or port.allow_from)
-        if is_open and port.protocol == PortProtocol.TCP and port.container in targets:
-            yield ("publish",), f"{problem}, but port {port.host} bypasses that; remove the entry or set its allow_from"
     # Sharing a named network is a decision; sharing the default one is not.
     default = qualified_name(service.app, DEFAULT_NETWORK)
     clients = [

@@ -1,7 +1,7 @@
 """Warn about service settings that are valid but probably unintended.
 
-The warnings cover placement, data that would be lost, routes that bypass a restriction, container options and volume
-ownership. Each private generator yields (key path, message), with the path relative to the service.
+The warnings cover placement, data that would be lost, container options and volume ownership. Each private generator
+yields (key path, message), with the path relative to the service.
 """
 
 from __future__ import annotations
@@ -14,19 +14,20 @@ from ipaddress import ip_address
 from nexus_agents.protocol.applications import short_name
 from nexus_agents.protocol.spec import ServiceSpec
 
+from ...common.errors import KeyPath
 from ...common.secret_detection import looks_secret
 from ..model.cluster import Cluster
 from ..model.service import Published, Service, Services
 from .keys.image import database_data_directory
 from .keys.process import find_hidden_home_path, find_shell_only_argument
 from .network_warnings import find_network_warnings
-from .private_names import looks_private
+from .private_names import find_open_private_names
 from .root_access import find_root_access
 
 _BIND_OPTION = re.compile(r"(?:^| )(?:-b|--bind|--listen)[ =](\S+)")
 _LOCAL_ADDRESS = re.compile(r"unix:|(tcp://)?(127\.[\d.]+|localhost|\[?::1\]?)(:|$)")
 
-KeyWarnings = Iterator[tuple[tuple[str, ...], str]]
+KeyWarnings = Iterator[tuple[KeyPath, str]]
 
 _PLUGGABLE_DEVICE = re.compile(r"/dev/(tty(USB|ACM)|serial/|usb|bus/usb|hidraw|video)")
 _DEFAULT_MAX_OPEN_FILES = 1_048_576  # the default of fs.nr_open; a container with a higher limit fails to start
@@ -114,12 +115,7 @@ def find_anonymous_volume_warnings(
 
 
 def _private_name_warnings(service: Service) -> KeyWarnings:
-    for route in service.all_routes:
-        if not (route.is_restricted or route.owner) and (names := [name for name in route.domains if looks_private(name)]):
-            yield (
-                ("domain" if route is service.route else "routes",),
-                f"{', '.join(names)} looks private, but is served to any client that sends this name; set allow_from",
-            )
+    yield from ((error.path[2:], error.message) for error in find_open_private_names(service))
 
 
 def _service_warnings(service: Service, cluster: Cluster) -> KeyWarnings:
@@ -165,8 +161,6 @@ def _service_warnings(service: Service, cluster: Cluster) -> KeyWarnings:
         key = "domain" if service.domain else "routes"
         yield (key,), f"no host has the role loadbalancer, so {service.all_routes[0].domain} is not served"
     yield from _loopback_bind_warnings(service)
-    yield from _domain_bypass_warnings(service)
-    yield from _strip_bypass_warnings(service)
     yield from _option_warnings(service, eligible_workers)
     if any(service.short_name == host.name for host in cluster.hosts):
         yield (), f"is also the name of a host; inside services, {service.short_name} resolves to this service"
@@ -186,49 +180,6 @@ def _loopback_bind_warnings(service: Service) -> KeyWarnings:
     if service.port and addresses and all(map(_LOCAL_ADDRESS.match, addresses)):
         key, port = "args" if service.image else "command", service.target_port or service.port
         yield (key,), f"it listens on {addresses[0]}, which load balancers and other hosts cannot reach; use 0.0.0.0:{port}"
-
-
-def _strip_bypass_warnings(service: Service) -> KeyWarnings:
-    """Warn about a restricted path that an open route to the same port also reaches by removing its own prefix."""
-    restricted = [route for route in service.all_routes if route.is_restricted]
-    for route in service.all_routes:
-        if not route.strip or route.is_restricted or route.path == "/":
-            continue
-        prefix = route.path.rstrip("/").lower()
-        nested = [
-            other for other in restricted if other.domain == route.domain and other.path.lower().startswith(f"{prefix}/")
-        ]
-        for target in restricted:
-            if (target.port or service.port) != (route.port or service.port) or target in nested:
-                continue
-            path = prefix + ("/" if target.strip else target.path)
-            if not any(f"{path}/".lower().startswith(f"{other.path.rstrip('/')}/".lower()) for other in nested):
-                problem = f"{target.domain}{target.path} is restricted, but strip exposes it at {route.domain}{path}"
-                yield ("routes",), f"{problem}; restrict that path too, or remove strip"
-
-
-def _domain_bypass_warnings(service: Service) -> KeyWarnings:
-    """Warn about a restricted path that another domain for the same port serves without restriction."""
-    domain_routes = [
-        (name, route)
-        for route in sorted(service.all_routes, key=lambda route: len(route.path))
-        for name in (route.domain, *(() if route.redirect else route.aliases))
-    ]
-    for restricted in (route for route in service.all_routes if route.is_restricted and route.path != "/"):
-        # For each domain, the route with the longest matching prefix.
-        matching = {
-            name: r
-            for name, r in domain_routes
-            if f"{restricted.path}/".lower().startswith(f"{r.path.rstrip('/')}/".lower())
-        }
-        if names := [name for name, r in matching.items() if r.port == restricted.port and not r.is_restricted]:
-            yield (
-                ("routes",),
-                (
-                    f"{restricted.path} is restricted at {restricted.domain} but unrestricted at {', '.join(names)}; "
-                    "list all domains in that route"
-                ),
-            )
 
 
 def _option_warnings(service: Service, eligible_workers: int) -> KeyWarnings:

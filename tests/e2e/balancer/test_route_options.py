@@ -20,6 +20,7 @@ from tests.support.caddy.server import Response, basic_auth, send_request
 BALANCER, PORT = "127.0.7.6", 8096
 PAGES, APP = "pages.lab.test", "files.lab.test"
 PASSWORD = "correct horse"
+_OPEN = {"allow_from": ["0.0.0.0/0", "::/0"], "basic_auth": False, "forward_auth": False}
 
 # Responds with the request's path.
 _PROGRAM = """
@@ -45,7 +46,7 @@ SITE = {
     "max_body": "64K",
     "tls": {"certificate": "site.pem", "key": "SITE_KEY"},
     "routes": [
-        {"domain": "site.lab.test", "path": "/api", "strip": True},
+        {"domain": "site.lab.test", "path": "/api", "strip": True, **_OPEN},
         {"domain": "site.lab.test", "path": "/admin", "basic_auth": {"alice": "ALICE"}},
         {"domain": "site.lab.test", "path": "/yes", "forward_auth": {"service": "boxed", "uri": "/health"}},
         {"domain": "site.lab.test", "path": "/no", "forward_auth": {"service": "boxed", "uri": "/not-there"}},
@@ -177,6 +178,9 @@ def test_allow_from_compression_and_wildcard_domain_apply(site_lab: Lab) -> None
     assert near is not None
     assert (near.status, near.headers["Content-Encoding"], len(near.text)) == (200, "gzip", 2006)
     eventually(lambda: (response := request_site("/x", "any.many.lab.test")) is not None and response.text == "/x")
+    far = request_site("/far", "any.many.lab.test")
+    assert far is not None
+    assert far.status == 403
 
 
 def test_sticky_sessions_stay_on_their_h2c_instance(site_lab: Lab) -> None:

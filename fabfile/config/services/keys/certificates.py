@@ -78,11 +78,8 @@ def _private_key_error(leaf: LeafCertificate, key: str) -> str:
 
 def _custom_certificates(service: Service) -> Iterator[tuple[KeyPath, CustomCertificate]]:
     """Yield each custom certificate with its key path, relative to the service."""
-    if service.route and service.route.tls:
-        yield ("tls",), service.route.tls
-    for n, route in enumerate(service.routes):
-        if route.tls:
-            yield ("routes", n, "tls"), route.tls
+    declared = ((key, route) for key, route in service.keyed_routes if route.derived_from is None)
+    yield from (((*key, "tls"), route.tls) for key, route in declared if route.tls)
 
 
 def find_certificate_errors(services: Services, secrets: Secrets | None, now: float) -> list[str]:
@@ -156,11 +153,8 @@ def find_wildcard_errors(services: Services, cluster: Cluster) -> list[str]:
 def _wildcards_without_certificate(service: Service) -> Iterator[tuple[KeyPath, str]]:
     """Yield the key path and name of each wildcard domain that has no custom certificate."""
     covered = {name for route in service.all_routes if route.tls for name in route.domains}
-    offset = 1 if service.domain else 0
-    for n, route in enumerate(service.all_routes):
-        path: KeyPath = ("domain",) if n < offset else ("routes", n - offset, "domain")
-        wildcards = (name for name in route.domains if name.startswith("*."))
-        yield from ((path, name) for name in wildcards if name not in covered)
+    wildcards = ((key, name) for key, route in service.keyed_routes for name in route.domains if name.startswith("*."))
+    yield from dict.fromkeys(((*key, "domain"), name) for key, name in wildcards if name not in covered)
 
 
 def _format_error(services: Services, service: Service, path: KeyPath, message: str) -> str:

@@ -18,6 +18,7 @@ from nexus_agents.protocol.spec import PortMapping, PortProtocol, ServiceSpec
 
 from ....common.errors import KeyPath, ValidationError
 from ....common.formatting import quote_value
+from ...model.routes import EVERYONE
 from ...yaml import schema, validators
 from ...yaml.document import AmbiguousScalar, YamlDocument
 from ...yaml.schema import Key, validator
@@ -66,6 +67,8 @@ def _validate_main_port(value: object) -> int:
 @validator(validators.validate_networks.schema)
 def _validate_sources(value: object) -> tuple[str, ...]:
     networks = validators.validate_networks(value)
+    if {*networks} == {*EVERYONE}:
+        return EVERYONE  # `access.resolve_access` removes it
     for n, network in enumerate(networks):
         if ":" in network:
             raise Invalid("is an IPv6 network; a port with allow_from accepts only IPv4 clients", [n])
@@ -87,7 +90,13 @@ _PUBLISH_ENTRY_KEYS = (
         missing_message='is required: a port such as 5432 or "2222:22"',
         schema=_ENTRY_JSON_SCHEMA,
     ),
-    Key("allow_from", _validate_sources, "the networks that can connect", "any address"),
+    Key(
+        "allow_from",
+        _validate_sources,
+        "the networks that can connect. The port of a [restricted route](../guides/routes.md#prevent-bypasses) requires "
+        'it; `[0.0.0.0/0, "::/0"]` admits everyone',
+        "any address",
+    ),
     Key("via", _validate_via, "the hosts on which the port is open", "`workers`: those that run the service"),
 )
 _PUBLISH_ENTRY_SCHEMA = Schema(schema.schema_for_keys(_PUBLISH_ENTRY_KEYS))

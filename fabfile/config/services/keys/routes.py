@@ -19,7 +19,7 @@ from nexus_agents.protocol.shared_paths import path_contains, path_prefix
 
 from ....common.errors import KeyPath, ValidationError
 from ....common.formatting import quote_value
-from ...model.routes import CustomCertificate, MaintenancePage, ServiceRoute
+from ...model.routes import ACCESS_KEYS, EVERYONE, CustomCertificate, MaintenancePage, ServiceRoute
 from ...yaml import schema, validators
 from ...yaml.document import YamlDocument
 from ...yaml.schema import Key, entry_name_validator, json_schema_for_keys, restore_spelling, schema_for_keys, validator
@@ -54,6 +54,9 @@ _validate_auth_user = validators.pattern_validator(r"[A-Za-z0-9._@+-]+", "a user
 
 _MISSING_CERTIFICATE_MESSAGE = "is required: a PEM file with the certificate and any intermediate certificates"
 _MISSING_KEY_MESSAGE = "is required: the name of the secret with the private key (inv secrets.set NAME --file key.pem)"
+
+_FALSE = {"const": False}  # the JSON schema of the value that opens an inherited restriction
+_INHERITED = "[inherited](../guides/routes.md#restrict-access), otherwise"
 
 _REQUIRES_DOMAIN_PREFIX = "requires domain: the load balancer"
 
@@ -117,9 +120,11 @@ _FORWARD_AUTH_KEYS = (
 _FORWARD_AUTH_SCHEMA = Schema(schema_for_keys(_FORWARD_AUTH_KEYS))
 
 
-@validator(json_schema_for_keys(_FORWARD_AUTH_KEYS), "`{service, uri, copy_headers}`")
-def validate_forward_auth(value: object) -> ForwardAuth:
-    """Parse `{service, uri, copy_headers}`. Whether the service exists is checked separately."""
+@validator({"anyOf": [json_schema_for_keys(_FORWARD_AUTH_KEYS), _FALSE]}, "`{service, uri, copy_headers}`, or `false`")
+def validate_forward_auth(value: object) -> ForwardAuth | None:
+    """Parse `{service, uri, copy_headers}`, or return None for `false`. Whether the service exists is checked separately."""
+    if value is False:
+        return None
     if not isinstance(value, dict):
         raise Invalid("is not of the form {service: authelia, uri: /api/authz/forward-auth, copy_headers: [Remote-User]}")
     values = _FORWARD_AUTH_SCHEMA(value)
@@ -186,13 +191,15 @@ def validate_body_size(value: object) -> int:
 
 
 @validator(
-    {"type": "object", "additionalProperties": validate_variable_name.schema, "minProperties": 1},
-    "`{USER: SECRET}`; passwords of 8 to 72 bytes",
+    {"anyOf": [{"type": "object", "additionalProperties": validate_variable_name.schema, "minProperties": 1}, _FALSE]},
+    "`{USER: SECRET}`, or `false`; passwords of 8 to 72 bytes",
 )
 def validate_basic_auth(value: object) -> dict[str, str]:
-    """Return the name of the password secret for each user."""
+    """Return the name of the password secret for each user. `false` has no users."""
+    if value is False:
+        return {}
     if not isinstance(value, dict) or not value:
-        raise Invalid("is not a mapping of users to secrets, such as {alice: ALICE_PASSWORD}")
+        raise Invalid("is not a mapping of users to secrets, such as {alice: ALICE_PASSWORD}, or false")
     return dict(Schema({schema.entry_name_validator(_validate_auth_user): validate_variable_name})(value))
 
 
@@ -242,20 +249,25 @@ ROUTE_OPTION_KEYS = (
     Key("max_body", validate_body_size, "the maximum request body size; larger requests get 413", "unlimited"),
     Key("compress", validators.validate_boolean, "compress text responses with zstd or gzip", "`false`"),
     Key("sticky", validators.validate_boolean, "set a cookie that keeps each client on one instance", "`false`"),
-    Key("allow_from", validators.validate_networks, "the networks that can connect; other clients get 403", "any address"),
+    Key(
+        "allow_from",
+        validators.validate_networks,
+        'the networks that can connect; other clients get 403. `[0.0.0.0/0, "::/0"]` admits everyone',
+        f"{_INHERITED} any address",
+    ),
     Key(
         "basic_auth",
         validate_basic_auth,
         "require HTTP basic authentication: maps each user to the "
         "[secret](../guides/configuration.md#pass-secrets) with the password",
-        "no authentication",
+        f"{_INHERITED} no authentication",
     ),
     Key(
         "forward_auth",
         validate_forward_auth,
         "an [authentication service](../guides/routes.md#restrict-access) in this file, such as Authelia, that "
         "authorizes each request",
-        "no authentication",
+        f"{_INHERITED} no authentication",
         entry_keys=_FORWARD_AUTH_KEYS,
     ),
     Key(
@@ -290,9 +302,9 @@ def _find_route_option_errors(route: Mapping[str, Any], path: KeyPath, tree: Yam
         yield tree.error_at((*path, "redirect"), f"requires at least two domains; {hint}")
     elif route.get("redirect") is True and "*" in "".join(route_domains(route)[:1]):
         yield tree.error_at((*path, "redirect"), f"cannot redirect to the wildcard {quote_value(route_domains(route)[0])}")
-    if "*" in route_domains(route) and "basic_auth" in route:
+    if "*" in route_domains(route) and route.get("basic_auth"):
         yield tree.error_at((*path, "basic_auth"), "cannot be used with the domain *: passwords would be sent unencrypted")
-    if "*" in route_domains(route) and "forward_auth" in route:
+    if "*" in route_domains(route) and route.get("forward_auth"):
         yield tree.error_at((*path, "forward_auth"), "cannot be used with the domain *: cookies would be sent unencrypted")
     if route_domains(route) == ["*"] and "tls" in route:
         yield tree.error_at((*path, "tls"), "requires a named domain; * serves the names that have no certificate")
@@ -397,7 +409,13 @@ def _route(values: Mapping[str, Any]) -> ServiceRoute:
     rest: dict[str, Any] = {
         name: tuple(value) if isinstance(value, list) else value for name, value in values.items() if name != "domain"
     }
-    return ServiceRoute(domain=domain, aliases=tuple(aliases), **rest)
+    opened = tuple(key for key in ACCESS_KEYS if key in values and is_opening(key, values[key]))
+    return ServiceRoute(domain=domain, aliases=tuple(aliases), opened=opened, **rest)
+
+
+def is_opening(key: str, value: object) -> bool:
+    """Return whether a value of one of the `ACCESS_KEYS` lifts that restriction. All of IPv4 counts as everyone."""
+    return isinstance(value, list) and EVERYONE[0] in value if key == "allow_from" else not value
 
 
 def ports_with_scheme(service: Mapping[str, Any], scheme: Scheme) -> tuple[int, ...]:

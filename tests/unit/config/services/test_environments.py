@@ -157,6 +157,26 @@ def test_dropping_a_restricted_route_must_be_explicit() -> None:
         parse(with_override(separate, "{domain: b.example}"))
 
 
+def test_replacing_a_restricted_route_must_be_explicit() -> None:
+    own = "{image: x, port: 80, domain: a.example, routes: [{domain: a.example, path: /admin, basic_auth: {a: A}}]}"
+    override = "{domain: b.example, routes: [{domain: b.example, %s}]}"
+    with pytest.raises(InputError, match=r"environments\.staging\.web\.domain: serves /admin without the basic_auth"):
+        parse(with_override(own, override % "path: /upload"))
+    for value, users in (("false", []), ("{b: B}", ["b"])):
+        routes = desired_routes(parse(with_override(own, override % f"path: /admin, basic_auth: {value}"))).routes
+        assert [*routes[1].accounts] == users
+
+
+def test_service_that_leaves_a_restricted_site_must_state_its_access() -> None:
+    web = "{image: x, port: 80, domain: a.example, basic_auth: {a: A}}"
+    services = f"{web}\n  api: {{image: x, port: 80, domain: a.example, path: /api}}"
+    override = "{domain: b.example}\n    api: {domain: %s}"
+    with pytest.raises(InputError, match=r"environments\.staging\.api\.domain: serves /api without the basic_auth"):
+        parse(with_override(services, override % "api.example"))
+    for keys, is_restricted in (("b.example", True), ("c.example, basic_auth: false", False)):
+        assert desired_routes(parse(with_override(services, override % keys))).routes[1].is_restricted == is_restricted
+
+
 @pytest.mark.parametrize(
     ("override", "environment", "error"),
     [

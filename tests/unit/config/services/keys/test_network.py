@@ -107,7 +107,6 @@ def test_rollback_cannot_change_isolation() -> None:
         (ADMIN | {"networks": ["back"]}, HOST, "domain"),
         (ADMIN | {"networks": ["back"]}, {}, None),
         (ADMIN | {"networks": ["back"]}, {"networks": ["back"]}, None),
-        (ADMIN | {"publish": ["81:80", "127.0.0.1:82:80", 83]}, {"network": "none"}, "publish"),
         ({"hostname": "a.org", "domain": "a.org", "port": 80}, {}, "hostname"),
         ({"publish": [{"port": 25, "via": "loadbalancers"}]}, {}, "publish"),
     ],

@@ -11,10 +11,8 @@ import pytest
 from fabfile.common.errors import InputError
 from fabfile.config.model.service import Services, desired_routes
 from fabfile.config.services.parser import parse_services
-from fabfile.config.services.warnings import find_service_warnings
 from fabfile.workspace.vault import pki
 from nexus_agents.protocol.codec import to_data
-from tests.support.samples.cluster import CLUSTER
 
 AUTHORITY = pki.create_authority("test")
 PAIR = pki.issue_certificate(AUTHORITY, ("example.org", "*.example.org"))
@@ -197,39 +195,3 @@ LOGIN = {"service": "login", "uri": "/verify?rd=https://a.b/"}
 def test_invalid_forward_auth_is_refused(options: dict[str, Any], login: dict[str, Any], expected: str) -> None:
     [error] = parse_errors(web={**WEB, "domain": "a.b", **options}, login={"command": "run", **login})
     assert expected in error
-
-
-@pytest.mark.parametrize(
-    ("options", "names", "warned"),
-    [
-        ({}, ["a.b"], True),
-        ({}, ["a.b", "c.d"], False),
-        ({"redirect": True}, ["a.b"], False),
-    ],
-)
-def test_alias_that_bypasses_restricted_path_produces_warning(
-    options: dict[str, Any], names: list[str], warned: bool
-) -> None:
-    admin = {"domain": names, "path": "/admin", "allow_from": ["192.0.2.1"]}
-    warnings = find_service_warnings(parse(web={**WEB, "domain": ["a.b", "c.d"], "routes": [admin], **options}), CLUSTER)
-    assert ["unrestricted at c.d;" in line for line in warnings] == ([True] if warned else [])
-
-
-@pytest.mark.parametrize(
-    ("api", "extra_paths", "warned"),
-    [
-        ({"strip": True}, [], True),
-        ({}, [], False),
-        ({"strip": True, "port": 9001}, [], False),
-        ({"strip": True, "allow_from": ["192.0.2.1"]}, [], False),
-        ({"strip": True}, ["/api/admin"], False),
-    ],
-)
-def test_strip_that_exposes_restricted_path_produces_warning(
-    api: dict[str, Any], extra_paths: list[str], warned: bool
-) -> None:
-    routes = [{"domain": "a.b", "path": path, "allow_from": ["192.0.2.1"]} for path in ("/admin", *extra_paths)]
-    web = {**WEB, "domain": "a.b", "ports": [9001], "routes": [*routes, {"domain": "a.b", "path": "/api", **api}]}
-    assert ["a.b/api/admin;" in line for line in find_service_warnings(parse(web=web), CLUSTER)] == (
-        [True] if warned else []
-    )
