@@ -27,13 +27,19 @@ def serving_route(route: Route, endpoints: Endpoints, history: RouteHistory) -> 
     if route.static_only or not endpoints:
         return route
     # A restricted port must not be opened because the new version's port needs no restriction.
-    earlier = [old for old in history.get(_key(route), ()) if route.is_restricted or not old.is_restricted]
+    earlier = [old for old in history.get(_key(route), ()) if _has_restrictions_of(route, old)]
     passing = [_for_endpoint(route, e, earlier) for e, passes in endpoints if passes]
     variants = [r for r in passing or (_for_endpoint(route, e, earlier) for e, _ in endpoints) if r]
     if route in passing or not variants:
         return route
     applied = [(r.port, r.scheme, r.static_sha256) for r in earlier[:1]]
     return next((r for r in variants if (r.port, r.scheme, r.static_sha256) in applied), variants[0])
+
+
+def _has_restrictions_of(route: Route, old: Route) -> bool:
+    """Return whether the route has every kind of restriction that the old one had."""
+    pairs = ((route.networks, old.networks), (route.accounts, old.accounts), (route.forward_auth, old.forward_auth))
+    return all(own or not previous for own, previous in pairs)
 
 
 def can_serve(endpoint: Endpoint, route: Route) -> bool:

@@ -173,11 +173,13 @@ def _service_routes(routes: Sequence[Route], all_routes: Sequence[Route], settin
             continue
         before, in_maintenance = strip_auth_headers(route, all_routes), route.maintenance_page is not None
         for rules in governing_routes(route, all_routes):
-            if not in_maintenance or rules is not route:  # a guest must not publish a page on a restricted domain
+            # Only the default page reveals nothing. A guest must not publish any page on a restricted domain.
+            if route.maintenance_page != "" or rules is not route:
                 before += access_handlers(rules, forward_auth_handlers(rules, delivery), is_proxied)
         if in_maintenance:
             page = maintenance_route(route)
-            main.append({**page, "handle": [hide_server_header(), *before, *page["handle"]]} if route.owner else page)
+            is_checked = route.owner or (route.maintenance_page and route.is_restricted)
+            main.append({**page, "handle": [hide_server_header(), *before, *page["handle"]]} if is_checked else page)
             continue
         before += middleware_handlers(route)
         if route.static_only:

@@ -48,3 +48,5 @@ def test_unverified_spec_does_not_change_a_route() -> None:
 def test_route_never_exposes_another_port() -> None:
     restricted = record_routes({}, [replace(OLD_ROUTE, allow_from=("198.18.0.0/24",))])
     assert serving_route(NEW_ROUTE, [(OLD, True)], restricted) == serving_route(NEW_ROUTE, [(OLD, True)], {}) == NEW_ROUTE
+    with_password = replace(NEW_ROUTE, accounts={"ann": "hash"})
+    assert serving_route(with_password, [(OLD, True)], restricted) == with_password
