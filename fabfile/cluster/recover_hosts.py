@@ -20,8 +20,9 @@ from ..common.errors import HostError, MultipleErrors, OutdatedPlanError, Refuse
 from ..common.paths import display_path
 from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
-from ..config.model.service import Services
-from ..console.output import confirm, print_message
+from ..config.model.service import Services, desired_routes
+from ..config.services.certificate_limits import recovery_warnings
+from ..console.output import confirm, print_message, print_warnings
 from ..consul_client import lock
 from ..consul_client.ownership import read_ownership
 from ..consul_client.published_services import parse_published
@@ -146,6 +147,7 @@ def _deploy_hosts(fleet: Fleet, services: Services) -> None:
 
     The application is planned too, so that a failed build or a missing secret stops the command before any host changes.
     """
+    print_warnings(recovery_warnings(fleet.cluster, desired_routes(services).routes))
     application = services if services.source else None
     request = DeployRequest(command="recover", hosts=fleet.cluster.hosts, services=application, plans_standbys=False)
     while True:

@@ -14,6 +14,7 @@ from nexus_agents.protocol.network import DesiredHosts
 
 from ..common.errors import OutdatedPlanError
 from ..config.model.cluster import Host
+from ..config.services.certificate_limits import new_balancer_warnings
 from ..console.output import print_message, print_warnings
 from ..consul_client.lock import Wait, cluster_lock
 from ..consul_client.published_backups import publish_repositories
@@ -65,6 +66,8 @@ def prepare_cluster(
     supply = plan_published_supply(fleet, selected, facts, observed.published, plan.secrets, except_app)
     plan = replace(plan, supply=supply, starts_upgrade=observe.check_consul_upgrade(fleet, plan, print_message))
     print_warnings(vulnerability_warnings(plan.binaries), cluster_warnings(plan))
+    if observed.published:
+        print_warnings(new_balancer_warnings(cluster, observed.published, plan.host_plans))
     print_warnings(unavailable_warnings(supply.artifacts.unavailable))
     if plan.has_changes:
         observe.refuse_unlisted_members(fleet, facts, print_message, removed_host)

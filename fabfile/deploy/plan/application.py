@@ -23,8 +23,10 @@ from ...config.model.record import ApplicationRecord
 from ...config.model.service import Published, Services
 from ...config.model.service_diff import diff_services
 from ...config.services import warnings
+from ...config.services.certificate_limits import new_name_warnings
 from ...config.services.conflicts import find_conflicts, find_identity_conflict
 from ...config.services.keys.certificates import find_expiring_certificates, find_overlapping_certificates
+from ...config.services.private_names import check_private_names
 from ...delivery.model import rollback_warnings
 from ...delivery.release import Release
 from ...facts.model import Facts
@@ -49,6 +51,7 @@ def check_conflicts(services: Services, published: Published) -> None:
 def check_application(cluster: Cluster, services: Services, facts: Mapping[str, Facts], published: Published) -> None:
     """Check the preconditions that need no build. Raises InputError or RefusedError."""
     check_conflicts(services, published)
+    check_private_names(services, cluster)
     checks.check_ssh_port_conflicts(cluster, services, facts)
     repositories = published.backups.destinations if published.backups else ()
     # New managers publish the repositories once they know that there is no earlier cluster to restore. Any application
@@ -121,3 +124,4 @@ def application_warnings(cluster: Cluster, plan: ApplicationPlan, published: Pub
     yield from warnings.find_anonymous_volume_warnings(services, published, plan.release.images.volumes)
     yield from find_expiring_certificates(services, now)
     yield from find_overlapping_certificates(services, published)
+    yield from new_name_warnings(cluster, published.routes, plan.after.routes)
