@@ -251,7 +251,7 @@ def _find_strip_bypasses(table: _Table) -> Iterator[ValidationError]:
             if entry.route.strip and not other.route.strip and (other.pages, kind) in restricted:
                 continue
             if url := _find_bypass(table, other, prefix.removeprefix(entry.pages[2]), kind, source):
-                problem = f"{_url(name, prefix)} has {kind}, but because of strip, {url} serves the same pages"
+                problem = f"{source.url} has {kind}, but because of strip, {url} serves the same pages"
                 fix = f"set {kind} there too or, if it is meant to be open, {_OPENING[kind]}"
                 yield (other if other.route.strip else entry).error(f"{problem}; {fix}", "strip")
 
@@ -293,7 +293,7 @@ def _resolved_routes(entry: _Entry, table: _Table) -> list[ServiceRoute]:
                 names.append(name)
             else:
                 groups.append((prefix, rules, [name]))
-    routes = []
+    routes: list[ServiceRoute] = []
     for prefix, rules, (domain, *aliases) in groups:
         part = replace(route, domain=domain, aliases=tuple(aliases), derived_from=entry.key if routes else None)
         if prefix != entry.prefix:

@@ -7,7 +7,6 @@ set of names: https://letsencrypt.org/docs/rate-limits/#new-certificates-per-exa
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
-from urllib.parse import urlsplit
 
 from nexus_agents.protocol.routes import Route
 
@@ -16,7 +15,7 @@ from ..model.service import Published
 from .keys.certificates import PRIVATE_SUFFIXES
 
 CERTIFICATES_PER_WEEK = 5
-_PRODUCTION_HOST = "acme-v02.api.letsencrypt.org"  # its staging server has far higher limits
+_PRODUCTION_URL = "https://acme-v02.api.letsencrypt.org/"  # its staging server has far higher limits
 _MAX_LISTED_NAMES = 3
 
 
@@ -42,7 +41,7 @@ def recovery_warnings(cluster: Cluster, routes: Iterable[Route]) -> Iterator[str
 
 def _ordered_names(cluster: Cluster, routes: Iterable[Route]) -> set[str]:
     """Return the names whose certificates come from Let's Encrypt."""
-    if cluster.internal_ca or (cluster.acme_authority and urlsplit(cluster.acme_authority).hostname != _PRODUCTION_HOST):
+    if cluster.internal_ca or not (cluster.acme_authority or _PRODUCTION_URL).startswith(_PRODUCTION_URL):
         return set()
     owned = [route for route in routes if not route.owner]
     custom = {name for route in owned if route.custom_certificate for name in route.domains}
