@@ -30,6 +30,7 @@ from ..yaml.document import YamlDocument, parse_yaml
 from ..yaml.file_reader import FileReader, null_reader
 from ..yaml.schema import find_missing_dependencies, restore_spelling, schema_for_keys
 from . import environments, suggestions
+from .access import resolve_access
 from .keys import container_options, health, image, network, ports, process, rollout, routes, schedule, source, volumes
 from .keys.application import APPLICATION_KEYS, find_application_errors
 from .keys.files import attach_file_contents, attach_route_files, find_route_file_errors, read_referenced_files
@@ -183,7 +184,7 @@ def parse_services(
         health.find_route_check_errors(services), source.name, "see docs/reference/rollouts.md#route-check"
     )
     services = attach_route_files(attach_file_contents(services, contents), contents)
-    services = qualify(services, environments.application_name(value.get("app", DEFAULT_APP), environment))
+    services = qualify(resolve_access(services), environments.application_name(value.get("app", DEFAULT_APP), environment))
     schema.raise_if_errors(find_long_names(services), source.name, LONG_NAME_HINT)
     schema.raise_if_errors(find_database_errors(services), source.name, POSTGRES_HINT)
     schema.raise_if_errors(find_near_errors(services), source.name, NEAR_HINT)

@@ -15,7 +15,6 @@ from nexus_agents.protocol.applications import qualified_name
 from ...common.errors import KeyPath, ValidationError
 from ..model.routes import ServiceRoute
 from ..model.service import Service, Services
-from .access import resolve_access
 from .keys.image import default_image_name
 from .keys.network import SHARED_NETWORK_PREFIX
 
@@ -24,10 +23,10 @@ LONG_NAME_HINT = "shorten the name, or that of the application or environment"
 
 
 def qualify(services: Services, app: str) -> Services:
-    """Return the services of a parsed file as those of the application `app`, with their access resolved."""
+    """Return the services of a parsed file as those of the application `app`."""
     # Images that are named after their service. A name that the operator chose may be used by a Dockerfile, so it stays.
     built = {s.image for s in services if s.image_build and s.image == default_image_name(s.name)}
-    entries = (_qualify_service(service, app) for service in resolve_access(services))
+    entries = (_qualify_service(service, app) for service in services)
     return replace(services, app=app, entries=tuple(_qualify_image(service, built) for service in entries))
 
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 from ...protocol import keys
 from ...protocol.applications import short_name
 from ...protocol.rollouts import Rollout, RolloutState, RouteCheckState
-from ...protocol.spec import DesiredServices, NetworkMode, ServiceSpec
+from ...protocol.spec import DesiredServices, NetworkMode, PortMapping, ServiceSpec
 from ..assignments import Assignments, Specs
 from ..placement.model import InstanceReports
 from .failures import AssignedInstance
@@ -65,7 +65,7 @@ def network_specs(
 
 def _network_spec(spec: ServiceSpec, record: Rollout | None, instances: Sequence[AssignedInstance]) -> ServiceSpec:
     if record and record.revision == spec.revision and record.state is RolloutState.REVERTED:
-        return record.previous
+        return replace(record.previous, ports=_ports_after_revert(record.previous, spec))
     new = [i for i in instances if i.spec.revision == spec.revision]
     old = [i for i in instances if i.spec.revision != spec.revision]
     # After the update, an old instance that remains assigned to a dead host must not keep its networks connected.
@@ -73,6 +73,22 @@ def _network_spec(spec: ServiceSpec, record: Rollout | None, instances: Sequence
     if not old or not is_updating or spec.is_job or spec.is_static_site:
         return spec
     return _combined(max(old, key=lambda i: i.is_up).spec, spec, has_switched=any(i.is_up for i in new))
+
+
+def _ports_after_revert(previous: ServiceSpec, desired: ServiceSpec) -> tuple[PortMapping, ...]:
+    """Return the previous version's ports, without reopening what the desired one has closed or limited.
+
+    A published port that is missing counts as moved if the desired version publishes a new one, and otherwise as closed.
+    """
+    current = [port for port in desired.ports if port.public]
+    added = [port for port in current if (port.host, port.protocol) not in _public_ports(previous)]
+    ports = [port for port in previous.ports if not port.public]
+    for port in (port for port in previous.ports if port.public):
+        same = [new for new in current if (new.host, new.protocol) == (port.host, port.protocol)]
+        moved = [new for new in added if new.protocol == port.protocol]
+        for new in [new for new in same if new.address == port.address] or same or moved[:1]:
+            ports.append(replace(port, address=new.address or port.address, allow_from=new.allow_from or port.allow_from))
+    return tuple(dict.fromkeys(ports))
 
 
 def _combined(old: ServiceSpec, new: ServiceSpec, *, has_switched: bool) -> ServiceSpec:
