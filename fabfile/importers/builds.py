@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ..common.dockerfile import Stage, parse_dockerfile
@@ -44,10 +44,10 @@ def is_build_context(draft: ServiceDraft, path: str) -> bool:
     return bool(build) and posixpath.normpath(str(context)) == posixpath.normpath(path)
 
 
-def find_build(service: Mapping[str, Any], services: Iterable[Mapping[str, Any]]) -> Any:
-    """Return the `build` value of a service, or of the one that builds its image. None if the image is not built."""
+def find_builds(services: Sequence[Mapping[str, Any]]) -> list[Any]:
+    """Return for each service its `build` value, or that of the one that builds its image. None if it is not built."""
     builds = {str(s["image"]).removesuffix(":latest"): s["build"] for s in services if s.get("image") and s.get("build")}
-    return service.get("build") or builds.get(str(service.get("image")).removesuffix(":latest"))
+    return [s.get("build") or builds.get(str(s.get("image")).removesuffix(":latest")) for s in services]
 
 
 def build_paths(draft: ServiceDraft) -> tuple[str, str] | None:
@@ -68,7 +68,7 @@ def read_stage(build: Any, project_files: ProjectFiles) -> Stage:
     settings = to_image_build(build)
     path = posixpath.join(settings.context, settings.dockerfile)
     try:
-        text = project_files.read(posixpath.normpath(path)).decode("utf-8-sig", "replace") if build else ""
+        text = project_files.read_text(posixpath.normpath(path)) if build else ""
     except OSError:
         return Stage()
     return parse_dockerfile(text, settings.target)

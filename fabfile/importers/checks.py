@@ -19,6 +19,7 @@ from ..common.formatting import quote_value
 from ..config.yaml.interpolation import VariableLookup
 from ..config.yaml.validators import duration_validator
 from .model import ServiceDraft, as_mapping
+from .units import to_duration, to_number
 from .values import escape_interpolation, try_interpolate
 
 DOCKER_CHECK_DEFAULTS: Mapping[str, float] = {"interval": 30, "timeout": 30, "start_period": 0, "retries": 3}
@@ -89,7 +90,7 @@ def replace_constant_check(draft: ServiceDraft, lookup: VariableLookup) -> None:
 def _number(draft: ServiceDraft, name: str, value: Any, key: str) -> float:
     """Return a duration in seconds, or a count. Return 0 if the value is missing or invalid."""
     try:
-        return float(_parse_duration(str(value or 0)))
+        return float(_parse_duration(to_duration(to_number(str(value or 0)))))
     except Invalid:
         draft.note_unsupported(key, f"{name}: cannot parse {quote_value(value)}; Docker's default is used instead")
         return 0

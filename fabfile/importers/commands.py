@@ -12,6 +12,7 @@ from nexus_agents.protocol.applications import DEFAULT_APP
 from ..common.errors import RefusedError
 from ..common.paths import validate_output_path
 from ..common.refusals import Refusal
+from ..common.text import decode_text
 from ..config.services.parser import parse_application
 from ..console.command import command
 from ..console.output import print_message
@@ -49,7 +50,7 @@ def import_(c: Context, file: str, output: str = "", yes: bool = False, debug: b
 
 def _read_application_keys(path: Path) -> str:
     """Return `app` and `cluster` of a file that will be overwritten. Without them, it would describe another application."""
-    text = path.read_text(encoding="utf-8-sig", errors="replace")
+    text = decode_text(path.read_bytes(), path.name)
     if not re.search(r"""(?m)(^|["'{] *)app["']? *:""", text):
         return ""
     application = parse_application(text, path)

@@ -102,7 +102,7 @@ def convert_drafts(
         apply_dockerfile(draft, project_files)
         replace_constant_check(draft, lookup)
     networks.declare_networks(project)
-    ports.convert_ports(project, project_files.read, lookup)
+    ports.convert_ports(project, project_files, lookup)
     _resolve_wildcard_domains(project.services)
     secrets.extract_secrets(project, lookup)
     if project.unset_is_empty:
@@ -152,7 +152,7 @@ def _default_unset_variables(project: ProjectDraft, lookup: VariableResolver) ->
         for argv in (*(draft.keys.get(key) for key in _ARGV_KEYS), as_mapping(draft.keys.get("check")).get("exec")):
             if argv:
                 argv[:] = map(with_defaults, argv)
-    required = list_required_variables(project)
+    required = set(list_required_variables(project))
     if optional := [name for name in emptied if name not in required]:
         project.add_note(
             "decide",
@@ -214,7 +214,7 @@ def read_drafts(files: Mapping[str, str], project_files: ProjectFiles, lookup: V
         raise InputError([f"{name}: unknown file format"], SUPPORTED_FORMATS_HINT)
     if not (base := find_base_file(name, tree.value, project_files)):
         return _note_yaml_errors(read_compose([tree], project_files, lookup), {name: tree})
-    project = read_drafts({base: project_files.read(base).decode(errors="replace"), name: text}, project_files, lookup)
+    project = read_drafts({base: project_files.read_text(base), name: text}, project_files, lookup)
     project.add_note("decide", base, f"was read first, because {name} only extends it")
     return project
 
@@ -232,7 +232,7 @@ def _kamal_files(name: str, text: str, project_files: ProjectFiles) -> dict[str,
     """
     if re.fullmatch(r"deploy\.[\w-]+\.ya?ml", name):
         with suppress(OSError):
-            return {"deploy.yml": project_files.read("config/deploy.yml").decode(errors="replace"), name: text}
+            return {"deploy.yml": project_files.read_text("config/deploy.yml"), name: text}
     if re.search(r"^service:", text, re.MULTILINE) and re.search(r"^(image|servers|env):", text, re.MULTILINE):
         return {name: text}
     return {}
@@ -240,7 +240,7 @@ def _kamal_files(name: str, text: str, project_files: ProjectFiles) -> dict[str,
 
 def _is_procfile(text: str) -> bool:
     """Return whether every line is a name followed by a command of at least two words."""
-    lines = [line for line in text.splitlines() if line.strip() and not line.lstrip().startswith("#")]
+    lines = [line for line in text.split("\n") if line.strip() and not line.lstrip().startswith("#")]
     return bool(lines) and all(re.match(r"[A-Za-z0-9_-]+: +[^\s\[{&*!|>'\"]+ +\S", line) for line in lines)
 
 
@@ -294,11 +294,13 @@ def _prune_until_valid(
             return parse_drafts(project, source, project_files, environment)
         except InvalidFile as invalid:
             rendered = render_services_file(project, source)
+            drafts = {draft.name: draft for draft in project.services}
             # In reverse order, so that removing a list item does not shift the indexes in the remaining errors.
             removed = [
-                _remove_invalid_setting(project, error, rendered.key_by_line)
+                _remove_invalid_setting(project, drafts, error, rendered.key_by_line)
                 for error in reversed(invalid.validation_errors)
             ]
+            project.services = list(drafts.values())
             if not any(removed):
                 raise
 
@@ -321,18 +323,22 @@ def _placeholder_value(variable: str, project: ProjectDraft) -> str:
 
 
 def _remove_invalid_setting(
-    project: ProjectDraft, error: ValidationError, key_by_line: Mapping[int, tuple[str, str]]
+    project: ProjectDraft, drafts: dict[str, ServiceDraft], error: ValidationError, key_by_line: Mapping[int, tuple[str, str]]
 ) -> bool:
-    """Replace the setting that a validation error refers to with a note. Return False if nothing can be removed."""
+    """Replace the setting that a validation error refers to with a note. Return False if nothing can be removed.
+
+    Args:
+        drafts: The services by name. An unusable one is removed from it.
+    """
     service, key = key_by_line.get(error.line, ("", "")) if error.line else ("", "")
-    draft = next((draft for draft in project.services if draft.name == service), None)
+    draft = drafts.get(service)
     if draft is None:
         return False
     reason, path = error.message, error.path[2:]  # the path below services.NAME
     if key == "env":
         return _remove_invalid_variable(draft, path)
     if not key or key in ("image", "command"):
-        project.services.remove(draft)
+        del drafts[service]
         project.notes += [ImportNote("lost", "", service, f"skipped: {reason}", is_required=True), *draft.notes]
         return True
     if key not in draft.keys:

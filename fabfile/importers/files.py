@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ..artifacts.project_paths import ProjectPaths
 from ..common.errors import InputError
-from ..workspace.editing import read_config_text
+from ..workspace.editing import read_config_text, split_bom
 from ..workspace.git import list_tracked_files
 from ..workspace.services_file import with_git_commit
 from .convert import ImportResult, convert_files
@@ -30,11 +30,15 @@ def import_files(file_list: str) -> ImportResult:
     paths = [Path(file_list)] if os.path.exists(file_list) else [Path(part.strip()) for part in file_list.split(",")]
     if len({path.parent for path in paths}) > 1:
         raise InputError([f"{file_list}: the files are in different directories"], "import each directory separately")
-    texts = {path.name: read_config_text(path, _FILE_TYPES_HINT) for path in paths}
+    texts = {path.name: _read_input(path) for path in paths}
     # Kamal's paths are relative to the project root, not to config/.
     directory = paths[0].parent
     root = directory.parent if directory.name == "config" else directory
     return convert_files(texts, open_project_files(root), with_git_commit(os.environ, root))
+
+
+def _read_input(path: Path) -> str:
+    return split_bom(read_config_text(path, _FILE_TYPES_HINT))[1].replace("\r\n", "\n")
 
 
 def open_project_files(directory: Path) -> ProjectFiles:

@@ -12,7 +12,10 @@ from typing import Any, Literal
 
 from nexus_agents.protocol.spec import PortProtocol
 
+from ..common.errors import InputError
+from ..common.text import decode_text
 from ..config.services.keys.image import database_data_directory
+from ..config.yaml.document import MAX_YAML_BYTES
 from ..config.yaml.file_reader import FileReader, null_reader
 
 # decide:   the operator must act or make a decision before the service works
@@ -44,6 +47,17 @@ class ProjectFiles:
     check_path: Callable[[str], object] = _no_files
     is_executable: Callable[[str], bool] = lambda _: False
     list_tracked: Callable[[], Sequence[str]] = tuple
+
+    def read_text(self, name: str) -> str:
+        """Return the text of a file, with LF line endings.
+
+        Raises:
+            OSError: The file cannot be read.
+            InputError: It is not UTF-8, or so large that `read` returns only a part.
+        """
+        if len(data := self.read(name)) > MAX_YAML_BYTES:
+            raise InputError([f"{name}: is larger than {MAX_YAML_BYTES >> 20} MiB; is this the right file?"])
+        return decode_text(data, name).replace("\r\n", "\n")
 
 
 @dataclass(frozen=True, slots=True)

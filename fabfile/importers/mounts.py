@@ -78,7 +78,7 @@ class CodeMount:
 
 
 def find_code_mount(service: str, entry: Any, build: Any, project_files: ProjectFiles) -> CodeMount | None:
-    """Return the mount if it has code. `build` is the result of `find_build`."""
+    """Return the mount if it has code. `build` comes from `find_builds`."""
     source, target, read_only = _parse_mount(ServiceDraft(service), entry, "")
     if not (build and target) or source.startswith(("/", "~", "$")):
         return None

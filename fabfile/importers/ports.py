@@ -15,14 +15,16 @@ from typing import Any
 from nexus_agents.protocol.spec import PortMapping, PortProtocol
 
 from ..config.services.keys.ports import MAX_PORTS_IN_RANGE, reserved_for
-from ..config.yaml.file_reader import FileReader
 from ..config.yaml.interpolation import VariableLookup
-from .model import ExposedPort, ProjectDraft, ServiceDraft, as_mapping
+from .model import ExposedPort, ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
+from .units import to_number
 from .values import try_interpolate
 
 _PORT_ENTRY = re.compile(
-    r"(?:(?P<address>\[[^\]]*\]|[0-9]+(?:\.[0-9]+){3}|localhost):)?(?:(?P<host>[0-9]*(?:-[0-9]+)?):)?"
-    r"(?P<inside>[0-9]+(?:-[0-9]+)?)(?:/(?P<protocol>tcp|udp))?"
+    r"(?:(?P<address>\[[^\]]*\]|[0-9]+(?:\.[0-9]+){3}|localhost|[0-9a-f]*:[0-9a-f]*:[0-9a-f:]*(?=:[0-9-]*:)):)?"
+    r"(?:(?P<host>[0-9]*(?:-[0-9]+)?):)?"
+    r"(?P<inside>[0-9]+(?:-[0-9]+)?)(?:/(?P<protocol>tcp|udp))?",
+    re.IGNORECASE,
 )
 _ADDRESS_SYNONYMS = {"0.0.0.0": "", "localhost": "127.0.0.1"}  # noqa: S104  only compared
 _WEB_PORTS = (80, 443)
@@ -64,15 +66,15 @@ def parse_port_entry(value: Any) -> list[ExposedPort]:
     """Return the ports of one entry, or an empty list if its format is unknown."""
     if isinstance(value, dict):
         return _parse_long_port_entry(value)
-    match = _PORT_ENTRY.fullmatch(str(value).strip().removeprefix(":"))  # `:80:80` binds to all addresses
+    match = _PORT_ENTRY.fullmatch(re.sub(r"^:(?!:.*:.*:)", "", str(value).strip()))  # `:80:80` binds to all addresses
     if match is None:
         return []
-    return _expand_port_ranges(match["inside"], match["host"], match["protocol"] or "tcp", match["address"] or "")
+    return _expand_port_ranges(match["inside"], match["host"], (match["protocol"] or "tcp").lower(), match["address"] or "")
 
 
 def _parse_long_port_entry(value: dict[str, Any]) -> list[ExposedPort]:
     entry = as_mapping(value)
-    target, published = str(entry.get("target", "")), str(entry.get("published") or "")
+    target, published = (to_number(str(entry.get(key) or "")) for key in ("target", "published"))
     if not re.fullmatch(r"[0-9]+", target) or not re.fullmatch(r"[0-9]*(-[0-9]+)?", published):
         return []
     return _expand_port_ranges(
@@ -123,9 +125,9 @@ def _format_port_entry(first: ExposedPort, last: ExposedPort) -> int | str:
     return int(text) if text.isdecimal() else text
 
 
-def read_nginx_domains(draft: ServiceDraft, read: FileReader) -> tuple[list[str], list[str]]:
+def read_nginx_domains(draft: ServiceDraft, project_files: ProjectFiles) -> tuple[list[str], list[str]]:
     """Return the domains in the service's nginx configuration files, and the files that configure TLS."""
-    files = {file: _read_text(file, read) for file in _mounted_files(draft)}
+    files = {file: _read_nginx_file(file, project_files) for file in _mounted_files(draft)}
     names = [name for text in files.values() for group in _NGINX_SERVER_NAME.findall(text) for name in group.split()]
     return list(dict.fromkeys(filter(_DOMAIN.fullmatch, names))), [
         file for file, text in files.items() if _NGINX_TLS.search(text)
@@ -136,14 +138,16 @@ def _mounted_files(draft: ServiceDraft) -> list[str]:
     return [str(entry).partition(":")[0] for entry in draft.keys.get("files", ())]
 
 
-def _read_text(file: str, read: FileReader) -> str:
+def _read_nginx_file(file: str, project_files: ProjectFiles) -> str:
+    """Return the text of a mounted file if it configures an nginx server. Other mounted files can be binary."""
     try:
-        return read(file).decode(errors="replace")
+        is_nginx = re.search(rb"(?m)^\s*(server_name|listen|ssl_certificate)\s", project_files.read(file))
     except OSError:
         return ""
+    return project_files.read_text(file) if is_nginx else ""
 
 
-def convert_ports(project: ProjectDraft, read: FileReader, lookup: VariableLookup) -> None:
+def convert_ports(project: ProjectDraft, project_files: ProjectFiles, lookup: VariableLookup) -> None:
     """Set `port`, `ports` and `publish` for each service, and `domain` for those that published port 80 or 443."""
     services = [draft for draft in project.services if draft.keys.get("network") != "none"]
     for draft in services:
@@ -151,7 +155,7 @@ def convert_ports(project: ProjectDraft, read: FileReader, lookup: VariableLooku
             _use_host_ports(draft)
         if "schedule" not in draft.keys and (port := _main_port(draft, lookup)):
             draft.keys["port"] = port
-    _assign_domains(services, read)
+    _assign_domains(services, project_files)
     for draft in services:
         if draft.keys.get("port") == 443 and "domain" in draft.keys:
             draft.keys["scheme"] = "https"
@@ -167,7 +171,7 @@ def _use_host_ports(draft: ServiceDraft) -> None:
         )
 
 
-def _assign_domains(services: Iterable[ServiceDraft], read: FileReader) -> None:
+def _assign_domains(services: Iterable[ServiceDraft], project_files: ProjectFiles) -> None:
     """Give each service that published port 80 or 443 a domain, from its nginx.conf or else from a variable."""
     frontends = [
         draft
@@ -178,7 +182,7 @@ def _assign_domains(services: Iterable[ServiceDraft], read: FileReader) -> None:
     ]
     for draft in frontends:
         variable = "DOMAIN" if len(frontends) == 1 else re.sub(r"\W", "_", f"{draft.name}_DOMAIN".upper())
-        names, with_tls = read_nginx_domains(draft, read)
+        names, with_tls = read_nginx_domains(draft, project_files)
         draft.keys["domain"] = names if len(names) > 1 else names[0] if names else f"${{{variable}}}"
         web = [exposed for exposed in draft.exposed_ports if _is_web_port(exposed)]
         name = ", ".join(names) or variable

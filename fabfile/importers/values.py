@@ -1,4 +1,4 @@
-"""Convert variables, commands, lists and sizes to the syntax of services.yml."""
+"""Convert variables, commands and lists to the syntax of services.yml."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ _SECRET_REFERENCE = re.compile(r"\$\$|\$\{secret:([A-Za-z_][A-Za-z0-9_]*)")
 _SINGLE_VARIABLE = re.compile(r"\$\{([A-Za-z_][A-Za-z0-9_]*)(?::?[-?][^${}]*)?\}")
 # A line break, a variable assignment, or a builtin that an image may not have as an executable.
 _NEEDS_SHELL = re.compile(r"\n|^\w+=|^(exit|test|\[|kill|command|:)(\s|$)")
-_TRUE_VALUES = ("true", "yes", "on", "1")
+_TRUE_VALUES = ("true", "y", "yes", "on", "1")
+_FALSE_VALUES = ("false", "n", "no", "off")
 
 
 def with_original_spelling(tree: YamlDocument, value: Any = None, path: KeyPath = ()) -> Any:
@@ -53,6 +54,11 @@ def interpolate_mount(value: Any, lookup: VariableLookup) -> Any:
 def is_true(value: Any) -> bool:
     """Return whether the value is a spelling of true, ignoring case."""
     return str(value).lower() in _TRUE_VALUES
+
+
+def is_false(value: Any) -> bool:
+    """Return whether the value is a spelling of false, ignoring case."""
+    return str(value).lower() in _FALSE_VALUES
 
 
 def escape_interpolation(text: str) -> str:
@@ -114,12 +120,6 @@ def to_argv(value: Any, for_shell: bool = False) -> list[str]:
 def as_list(value: Any) -> list[Any]:
     """Wrap a single value in a list. None becomes an empty list."""
     return value if isinstance(value, list) else [] if value is None else [value]
-
-
-def to_megabytes(value: Any) -> str:
-    """Convert a plain byte count of at least 1 MiB to a size such as `512M`. Other values are returned as strings."""
-    text = re.sub(r"(?<=[0-9])_(?=[0-9])", "", str(value).strip())
-    return f"{int(text) >> 20}M" if text.isdecimal() and int(text) >= 1 << 20 else text
 
 
 def as_key_values(value: Any, separator: str = "=") -> dict[str, str | None]:

@@ -12,6 +12,7 @@ import shlex
 import textwrap
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Any
 
 from ..common.formatting import sanitize
@@ -23,12 +24,13 @@ from .values import referenced_secrets, required_variables
 
 _ANCHOR_KEYS = ("env", "secrets", "volumes")
 _MIN_LINES_SAVED = 3  # use an anchor only if it saves more lines than this
+_MAX_OWNERS_PER_ITEM = 4  # bounds the search for an anchor when many services have one item in common
 
 _LINE_WIDTH = 120
 _INTEGER = re.compile(r"0|[1-9][0-9]{0,14}")
 _DECIMAL = re.compile(r"(0|[1-9][0-9]{0,14})\.[0-9]{1,9}")
 _DECIMAL_KEYS = ("env", "cpu")  # keys that accept unquoted decimals and preserve their spelling
-_STRING_KEYS = ("labels", "files", "volumes", "networks")  # keys whose values are strings even if they look like numbers
+_STRING_KEYS = ("labels", "files", "volumes", "networks", "stop_signal")  # strings even if they look like numbers
 _COMMAND_KEYS = ("command", "args", "release")  # lists that can also be written as one string
 _BLOCK_STYLE_KEYS = ("env",)  # mappings that always have one item per line
 
@@ -56,19 +58,25 @@ def find_shared_values(
         render: Returns the lines for a key and its value.
     """
     shared: dict[tuple[str, str], SharedValue] = {}
+    # The possible owners, by their whole value and by each of its items. Only these are compared with a later service.
+    owners: dict[tuple[str, str], list[int]] = {}
+    line_counts: dict[tuple[int, str], int] = {}
     for n, (name, values) in enumerate(services):
         for key in (key for key in _ANCHOR_KEYS if key in values):
-            for other, other_values in services[:n]:
-                overrides = _overrides(other_values.get(key), values[key])
-                other_shared = shared.get((other, key), SharedValue(other))
-                if (
-                    overrides is None
-                    or other_shared != SharedValue(other)
-                    or len(render(key, other_values[key])) - len(overrides) <= _MIN_LINES_SAVED
-                ):
-                    continue
-                shared[other, key], shared[name, key] = SharedValue(other), SharedValue(other, overrides)
-                break
+            value = values[key]
+            items = sorted(map(repr, value.items())) if isinstance(value, Mapping) else []
+            lists = [owners.setdefault((key, text), []) for text in (repr(items or value), *items)]
+            for index in sorted({index for indexes in lists for index in indexes}):
+                other, other_values = services[index]
+                overrides = _overrides(other_values[key], value)
+                if overrides is not None and line_counts[index, key] - len(overrides) > _MIN_LINES_SAVED:
+                    shared[other, key], shared[name, key] = SharedValue(other), SharedValue(other, overrides)
+                    break
+            else:
+                line_counts[n, key] = len(render(key, value))
+                for indexes in lists if line_counts[n, key] > _MIN_LINES_SAVED else ():
+                    if len(indexes) < _MAX_OWNERS_PER_ITEM:
+                        indexes.append(n)
     return shared
 
 
@@ -263,7 +271,7 @@ def _render_entry(key: str, value: Any) -> list[str]:
     flow = f"{key}: {_render_flow(value, as_string, False)}"
     if isinstance(value, Mapping) and (key in _BLOCK_STYLE_KEYS or len(flow) > _LINE_WIDTH - 10):
         return [f"{key}:", *(f"  {_render_mapping_item(key, name, item)}" for name, item in value.items())]
-    if key in _COMMAND_KEYS and len(flow) > _LINE_WIDTH - 10:
+    if key in _COMMAND_KEYS and len(flow) > _LINE_WIDTH - 10 and all(str(word).isprintable() for word in value):
         return _render_command(key, [str(word) for word in value])
     if isinstance(value, (list, tuple)) and len(flow) > _LINE_WIDTH - 10:
         return [f"{key}:", *(f"  - {_render_flow(item, as_string, False)}" for item in value)]
@@ -321,6 +329,7 @@ def _render_flow(value: Any, as_string: bool, in_flow: bool = True) -> str:
     return _render_scalar(str(value), in_flow)
 
 
+@lru_cache(maxsize=1 << 14)  # each call runs the YAML parser, and a file is rendered several times
 def _render_scalar(text: str, in_flow: bool) -> str:
     """Render a string as a YAML scalar, quoted only if necessary. `in_flow` is true inside `[...]` or `{...}`."""
     document = f"[{text}]" if in_flow else f"a: {text}"
@@ -328,4 +337,10 @@ def _render_scalar(text: str, in_flow: bool) -> str:
         return text
     if "'" not in text and text.isprintable() and re.search(r'["\\]', text):
         return f"'{text}'"
-    return json.dumps(text, ensure_ascii=not text.isprintable())
+    # JSON would escape a character such as an emoji as a surrogate pair, which YAML does not accept.
+    quoted = json.dumps(text, ensure_ascii=False)
+    return "".join(char if char.isprintable() else _escape_character(char) for char in quoted)
+
+
+def _escape_character(char: str) -> str:
+    return f"\\u{ord(char):04x}" if ord(char) <= 0xFFFF else f"\\U{ord(char):08x}"

@@ -212,7 +212,7 @@ def read_compose_project(
     elif web := _find_web_service(project, include_private=domain != ANY_DOMAIN):
         draft, port = web
         draft.listen_port = port
-        names, with_tls = read_nginx_domains(draft, repository.files.read)
+        names, with_tls = read_nginx_domains(draft, repository.files)
         draft.keys["domain"] = names if names and domain == ANY_DOMAIN else domain
         if with_tls and port != 443:
             app.steps.append(f"Remove TLS and redirects to HTTPS from {', '.join(with_tls)}: the load balancer does both")

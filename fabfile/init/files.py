@@ -11,6 +11,7 @@ from pathlib import Path
 from ..artifacts.dockerignore import is_excluded
 from ..common.errors import RefusedError
 from ..common.refusals import Refusal
+from ..common.text import decode_text
 from .model import FileChange
 
 
@@ -18,11 +19,14 @@ def plan_ignore_files(directory: Path, patterns: Mapping[str, Sequence[str]]) ->
     """Plan the changes that add the missing patterns to each ignore file.
 
     Returns the changes, and a manual step for each ignore file that is not a regular file, such as a symbolic link.
+
+    Raises:
+        NotUtf8Error: An ignore file has another encoding, which appending UTF-8 would damage.
     """
     changes, steps = [], []
     for name, required in patterns.items():
         path = directory / name
-        old = path.read_text(encoding="utf-8-sig", errors="replace") if path.is_file() else ""
+        old = decode_text(path.read_bytes(), name) if path.is_file() else ""
         missing = [pattern for pattern in required if not _is_in_effect(name, old, pattern)]
         exists = os.path.lexists(path)
         if not missing:
@@ -30,8 +34,9 @@ def plan_ignore_files(directory: Path, patterns: Mapping[str, Sequence[str]]) ->
         if exists and (path.is_symlink() or not path.is_file()):
             steps.append(f"Add these lines to {name}, which is not a regular file: {', '.join(missing)}")
         else:
-            separator = "\n" if old else ""
-            changes.append(FileChange(name, separator + "\n".join(["# Added by nexus init", *missing, ""]), append=exists))
+            newline = "\r\n" if "\r\n" in old else "\n"
+            text = (newline if old else "") + newline.join(["# Added by nexus init", *missing, ""])
+            changes.append(FileChange(name, text, append=exists))
     return changes, steps
 
 
@@ -65,7 +70,7 @@ def writing(directory: Path, changes: Sequence[FileChange]) -> Iterator[None]:
 
 def _write(directory: Path, change: FileChange, undo: ExitStack) -> None:
     path = directory / change.name
-    if path.parent != directory:
+    if path.parent != directory and not change.append:
         path.parent.mkdir()
         undo.callback(path.parent.rmdir)
     # With these flags the kernel does the checks, which also protects a file or link that appeared during the prompt.

@@ -66,7 +66,7 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
     describe = partial(
         describe_application, directory, env, domain=request.domain, source=request.source, questions=questions
     )
-    describe()  # ask the questions and report errors in the project before any host is contacted
+    _plan_ignore_files(directory, describe())  # ask the questions and report errors before any host is contacted
     is_new = not os.path.lexists(directory / HOSTS_FILE)
     cluster, hosts = _new_cluster(request, env) if is_new else _existing_cluster(request, env)
     try:
@@ -124,8 +124,7 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
         join.add_application(request, cluster, application)
     _drop_stored_secrets(cluster, application)
 
-    patterns = {**application.ignore, ".gitignore": (".nexus/", ".env", *application.ignore.get(".gitignore", ()))}
-    ignore_changes, steps = plan_ignore_files(directory, patterns)
+    ignore_changes, steps = _plan_ignore_files(directory, application)
     undeployed = [host for host in cluster.hosts if host.name in facts and not facts[host.name].current]
     steps += [*inventory.host_steps(undeployed, facts, listening), *application.steps]
     steps += [f"Run: inv secrets.set {name}" for name in application.missing_secrets]
@@ -160,6 +159,11 @@ def apply(proposal: Proposal) -> None:
                 cluster, name, value, int(time.time()), application.name, vault=ClusterVault(cluster), overwrite=False
             )
         undo.pop_all()
+
+
+def _plan_ignore_files(directory: Path, application: Application) -> tuple[list[FileChange], list[str]]:
+    for_git = (".nexus/", ".env", *application.ignore.get(".gitignore", ()))
+    return plan_ignore_files(directory, {**application.ignore, ".gitignore": for_git})
 
 
 def _render(request: Request, hosts: Sequence[Host], env: Mapping[str, str], backups: str = "") -> tuple[str, Cluster]:

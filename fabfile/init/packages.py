@@ -7,6 +7,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+from ..common.errors import InputError
 from ..importers.model import as_mapping
 from ..importers.values import as_list
 from .repository import Repository
@@ -27,10 +28,13 @@ _NODE_MANAGERS = {"pnpm-lock.yaml": "pnpm", "yarn.lock": "yarn", "bun.lock": "bu
 
 
 def read_json(repository: Repository, name: str) -> Mapping[str, Any]:
-    """Return the object in a JSON file, or an empty mapping if the file is missing or invalid."""
+    """Return the object in a JSON file, or an empty mapping if the file is missing or empty. Raises InputError."""
     try:
-        return as_mapping(json.loads(repository.read(name)))
-    except (ValueError, RecursionError):
+        return as_mapping(json.loads(repository.read(name).rstrip() or "{}"))
+    except json.JSONDecodeError as error:
+        problem = f"{name}:{error.lineno}: is not valid JSON: {error.msg}"
+        raise InputError([problem], "fix it, then run this command again") from None
+    except (ValueError, RecursionError):  # beyond Python's limits, which no real manifest reaches
         return {}
 
 
@@ -42,7 +46,7 @@ def package_scripts(repository: Repository) -> dict[str, str]:
 def python_requirements(repository: Repository) -> str:
     """Return the text of the Python manifests in lower case, without comments."""
     text = "\n".join(map(repository.read, (*PYTHON_MANIFESTS, "requirements/base.txt", "requirements/common.txt")))
-    return re.sub(r"#.*", "", text.replace("\0", "")).lower().replace("_", "-")  # `pip freeze` on Windows writes UTF-16
+    return re.sub(r"#.*", "", text).lower().replace("_", "-")
 
 
 def read_dependencies(repository: Repository) -> frozenset[str]:
@@ -92,6 +96,6 @@ def node_install(repository: Repository) -> str:
     program = "corepack" if "packageManager" in read_json(repository, "package.json") and manager != "bun" else manager
     setup = {"yarn": "", "corepack": "npm install -g --force corepack && "}.get(program, f"npm install -g {program} && ")
     if program == "pnpm":  # each major version refuses older lock files
-        lock = re.match(r"lockfileVersion: *\W?(\d+)", repository.read("pnpm-lock.yaml"))
+        lock = re.match(r"lockfileVersion: *\W?(\d+)", repository.scan("pnpm-lock.yaml"))
         setup = f"npm install -g pnpm@{_PNPM_FOR_LOCK_FILE.get(lock[1] if lock else '', 'latest')} && "
     return f"{setup}{manager} install --frozen-lockfile"

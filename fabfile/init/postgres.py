@@ -105,7 +105,7 @@ def _client_obstacles(project: ProjectDraft, repository: Repository) -> Iterator
     stages = (read_stage(client.keys["build"], repository.files) for client in project.services if client.builds_image)
     commands = " ".join((*(stage.command for stage in stages), *(str(client.keys) for client in project.services)))
     scripts = (
-        repository.read(path)
+        repository.scan(path)
         for name, paths in repository.scripts.items()
         if name.endswith((".sh", "entrypoint")) and name in commands
         for path in paths

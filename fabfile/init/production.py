@@ -10,7 +10,6 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from ..common.dockerfile import Stage, copied_paths
-from ..common.errors import InputError
 from ..importers.formats.processes import MIGRATION_COMMAND
 from ..importers.model import ServiceDraft
 from ..importers.values import as_list, escape_interpolation, to_argv
@@ -333,9 +332,9 @@ def _named_scripts(repository: Repository, command: str) -> Iterator[tuple[str, 
     """
     words = {posixpath.basename(word) for word in re.findall(r"[\w./-]+", command)}
     for name in (name for word in sorted(words) for name in repository.scripts.get(word.removesuffix(".conf"), ())):
-        with suppress(InputError):
-            if not re.match(r"#!(?!.*sh\b)", text := repository.read(name)):  # skip other languages, as in bin/rails
-                yield name, _COMMENT_LINE.sub("", text)
+        text = repository.scan(name)
+        if text and not re.match(r"#!(?!.*sh\b)", text):  # skip other languages, as in bin/rails
+            yield name, _COMMENT_LINE.sub("", text)
     called = re.findall(r"\b(?:npm|pnpm|yarn)\W+(?:run\W+)?(\w[\w:-]*)", command)
     yield from (
         (f"the script {n}", text) for n, text in package_scripts(repository).items() if n.removeprefix("pre") in called

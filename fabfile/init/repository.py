@@ -50,13 +50,23 @@ class Repository:
         self.lookup = VariableResolver(self.environment, self.files.read)
 
     def read(self, name: str) -> str:
-        """Return a file's text, or an empty string if it is missing. Raises InputError if it is unreadable."""
+        """Return a file's text, or an empty string if it is missing. Raises InputError if it is unreadable or not UTF-8."""
         try:
-            return self.files.read(name).decode("utf-8-sig", "replace")
+            return self.files.read_text(name)
         except (FileNotFoundError, NotADirectoryError):
             return ""
         except OSError as error:
             raise InputError([f"{name}: {describe_read_error(error)}"], "fix it, then run this command again") from None
+
+    def scan(self, name: str) -> str:
+        """Return the start of a file that is only searched for ASCII words, or an empty string if it is unreadable.
+
+        Source code may have any encoding that its language allows, and a program that a script calls may be binary.
+        """
+        try:
+            return self.files.read(name).decode("utf-8-sig", "replace").replace("\r\n", "\n")
+        except OSError:
+            return ""
 
     def has(self, name: str) -> bool:
         """Return whether a file exists."""
@@ -88,9 +98,9 @@ class Repository:
         texts: dict[str, str] = {}
         names = filter(PLAIN_PATH.fullmatch, self._source_names(pattern))
         for name in sorted(names, key=lambda name: (name.count("/"), name))[:_MAX_SOURCE_FILES]:
-            with suppress(InputError, OSError):  # an unreadable file is no reason to refuse the project
+            with suppress(OSError):  # an unreadable file is no reason to refuse the project
                 if (self.directory / name).stat().st_size <= _MAX_SOURCE_BYTES:
-                    texts[name] = _IGNORED_LINE.sub("", self.read(name).replace("\r\n", "\n"))
+                    texts[name] = _IGNORED_LINE.sub("", self.scan(name))
         return texts
 
     def _source_names(self, pattern: re.Pattern[str]) -> Iterator[str]:

@@ -13,7 +13,7 @@ from typing import Any
 from ...config.services.suggestions import suggested_name
 from ...config.yaml.document import YamlDocument
 from ...config.yaml.interpolation import VariableLookup
-from ..builds import find_build, read_stage
+from ..builds import find_builds, read_stage
 from ..model import ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
 from ..mounts import add_database_volume, find_code_mount, find_writable_directories
 from ..networks import add_aliases
@@ -22,6 +22,7 @@ from ..tracking import TrackedMapping, consume, report_unread_keys, track
 from ..values import (
     as_list,
     interpolate_mount,
+    is_false,
     try_interpolate,
     unique_names,
 )
@@ -64,7 +65,7 @@ def read_compose(trees: Sequence[YamlDocument], project_files: ProjectFiles, loo
         for entry in as_list(as_mapping(service).get("volumes"))
     ]
     writable_directories = find_writable_directories(mounts, project_files)
-    builds = {names[name]: find_build(as_mapping(s), map(as_mapping, services.values())) for name, s in services.items()}
+    builds = dict(zip(names.values(), find_builds([*map(as_mapping, services.values())]), strict=True))
     code = tuple(filter(None, (find_code_mount(name, entry, builds[name], project_files) for name, entry in mounts)))
     skipped = {name: reason for name in services if (reason := _skip_reason(name, services, project_files))}
     drafts = {name: ServiceDraft(names[name]) for name in services if name not in skipped}
@@ -148,7 +149,7 @@ def _read_service(draft: ServiceDraft, service: Mapping[str, Any], context: Comp
         if not any(key in table for table in (EQUIVALENT_KEYS, IGNORED_KEYS, KEY_HANDLERS, UNSUPPORTED_KEYS)):
             continue
         value = service[key]
-        if value is None or key in IGNORED_KEYS or (key in UNSUPPORTED_KEYS and value in ("false", "no", [])):
+        if value is None or key in IGNORED_KEYS or (key in UNSUPPORTED_KEYS and (is_false(value) or value == [])):
             consume(value)
             draft.note_ignored(key)
         elif key in EQUIVALENT_KEYS:

@@ -7,17 +7,18 @@ targets of `service_completed_successfully` into release commands or jobs, which
 from __future__ import annotations
 
 from collections.abc import Mapping
+from graphlib import CycleError, TopologicalSorter
 from typing import Any
 
 from ..model import ServiceDraft, as_mapping
-from ..values import as_list
+from ..values import as_list, is_false
 
 
 def required_dependencies(service: Any) -> list[str]:
     """Return the Compose names in a service's `depends_on`, except those with `required: false`."""
     value = as_mapping(service).get("depends_on")
     entries = as_mapping(value) or {name: None for name in as_list(value) if isinstance(name, str)}
-    return [name for name, entry in entries.items() if str(as_mapping(entry).get("required")).lower() != "false"]
+    return [name for name, entry in entries.items() if not is_false(as_mapping(entry).get("required"))]
 
 
 def apply_dependencies(
@@ -39,13 +40,14 @@ def apply_dependencies(
     awaited = {name: reachable(declared[name], through_one_off) for name in graph}
     edges = [(name, other) for name in graph for other in awaited[name] if other in drafts and other not in one_off]
     edges += [
-        (name, owner)
-        for job, owner in release_owners.items()
+        (name, release_owners[job])
         for name in graph
-        if job in awaited[name] and not _shares_release(drafts[name], drafts[owner])
+        for job in awaited[name]
+        if job in release_owners and not _shares_release(drafts[name], drafts[release_owners[job]])
     ]
+    has_cycle = _has_cycle([(name, other) for name, other in edges if name != other])  # rare, and slower to resolve
     for name, other in dict.fromkeys(edges):
-        if name not in reachable([other], graph):
+        if name not in (reachable([other], graph) if has_cycle else [other]):
             graph[name].append(other)
         elif name != other:
             drafts[name].note_unsupported("depends_on", f"does not wait for {drafts[other].name}, which waits for it")
@@ -61,9 +63,23 @@ def apply_dependencies(
 def reachable(start: list[str], graph: Mapping[str, list[str]]) -> list[str]:
     """Return the names in `start` and all that they depend on, directly or indirectly."""
     found = list(dict.fromkeys(start))
+    seen = set(found)
     for name in found:  # also visits the names that are appended
-        found += [other for other in graph.get(name, ()) if other not in found]
+        added = [other for other in dict.fromkeys(graph.get(name, ())) if other not in seen]
+        seen.update(added)
+        found += added
     return found
+
+
+def _has_cycle(edges: list[tuple[str, str]]) -> bool:
+    sorter: TopologicalSorter[str] = TopologicalSorter()
+    for name, other in edges:
+        sorter.add(name, other)
+    try:
+        sorter.prepare()
+    except CycleError:
+        return True
+    return False
 
 
 def _shares_release(draft: ServiceDraft, owner: ServiceDraft) -> bool:

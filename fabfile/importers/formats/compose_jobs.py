@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Mapping
+from itertools import islice
 from typing import Any
 
 from ..model import ProjectDraft, ServiceDraft, as_mapping
+from ..values import is_false
 from .compose_dependencies import reachable, required_dependencies
 from .processes import MIGRATION_COMMAND
 
@@ -28,49 +31,40 @@ def convert_one_off_services(
     """
     owners: dict[str, str] = {}
     graph = {name: required_dependencies(service) for name, service in services.items()}
-    awaited = [
-        job for name, job in by_name.items() if any(_waits_for_completion(service, name) for service in services.values())
-    ]
+    waiters: dict[str, list[str]] = {}
+    for other, service in services.items():
+        for name, dependency in as_mapping(as_mapping(service).get("depends_on")).items():
+            if as_mapping(dependency).get("condition") == "service_completed_successfully":
+                waiters.setdefault(name, []).append(other)
+    by_image: dict[str, list[str]] = {}
+    for name, draft in by_name.items():
+        by_image.setdefault(_image_identity(draft), []).append(name)
     for name, job in by_name.items():
-        waiting = [
-            draft
-            for other, draft in by_name.items()
-            if _waits_for_completion(services[other], name) and draft in project.services
-        ]
-        may_exit = re.match(r"no|false|on-failure", str(as_mapping(services[name]).get("restart") or "no"))
+        waiting = [other for other in waiters.get(name, ()) if other in by_name and other not in owners]
+        restart = str(as_mapping(services[name]).get("restart") or "no")
+        may_exit = is_false(restart) or restart.startswith("on-failure")
         # A migration becomes the release command of a service with the same image, even if nothing waits for it.
-        same_image = (
-            [d for d in project.services if d is not job and _has_same_image(d, job)]
-            if may_exit and _is_migration(job)
-            else []
-        )
-        same_image.sort(key=lambda draft: not draft.exposed_ports)
+        peers = by_image[_image_identity(job)] if may_exit and _is_migration(job) else []
+        same_image = [other for other in peers if other != name and other not in owners]
+        same_image.sort(key=lambda other: not by_name[other].exposed_ports)
         # A job cannot have a release command.
-        candidates = [
-            app
-            for app in project.services
-            if app not in awaited
-            and not app.is_disabled
-            and (app in waiting or app.exposed_ports or not app.runs_once)
-            and _can_be_release_command(app, job)
-        ]
-        if apps := [app for app in waiting if app in candidates] or [app for app in same_image if app in candidates][:1]:
+        apps = [app for app in waiting if app not in waiters and _can_be_release_command(by_name[app], job)]
+        servers = (app for app in same_image if by_name[app].exposed_ports or not by_name[app].runs_once)
+        others = (app for app in servers if app not in waiters and _can_be_release_command(by_name[app], job))
+        if apps := apps or list(islice(others, 1)):
             # The command must run once, and before all of them, so its service must not depend on another one.
-            names = [other for other, draft in by_name.items() if draft in apps]
-            owners[name] = min(names, key=lambda other: len({*reachable(graph[other], graph)} & {*names}))
+            among = set(apps)
+            owners[name] = next((app for app in apps if among.isdisjoint(reachable(graph[app], graph))), apps[0])
             _convert_to_release_command(project, by_name[owners[name]], job)
         elif waiting:
-            _convert_to_job(job, f"{waiting[0].name} waits for it to complete")
+            _convert_to_job(job, f"{by_name[waiting[0]].name} waits for it to complete")
         elif same_image:
             _convert_to_job(job, "it only runs migrations")
         elif may_exit and re.search(r"\bexit 0\W*$", " ".join([*job.keys.get("entrypoint", ()), *job.keys.get("args", ())])):
             _convert_to_job(job, "its script exits")
+    converted = {id(by_name[name]) for name in owners}
+    project.services = [draft for draft in project.services if id(draft) not in converted]
     return owners
-
-
-def _waits_for_completion(service: Any, name: str) -> bool:
-    dependency = as_mapping(as_mapping(as_mapping(service).get("depends_on")).get(name))
-    return dependency.get("condition") == "service_completed_successfully"
 
 
 def _is_migration(job: ServiceDraft) -> bool:
@@ -79,7 +73,11 @@ def _is_migration(job: ServiceDraft) -> bool:
 
 
 def _has_same_image(one: ServiceDraft, other: ServiceDraft) -> bool:
-    return all(one.keys.get(key) == other.keys.get(key) for key in ("image", "build"))
+    return _image_identity(one) == _image_identity(other)
+
+
+def _image_identity(draft: ServiceDraft) -> str:
+    return json.dumps([draft.keys.get("image"), draft.keys.get("build")], sort_keys=True)
 
 
 def _can_be_release_command(app: ServiceDraft, job: ServiceDraft) -> bool:
@@ -117,7 +115,6 @@ def _convert_to_release_command(project: ProjectDraft, app: ServiceDraft, job: S
     _merge_job_settings(job, app)
     project.add_note("decide", job.name, f"is now the release command of {app.name}, and runs before each new version")
     project.notes += [note for note in job.notes if note.kind == "lost"]
-    project.services = [draft for draft in project.services if draft is not job]
 
 
 def _merge_job_settings(job: ServiceDraft, app: ServiceDraft) -> None:

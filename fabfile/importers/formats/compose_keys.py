@@ -25,15 +25,16 @@ from ..ports import parse_port_entry
 from ..safety import is_database_password, is_signing_key
 from ..secrets import import_env_file, is_secret
 from ..tracking import consume, ignore_keys
+from ..units import to_duration, to_number, to_size
 from ..values import (
     as_key_values,
     as_list,
     empty_if_unset,
     escape_interpolation,
     interpolate_mount,
+    is_false,
     is_true,
     to_argv,
-    to_megabytes,
     try_interpolate,
     unique_names,
 )
@@ -47,13 +48,9 @@ EQUIVALENT_KEYS: Mapping[str, str] = {
     "user": "user",
     "working_dir": "working_dir",
     "stop_signal": "stop_signal",
-    "stop_grace_period": "stop_timeout",
     "tmpfs": "tmpfs",
-    "ulimits": "ulimits",
     "cap_add": "cap_add",
     "cap_drop": "cap_drop",
-    "cpus": "cpu",
-    "scale": "replicas",
     "dns": "dns",
     "group_add": "group_add",
 }
@@ -310,7 +307,7 @@ def _read_deploy(draft: ServiceDraft, value: Any, context: ComposeContext) -> No
     settings = as_mapping(value)
     _read_resources(draft, as_mapping(settings.get("resources")))
     if (replicas := settings.get("replicas")) is not None:
-        draft.keys["replicas"] = replicas
+        draft.keys["replicas"] = to_number(replicas)
     if (mode := settings.get("mode")) == "global":
         draft.keys["replicas"] = "all"
     elif mode not in (None, "replicated"):
@@ -337,10 +334,10 @@ def _read_update_config(draft: ServiceDraft, config: Mapping[str, Any]) -> None:
 def _read_resources(draft: ServiceDraft, resources: Mapping[str, Any]) -> None:
     limits, reservations = as_mapping(resources.get("limits")), as_mapping(resources.get("reservations"))
     if (pids := limits.get("pids")) is not None:
-        draft.set_pids_limit(pids, "deploy.resources.limits.pids")
-    for key, service_key in (("cpus", "cpu"), ("memory", "memory")):
+        draft.set_pids_limit(to_number(pids), "deploy.resources.limits.pids")
+    for key, service_key, convert in (("cpus", "cpu", to_number), ("memory", "memory", to_size)):
         if limit := limits.get(key):
-            draft.keys[service_key] = to_megabytes(limit)
+            draft.keys[service_key] = convert(limit)
     if consume(reservations.get("devices")):
         draft.note_unsupported("deploy.resources.reservations.devices", UNSUPPORTED_KEYS["gpus"])
     draft.note_ignored(*ignore_keys(reservations, "deploy.resources.reservations", "cpus", "memory"))
@@ -360,14 +357,6 @@ def _read_logging(draft: ServiceDraft, value: Any, context: ComposeContext) -> N
         draft.note_unsupported("logging", f"the {driver} driver is not used; output goes to each host's journal")
 
 
-def _read_mem_limit(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
-    draft.keys["memory"] = to_megabytes(value)
-
-
-def _read_shm_size(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
-    draft.keys["shm_size"] = to_megabytes(value)
-
-
 def _read_security_opt(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
     if any(not str(option).startswith("no-new-privileges") for option in as_list(value)):
         draft.note_unsupported("security_opt", SECURITY_OPT_REASON)
@@ -376,7 +365,14 @@ def _read_security_opt(draft: ServiceDraft, value: Any, _: ComposeContext) -> No
 
 
 def _read_devices(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
-    draft.keys["devices"] = [re.sub(r"/(?=:|$)", "", str(entry)) for entry in as_list(value)]
+    draft.keys["devices"] = [re.sub(r"/(?=:|$)", "", _to_short_device(entry)) for entry in as_list(value)]
+
+
+def _to_short_device(entry: Any) -> str:
+    if not (settings := as_mapping(entry)):
+        return str(entry)
+    source = settings.get("source")
+    return f"{source}:{settings.get('target') or source}:{settings.get('permissions') or 'rwm'}"
 
 
 def _read_labels_key(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
@@ -464,8 +460,8 @@ def _read_configs(draft: ServiceDraft, value: Any, context: ComposeContext) -> N
 
 
 def _read_restart(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
-    draft.runs_once = value in ("no", "false")
-    if value in ("no", "on-failure", "false") or str(value).startswith("on-failure:"):
+    draft.runs_once = is_false(value)
+    if draft.runs_once or str(value).startswith("on-failure"):
         draft.note_decision(
             "restart", f"{value}: a service is always restarted when it exits; use release or schedule for a one-off task"
         )
@@ -475,9 +471,9 @@ def _read_restart(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
 
 def _read_env_file_key(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:
     """Read `env_file`. Passwords in the files become secrets, because the other values are stored in Consul."""
-    for entry in as_list(value):
+    for entry in reversed(as_list(value)):  # the last file takes precedence
         name = str(interpolate_mount(as_mapping(entry).get("path") or entry, context.lookup)).removeprefix("./")
-        is_required = is_true(as_mapping(entry).get("required", True))
+        is_required = is_true(context.interpolate(as_mapping(entry).get("required", True)))
         import_env_file(draft, name, context.files.read, context.lookup, required=is_required)
 
 
@@ -501,6 +497,15 @@ def _read_x_ports(draft: ServiceDraft, value: Any, _: ComposeContext) -> None:
             add_routes(draft, [(match[1], "/")])
         else:
             draft.note_decision("x-ports", f"{entry}: Uncloud assigned the domain; set domain: NAME")
+
+
+def _converting_handler(key: str, convert: Callable[[Any], Any]) -> KeyHandler:
+    """Return a handler for a key whose value only needs another spelling."""
+    return lambda draft, value, _: draft.keys.update({key: convert(consume(value))})
+
+
+def _to_numbers(value: Any) -> Any:
+    return {key: _to_numbers(item) for key, item in value.items()} if isinstance(value, dict) else to_number(value)
 
 
 def _mapping_handler(key: str) -> KeyHandler:
@@ -527,9 +532,13 @@ KEY_HANDLERS: Mapping[str, KeyHandler] = {
     "command": _read_command,
     "entrypoint": _read_entrypoint,
     "deploy": _read_deploy,
-    "mem_limit": _read_mem_limit,
-    "shm_size": _read_shm_size,
-    "pids_limit": lambda draft, value, _: draft.set_pids_limit(value, "pids_limit"),
+    "cpus": _converting_handler("cpu", to_number),
+    "scale": _converting_handler("replicas", to_number),
+    "mem_limit": _converting_handler("memory", to_size),
+    "shm_size": _converting_handler("shm_size", to_size),
+    "stop_grace_period": _converting_handler("stop_timeout", to_duration),
+    "ulimits": _converting_handler("ulimits", _to_numbers),
+    "pids_limit": lambda draft, value, _: draft.set_pids_limit(to_number(value), "pids_limit"),
     "network_mode": lambda draft, value, context: read_network_mode(draft, value, context.lookup),
     "container_name": lambda draft, value, _: add_aliases(draft, [value]),
     "hostname": lambda draft, value, _: set_hostname(draft, str(value), "hostname"),

@@ -9,6 +9,7 @@ from dataclasses import replace
 from functools import reduce
 from typing import Any
 
+from ...common.errors import InputError
 from ...config.yaml.document import YamlDocument, parse_yaml
 from ...config.yaml.interpolation import VariableLookup
 from ...config.yaml.variables import DOTENV_FILE, load_env_file
@@ -196,12 +197,14 @@ def resolve_extends(
 
 
 def _read_document(file: str, project_files: ProjectFiles) -> dict[str, Any] | None:
-    """Return the content of a Compose file, or None if it is unreadable or invalid."""
+    """Return the content of a Compose file, or None if it is unreadable or not a mapping. Raises InputError."""
     try:
-        tree = parse_yaml(encode_merge_tags(project_files.read(file).decode(errors="replace")), merges=True)
+        tree = parse_yaml(encode_merge_tags(project_files.read_text(file)), merges=True)
     except OSError:
         return None
-    return None if tree.errors or not isinstance(tree.value, dict) else compose_values(tree)
+    if tree.errors:
+        raise InputError([error.render(file) for error in tree.errors], "fix it, then run this command again")
+    return compose_values(tree) if isinstance(tree.value, dict) else None
 
 
 def _merge_mappings(base: dict[str, Any], override: Mapping[str, Any]) -> dict[str, Any]:

@@ -11,11 +11,11 @@ from ..model import ProjectFiles, ServiceDraft
 from ..mounts import add_mount
 from ..networks import add_aliases, join_network, set_hostname
 from ..ports import parse_port_entry
-from ..values import as_key_values, as_list, is_true, to_megabytes, try_interpolate
+from ..units import to_number, to_size
+from ..values import as_key_values, as_list, is_true, try_interpolate
 from .compose_keys import SECURITY_OPT_REASON, UNSUPPORTED_KEYS
 
 _EQUIVALENT_OPTIONS = {
-    "cpus": "cpu",
     "user": "user",
     "entrypoint": "entrypoint",
     "workdir": "working_dir",
@@ -67,7 +67,7 @@ def read_docker_options(
         elif name == "add-host":
             draft.set_extra_hosts(map(str, as_list(value)), input_key)
         elif name == "pids-limit":
-            draft.set_pids_limit(value, input_key)
+            draft.set_pids_limit(to_number(value), input_key)
         elif name == "ulimit":
             draft.keys["ulimits"] = {key: _parse_ulimit(text or "") for key, text in as_key_values(value).items()}
         elif name == "sysctl":
@@ -76,8 +76,10 @@ def read_docker_options(
             draft.env.update({key: text or "" for key, text in as_key_values(value).items()})
         elif name in ("init", "read-only"):
             draft.keys[name.replace("-", "_")] = is_true(value)
+        elif name == "cpus":
+            draft.keys["cpu"] = to_number(value)
         elif name in _SIZE_OPTIONS:
-            draft.keys[_SIZE_OPTIONS[name]] = to_megabytes(value)
+            draft.keys[_SIZE_OPTIONS[name]] = to_size(value)
         elif key := _EQUIVALENT_OPTIONS.get(name):
             draft.keys[key] = as_list(value) if key in _LIST_KEYS else value
         elif name == "security-opt":

@@ -24,13 +24,14 @@ from ..model import ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
 from ..mounts import add_database_volume, add_mount, find_writable_directories
 from ..networks import join_network
 from ..ports import parse_port_entry
+from ..units import to_size
 from ..values import (
     as_key_values,
     as_list,
     escape_interpolation,
+    is_false,
     is_true,
     to_argv,
-    to_megabytes,
     try_interpolate,
     with_original_spelling,
 )
@@ -251,7 +252,7 @@ def _read_role(
     read_docker_options(draft, as_mapping(settings.get("options")), project_files, lookup, draft.name)
     labels = {**as_key_values(top.get("labels") if is_primary else None), **as_key_values(settings.get("labels"))}
     proxy = settings.get("proxy", "true" if is_primary else None)
-    if proxy not in (None, "false"):
+    if proxy is not None and not is_false(proxy):
         if drain_timeout := top.get("drain_timeout"):
             draft.keys["drain_timeout"] = drain_timeout
         _read_proxy(
@@ -337,7 +338,7 @@ def _read_proxy(
     if prefixes and is_true(proxy.get("strip_path_prefix", "true")):
         draft.keys["strip"] = True
     if size := as_mapping(proxy.get("buffering")).get("max_request_body"):
-        draft.keys["max_body"] = to_megabytes(size)
+        draft.keys["max_body"] = to_size(size)
     for route in (draft.keys, *draft.keys.get("routes", ())):
         if "*" in as_list(route.get("domain")) and "*" not in _collect_values(proxy, "host", "hosts"):
             draft.deny_access(route, "allow_from", "proxy.host is a local name")

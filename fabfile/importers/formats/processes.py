@@ -18,17 +18,32 @@ _LOCAL_BIND_OPTION = re.compile(  # an option with a loopback address or a Unix 
     r"(?<![\w-])((?:--(?:bind|listen|http|addr|address|host)|-b|-l)[= \0]?)"
     r"((?:tcp://)?(?:127\.0\.0\.1|localhost|\[::1\])(?=[:\s\0\"']|$)|unix:[^\s\0\"']+|[\w./-]+\.sock(?:et)?\b)"
 )
+_QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""")
+_SHELL_WORD = re.compile(rf"(?:{_QUOTED.pattern}|\$\{{[^}}]*\}}|[^ \t;&|()])+")
+_EXPANSION = re.compile(r"[*?]|\[.+\]|^~|\$[0-9$#@!]")
+_ASSIGNMENT = re.compile(r"[A-Za-z_][A-Za-z0-9_]*=")
 _ALL_INTERFACES = "0.0.0.0"  # noqa: S104 - the host firewall restricts access
 _SOCKET_REPLACEMENT_PORT = 8000
 
 
+def strip_comment(text: str) -> str:
+    """Return a shell's command line without its comment, which starts at a word that begins with `#`."""
+    start = next((word.start() for word in _SHELL_WORD.finditer(text) if word[0].startswith("#")), None)
+    return text if start is None else text[:start].rstrip()
+
+
+def needs_expansion(text: str) -> bool:
+    """Return whether a shell would expand a file name pattern, a `~` or a special parameter in the command line."""
+    return any(_EXPANSION.search(_QUOTED.sub("_", word)) for word in _SHELL_WORD.findall(text))
+
+
 def set_command(draft: ServiceDraft, text: str, key: str) -> None:
-    """Set `command` from a Procfile-style command line. Notes refer to the input key `key`."""
+    """Set `command` from a shell's command line without a comment. Notes refer to the input key `key`."""
     line = escape_interpolation(text)
-    argv = ["sh", "-c", f"exec {line}" if _is_single_command(line) else line] if find_shell_syntax(line) else to_argv(line)
-    if argv and re.match(r"[A-Za-z_][A-Za-z0-9_]*=", argv[0]):
-        argv = ["sh", "-c", line]
-    draft.keys["command"] = argv
+    if find_shell_syntax(line) or needs_expansion(text) or _ASSIGNMENT.match(text):
+        draft.keys["command"] = ["sh", "-c", f"exec {line}" if _is_single_command(line) else line]
+    else:
+        draft.keys["command"] = to_argv(line)
     _detect_listen_port(draft, key)
 
 

@@ -10,27 +10,29 @@ from ...config.yaml.variables import DOTENV_FILE, load_env_file
 from ..model import ProjectDraft, ServiceDraft
 from ..secrets import import_env_file
 from ..values import escape_interpolation, to_argv
-from .processes import set_command
+from .processes import needs_expansion, set_command, strip_comment
 
 _PROCESS_LINE = re.compile(r"([A-Za-z0-9_-]+):\s*(.+)")
+_PORT_VARIABLE = re.compile(r"\$\{?PORT\b")
 _DEFAULT_PORT = 5000  # Foreman's and Heroku's first port
 
 
 def read_procfile(text: str, read: FileReader, lookup: VariableLookup) -> ProjectDraft:
     """Convert each process type to a service. `web` gets a port, and `release` becomes its release command."""
     project, release = ProjectDraft(), ""
-    for number, line in enumerate(text.splitlines(), 1):
+    for number, line in enumerate(re.split(r"\r\n?|\n", text), 1):
         match = _PROCESS_LINE.fullmatch(line.strip())
-        if match is None:
+        command = strip_comment(match[2]) if match else ""
+        if match is None or not command:
             if line.strip() and not line.strip().startswith("#"):
-                project.add_note("lost", f"line {number}", "must have the form NAME: COMMAND")
+                project.add_note("lost", f"line {number}", "must have the form NAME: COMMAND", required=True)
             continue
         if match[1] == "release":
-            release = match[2]
+            release = command
             continue
         draft = ServiceDraft(re.sub(r"[^a-z0-9-]+", "-", match[1].lower()).strip("-"))
-        set_command(draft, match[2], match[1])
-        if match[1] == "web" or "$PORT" in match[2]:
+        set_command(draft, command, match[1])
+        if match[1] == "web" or _PORT_VARIABLE.search(command):
             draft.listen_port = draft.listen_port or _DEFAULT_PORT
         if match[1] == "web":
             draft.note_decision("domain", "the previous platform assigned one; set domain: NAME to make the service public")
@@ -67,7 +69,8 @@ def _set_release_command(project: ProjectDraft, line: str) -> None:
     if first is not None:
         argv = to_argv(escape_interpolation(line), for_shell=True)
         is_relative = "/" in argv[0] and not argv[0].startswith("/")  # a shell resolves it from the working directory
-        first.keys["release"] = ["sh", "-c", f"exec {escape_interpolation(line)}"] if is_relative else argv
+        needs_shell = is_relative or (needs_expansion(line) and argv[:2] != ["sh", "-c"])
+        first.keys["release"] = ["sh", "-c", f"exec {escape_interpolation(line)}"] if needs_shell else argv
     else:
         project.add_note(
             "lost", "release", "not imported; run the command manually before inv service.deploy", required=True
