@@ -53,8 +53,13 @@ def set_docker_check(draft: ServiceDraft, argv: Sequence[str], settings: Mapping
         if name != "start_period" or seconds > _DEFAULT_START_PERIOD:
             check[name] = f"{seconds:g}s"
     draft.keys["check"] = check
-    if (match := _LOCAL_PORT.search(" ".join(argv))) and 0 < (port := int(match[1] or 80)) < 65536:
-        draft.checked_port = port
+    draft.checked_port = find_local_port(" ".join(argv)) or draft.checked_port
+
+
+def find_local_port(command: str) -> int | None:
+    """Return the port on the loopback address that a check's command connects to."""
+    match = _LOCAL_PORT.search(command)
+    return port if match and 0 < (port := int(match[1] or 80)) < 65536 else None
 
 
 def set_image_check(draft: ServiceDraft, instruction: str, overrides: Mapping[str, Any]) -> bool:

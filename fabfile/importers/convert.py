@@ -33,6 +33,7 @@ from .formats.compose import read_compose
 from .formats.compose_merge import encode_merge_tags, find_base_file
 from .formats.kamal import read_kamal, replace_erb
 from .formats.procfile import read_procfile
+from .formats.proxy_labels import block_unconverted_access
 from .model import ACCESS_KEYS, ImportNote, ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
 from .mounts import declare_writers
 from .values import as_list, empty_if_unset, required_variables, try_interpolate
@@ -72,6 +73,7 @@ def convert_files(files: Mapping[str, str], project_files: ProjectFiles, environ
     refused: dict[str, str] = {}
     project_files = _record_refused_paths(project_files, refused)
     project = read_drafts(files, project_files, VariableResolver(environment, project_files.read))
+    project.input_files = [path for name in files for path in (name, f"config/{name}")]  # Kamal's files are in config/
     return convert_drafts(project, ", ".join(files), project_files, environment, refused)
 
 
@@ -97,6 +99,7 @@ def convert_drafts(
         raise InputError([f"{source}: no services found", *causes], SUPPORTED_FORMATS_HINT)
     _deduplicate_names(project)
     for draft in project.services:
+        block_unconverted_access(draft)
         safety.close_development_access(draft)
         _drop_zero_limits(draft, lookup)
         apply_dockerfile(draft, project_files)
@@ -104,7 +107,7 @@ def convert_drafts(
     networks.declare_networks(project)
     ports.convert_ports(project, project_files, lookup)
     _resolve_wildcard_domains(project.services)
-    secrets.extract_secrets(project, lookup)
+    secrets.extract_secrets(project, project_files, lookup)
     if project.unset_is_empty:
         _default_unset_variables(project, lookup)
     for draft in project.services:
@@ -323,7 +326,10 @@ def _placeholder_value(variable: str, project: ProjectDraft) -> str:
 
 
 def _remove_invalid_setting(
-    project: ProjectDraft, drafts: dict[str, ServiceDraft], error: ValidationError, key_by_line: Mapping[int, tuple[str, str]]
+    project: ProjectDraft,
+    drafts: dict[str, ServiceDraft],
+    error: ValidationError,
+    key_by_line: Mapping[int, tuple[str, str]],
 ) -> bool:
     """Replace the setting that a validation error refers to with a note. Return False if nothing can be removed.
 
@@ -351,6 +357,10 @@ def _remove_invalid_setting(
         value = value.pop(entry)  # keep the other items
     else:
         del draft.keys[key]
+    if key == "path" or (key == "routes" and any(as_mapping(r).get(k) for r in as_list(value) for k in ACCESS_KEYS)):
+        # The remaining routes would serve paths that were restricted, or not served at all.
+        for route in (route for route in (draft.keys, *draft.keys.get("routes", ())) if "domain" in route):
+            draft.deny_access(route, "allow_from", "a path could not be imported")
     if isinstance(value, dict) and len(path) > 2:  # the reason does not name an entry of a nested mapping
         reason = f"{quote_value('.'.join(map(str, path[1:])))}: {reason}"
     show_value = isinstance(value, (str, int)) and quote_value(value) not in reason

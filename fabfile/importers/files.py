@@ -3,19 +3,25 @@
 from __future__ import annotations
 
 import os
-from functools import cache
+import posixpath
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import cached_property
 from itertools import islice
 from pathlib import Path
 
 from ..artifacts.project_paths import ProjectPaths
 from ..common.errors import InputError
 from ..workspace.editing import read_config_text, split_bom
-from ..workspace.git import list_tracked_files
+from ..workspace.git import find_in_index, list_tracked_files, read_blob, read_file_history, read_head
 from ..workspace.services_file import with_git_commit
 from .convert import ImportResult, convert_files
 from .model import ProjectFiles
 
 _FILE_TYPES_HINT = "specify a Compose file, a Kamal deploy.yml or a Procfile"
+_SAMPLE_FILE = re.compile(r"(?i)(?<![a-z])(example|sample|template|dist)(?![a-z])")
+_MAX_OLD_VERSIONS = 100  # of one file, each of which is read with its own Git command
 
 
 def import_files(file_list: str) -> ImportResult:
@@ -56,4 +62,55 @@ def open_project_files(directory: Path) -> ProjectFiles:
     def is_executable(name: str) -> bool:
         return bool(paths.resolve(name).stat().st_mode & 0o111)
 
-    return ProjectFiles(paths.read, list_files, check_path, is_executable, cache(lambda: list_tracked_files(directory)))
+    git = _GitFiles(directory, paths)
+    return ProjectFiles(
+        read=paths.read,
+        list_files=list_files,
+        check_path=check_path,
+        is_executable=is_executable,
+        list_tracked=lambda: git.files,
+        is_tracked=git.is_tracked,
+        is_in_git=git.is_in_git,
+        find_published=git.find_published,
+    )
+
+
+class _GitFiles:
+    """What Git has of a project directory. Each query of Git runs once."""
+
+    def __init__(self, directory: Path, paths: ProjectPaths) -> None:
+        self._directory, self._paths = directory, paths
+        self._old_versions: dict[str, list[str]] = {}
+
+    @cached_property
+    def files(self) -> list[str]:
+        return list_tracked_files(self._directory)
+
+    def is_tracked(self, name: str) -> bool:
+        return posixpath.normpath(name) in self._tracked
+
+    def is_in_git(self, name: str, value: str) -> bool:
+        if self.is_tracked(name):
+            return True
+        if name not in self._old_versions:
+            blobs = read_file_history(self._directory / name)[:_MAX_OLD_VERSIONS]
+            self._old_versions[name] = [read_blob(self._directory, blob) for blob in blobs]
+        return any(value in text for text in self._old_versions[name])
+
+    def find_published(self, lines: Sequence[str]) -> str:
+        samples = (name for name, data in self._samples.items() if any(line.encode() in data for line in lines))
+        return next(samples, "") or find_in_index(self._directory, "\n".join(lines))
+
+    @cached_property
+    def _tracked(self) -> frozenset[str]:
+        return frozenset(self.files if read_head(self._directory) else ())
+
+    @cached_property
+    def _samples(self) -> dict[str, bytes]:
+        samples = {}
+        for path in (path for pattern in ("*", "*/*", "*/*/*") for path in self._directory.glob(pattern)):
+            if _SAMPLE_FILE.search(path.name):
+                name = path.relative_to(self._directory).as_posix()
+                with suppress(OSError):
+                    samples[name] = self._paths.read(name)
+        return samples

@@ -40,6 +40,9 @@ class ProjectFiles:
         check_path: Raises PathRefusedError for a path that must not be used, without reading it.
         is_executable: Returns whether a file that was read has an execute permission.
         list_tracked: Returns the files of the project that Git tracks, or all of them without Git.
+        is_tracked: Returns whether Git tracks a file.
+        is_in_git: Takes a file and a value in it. Returns whether Git tracks the file, or has an old version with the value.
+        find_published: Returns a tracked file or a sample file that contains one of the texts, or an empty string.
     """
 
     read: FileReader = null_reader
@@ -47,6 +50,9 @@ class ProjectFiles:
     check_path: Callable[[str], object] = _no_files
     is_executable: Callable[[str], bool] = lambda _: False
     list_tracked: Callable[[], Sequence[str]] = tuple
+    is_tracked: Callable[[str], bool] = lambda _: False
+    is_in_git: Callable[[str, str], bool] = lambda _name, _value: False
+    find_published: Callable[[Sequence[str]], str] = lambda _: ""
 
     def read_text(self, name: str) -> str:
         """Return the text of a file, with LF line endings.
@@ -110,6 +116,7 @@ class ServiceDraft:
         keys: The services.yml keys and their values.
         env: The environment variables, including secrets until they are extracted.
         env_from_files: The variables from `env_file`. Those in `env` take precedence.
+        env_files: The files that they were read from. `init` may remove them from `keys`.
         exposed_ports: The ports from the input. The first TCP port becomes `port`, unless `listen_port` is set.
         listen_port: The port that a proxy or another service connects to.
         checked_port: The port that a check in the container connects to. It may listen only on 127.0.0.1.
@@ -122,6 +129,7 @@ class ServiceDraft:
         runs_once: Whether the input explicitly disables restarts.
         unset_variables: The variables that the input declares, but that have no value.
         missing_env_files: The required environment files that do not exist.
+        unconverted_access: The routes that each proxy label or middleware restricts, unless it is converted.
         steps: What the operator must do before the first deploy, as sentences without a period.
     """
 
@@ -129,6 +137,7 @@ class ServiceDraft:
     keys: dict[str, Any] = field(default_factory=dict)
     env: dict[str, str] = field(default_factory=dict)
     env_from_files: dict[str, str] = field(default_factory=dict)
+    env_files: list[str] = field(default_factory=list)
     exposed_ports: list[ExposedPort] = field(default_factory=list)
     listen_port: int | None = None
     checked_port: int | None = None
@@ -142,6 +151,7 @@ class ServiceDraft:
     code_mounts: list[str] = field(default_factory=list)
     unset_variables: list[str] = field(default_factory=list)
     missing_env_files: list[str] = field(default_factory=list)
+    unconverted_access: dict[str, list[dict[str, Any]]] = field(default_factory=dict, repr=False, compare=False)
     steps: list[str] = field(default_factory=list)
 
     @property
@@ -246,6 +256,8 @@ class ProjectDraft:
         secrets: A hint about the value of each secret, by its name in the vault.
         secret_values: The secrets' values in the input, by name, before variables are substituted. Never rendered.
         secret_paths: The files that contain the other secrets, by name.
+        plain_secrets: The secrets that are not known to be passwords, so that any value is acceptable.
+        input_files: The paths of the files that describe the services.
         internal_networks: The networks without external access, by their names in the input.
         networks: The top-level `networks` of services.yml.
         development_volumes: Where a development server that is not deployed had its volumes.
@@ -259,6 +271,8 @@ class ProjectDraft:
     secrets: dict[str, str] = field(default_factory=dict)
     secret_values: dict[str, str] = field(default_factory=dict, repr=False)
     secret_paths: dict[str, str] = field(default_factory=dict)
+    plain_secrets: set[str] = field(default_factory=set)
+    input_files: list[str] = field(default_factory=list)
     internal_networks: set[str] = field(default_factory=set)
     networks: dict[str, dict[str, bool]] = field(default_factory=dict)
     development_volumes: list[str] = field(default_factory=list)

@@ -65,9 +65,14 @@ def requests_replacement(value: str) -> bool:
     return bool(_REPLACEMENT_REQUEST.search(value))
 
 
-def is_guessable(value: str, project: ProjectDraft) -> bool:
-    """Return whether a password is a placeholder, or the name of one of the project's services or images."""
-    return is_placeholder(value) or any(value.lower() in (draft.name, draft.image_name) for draft in project.services)
+def well_known_names(project: ProjectDraft) -> frozenset[str]:
+    """Return the names of the project's services and images."""
+    return frozenset(name for draft in project.services for name in (draft.name, draft.image_name))
+
+
+def is_guessable(value: str, names: frozenset[str]) -> bool:
+    """Return whether a password is a placeholder, or one of the `well_known_names`."""
+    return is_placeholder(value) or value.lower() in names
 
 
 def is_weak(value: str) -> bool:

@@ -6,8 +6,7 @@ A secret is referenced by name under `secrets`, and its value is never written t
 - the password in a URL (the rest of the URL stays in `env`)
 - a long random string
 - an argument such as `--requirepass X`
-
-Environment files stay in `env_file`, but their passwords are overridden from the vault.
+- a value of several lines, which `env` cannot hold
 """
 
 from __future__ import annotations
@@ -17,10 +16,9 @@ import shlex
 from collections.abc import Sequence
 from functools import partial
 
-from ..config.yaml.file_reader import FileReader
 from ..config.yaml.interpolation import VariableLookup
-from ..config.yaml.variables import load_env_file
-from .model import ProjectDraft, ServiceDraft
+from .model import ProjectDraft, ProjectFiles, ServiceDraft
+from .published import PublishedValues, is_public
 from .safety import (
     internal_secrets,
     is_database_password,
@@ -29,6 +27,7 @@ from .safety import (
     is_signing_key,
     is_weak,
     requests_replacement,
+    well_known_names,
 )
 from .values import escape_interpolation, single_variable_name, try_interpolate
 
@@ -36,7 +35,7 @@ _SECRET_NAME = re.compile(
     r"(.*[_.-])?([A-Z0-9]*(PASS(WORD|WD|PHRASE|CODE)?|PWD|SECRETS?|TOKEN|CREDENTIALS?"
     r"|(API|APP|AUTH|ACCESS|SECRET|PRIVATE|MASTER|LICENSE|ENCRYPTION|SIGNING|SHARED)KEY)|PSK|PIN"
     r"|(API|AUTH|ACCESS|BOT)_TOKENS|PW|DSN|SALT|JWT|KEYS?|KEY_BASE)"
-    r"([_-]?([0-9]+|HASH|BASE64|VALUE))?",
+    r"([_-]?([0-9]+|HASH|BASE64|VALUE))?|(.*_)?PASS(WORD|WD)?_(ADMIN|ROOT|USER|DB|PROD(UCTION)?)",
     re.IGNORECASE,
 )
 # Names whose value is not the password of another service in the project, even if both have the same placeholder.
@@ -50,7 +49,9 @@ _DATABASE_URL_NAME = re.compile(
     r"(.*_)?(DATABASE|DB|POSTGRES(QL)?|PG|MYSQL|MONGO(DB)?|AMQP|RABBITMQ|SMTP)_(URL|URI)", re.IGNORECASE
 )
 _NON_SECRET_NAME = re.compile(
-    r"(.*_)?(ALLOW|RANDOM|REQUIRE|ENABLE|USE|PUBLIC|PUBLISHABLE|SITE|PRIMARY|SORT|CACHE|MAX|MIN)_.*", re.IGNORECASE
+    r"(.*_)?(ALLOW|RANDOM|REQUIRE|ENABLE|USE|PUBLIC|PUBLISHABLE|MAX|MIN)_.*"
+    r"|(.*_)?(SITE|PRIMARY|SORT|CACHE)_(?!.*(PASS|PWD|SECRET|TOKEN)).*",
+    re.IGNORECASE,
 )
 _NON_SECRET_VALUE = re.compile(r"|true|false|yes|no|on|off|none|null", re.IGNORECASE)
 _FILE_PATH = re.compile(r"/[^=+]*|.*\.(pem|key|crt|json)")
@@ -60,6 +61,11 @@ _VARIABLE = re.compile(r"(?<!\$)\$\{([A-Za-z_][A-Za-z0-9_]*)[^}]*\}")
 _INLINE_CREDENTIAL = re.compile(
     r"(pass(word|wd|phrase)?|pwd|secret|token|key)[\"']?\s*[=:]\s*[\"']?[^\s\"'&;\0]", re.IGNORECASE
 )
+_LOGIN_NAME = re.compile(r"(.*_)?(AUTH|LOGIN|USERS)", re.IGNORECASE)
+_LOGIN = re.compile(r"[\w.@-]+[:/](?!/)\S+")  # a user and a password
+_PASSWORD_SETTING = re.compile(r"(?<![a-z])(password|pwd)=[^\s;&$]", re.IGNORECASE)  # as in a connection string
+_MIN_KNOWN_LENGTH = 8
+_PUBLISHED_HINT = "use a new value: the old one is published in {}"
 _SECRET_MARKER = "\0"
 _LONG_TOKEN = re.compile(r"[A-Za-z0-9+=]{24,}")
 _SECRET_OPTION = re.compile(
@@ -85,7 +91,7 @@ def is_secret(name: str, value: str) -> bool:
     has_secret_name = _SECRET_NAME.fullmatch(name) and not _NON_SECRET_NAME.fullmatch(name)
     if has_secret_name and ("PASS" in name.upper() or not _FILE_PATH.fullmatch(value)):
         return True
-    return _contains_secret(value)
+    return _contains_secret(value) or bool(_LOGIN_NAME.fullmatch(name) and _LOGIN.fullmatch(value))
 
 
 def _contains_secret(value: str) -> bool:
@@ -104,13 +110,14 @@ def _references_secret(value: str) -> bool:
     return any(_SECRET_NAME.fullmatch(name) and not _NON_SECRET_NAME.fullmatch(name) for name in _VARIABLE.findall(value))
 
 
-def extract_secrets(project: ProjectDraft, lookup: VariableLookup) -> None:
+def extract_secrets(project: ProjectDraft, project_files: ProjectFiles, lookup: VariableLookup) -> None:
     """Move every secret out of the services' variables and arguments, and reference it under `secrets`.
 
     Args:
         lookup: The operator's variables. A variable with a harmless name may expand to a URL that contains a password.
     """
-    names = _SecretNames(project, lookup)
+    published = PublishedValues(project, project_files, lookup)
+    names = _SecretNames(project, published, lookup)
     for draft in project.services:
         # A weak database password will be replaced, so a URL from `.env` must refer to it, and not contain a copy.
         for variable, value in draft.env.items():
@@ -135,8 +142,14 @@ def extract_secrets(project: ProjectDraft, lookup: VariableLookup) -> None:
     for draft in project.services:
         draft.rewrite_env(lambda _, value: names.replace_in_connection_string(value))
         for variable, value in draft.variables.items():
-            if names.contains_known_secret(value) and not requests_replacement(value):
+            resolved = try_interpolate(value, lookup)
+            has_password = names.contains_known_secret(value) or _PASSWORD_SETTING.search(resolved)
+            if has_password and not requests_replacement(value):
                 _extract_from_variable(draft, variable, value, names)
+            elif "\n" in resolved and "${secret:" not in value:
+                _extract_from_variable(draft, variable, value, names)
+                if not _INLINE_CREDENTIAL.search(resolved) and (name := draft.keys.get("secrets", {}).get(variable)):
+                    project.plain_secrets.add(name)
     for draft in project.services:
         for key in ("args", "command", "entrypoint", "release"):
             if key in draft.keys:
@@ -145,22 +158,34 @@ def extract_secrets(project: ProjectDraft, lookup: VariableLookup) -> None:
         if isinstance(check, dict) and "exec" in check:
             check["exec"] = _extract_from_argv(draft, check["exec"], names, "check")
     names.note_shared_values()
-    _describe_values(project, lookup)
+    _describe_values(project, project_files, published, lookup)
 
 
-def _describe_values(project: ProjectDraft, lookup: VariableLookup) -> None:
+def _describe_values(
+    project: ProjectDraft, project_files: ProjectFiles, published: PublishedValues, lookup: VariableLookup
+) -> None:
     """Add a hint to each secret whose value in the input must not be reused, or is easy to overlook."""
-    internal = internal_secrets(project)
+    internal, known_names = internal_secrets(project), well_known_names(project)
     for name, text in project.secret_values.items():
         value = try_interpolate(text, lookup)
         if (variable := single_variable_name(text)) and value == text:
             continue
-        if name in internal and is_weak(value):
+        if name in project.plain_secrets or is_public(name, value):
+            project.plain_secrets.add(name)
+            if "\n" in value:
+                project.secrets[name] = "its value has several lines: use --file"
+        elif name in internal and is_weak(value):
             project.secrets[name] = "use a new random value: the old one is short or well known"
-        elif is_guessable(value, project) and "://" not in value:
+        elif is_guessable(value, known_names) and "://" not in value:
             project.secrets[name] = "use a new value: the old one is a placeholder"
         elif variable and not lookup(variable):
-            project.secrets[name] = f"the old value is the default of {variable} in the input"
+            file = published.find(name, text)
+            project.secrets[name] = (
+                _PUBLISHED_HINT.format(file) if file else f"the old value is the default of {variable} in the input"
+            )
+    for name, path in project.secret_paths.items():
+        if project_files.is_tracked(path):
+            project.secrets[name] = _PUBLISHED_HINT.format(path)
 
 
 def _is_unset_database_url(value: str, lookup: VariableLookup) -> bool:
@@ -317,10 +342,15 @@ def _to_shell_variable(draft: ServiceDraft, value: str, option: str, names: _Sec
 class _SecretNames:
     """The names in the vault. Equal values share one, except for placeholders that have different purposes."""
 
-    def __init__(self, project: ProjectDraft, lookup: VariableLookup) -> None:
+    def __init__(self, project: ProjectDraft, published: PublishedValues, lookup: VariableLookup) -> None:
         self._drafts, self.lookup = project, lookup
         existing = [name for draft in project.services for name in draft.keys.get("secrets", {}).values()]
-        self._by_value: dict[str, str] = {f"${{{name}}}": name for name in existing}
+        self._by_value: dict[str, str] = {}
+        self._first_values: dict[str, str] = {}  # by name
+        self._by_start: dict[str, list[str]] = {}  # the values that `known_secrets_in` finds, by their first characters
+        self._variables_by_text: dict[str, set[str]] = {}
+        for variable, text in (item for draft in project.services for item in draft.env.items()):
+            self._variables_by_text.setdefault(text, set()).add(variable)
         # The values of these secrets are unknown, so no variable may share a name with them.
         self._reserved = {name for draft in project.services for name in draft.keys.get("secret_files", {}).values()}
         self._reserved |= {name for draft in project.services for name in draft.build_secrets} - {*existing}
@@ -328,20 +358,25 @@ class _SecretNames:
         self._identifiers = {
             text for draft in project.services for name, text in draft.variables.items() if _IDENTIFIER_NAME.fullmatch(name)
         }
+        for name in existing:
+            self._assign(f"${{{name}}}", name)
         passwords = [
             (try_interpolate(text, lookup), variable, text, draft.name)
             for draft in project.services
             for variable, text in draft.env.items()
             if is_database_password(draft, variable) and is_secret(variable, text)
         ]
-        self.weak_database_passwords: dict[str, str] = {}  # value -> name
+        self.weak_database_passwords: dict[str, str] = {}  # value -> name; a published password counts as weak
         for value, variable, text, service in passwords:
-            if is_weak(value) and "${" not in value:
+            if "${" not in value and (is_weak(value) or published.find(variable, text)):
                 self.weak_database_passwords.setdefault(value, self.name_for(variable, text, service))
 
     def replace_in_connection_string(self, text: str) -> str:
         """Replace the weak database passwords in `Password=X;` and `user:X@tcp(db)` with references."""
-        for value, name in self.weak_database_passwords.items():
+        is_connection_string = re.search(r"(?i)(password|pwd)=|\w:\S*@", text)
+        for value, name in self.weak_database_passwords.items() if is_connection_string else ():
+            if value not in text:
+                continue
             pattern = rf"((?i:password|pwd)=|\w:(?=\S*@)){re.escape(value)}(?=[;&@\s]|$)"
             text = re.sub(pattern, rf"\1${{secret:{name}}}", text)
         return text
@@ -362,10 +397,19 @@ class _SecretNames:
         Short or purely alphabetic secrets are ignored, because they often also occur as a user name or similar. So are
         weak ones that are known to be such a name, which must not change when the password is replaced.
         """
-        values = dict.fromkeys(key.rpartition(_SECRET_MARKER)[2] for key in self._by_value)
-        secrets = [secret for secret in values if not (secret in self._identifiers and is_weak(secret))]
-        found = [secret for secret in secrets if len(secret) >= 8 and not secret.isalpha() and secret in value]
+        starts = dict.fromkeys(value[n : n + _MIN_KNOWN_LENGTH] for n in range(len(value) - _MIN_KNOWN_LENGTH + 1))
+        found = dict.fromkeys(secret for start in starts for secret in self._by_start.get(start, ()) if secret in value)
         return sorted(found, key=len, reverse=True)
+
+    def _assign(self, value: str, name: str) -> None:
+        """Record the name of a value, unless it has one."""
+        if value in self._by_value:
+            return
+        self._by_value[value] = name
+        self._first_values.setdefault(name, value)
+        secret = value.rpartition(_SECRET_MARKER)[2]
+        if not secret.isalpha() and not (secret in self._identifiers and is_weak(secret)):
+            self._by_start.setdefault(secret[:_MIN_KNOWN_LENGTH], []).append(secret)
 
     def name_for(self, variable: str, value: str, service: str) -> str:
         """Return the vault name for `value`, and choose an unused one if the value is new."""
@@ -374,21 +418,21 @@ class _SecretNames:
         resolved = try_interpolate(original, self.lookup)
         is_database_copy = resolved in self.weak_database_passwords
         if is_signing_key(variable) or _STANDALONE_NAME.fullmatch(variable):
-            others = {name for draft in self._drafts.services for name, text in draft.env.items() if text == value}
-            is_ambiguous = is_signing_key(variable) or self._by_value.get(value, variable) != variable or others - {variable}
+            is_shared = not self._variables_by_text.get(value, set()) <= {variable}
+            is_ambiguous = is_signing_key(variable) or self._by_value.get(value, variable) != variable or is_shared
             if not source_variable and (is_database_copy or (is_ambiguous and is_placeholder(value))):
                 value = f"{variable}{_SECRET_MARKER}{value}"
         elif is_database_copy:
-            self._by_value.setdefault(value, self.weak_database_passwords[resolved])
+            self._assign(value, self.weak_database_passwords[resolved])
         if value not in self._by_value and (other := self._equivalent_name(source_variable or variable, value)):
-            self._by_value[value] = other
+            self._assign(value, other)
         if value not in self._by_value:
-            name, taken = source_variable or variable, {*self._by_value.values(), *self._reserved}
-            if name in taken:
+            name = source_variable or variable
+            if name in self._first_values or name in self._reserved:
                 name = re.sub(r"[^A-Z0-9]+", "_", f"{service}_{variable}".upper()).strip("_")
-            while name in taken:
+            while name in self._first_values or name in self._reserved:
                 name += "_2"
-            self._by_value[value] = name if re.match("[A-Za-z_]", name) else f"_{name}"
+            self._assign(value, name if re.match("[A-Za-z_]", name) else f"_{name}")
             self._drafts.secrets[self._by_value[value]] = _value_hint(value)
         name = self._by_value[value]
         if original and (not source_variable or is_database_copy):
@@ -399,7 +443,7 @@ class _SecretNames:
 
     def _equivalent_name(self, name: str, value: str) -> str:
         """Return `name` if it is used for both `${NAME}` and a literal value that may be equal to it."""
-        known = next((known_value for known_value, known_name in self._by_value.items() if known_name == name), "")
+        known = self._first_values.get(name, "")
         literal = known if value == f"${{{name}}}" else value if known == f"${{{name}}}" else None
         return name if literal and self.lookup(name) in (None, literal.rpartition(_SECRET_MARKER)[2]) else ""
 
@@ -414,37 +458,3 @@ def _value_hint(value: str) -> str:
     return (
         f"the full URL: {redacted}" if len(redacted) <= 100 and "${" not in redacted and not _looks_random(redacted) else ""
     )
-
-
-def import_env_file(
-    draft: ServiceDraft, name: str, read: FileReader, lookup: VariableLookup, required: bool = False
-) -> None:
-    """Add an environment file to the service.
-
-    The file's values are stored in Consul, so its passwords are copied to `env`. There they later become secrets, which
-    override the file. A `required` file that does not exist is added to `missing_env_files`.
-    """
-    variables, error = load_env_file(name, read, lookup)
-    if error:
-        if required and error.is_missing:
-            draft.missing_env_files.append(name)
-        draft.note_decision(
-            "env_file",
-            f"{name} {error.reason}. List its passwords under secrets, save the rest "
-            f"next to this file, and set env_file: [{name}]",
-            required=True,
-        )
-        return
-    values = {variable.name: variable.value or "" for variable in variables.values()}
-    secret_values = {key: value for key, value in values.items() if is_secret(key, value)}
-    # If the file is `.env` itself, other settings may refer to the same secret as ${NAME}.
-    texts = {
-        key: f"${{{key}}}" if lookup(key) == value else escape_interpolation(value) for key, value in secret_values.items()
-    }
-    draft.env = {**texts, **draft.env}
-    draft.env_from_files |= {key: escape_interpolation(value) for key, value in values.items() if key not in secret_values}
-    draft.keys.setdefault("env_file", []).append(name)
-    if secret_values:
-        draft.note_decision(
-            "env_file", f"the passwords in {name} now come from the vault; you can remove them from the file"
-        )

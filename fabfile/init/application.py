@@ -34,13 +34,14 @@ from .availability import service_points
 from .backups import LOCAL_KEEP, schedule_backups
 from .code import DJANGO_SETTINGS, OTHER_MANIFESTS, CodeReader, require_dockerfile
 from .compose import read_compose_project, read_development_services, runs_development_server, runs_supported_database
+from .env_files import inline_env_files
 from .ignore import exclude_private_files
 from .imported import complete_imported, read_kamal_project
 from .model import ANY_DOMAIN, Application, Questions
 from .postgres import convert_databases
 from .production import with_called_scripts
 from .repository import Repository
-from .secrets import collect_secrets
+from .secrets import collect_secrets, override_image_passwords
 from .sources import (
     FRAMEWORK,
     KAMAL_FILE,
@@ -161,12 +162,15 @@ class _Detector:
             self._source = choose_source(repository, app.questions, self._best_source())
         app.found, project = self._detect() if self._source.kind is SourceKind.AUTOMATIC else self._read_chosen()
         exclude_private_files(repository, project, app)
+        project.input_files = list(filter(repository.has, dict.fromkeys((app.found, *app.used_sources, "Procfile"))))
+        override_image_passwords(repository, project)
         result = convert_drafts(project, app.found, repository.files, repository.environment, chosen_domain=self._domain)
         self._report(result.notes, project)
         if not project.services:
             raise InputError(
                 [f"{app.found}: no service can be converted", *app.steps], "fix it, then run this command again"
             )
+        inline_env_files(repository, project, app)
         convert_databases(repository, project, capacity, app)
         if has_standbys:
             add_standbys(repository, project, app, plain_volumes)
@@ -306,7 +310,7 @@ class _Detector:
                     f"{draft.name} is a second proxy after the load balancer; "
                     "an application that trusts only one proxy sees the load balancer's address instead of the visitor's"
                 )
-        is_dotenv_used = any(DOTENV_FILE in draft.keys.get("env_file", ()) for draft in project.services)
+        is_dotenv_used = any(DOTENV_FILE in draft.env_files for draft in project.services)
         if repository.has(DOTENV_FILE) and not is_dotenv_used and any(DOTENV_FILE in n for n in app.ignore.values()):
             app.comments.append(f"{DOTENV_FILE} is not deployed; to set variables, see docs/guides/configuration.md")
         app.is_static = all("static" in draft.keys for draft in project.services)

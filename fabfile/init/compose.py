@@ -16,10 +16,11 @@ from ..common.errors import InputError
 from ..config.services.private_names import looks_private
 from ..config.yaml.document import parse_yaml
 from ..importers.builds import build_paths, read_stage, to_image_build
+from ..importers.checks import find_local_port
 from ..importers.convert import read_drafts
 from ..importers.formats.compose_merge import BASE_FILE_NAMES, encode_merge_tags
 from ..importers.formats.processes import MIGRATION_COMMAND
-from ..importers.model import ProjectDraft, ServiceDraft, as_mapping
+from ..importers.model import ExposedPort, ProjectDraft, ServiceDraft, as_mapping
 from ..importers.ports import format_port_list, read_nginx_domains
 from ..importers.safety import close_development_access, is_console
 from ..importers.secrets import is_secret
@@ -209,29 +210,30 @@ def read_compose_project(
         draft for draft in project.services if "domain" in draft.keys and not _is_local_tool(repository, draft, project)
     ]:
         replace_domain(repository, project, routed, domain, app)
-    elif web := _find_web_service(project, include_private=domain != ANY_DOMAIN):
+    elif web := _find_web_service(repository, project, include_private=domain != ANY_DOMAIN):
         draft, port = web
         draft.listen_port = port
         names, with_tls = read_nginx_domains(draft, repository.files)
         draft.keys["domain"] = names if names and domain == ANY_DOMAIN else domain
         if with_tls and port != 443:
             app.steps.append(f"Remove TLS and redirects to HTTPS from {', '.join(with_tls)}: the load balancer does both")
-    _close_backends(project, app)
+    _close_backends(repository, project, app)
     return project
 
 
-def _close_backends(project: ProjectDraft, app: Application) -> None:
+def _close_backends(repository: Repository, project: ProjectDraft, app: Application) -> None:
     """Unpublish the ports that would let visitors bypass the site's proxy, and its TLS."""
     sites = [draft for draft in project.services if "domain" in draft.keys]
     proxied = {name for site in sites for name in site.keys.get("depends_on", ())}
     for draft in (draft for draft in project.services if sites and draft not in sites):
         public = (port for port in draft.exposed_ports if port.public and port.protocol == PortProtocol.TCP)
         is_backend = draft.name in proxied or (draft.builds_image and any(site.name in _WEB_NAMES[:2] for site in sites))
+        internal = (_FASTCGI_PORT, _checked_port(repository, draft))
         if closed := [
             p
             for p in public
             if p.host not in (80, 443)
-            and ((is_backend and p.container >= 1024) or is_http_port(p.container) or p.container == _FASTCGI_PORT)
+            and ((is_backend and p.container >= 1024) or is_http_port(p.container) or p.container in internal)
         ]:
             draft.exposed_ports = [port.unpublished() if port in closed else port for port in draft.exposed_ports]
             app.notes.append(
@@ -352,13 +354,23 @@ def _web_rank(draft: ServiceDraft) -> tuple[int, bool]:
     return (*_WEB_NAMES, draft.name).index(draft.name), not draft.builds_image
 
 
-def _find_web_service(project: ProjectDraft, *, include_private: bool) -> tuple[ServiceDraft, int] | None:
+def _checked_port(repository: Repository, draft: ServiceDraft) -> int | None:
+    """Return the local port that the service's health check, or else that of its Dockerfile, connects to."""
+    if "check" in draft.keys or not draft.builds_image:
+        return draft.checked_port
+    return find_local_port(read_stage(draft.keys["build"], repository.files).healthcheck)
+
+
+def _find_web_service(
+    repository: Repository, project: ProjectDraft, *, include_private: bool
+) -> tuple[ServiceDraft, int] | None:
     """Return the service and container port that visitors most likely use.
 
     Args:
-        include_private: Also consider the application's ports that were unpublished or limited to one address.
+        include_private: Whether the operator has named a domain. If so, also consider the application's ports that were
+            unpublished or limited to one address, and the only port that could be the application's.
     """
-    candidates = [
+    ports = [
         (draft, port)
         for draft in project.services
         if not (draft.is_database or is_console(draft) or draft.is_disabled or {"schedule", "domain"} & draft.keys.keys())
@@ -366,15 +378,28 @@ def _find_web_service(project: ProjectDraft, *, include_private: bool) -> tuple[
         if port.protocol == PortProtocol.TCP
         if port.public
         or (include_private and (draft.name in _WEB_NAMES or draft.builds_image or len(project.services) == 1))
+    ]
+    candidates = [
+        (draft, port)
+        for draft, port in ports
         if port.host == 443
         or is_http_port(port.host or 0)
         or is_http_port(port.container)
         or draft.name == "web"
-        or (include_private and len(project.services) == len(draft.exposed_ports) == 1)
+        or port.container == _checked_port(repository, draft)
     ]
+    if include_private and not candidates and len(ports) == 1:
+        draft, port = ports[0]
+        is_application = draft.builds_image or all(other is draft or other.is_database for other in project.services)
+        candidates = ports if len(project.services) == 1 or (is_application and _may_be_http(port)) else []
     if not candidates:
         return None
     draft, port = min(
         candidates, key=lambda c: (c[1].host != 80, c[1].host != 443, _web_rank(c[0]), not is_http_port(c[1].container))
     )
     return draft, port.container
+
+
+def _may_be_http(port: ExposedPort) -> bool:
+    """Return whether a port could serve a website. Lower ports belong to other protocols, and FastCGI runs any code."""
+    return port.container >= 1024 and port.container != _FASTCGI_PORT

@@ -26,7 +26,7 @@ def plan_ignore_files(directory: Path, patterns: Mapping[str, Sequence[str]]) ->
     changes, steps = [], []
     for name, required in patterns.items():
         path = directory / name
-        old = decode_text(path.read_bytes(), name) if path.is_file() else ""
+        old = _read_ignore_file(directory, name)
         missing = [pattern for pattern in required if not _is_in_effect(name, old, pattern)]
         exists = os.path.lexists(path)
         if not missing:
@@ -38,6 +38,15 @@ def plan_ignore_files(directory: Path, patterns: Mapping[str, Sequence[str]]) ->
             text = (newline if old else "") + newline.join(["# Added by nexus init", *missing, ""])
             changes.append(FileChange(name, text, append=exists))
     return changes, steps
+
+
+def is_ignored(directory: Path, name: str) -> bool:
+    """Return whether the directory's own .gitignore excludes a file. Raises NotUtf8Error."""
+    return _is_in_effect(".gitignore", _read_ignore_file(directory, ".gitignore"), name)
+
+
+def _read_ignore_file(directory: Path, name: str) -> str:
+    return decode_text((directory / name).read_bytes(), name) if (directory / name).is_file() else ""
 
 
 def _is_in_effect(file_name: str, text: str, pattern: str) -> bool:

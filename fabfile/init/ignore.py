@@ -11,6 +11,7 @@ from pathlib import Path
 
 from ..common.dockerfile import copied_paths
 from ..common.errors import InputError
+from ..common.paths import canonical_path
 from ..config.yaml.variables import DOTENV_FILE
 from ..importers.builds import build_paths
 from ..importers.model import ProjectDraft
@@ -47,13 +48,19 @@ def exclude_private_files(repository: Repository, project: ProjectDraft, app: Ap
         _exclude_from_images(repository, dockerfiles, list(private), app)
 
 
+def _is_inside(repository: Repository, name: str) -> bool:
+    return canonical_path((repository.directory / name).parent).is_relative_to(canonical_path(repository.directory))
+
+
 def _exclude_from_images(
     repository: Repository, dockerfiles: Sequence[str], private: Sequence[str], app: Application
 ) -> None:
     """Exclude the private paths from the build context, unless a COPY instruction or a `!` pattern names them."""
     specific = [name for file in dockerfiles if repository.has(name := posixpath.normpath(f"{file}.dockerignore"))]
-    ignore_files = [".dockerignore", *(name for name in specific if "/" not in name)]
-    app.steps += [f"Add .nexus and .env to {name}, which replaces .dockerignore" for name in specific if "/" in name]
+    ignore_files = [".dockerignore", *(name for name in specific if _is_inside(repository, name))]
+    app.steps += [
+        f"Add .nexus and .env to {name}, which replaces .dockerignore" for name in specific if name not in ignore_files
+    ]
     named = [path for file in dockerfiles for path in copied_paths(repository.read(file))]
     for file in ignore_files:
         with suppress(InputError):  # a link out of the project, for which the operator gets a manual step
@@ -61,7 +68,7 @@ def _exclude_from_images(
     needed = {name for name in (*private, *PACKAGES) if any(Path(p.lstrip("/")).is_relative_to(name) for p in named)}
     for file in ignore_files:
         # A project with its own Dockerfile and ignore file has already decided whether to copy the installed packages.
-        has_decided = file in repository.names and "Dockerfile" not in app.files
+        has_decided = (file in repository.names or file in specific) and "Dockerfile" not in app.files
         optional = private if has_decided else [*private, *PACKAGES]
         app.ignore[file] = (".nexus", *_PROJECT_FILES, *(name for name in optional if name not in needed))
     app.notes += [

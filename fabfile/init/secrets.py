@@ -9,44 +9,69 @@ from dataclasses import replace
 
 from ..config.services.keys.secrets import decode_secret
 from ..config.yaml.interpolation import InterpolationError, Interpolator
+from ..importers.builds import build_paths, read_stage
 from ..importers.formats.compose_keys import OPTIONAL_SECRET_NOTE
 from ..importers.model import ProjectDraft
-from ..importers.safety import internal_secrets, is_guessable, is_weak
+from ..importers.published import PublishedValues, is_public
+from ..importers.safety import internal_secrets, is_guessable, is_weak, well_known_names
+from ..importers.secrets import is_secret
 from ..importers.writer import secret_names
-from ..workspace.git import find_in_index
 from .model import Application
 from .repository import Repository
 
 _OPTIONAL = re.compile(r"\$\{\w+:?-\}")  # Compose's syntax for a variable that may be empty
-_SAMPLE_FILE = re.compile(r"(?i)(?<![a-z])(example|sample|template|dist)(?![a-z])")
+_PASSWORD_NAME = re.compile(r"\w*(PASSWORD|PASSWD|_PASS)")
 
 
 def collect_secrets(repository: Repository, project: ProjectDraft, app: Application) -> None:
     """Decide for each secret whether `init` stores its current value, generates a value, or leaves it to the operator.
 
     The results go to `app.secrets`, `app.random_secrets` and `app.missing_secrets`. Names that are already in
-    `app.random_secrets` are skipped. An optional secret without a value is removed from its services.
+    `app.random_secrets` are skipped. An optional secret without a value is removed from its services. A published value
+    is never stored.
     """
-    internal, signing_keys = internal_secrets(project), internal_secrets(project, only_signing_keys=True)
+    internal, known_names = internal_secrets(project), well_known_names(project)
+    published, paths = PublishedValues(project, repository.files, repository.lookup), secret_files(project)
     for name in (name for name in secret_names(project) if name not in app.random_secrets):
         value = _secret_value(repository, project, name)
-        if name in internal and is_weak(value):
+        if value and (name in project.plain_secrets or is_public(name, value)):
+            app.secrets[name] = value
+        elif name in internal and is_weak(value):
             app.random_secrets.append(name)
             if value:
-                _report_replacement(project, name, app)
+                app.comments.append(f"{name} was short or well known, so it gets a random value")
+                _check_clients(project, name, app)
         elif not value and _is_optional(repository, project, app, name) and _comment_out(project, name):
             app.notes.append(f"{name} is optional and stays unset, so the application uses its default, if it has one")
-        elif is_guessable(value, project):
+        elif is_guessable(value, known_names):
             app.missing_secrets.append(name)
-        elif (file := _find_published(repository, value)) and name in signing_keys:
+        elif not (
+            file := published.find_file(name, paths[name], value)
+            if name in paths
+            else published.find(name, project.secret_values[name])
+        ):
+            app.secrets[name] = value
+        elif name in internal:
             app.random_secrets.append(name)
             app.notes.append(
                 f"{name} is published in {file}, so it gets a new value; for existing data: inv secrets.set {name}"
             )
+            if name not in internal_secrets(project, only_signing_keys=True):
+                _check_clients(project, name, app)
         else:
-            app.secrets[name] = value
-            if file:
-                app.notes.append(f"{name} is published in {file}; unless existing data needs it: inv secrets.set {name}")
+            app.missing_secrets.append(name)
+            app.notes.append(f"{name} is published in {file}, so that value is not used")
+
+
+def override_image_passwords(repository: Repository, project: ProjectDraft) -> None:
+    """Give each service a secret for the passwords that its Dockerfile sets with ENV, if Git has that file."""
+    for draft in project.services:
+        if not (paths := build_paths(draft)) or not repository.files.is_tracked(posixpath.join(*paths)):
+            continue
+        for name, value in read_stage(draft.keys["build"], repository.files).env:
+            is_password = _PASSWORD_NAME.fullmatch(name) and "$" not in value and is_secret(name, value)
+            if is_password and name not in draft.variables:
+                draft.keys.setdefault("secrets", {}).setdefault(name, name)
 
 
 def _is_optional(repository: Repository, project: ProjectDraft, app: Application, name: str) -> bool:
@@ -83,26 +108,11 @@ def _comment_out(project: ProjectDraft, name: str) -> bool:
     return True
 
 
-def _find_published(repository: Repository, value: str) -> str:
-    """Return the path of a sample file or a Git-tracked file that contains the value, or an empty string."""
-    line = max(re.split(r"[\n$]", value), key=len)  # Compose doubles each $
-    if len(line) < len("password"):  # a short value could match by chance
-        return ""
-    paths = (path for pattern in ("*", "*/*", "*/*/*") for path in repository.directory.glob(pattern))
-    for path in (path for path in paths if _SAMPLE_FILE.search(path.name) and path.is_file()):
-        with suppress(OSError):
-            if line.encode() in repository.files.read(name := path.relative_to(repository.directory).as_posix()):
-                return name
-    return find_in_index(repository.directory, line)
+def _check_clients(project: ProjectDraft, name: str, app: Application) -> None:
+    """Add a step if no other service shares a secret with the one whose secret `name` is replaced.
 
-
-def _report_replacement(project: ProjectDraft, name: str, app: Application) -> None:
-    """Report that a weak secret gets a random value.
-
-    If the database shares no secret with the other services, they probably have the old password in their code or files.
-    The operator then gets a step to update them.
+    The clients of such a database probably have the old password in their code or files.
     """
-    app.comments.append(f"{name} was short or well known, so it gets a random value")
     users = [draft for draft in project.services if name in secret_names(ProjectDraft([draft]))]
     clients = ProjectDraft([draft for draft in project.services if not draft.is_database])
     if clients.services and not {*secret_names(ProjectDraft(users))} & {*secret_names(clients)}:

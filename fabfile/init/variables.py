@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 
 from ..common.dockerfile import parse_dockerfile
 from ..common.formatting import join_truncated
 from ..config.yaml.variables import load_env_file
+from ..importers.env_files import read_env_values
 from ..importers.model import as_mapping
 from ..importers.safety import is_signing_key
 from ..importers.secrets import is_secret
@@ -150,13 +152,18 @@ def _read_examples(repository: Repository, file: str) -> dict[str, str]:
     """Return the values in an example file, by variable name.
 
     A reference to a variable that the file does not define becomes the placeholder `<NAME>`.
+
+    Raises:
+        InputError: The file is invalid.
     """
 
-    def read(lookup: Callable[[str], str | None]) -> dict[str, str]:
-        return {name: entry.value or "" for name, entry in load_env_file(file, repository.files.read, lookup)[0].items()}
-
-    unresolved = read(lambda name: f"<{name}>")
-    return read(lambda _: None) or read(lambda name: None if name in unresolved else f"<{name}>") or unresolved
+    unresolved: dict[str, str] = {}
+    with suppress(OSError):  # such as a link out of the project
+        unresolved = read_env_values(file, repository.files.read, lambda name: f"<{name}>")
+    for lookup in (lambda _: None, lambda name: None if name in unresolved else f"<{name}>"):
+        if values := load_env_file(file, repository.files.read, lookup)[0]:
+            return {name: entry.value or "" for name, entry in values.items()}
+    return unresolved
 
 
 def choose_values(variables: Variables, domain: str, settings: Settings, app: Application, *, trusts_code: bool) -> None:

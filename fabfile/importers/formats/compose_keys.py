@@ -18,12 +18,13 @@ from ...config.yaml.interpolation import VariableLookup
 from ...config.yaml.variables import DOTENV_FILE
 from ..builds import BUILD_KEYS, read_build, read_stage
 from ..checks import DOCKER_CHECK_DEFAULTS, set_docker_check, set_image_check
+from ..env_files import import_env_file
 from ..model import ExposedPort, ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
 from ..mounts import CodeMount, add_mount
 from ..networks import add_aliases, set_hostname
 from ..ports import parse_port_entry
 from ..safety import is_database_password, is_signing_key
-from ..secrets import import_env_file, is_secret
+from ..secrets import is_secret
 from ..tracking import consume, ignore_keys
 from ..units import to_duration, to_number, to_size
 from ..values import (

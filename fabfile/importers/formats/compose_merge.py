@@ -11,8 +11,10 @@ from typing import Any
 
 from ...common.errors import InputError
 from ...config.yaml.document import YamlDocument, parse_yaml
+from ...config.yaml.file_reader import describe_read_error
 from ...config.yaml.interpolation import VariableLookup
-from ...config.yaml.variables import DOTENV_FILE, load_env_file
+from ...config.yaml.variables import DOTENV_FILE
+from ..env_files import read_env_values
 from ..model import ProjectDraft, ProjectFiles, as_mapping
 from ..secrets import is_secret
 from ..tracking import report_unread_keys, track
@@ -102,11 +104,13 @@ def load_project(
         report_unread_keys(settings, project.add_note, ("include",))
         root = roots[0] if roots else posixpath.dirname(paths[0]) if paths else ""
         variables: dict[str, str] = {}
-        for file in env_files or [_join(root, DOTENV_FILE)]:
-            values, error = load_env_file(file, project_files.read, lookup)
-            variables |= {name: variable.value or "" for name, variable in values.items() if lookup(name) is None}
-            if error and (env_files or not error.is_missing):
-                project.add_note("lost", "include", f"{file} {error.reason}")
+        for file in env_files or {_join(root, DOTENV_FILE)} - {DOTENV_FILE}:  # `lookup` has the project's own
+            try:
+                values = read_env_values(file, project_files.read, lookup)
+                variables |= {name: value for name, value in values.items() if lookup(name) is None}
+            except OSError as error:
+                if env_files or not isinstance(error, FileNotFoundError):
+                    project.add_note("lost", "include", f"{file} {describe_read_error(error)}", required=True)
         files = []
         for path in (path for path in paths if path not in seen):
             seen.add(path)

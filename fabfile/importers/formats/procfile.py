@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 
 from ...config.yaml.file_reader import FileReader
 from ...config.yaml.interpolation import VariableLookup
-from ...config.yaml.variables import DOTENV_FILE, load_env_file
+from ...config.yaml.variables import DOTENV_FILE
+from ..env_files import import_env_file, read_env_values
 from ..model import ProjectDraft, ServiceDraft
-from ..secrets import import_env_file
 from ..values import escape_interpolation, to_argv
 from .processes import needs_expansion, set_command, strip_comment
 
@@ -53,7 +54,10 @@ def read_procfile(text: str, read: FileReader, lookup: VariableLookup) -> Projec
 
 def _read_dotenv(project: ProjectDraft, read: FileReader, lookup: VariableLookup) -> None:
     """Import the variables in .env, which Foreman reads. Platforms such as Heroku store them elsewhere."""
-    if load_env_file(DOTENV_FILE, read, lookup)[0]:
+    has_variables = False
+    with suppress(OSError):
+        has_variables = bool(read_env_values(DOTENV_FILE, read, lookup))
+    if has_variables:
         for draft in project.services:
             import_env_file(draft, DOTENV_FILE, read, lookup)
     else:

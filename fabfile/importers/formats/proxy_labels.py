@@ -9,11 +9,11 @@ can use a middleware that is defined on another service.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from ..model import ExposedPort, ServiceDraft, as_mapping
+from ..model import ACCESS_KEYS, ExposedPort, ServiceDraft, as_mapping
 from ..values import as_key_values, as_list, is_true, to_argv, unique_names
 
 _HOST_RULE = re.compile(r"Host\(([^)]*)\)")
@@ -51,7 +51,13 @@ _FORWARD_AUTH_URL = re.compile(r"http://([\w.-]+)(?::([0-9]{1,5}))?(/.*)?")
 _SUPPORTED_MIDDLEWARE_OPTIONS = (
     r"forwardauth\.(address|authresponseheaders|trustforwardheader)|ip(allow|white)list\.sourcerange|compress"
 )
-_UNPROTECTED_WARNING = "the route is open to everyone until you set forward_auth, basic_auth or allow_from"
+# A Traefik middleware or a Caddy directive that can refuse a client. An imported snippet can contain any of them.
+_ACCESS_LABEL = re.compile(
+    r"\.(basic_?auth|digestauth|forward_?auth|ip(allow|white)list|plugin|([0-9]+_)?(authorize|import|abort|respond|error)"
+    r"|@[\w-]+|(remote|client)_ip)(_[0-9]+)?(\.|$)|^traefik\.frontend\.(auth|whitelist)|\.[0-9]+_(basic|forward)_?auth",
+    re.IGNORECASE,
+)
+_RESTRICTING_MATCHER = re.compile(r"\b(Headers?(Regexp)?|Method|Query(Regexp)?|ClientIP|PathRegexp)\(|!")
 Labels = Mapping[str, str]
 
 
@@ -97,6 +103,10 @@ def read_proxy_labels(draft: ServiceDraft, labels: Mapping[str, str | None]) -> 
             draft.note_ignored(f"labels ({label.partition('.')[0]})")
     routers = [] if is_disabled else _read_routers(draft, traefik)
     _add_router_routes(draft, routers)
+    for router in (router for router in routers if _RESTRICTING_MATCHER.search(router.rule)):
+        parts = filter(_RESTRICTING_MATCHER.search, _split_alternatives(router.rule))
+        for route in _routes_matching(draft, [pair for part in parts for pair in _parse_alternative(part, draft)]):
+            draft.deny_access(route, "labels", "a Traefik rule admitted only some requests")
     add_routes(draft, routes)
     for label, text in middleware_labels.items():
         name = label.lower().removeprefix(_MIDDLEWARE_PREFIX).partition(".")[0]
@@ -108,6 +118,7 @@ def read_proxy_labels(draft: ServiceDraft, labels: Mapping[str, str | None]) -> 
 class _Router:
     """A Traefik router. `pairs` are its domains and paths, and `port` is None if its service does not set one."""
 
+    rule: str
     pairs: list[tuple[str, str]]
     port: int | None
     scheme: str
@@ -131,6 +142,7 @@ def _read_routers(draft: ServiceDraft, labels: Labels) -> list[_Router]:
         port = labels.get(f"{server}.port", "")
         routers.append(
             _Router(
+                rule=labels[label],
                 pairs=parse_traefik_rule(labels[label], draft),
                 port=int(port) if port.isdecimal() else None,
                 scheme=labels.get(f"{server}.scheme", "http"),
@@ -178,10 +190,6 @@ def _read_middleware_label(draft: ServiceDraft, label: str, text: str, users: li
         "redirectregex": "redirect",
         "headers": "headers",
         "buffering": "max_body",
-        "ratelimit": "",
-        "ipallowlist": "allow_from",
-        "ipwhitelist": "allow_from",
-        "forwardauth": "forward_auth",
     }
     kind = next((name for name in kinds if f".{name}" in label.lower()), None)
     if label.endswith(".middlewares") or _BUILT_IN_HEADER_LABEL.search(label):
@@ -200,8 +208,8 @@ def _read_middleware_label(draft: ServiceDraft, label: str, text: str, users: li
         for route in routes:
             route["basic_auth"] = names
         draft.note_decision("labels (basicauth)", "the labels contain only password hashes; set the passwords again")
-    elif kind in ("forwardauth", "ipallowlist", "ipwhitelist"):
-        draft.note_unsupported_label(label, f"the route is open to everyone until you set {kinds[kind]}")
+    elif _ACCESS_LABEL.search(label):
+        draft.unconverted_access[label] = routes
     elif kind:
         draft.note_decision("labels", f"{label.split('.')[-1]} of {kind}: use {kinds[kind]} instead")
     else:
@@ -267,6 +275,9 @@ def read_nginx_proxy_env(draft: ServiceDraft) -> None:
     port = draft.env.pop("VIRTUAL_PORT", "")
     draft.listen_port = int(port) if port.isdecimal() else draft.listen_port
     add_routes(draft, [(name.strip(), "/") for name in names])
+    for route in _routes_matching(draft, [(name.strip(), "/") for name in names]):
+        if draft.env.get("NETWORK_ACCESS") == "internal":
+            draft.deny_access(route, "environment", "NETWORK_ACCESS admitted only internal clients")
     dropped = [name for name in draft.env if name.startswith("LETSENCRYPT_")]
     for name in dropped:
         del draft.env[name]
@@ -274,7 +285,7 @@ def read_nginx_proxy_env(draft: ServiceDraft) -> None:
 
 
 def apply_traefik_middlewares(drafts: Mapping[str, ServiceDraft], services: Mapping[str, Any]) -> None:
-    """Apply each router's middlewares to its routes, or warn that a route is now unprotected.
+    """Apply each router's middlewares to its routes, or block a route whose restriction cannot be converted.
 
     Args:
         drafts: The drafts, by every name of their containers.
@@ -287,7 +298,11 @@ def apply_traefik_middlewares(drafts: Mapping[str, ServiceDraft], services: Mapp
         for key, value in service_labels.items()
         if key.startswith(_MIDDLEWARE_PREFIX)
     }
+    options: dict[str, list[str]] = {}  # by middleware
+    for key in defined:
+        options.setdefault(key.partition(".")[0], []).append(key)
     entry_points = _entry_point_middlewares(services)
+    converted, listed = set[str](), set[str]()
     for name in (name for name in labels if name in drafts):
         draft, service_labels = drafts[name], labels[name]
         for key, rule in service_labels.items():
@@ -297,11 +312,21 @@ def apply_traefik_middlewares(drafts: Mapping[str, ServiceDraft], services: Mapp
                 else ""
             )
             for middleware in _expand_chain(middlewares, defined, set()):
+                listed.add(middleware)
                 if keys := _middleware_keys(middleware, defined, drafts):
                     _apply_to_routes(draft, rule, keys)
-                    _clear_unsupported_notes(middleware, drafts.values())
-                elif reason := _unsupported_reason(middleware, defined, service_labels):
-                    draft.note_unsupported("labels", f"the middleware {middleware} {reason}")
+                    converted.add(middleware)
+                else:
+                    _report_unconverted(draft, rule, middleware, options.get(middleware, []), service_labels)
+    for draft in (drafts[name] for name in labels if name in drafts):
+        _settle_labels(draft, converted, listed)
+
+
+def block_unconverted_access(draft: ServiceDraft) -> None:
+    """Block the routes that a label restricted, if that label could not be converted."""
+    for label, routes in draft.unconverted_access.items():
+        for route in (route for route in routes if "domain" in route):
+            draft.deny_access(route, "labels", f"{label} may restrict access and cannot be imported")
 
 
 def _entry_point_middlewares(services: Mapping[str, Any]) -> dict[str, str]:
@@ -319,16 +344,30 @@ def _router_middlewares(router: str, service_labels: Labels, entry_points: Mappi
     return ",".join([*(entry_points.get(point, "") for point in points), service_labels.get(f"{router}middlewares", "")])
 
 
-def _clear_unsupported_notes(middleware: str, drafts: Iterable[ServiceDraft]) -> None:
-    """Remove the notes about a middleware's labels once it has been converted.
+def _settle_labels(draft: ServiceDraft, converted: set[str], listed: set[str]) -> None:
+    """Revise the notes and blocks of the first pass, now that the use of each middleware is known.
 
-    The first pass reports all such labels, because a middleware that no router lists may have applied to every router.
+    A middleware that no router lists may still have applied to every router, through Traefik's configuration file. It
+    blocks the routes that have no other restriction.
     """
-    converted = re.compile(
-        rf"{re.escape(_MIDDLEWARE_PREFIX + middleware)}\.({_SUPPORTED_MIDDLEWARE_OPTIONS})", re.IGNORECASE
-    )
-    for draft in drafts:
-        draft.notes = [note for note in draft.notes if not converted.fullmatch(note.label)]
+
+    def split(label: str) -> tuple[str, str]:
+        name, _, option = label.lower().removeprefix(_MIDDLEWARE_PREFIX).partition(".")
+        return name, option
+
+    def is_imported(label: str) -> bool:
+        name, option = split(label)
+        return name in converted and bool(re.fullmatch(_SUPPORTED_MIDDLEWARE_OPTIONS, option))
+
+    draft.notes = [note for note in draft.notes if not is_imported(note.label)]
+    for label in [label for label in draft.unconverted_access if label.lower().startswith(_MIDDLEWARE_PREFIX)]:
+        routes = draft.unconverted_access.pop(label)
+        if split(label)[0] not in listed:
+            routes = [route for route in routes if not any(map(route.get, ACCESS_KEYS))]
+        if routes and split(label)[0] not in converted:
+            draft.unconverted_access[label] = routes
+        elif not is_imported(label):
+            draft.note_unsupported_label(label, "it is not applied")
 
 
 def _lowercase_labels(service: Mapping[str, Any]) -> Labels:
@@ -374,22 +413,22 @@ def _forward_auth_settings(middleware: str, defined: Labels, drafts: Mapping[str
     return {"service": auth_service.name, "uri": match[3] or "/", **({"copy_headers": headers} if headers else {})}
 
 
-def _unsupported_reason(middleware: str, defined: Labels, service_labels: Labels) -> str:
-    """Return a warning about an unconverted middleware, or an empty string.
+def _report_unconverted(draft: ServiceDraft, rule: str, middleware: str, options: list[str], service_labels: Labels) -> None:
+    """Block the routes of a rule if its middleware may restrict access, and otherwise note that it is not applied.
 
-    Middlewares in the service's own labels were already reported in the first pass.
+    Args:
+        options: The middleware's labels, without their common prefix. The first pass has handled the service's own.
     """
-    kinds = {key.split(".")[1] for key in defined if key.startswith(f"{middleware}.")}
-    if "forwardauth" in kinds:
-        return f"does not call the main port of an imported service over plain HTTP: {_UNPROTECTED_WARNING}"
-    if not kinds:
-        return f"is not defined in this file. If it restricts access, {_UNPROTECTED_WARNING}"
-    is_local = any(key.startswith(f"{_MIDDLEWARE_PREFIX}{middleware}.") for key in service_labels)
-    access_controls = kinds & {"basicauth", "digestauth", "ipallowlist", "ipwhitelist", "plugin"}
-    options = [key for key in defined if key.startswith(f"{middleware}.") and ".chain." not in key]
-    if is_local or all(_HTTPS_REDIRECT_LABEL.match(key) or _BUILT_IN_HEADER_LABEL.search(key) for key in options):
-        return ""
-    return f"is defined on another service: {_UNPROTECTED_WARNING if access_controls else 'it is not applied'}"
+    is_local = any(_MIDDLEWARE_PREFIX + key in service_labels for key in options)
+    if is_local and not any(".forwardauth." in key for key in options):
+        return
+    if not options or any(map(_ACCESS_LABEL.search, options)):
+        routes = _routes_matching(draft, parse_traefik_rule(rule, draft))
+        draft.unconverted_access.setdefault(f"the middleware {middleware}", []).extend(routes)
+    elif not all(
+        ".chain." in key or _HTTPS_REDIRECT_LABEL.match(key) or _BUILT_IN_HEADER_LABEL.search(key) for key in options
+    ):
+        draft.note_unsupported("labels", f"the middleware {middleware} is defined on another service: it is not applied")
 
 
 def _routes_matching(draft: ServiceDraft, pairs: list[tuple[str, str]]) -> list[dict[str, Any]]:

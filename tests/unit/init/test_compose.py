@@ -89,3 +89,18 @@ def test_domain_replaces_its_variable(tmp_path: Path) -> None:
     labels = "['traefik.http.routers.a.rule=Host(`${DOMAIN:?}`)']"
     app, services = describe(tmp_path, f"web: {{{WEB}, labels: {labels}, environment: ['URL=https://${{DOMAIN}}']}}")
     assert (services["web"]["env"], app.steps) == ({"URL": "https://shop.example.org"}, [])
+
+
+@pytest.mark.parametrize(
+    "web",
+    [
+        "image: links, healthcheck: {test: 'wget -qO- http://localhost:9090/health'}",
+        "build: .",
+        "image: links",
+    ],
+)
+def test_application_on_an_unusual_port_gets_the_domain(tmp_path: Path, web: str) -> None:
+    others = "db: {image: redis}" + ("" if web == "image: links" else ", git: {image: gitea, ports: ['2222:22']}")
+    dockerfile = {"Dockerfile": "FROM a\nHEALTHCHECK CMD curl 127.0.0.1:9090"} if "build" in web else {}
+    app, services = describe(tmp_path, f"links: {{{web}, ports: ['9090:9090']}}, {others}", dockerfile)
+    assert (app.domains, services["links"]["port"], services["links"].get("publish")) == (["shop.example.org"], 9090, None)

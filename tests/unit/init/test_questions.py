@@ -107,7 +107,10 @@ def test_published_signing_key_is_replaced(tmp_path: Path, place: str) -> None:
     commit(tmp_path, files | ({".env": keys} if place == "tracked" else {}))
     app, _ = describe(tmp_path, files | {".env": keys} | ({".env.sample": keys} if place == "sample" else {}))
     is_published = place != "untracked"
-    assert (app.random_secrets, app.secrets["ENCRYPTION_KEY"]) == (["SECRET_KEY_BASE"] if is_published else [], KEY[::-1])
+    assert (app.random_secrets, app.missing_secrets) == (
+        (["SECRET_KEY_BASE"], ["ENCRYPTION_KEY"]) if is_published else ([], [])
+    )
+    assert app.secrets == ({} if is_published else {"SECRET_KEY_BASE": KEY, "ENCRYPTION_KEY": KEY[::-1]})
     assert sum("is published in .env" in note for note in app.notes) == 2 * is_published
 
 
@@ -125,7 +128,7 @@ def test_declared_settings_of_an_image_are_corrected_or_asked_for(tmp_path: Path
     app, services = describe(tmp_path, files, domain=domain)
     assert "Set APP_HOST, A in" in str(app.steps)
     assert (services["web"]["env"].get("BASE_URL"), "BASE_URL" in str(app.steps)) == (
-        ("https://a.org", False) if domain else (None, True)
+        ("https://a.org", False) if domain else ("http://localhost:8000", True)
     )
 
 

@@ -1,4 +1,4 @@
-"""Import of Traefik access restrictions: each is preserved, or its loss is reported."""
+"""Import of Traefik access restrictions: each is preserved, or its route is blocked."""
 
 from __future__ import annotations
 
@@ -41,13 +41,34 @@ def test_forward_auth_applies_only_to_route_of_its_router(middleware: str) -> No
 
 
 @pytest.mark.parametrize("middleware", ["sso@file", "far", "pw"])
-def test_unsupported_auth_middleware_is_reported_as_open(middleware: str) -> None:
-    output = messages(import_services(wiki=wiki(middleware), **OTHER_SERVICES))
-    assert f"the middleware {middleware} " in output
-    assert "open to everyone" in output
+def test_unsupported_auth_middleware_blocks_its_route(middleware: str) -> None:
+    result = import_services(wiki=wiki(middleware), **OTHER_SERVICES)
+    assert f"the middleware {middleware} " in messages(result)
+    assert [list(route.allow_from) for route in parse_result(result).service("wiki").all_routes] == [[], ["127.0.0.1/32"]]
 
 
-def test_allow_list_is_imported_and_unused_one_is_reported() -> None:
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"labels": {"traefik.http.routers.a.rule": "Host(`w.org`) && ClientIP(`10.0.0.0/8`)"}},
+        {"labels": {"traefik.http.routers.a.rule": "Host(`w.org`) && Header(`X-Key`, `a`)"}},
+        {"labels": {"traefik.http.routers.a.rule": "Host(`w.org`) && !PathPrefix(`/admin`)"}},
+        {"labels": {"traefik.http.routers.a.rule": "Host(`w.org`) && PathPrefix(`/{id:[0-9]+}`)"}},
+        {"labels": {"traefik.http.routers.a.rule": "Host(`w.org`)", "traefik.http.middlewares.m.basicauth.usersfile": "/u"}},
+        {"labels": {"traefik.http.routers.a.rule": "Host(`w.org`)", "traefik.http.middlewares.m.digestauth.users": "a:b"}},
+        {"labels": {"traefik.frontend.rule": "Host:w.org", "traefik.frontend.whiteList.sourceRange": "10.0.0.0/8"}},
+        {"labels": {"caddy": "w.org", "caddy.basic_auth.bob": "hash"}},
+        {"labels": {"caddy": "w.org", "caddy.forward_auth": "authelia:9091"}},
+        {"labels": {"caddy": "w.org", "caddy.@denied.not": "remote_ip 10.0.0.0/8", "caddy.abort": "@denied"}},
+        {"environment": {"VIRTUAL_HOST": "w.org", "NETWORK_ACCESS": "internal"}},
+    ],
+)
+def test_restriction_without_an_equivalent_blocks_the_route(settings: dict[str, Any]) -> None:
+    result = import_services(wiki={"image": "w", "expose": ["3000"], **settings})
+    assert {route.allow_from for route in parse_result(result).service("wiki").all_routes} == {("127.0.0.1/32",)}
+
+
+def test_allow_list_is_imported_and_unused_one_blocks_the_other_routes() -> None:
     """A list that no router references may have belonged to the entry point."""
     service = wiki("lan,zip")
     defined = {"lan.ipAllowList.sourceRange": "10.0.0.0/8, ::1", "zip.compress": "true", "x.ipallowlist.sourcerange": "::1"}
@@ -55,7 +76,8 @@ def test_allow_list_is_imported_and_unused_one_is_reported() -> None:
     result = import_services(wiki=service)
     admin = parse_result(result).service("wiki").all_routes[1]
     assert (admin.allow_from, admin.compress) == (("10.0.0.0/8", "::1/128"), True)
-    assert [note.text.split(".")[3] for note in result.notes if note.kind == "lost"] == ["x"]
+    assert parse_result(result).service("wiki").all_routes[0].allow_from == ("127.0.0.1/32",)
+    assert [note.text.split(".")[3] for note in result.notes if note.is_required] == ["x"]
 
 
 @pytest.mark.parametrize("ranges", [["192.0.2.1", "0.0.0.0/0"], ["${LAN}"], ["192.0.2.1/24, no"]])

@@ -1,0 +1,89 @@
+"""Make a new services.yml independent of the env files that a fresh clone lacks."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from typing import Any
+
+from ..config.yaml.variables import DOTENV_FILE
+from ..importers.model import ProjectDraft, ServiceDraft
+from ..importers.values import escape_interpolation, try_interpolate
+from ..importers.writer import secret_names
+from .files import is_ignored
+from .model import Application
+from .repository import Repository
+
+_REFERENCE = re.compile(r"\$\$|\$\{(\w+)(?::?[-?+][^{}]*)?\}")
+# These values were private, and services.yml is committed. So the tests are wider than those for a password.
+_PRIVATE_NAME = re.compile(r"(?i)(PASS(WORD|WD)?|PWD|SECRET|TOKEN|KEY|CREDENTIAL|PRIVATE|WEBHOOK|SALT|PEPPER)S?(_|$)|AUTH$")
+_HARMLESS_VALUE = re.compile(r"|[0-9]{1,5}[a-z]?|true|false|yes|no|on|off|/[a-z_./-]*", re.IGNORECASE)
+_TOKEN = re.compile(r"(?=[\w+=-]*[0-9])(?=[\w+=-]*[A-Za-z])[\w+=-]{20}")
+
+
+def inline_env_files(repository: Repository, project: ProjectDraft, app: Application) -> None:
+    """Copy the values that `project` takes from private env files to `env`, or to the vault if they may be credentials.
+
+    This covers both `env_file` and the `${NAME}` references that `.env` resolves.
+    """
+    has_private_dotenv = _is_private(repository, DOTENV_FILE)
+    taken, copied = set(secret_names(project)), dict[str, None]()
+
+    def substitute(match: re.Match[str]) -> str:
+        if not (match[1] and has_private_dotenv) or match[1] in repository.environment:
+            return match[0]
+        if (value := repository.lookup(match[1])) is None or _may_be_credential(match[1], value):
+            return match[0]
+        if (result := str(try_interpolate(match[0], repository.lookup))) == match[0]:
+            return result
+        copied[DOTENV_FILE] = None
+        return escape_interpolation(result)
+
+    def resolve(value: Any) -> Any:
+        if isinstance(value, dict):
+            return {key: resolve(item) for key, item in value.items()}
+        if isinstance(value, list):
+            return [resolve(item) for item in value]
+        return _REFERENCE.sub(substitute, _REFERENCE.sub(substitute, value)) if isinstance(value, str) else value
+
+    for draft in project.services:
+        private = {}
+        if any(_is_private(repository, name) for name in draft.keys.get("env_file", ())):
+            copied |= dict.fromkeys(draft.keys.pop("env_file"))
+            overridden = {*draft.env, *draft.keys.get("secrets", ())}
+            values = {name: text for name, text in draft.env_from_files.items() if name not in overridden}
+            private = {name: text for name, text in values.items() if _may_be_credential(name, text)}
+            draft.env, draft.env_from_files = values | draft.env, {}
+            draft.notes = [note for note in draft.notes if note.key != "env_file" or note.is_required]
+        draft.env, draft.keys = resolve(draft.env), resolve(draft.keys)
+        for name, text in draft.env.items() if has_private_dotenv else ():
+            needed = [n for n in _REFERENCE.findall(text) if n and n not in repository.environment]
+            if any(map(repository.lookup, needed)) and "${secret:" not in text:
+                private[name] = text
+        for name in filter(str.isidentifier, private):
+            _move_to_vault(project, draft, name, taken)
+    if copied:
+        project.notes = [note for note in project.notes if not note.key.startswith("env_file") or note.is_required]
+        app.notes.append(f"the values of {', '.join(copied)} are now in services.yml or the vault, so change them there")
+
+
+def _is_private(repository: Repository, name: str) -> bool:
+    """Return whether Git lacks an env file, or will ignore it."""
+    if repository.files.is_tracked(name):
+        return False
+    is_dotenv = posixpath.basename(name).startswith(DOTENV_FILE)
+    return is_dotenv or name not in repository.files.list_tracked() or is_ignored(repository.directory, name)
+
+
+def _may_be_credential(name: str, value: str) -> bool:
+    return bool(_TOKEN.search(value) or (_PRIVATE_NAME.search(name) and not _HARMLESS_VALUE.fullmatch(value)))
+
+
+def _move_to_vault(project: ProjectDraft, draft: ServiceDraft, variable: str, taken: set[str]) -> None:
+    text, name = draft.env.pop(variable), variable
+    while name in taken and not (name in project.plain_secrets and project.secret_values[name] == text):
+        name += "_2"
+    taken.add(name)
+    project.plain_secrets.add(name)
+    project.secret_values[name] = text
+    draft.keys.setdefault("secrets", {})[variable] = name
