@@ -68,7 +68,7 @@ def read_stage(build: Any, project_files: ProjectFiles) -> Stage:
     settings = to_image_build(build)
     path = posixpath.join(settings.context, settings.dockerfile)
     try:
-        text = project_files.read_text(posixpath.normpath(path)) if build else ""
+        text = project_files.text_of(posixpath.normpath(path)) if build else ""
     except OSError:
         return Stage()
     return parse_dockerfile(text, settings.target)

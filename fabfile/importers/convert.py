@@ -217,7 +217,7 @@ def read_drafts(files: Mapping[str, str], project_files: ProjectFiles, lookup: V
         raise InputError([f"{name}: unknown file format"], SUPPORTED_FORMATS_HINT)
     if not (base := find_base_file(name, tree.value, project_files)):
         return _note_yaml_errors(read_compose([tree], project_files, lookup), {name: tree})
-    project = read_drafts({base: project_files.read_text(base), name: text}, project_files, lookup)
+    project = read_drafts({base: project_files.text_of(base), name: text}, project_files, lookup)
     project.add_note("decide", base, f"was read first, because {name} only extends it")
     return project
 
@@ -235,7 +235,7 @@ def _kamal_files(name: str, text: str, project_files: ProjectFiles) -> dict[str,
     """
     if re.fullmatch(r"deploy\.[\w-]+\.ya?ml", name):
         with suppress(OSError):
-            return {"deploy.yml": project_files.read_text("config/deploy.yml"), name: text}
+            return {"deploy.yml": project_files.text_of("config/deploy.yml"), name: text}
     if re.search(r"^service:", text, re.MULTILINE) and re.search(r"^(image|servers|env):", text, re.MULTILINE):
         return {name: text}
     return {}

@@ -54,7 +54,7 @@ class ProjectFiles:
     is_in_git: Callable[[str, str], bool] = lambda _name, _value: False
     find_published: Callable[[Sequence[str]], str] = lambda _: ""
 
-    def read_text(self, name: str) -> str:
+    def text_of(self, name: str) -> str:
         """Return the text of a file, with LF line endings.
 
         Raises:

@@ -144,7 +144,7 @@ def _read_nginx_file(file: str, project_files: ProjectFiles) -> str:
         is_nginx = re.search(rb"(?m)^\s*(server_name|listen|ssl_certificate)\s", project_files.read(file))
     except OSError:
         return ""
-    return project_files.read_text(file) if is_nginx else ""
+    return project_files.text_of(file) if is_nginx else ""
 
 
 def convert_ports(project: ProjectDraft, project_files: ProjectFiles, lookup: VariableLookup) -> None:

@@ -52,7 +52,7 @@ class PublishedValues:
         return path if self._files.is_in_git(path, value) else self._search(name, value)
 
     def _search(self, name: str, value: str) -> str:
-        lines = []
+        lines: list[str] = []
         for secret in (value, *_URL_PASSWORD.findall(value)):
             line = max(re.split(r"[\n$]", secret), key=len)  # Compose doubles each $
             if len(line) >= _MIN_SEARCH_LENGTH:
@@ -87,5 +87,5 @@ class PublishedValues:
         texts = {}
         for name in self._project.input_files:
             with suppress(OSError):
-                texts[name] = self._files.read_text(name)
+                texts[name] = self._files.text_of(name)
         return texts

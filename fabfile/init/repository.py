@@ -52,7 +52,7 @@ class Repository:
     def read(self, name: str) -> str:
         """Return a file's text, or an empty string if it is missing. Raises InputError if it is unreadable or not UTF-8."""
         try:
-            return self.files.read_text(name)
+            return self.files.text_of(name)
         except (FileNotFoundError, NotADirectoryError):
             return ""
         except OSError as error:

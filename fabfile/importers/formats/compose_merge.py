@@ -203,7 +203,7 @@ def resolve_extends(
 def _read_document(file: str, project_files: ProjectFiles) -> dict[str, Any] | None:
     """Return the content of a Compose file, or None if it is unreadable or not a mapping. Raises InputError."""
     try:
-        tree = parse_yaml(encode_merge_tags(project_files.read_text(file)), merges=True)
+        tree = parse_yaml(encode_merge_tags(project_files.text_of(file)), merges=True)
     except OSError:
         return None
     if tree.errors:
