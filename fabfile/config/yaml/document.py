@@ -36,6 +36,7 @@ _TAG_PREFIX = "tag:yaml.org,2002:"
 _SCALAR_TAGS = ("str", "value", "merge", "int", "float", "bool", "null", "timestamp")
 _ALIAS_LIMIT_MESSAGE = f"aliases (*name) exceed the expansion limit of {MAX_NODES:,} values or {MAX_DEPTH} levels"
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x84\x86-\x9f\ud800-\udfff\ufffe\uffff]")
+_UNICODE_SPACE = re.compile(r"^ *(-|[\w.-]+:)?[\u00a0\u2000-\u200a\u202f\u3000]")  # where YAML expects a plain one
 _TAB_INDENT = re.compile(r"^ *\t[ \t]*[^\s#]")
 
 NodePair = tuple[Any, Any]
@@ -98,6 +99,8 @@ def describe_syntax_error(text: str, error: yaml.YAMLError) -> ValidationError:
         )
     if tab_line := _first_matching_line(text, _TAB_INDENT):
         return ValidationError((), "this line is indented with a tab; YAML requires spaces", tab_line)
+    if space_line := _first_matching_line(text, _UNICODE_SPACE):
+        return ValidationError((), "this line has a no-break or wide space; replace it with a plain one", space_line)
     context, problem = getattr(error, "context", None) or "", getattr(error, "problem", None) or str(error)
     context_mark = getattr(error, "context_mark", None)
     if "quoted scalar" in context and context_mark and "end of stream" in problem:
@@ -213,16 +216,16 @@ def parse_yaml(text: str, merges: bool = False) -> YamlDocument:
 
 def _check_limits(text: str) -> None:
     """Check the depth and the size on the event stream, because composing nodes recurses in C without a limit."""
-    is_key: list[Iterator[bool]] = []  # for each open collection, whether its next node is a key
+    weights: list[Iterator[int]] = []  # for each open collection, what its next node counts: a key 0, a value 1
     values = 0
     for event in yaml.parse(text, Loader=YAML_LOADER):
         if isinstance(event, yaml.NodeEvent):
-            values += not (is_key and next(is_key[-1]))
+            values += next(weights[-1]) if weights else 1
         if isinstance(event, yaml.CollectionStartEvent):
-            is_key.append(cycle((isinstance(event, yaml.MappingStartEvent), False)))
+            weights.append(cycle((0, 1) if isinstance(event, yaml.MappingStartEvent) else (1,)))
         elif isinstance(event, yaml.CollectionEndEvent):
-            is_key.pop()
-        if len(is_key) > MAX_DEPTH:
+            weights.pop()
+        if len(weights) > MAX_DEPTH:
             raise _limit_error(f"is nested more than {MAX_DEPTH} levels deep", event.start_mark)
         if values > MAX_NODES:
             raise _limit_error(f"the file is too large: it has more than {MAX_NODES:,} values", event.start_mark)

@@ -136,7 +136,9 @@ class Interpolator:
         if secret := _SECRET_EXPRESSION.fullmatch(expression):
             return self._expand_secret(secret[1])
         parts = _EXPRESSION.fullmatch(expression)
-        if parts is None or depth > _MAX_NESTING:
+        if depth > _MAX_NESTING:
+            raise InterpolationError(f"has defaults that are nested more than {_MAX_NESTING} levels deep")
+        if parts is None:
             raise InterpolationError(
                 f"{quote_value('${' + expression + '}')} is not of the form ${{NAME}}; write $${{ for a literal ${{"
             )

@@ -228,7 +228,8 @@ def split_secret_files(files: Mapping[str, str]) -> dict[str, Any]:
 
 def _validate_unique_names(value: list[object]) -> list[str]:
     names = [str(name) for name in _NAME_LIST_SCHEMA(value)]
-    if duplicates := [n for n, name in enumerate(names) if name in names[:n]]:
+    first: dict[str, int] = {}
+    if duplicates := [n for n, name in enumerate(names) if first.setdefault(name, n) != n]:
         raise MultipleInvalid([Invalid("is listed twice", [n]) for n in duplicates])
     return names
 

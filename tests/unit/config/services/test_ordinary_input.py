@@ -87,3 +87,15 @@ def test_large_file_without_aliases_is_refused_for_its_size() -> None:
     assert not parse_yaml(text).errors
     (error,) = parse_yaml(f"{text}last: v\n").errors
     assert "more than 50,000 values" in error.message
+
+
+@pytest.mark.parametrize("line", ["  port:\u00a080", "\u00a0\u00a0port: 80\n  a: b", "  port:\u300080"])
+def test_pasted_space_that_breaks_the_syntax_is_named(line: str) -> None:
+    (error,) = parse_yaml(f"web:\n  image: x\n{line}\n  user: a\n").errors
+    assert (error.line, "no-break or wide space" in error.message) == (3, True)
+
+
+def test_nesting_limit_of_defaults_is_named() -> None:
+    assert web(f"{{image: '{'${A:-' * 9}x{'}' * 9}'}}").image == "x"
+    with pytest.raises(InputError, match="more than 8 levels"):
+        web(f"{{image: '{'${A:-' * 10}x{'}' * 10}'}}")

@@ -56,7 +56,7 @@ def test_every_form_is_interpolated_like_compose(text: str, expected: str) -> No
         ("${1}", "is not of the form ${NAME}"),
         ("${}", "is not of the form ${NAME}"),
         ("a ${HOME", "contains ${ without a closing }"),
-        ("${NO:-" * 500 + "}" * 500, "is not of the form ${NAME}"),
+        ("${NO:-" * 500 + "}" * 500, "nested more than 8 levels"),
     ],
 )
 def test_unset_variable_or_invalid_syntax_is_refused(text: str, expected: str) -> None:
