@@ -56,13 +56,23 @@ def parse_ignore_file(text: str) -> IgnoreRules:
     """Parse a .nexusignore file: one pattern per line, with `#` for comments.
 
     Raises:
-        ValueError: A pattern uses `!` or `**`, which would not have the meaning they have in .gitignore.
+        ValueError: A pattern would not exclude what it seems to.
     """
-    lines = [line.strip().rstrip("/") for line in text.splitlines()]
-    patterns = [line for line in lines if line and line[0] != "#"]
-    if unsupported := next((line for line in patterns if line[0] == "!" or "**" in line), None):
-        raise ValueError(f"{unsupported!r}: ! and ** are not supported; a plain name matches at any depth")
+    patterns = []
+    for number, line in enumerate(map(str.strip, text.splitlines()), 1):
+        if (pattern := line.rstrip("/")) and pattern[0] != "#":
+            if problem := _pattern_error(pattern):
+                raise ValueError(f"{IGNORE_FILE}:{number}: {pattern!r}: {problem}")
+            patterns.append(f"/{posixpath.normpath(pattern)}" if "/" in pattern else pattern)
     return IgnoreRules((*ALWAYS_IGNORED, *patterns))
+
+
+def _pattern_error(pattern: str) -> str:
+    if pattern[0] == "!" or "**" in pattern:
+        return "! and ** are not supported; a plain name matches at any depth"
+    if "\\" in pattern:
+        return "a backslash is not supported; separate directories with /, and write [#] for a literal #"
+    return "put the comment on a line of its own" if re.search(r"\s#\s", pattern) else ""
 
 
 def check_link(entry: Entry) -> str:

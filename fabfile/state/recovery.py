@@ -23,6 +23,7 @@ from ..common.errors import InputError, NexusError, RefusedError
 from ..common.formatting import sanitize_line
 from ..common.paths import display_path
 from ..common.refusals import Refusal
+from ..common.text import NotUtf8Error, decode_text
 from ..config.model.cluster import BackupDestination, Cluster
 from ..workspace.state import REPLICATED_FILE, SECRETS_FILE
 from ..workspace.vault.backups import derive_master_key
@@ -32,7 +33,7 @@ from ..workspace.vault.store import parse_vault_file
 from .cache import parse_state, serialize_state
 from .model import ClusterState
 
-_KEY_LINE = re.compile(rb"^AGE-SECRET-KEY-1\w+", re.M)
+_KEY_LINE = re.compile(r"^[ \t]*(AGE-SECRET-KEY-1\w+)", re.M | re.ASCII)
 _LOGIN_VARIABLES = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
 _RESTIC_TIMEOUT = 120  # seconds
 _LOGIN_TIMEOUT = 20  # seconds; restic retries a rejected key or a refused connection for many minutes
@@ -49,10 +50,10 @@ def describe_recovery(cluster: Cluster) -> str:
 def read_recovery_key(file: Path) -> str | None:
     """Return the recovery key in a file, or None if it has none or is unreadable."""
     try:
-        match = _KEY_LINE.search(file.read_bytes())
-    except OSError:
+        match = _KEY_LINE.search(decode_text(file.read_bytes(), display_path(file), foreign=True))
+    except (OSError, NotUtf8Error):  # an export is binary
         return None
-    return match[0].decode() if match else None
+    return match[1] if match else None
 
 
 def load_newest_state(

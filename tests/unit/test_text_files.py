@@ -16,6 +16,7 @@ from fabfile.config.model.image import ImageBuild
 from fabfile.config.services.parser import parse_services
 from fabfile.ssh import sudo
 from fabfile.ssh.host_keys.known_hosts import read_known_hosts
+from fabfile.state.recovery import read_recovery_key
 from fabfile.workspace.vault import pki
 
 BOM = b"\xef\xbb\xbf"
@@ -33,8 +34,15 @@ def uploaded(directory: Path, ignore: bytes) -> list[str]:
     return [entry.path for entry in scan_source(project, SourceStore(directory / "cache")).entries]
 
 
-def test_nexusignore_may_have_a_byte_order_mark(tmp_path: Path) -> None:
-    assert uploaded(tmp_path, BOM + b"notes.txt\r\n") == ["app.py"]
+@pytest.mark.parametrize("ignore", [BOM + b"notes.txt\r\n", b"./notes.txt", b".//*.txt ", b"/./notes.txt"])
+def test_each_spelling_in_nexusignore_excludes_the_file(tmp_path: Path, ignore: bytes) -> None:
+    assert uploaded(tmp_path, ignore) == ["app.py"]
+
+
+@pytest.mark.parametrize("pattern", [b".\\notes.txt", b"notes.txt # private"])
+def test_nexusignore_pattern_that_would_exclude_nothing_is_refused(tmp_path: Path, pattern: bytes) -> None:
+    with pytest.raises(ValueError, match=r"\.nexusignore:2"):
+        uploaded(tmp_path, b"\n" + pattern)
 
 
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le"])
@@ -80,3 +88,9 @@ def test_certificate_starts_on_a_line_of_its_own(prefix: bytes, expected: str) -
     text = "services: {web: {command: run, port: 81, domain: a.org, tls: {certificate: a.pem, key: KEY}}}"
     (route,) = parse_services(text, Path("services.yml"), lambda _: prefix + pem.encode()).service("web").all_routes
     assert route.tls.chain == expected + pem
+
+
+def test_recovery_key_may_have_a_byte_order_mark_or_an_indent(tmp_path: Path) -> None:
+    for prefix in (BOM, b"# f\xfcr mich\r\n  "):
+        (file := tmp_path / "key").write_bytes(prefix + b"AGE-SECRET-KEY-1ABC\r\n")
+        assert read_recovery_key(file) == "AGE-SECRET-KEY-1ABC"

@@ -15,7 +15,6 @@ from voluptuous import Invalid, MultipleInvalid, Schema
 
 from ...common.errors import KeyPath, ValidationError
 from ...common.formatting import quote_value
-from ..yaml import validators
 from ..yaml.document import PLAIN_NUMBER, YamlDocument
 from ..yaml.file_reader import FileReader
 from ..yaml.interpolation import InterpolationError, Interpolator
@@ -160,7 +159,7 @@ class _Normalizer:
                         variable_path,
                         f"{quote_value(name)}:{variable.line}: has no value, and is not set in your environment",
                     )
-                elif error := validators.single_line_error(variable.value):
+                elif error := process.env_value_error(variable.value):
                     self.add_error(variable_path, f"{quote_value(name)}:{variable.line}: its value {error}")
         return variables
 
@@ -183,10 +182,6 @@ class _Normalizer:
         return next((self.lines[path[:n]] for n in range(len(path), -1, -1) if path[:n] in self.lines), 1)
 
     def add_error(self, path: KeyPath, message: str) -> None:
-        """Record an error. An error in `.env` may be the cause, so it is also recorded, once."""
-        if self.lookup.dotenv_error:
-            self.errors.append(ValidationError((), self.lookup.dotenv_error))
-            self.lookup.dotenv_error = ""
         self.errors.append(ValidationError(path, message, self.line(path)))
 
 

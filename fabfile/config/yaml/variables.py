@@ -225,8 +225,6 @@ class VariableResolver:
     A lookup raises DotenvError if an error in `.env` can affect that variable.
     """
 
-    dotenv_error = ""
-
     def __init__(self, environment: Mapping[str, str], read: FileReader) -> None:
         self.environment = environment
         self._read = read

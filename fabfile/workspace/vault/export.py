@@ -137,7 +137,7 @@ def require_export(file: Path) -> None:
         raise InputError([f"{display_path(file)}: {explain_read_error(file, error)[0]}"]) from None
     if not is_encrypted:
         problem = f"{display_path(file)}: is neither a recovery key nor an export"
-        raise InputError([problem], "use a file that inv secrets.export has written")
+        raise InputError([problem], "use a file that inv secrets.export has written, or save the recovery key as UTF-8")
 
 
 def read_export(file: Path, cluster: str, passphrase: str) -> dict[str, bytes]:
@@ -149,7 +149,7 @@ def read_export(file: Path, cluster: str, passphrase: str) -> dict[str, bytes]:
         RefusedError: The export belongs to another cluster.
     """
     try:
-        content = parse_json_object(_decrypt(file.read_bytes(), passphrase))
+        content = parse_json_object(_decrypt_export(file.read_bytes(), passphrase))
         files = {name: str.encode(content["files"][name]) for name in _EXPORTED_FILES if name in content["files"]}
         if SECRETS_FILE not in files:
             raise JsonError("has no secrets")
@@ -165,6 +165,16 @@ def read_export(file: Path, cluster: str, passphrase: str) -> dict[str, bytes]:
             Refusal.CLUSTER_NAME_MISMATCH, f"{file} belongs to the cluster {exported_cluster}, not to {cluster}"
         )
     return files
+
+
+def _decrypt_export(encrypted: bytes, passphrase: str) -> bytes:
+    """Decrypt an export. Until 0.7.0, the byte order mark of a passphrase file became part of the passphrase."""
+    try:
+        return _decrypt(encrypted, passphrase)
+    except DecryptError as error:
+        if _WORK_FACTOR_MESSAGE in str(error):
+            raise
+        return _decrypt(encrypted, f"\ufeff{passphrase}")
 
 
 def _decrypt(encrypted: bytes, passphrase: str) -> bytes:

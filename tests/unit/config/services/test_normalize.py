@@ -34,7 +34,8 @@ FILES = {
     ".env": b"TAG=9\nZONE=north\n",
     "app.env": b"A=1\nB='x y'\nC=$PW\n",
     "more.env": b"A=2\nPW\n",
-    "bad.env": b"A='secret\nlines'\nGONE\n",
+    "bad.env": b"A='secret\x1b\nlines'\nGONE\n",
+    "lines.env": b"A='one\r\ntwo'\r\n",
     "web.env": b"A=b",
     "worse.env": b"A=1\nB='secret",
 }
@@ -149,7 +150,7 @@ def test_secret_overrides_same_name_in_env_file() -> None:
         (
             "{command: x, env_file: bad.env}",
             [
-                "env.A: bad.env:1: its value contains a line break",
+                "env.A: bad.env:1: its value contains a control character",
                 "env.GONE: bad.env:3: has no value, and is not set in your environment",
             ],
         ),
@@ -177,6 +178,10 @@ def test_env_errors_do_not_leak_values(entry: str, expected: list[str]) -> None:
     assert len(errors) == len(expected), errors
     assert [error[: len(prefix)] for error, prefix in zip(errors, expected, strict=True)] == expected
     assert not any("secret" in error and "Kamal" not in error for error in errors)
+
+
+def test_value_in_an_env_file_can_have_several_lines() -> None:
+    assert web("{image: x, env_file: lines.env}").env == {"A": "one\ntwo"}
 
 
 MERGED = """\

@@ -272,3 +272,9 @@ def test_decryption_is_retried_on_a_busy_machine(
         with pytest.raises(NexusError, match="cannot be decrypted") as error:
             read_export(file, "prod", "passphrase")
         assert "too busy" in error.value.hint
+
+
+def test_export_whose_passphrase_began_with_a_byte_order_mark_opens(tmp_path: Path) -> None:
+    content = json.dumps({"cluster": "prod", "files": {SECRETS_FILE: "{}"}}).encode()
+    (file := tmp_path / "old.age").write_bytes(encrypt(content, f"\ufeff{PASSPHRASE}"))
+    assert read_export(file, "prod", PASSPHRASE) == {SECRETS_FILE: b"{}"}
