@@ -75,7 +75,9 @@ def mail_receiver(host: str = "127.0.0.1", port: int = 0, hangs: bool = False) -
     mails: list[EmailMessage] = []
 
     class Handler:
-        async def handle_RCPT(self, _: Any, __: Any, envelope: Any, address: str, ___: Any) -> str:  # noqa: N802
+        async def handle_RCPT(self, _: Any, session: Any, envelope: Any, address: str, __: Any) -> str:  # noqa: N802
+            if "." not in session.host_name:  # RFC 5321, 4.1.4: a full name or an address literal
+                return "504 5.5.2 need a fully qualified host name"
             if address.startswith("unknown"):
                 return "550 no such mailbox"
             envelope.rcpt_tos.append(address)

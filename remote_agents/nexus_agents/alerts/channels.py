@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 import smtplib
-import socket
 import ssl
 import urllib.error
 import urllib.request
@@ -132,11 +131,9 @@ def _send_email(config: ChannelConfig, message: Notification) -> str:
     mail.set_content(message.text)
     address = urlsplit(f"//{config['server']}")
     host, port = str(address.hostname), address.port or 587
-    tls, context, name = config.get("tls", True), ssl.create_default_context(), socket.gethostname()
+    tls, context = config.get("tls", True), ssl.create_default_context()
     with (
-        _SmtpTls(host, port, name, timeout=TIMEOUT, context=context)
-        if tls and port == 465
-        else _Smtp(host, port, name, timeout=TIMEOUT)
+        _SmtpTls(host, port, timeout=TIMEOUT, context=context) if tls and port == 465 else _Smtp(host, port, timeout=TIMEOUT)
     ) as server:
         if tls and port != 465:
             server.starttls(context=context)

@@ -140,6 +140,14 @@ def test_email_is_delivered_and_refused_recipients_are_reported() -> None:
     assert mails[0]["Message-ID"] == mails[1]["Message-ID"]
 
 
+def test_email_from_a_host_without_a_domain_passes_a_strict_relay(monkeypatch: pytest.MonkeyPatch) -> None:
+    with mail_receiver() as (server, mails):
+        monkeypatch.setattr("socket.gethostname", lambda: "localhost")
+        target = {"server": server, "from": "nexus@example.org", "to": ["a@example.org"], "tls": False}
+        assert channels.send({"kind": "email", "to": target, "message": MESSAGE}) == ""
+    assert len(mails) == 1
+
+
 def test_unacknowledged_email_is_not_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """Many servers scan for viruses before they acknowledge. Retries would deliver a copy every five minutes for a day."""
     getreply = channels._Smtp.getreply
