@@ -19,7 +19,7 @@ from ..common.router_files import APPS_DIR, LEASES_DIR, RESOLV_CONF, ROUTED_DIR,
 from ..common.runtime import now
 from ..protocol.applications import DEFAULT_APP
 from ..protocol.network import APP_DNS_PORTS, DNS_PORT, INTERNAL_DNS_PORT, ONE_OFF_OCTETS
-from .dns import render_hosts, render_resolv_conf
+from .dns import render_hosts, render_resolv_conf, with_search_domains
 from .model import Connection, Flows, RouterSettings, Routing
 from .resolvers import SERVERS_DIR, AppResolvers, start_servers
 from .rules import render_reset, render_rules
@@ -47,6 +47,7 @@ class Dataplane:
         self._publishes = False
         self._configure_at = 0.0
         self._resolver_identity = _identity(_HOST_RESOLV_CONF)
+        self._host_resolv_conf: str | None = None  # the text from which the instances' files were last updated
         for directory in (LEASES_DIR, ROUTED_DIR, _HOSTS_FILE.parent):
             os.makedirs(directory, exist_ok=True)
         self._app_resolvers = AppResolvers()
@@ -148,11 +149,20 @@ class Dataplane:
             return
         self._load(self._rules)
         self._configure_host()
+        self._follow_search_domains()
         if (identity := _identity(_HOST_RESOLV_CONF)) != self._resolver_identity:
             log(f"{_HOST_RESOLV_CONF} was replaced; mounting the cluster's resolver into running commands again")
             self._resolver_identity = identity
             # The router's own sandbox does not permit mounts.
             _run("systemd-run", "--quiet", "--collect", "/bin/sh", self._script, "rebind-resolver")
+
+    def _follow_search_domains(self) -> None:
+        """Copy the host's search domains to the instances' files. The text is compared, because the path can be a link."""
+        if (text := _read(_HOST_RESOLV_CONF)) != self._host_resolv_conf:
+            for path in (Path(RESOLV_CONF), *Path(APPS_DIR).glob("*/resolv.conf")):
+                if current := _read(path):
+                    _overwrite(path, with_search_domains(current, text))
+            self._host_resolv_conf = text
 
     def _load(self, rules: str) -> None:
         generation = _ruleset_generation()
@@ -224,6 +234,12 @@ def _read(path: Path) -> str:
 def _write_resolv_conf(path: Path, resolver: str) -> None:
     if not path.exists():  # running commands could not mount a replaced file again
         _write(path, render_resolv_conf(resolver, _read(_HOST_RESOLV_CONF)))
+
+
+def _overwrite(path: Path, text: str) -> None:
+    """Change a file that instances have mounted. Padding replaces truncation, so that one write makes the whole change."""
+    with path.open("r+b", buffering=0) as file:
+        file.write(text.encode().ljust(path.stat().st_size, b"\n"))
 
 
 def _write(path: Path, text: str) -> None:

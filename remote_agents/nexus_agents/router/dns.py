@@ -35,3 +35,8 @@ def render_resolv_conf(resolver: str, host_text: str) -> str:
     lists = [words[1:] for words in map(str.split, host_text.splitlines()) if words[:1] in (["search"], ["domain"])]
     domains = [domain for domain in (lists[-1] if lists else ()) if domain != "."]
     return f"nameserver {resolver}\nsearch {' '.join((DNS_DOMAIN, *domains))}\noptions timeout:2 attempts:3\n"
+
+
+def with_search_domains(rendered: str, host_text: str) -> str:
+    """Return a result of `render_resolv_conf` with the search domains of `host_text` instead of its own."""
+    return render_resolv_conf(rendered.split()[1], host_text)

@@ -199,6 +199,28 @@ def test_names_survive_a_replaced_resolv_conf(network_lab: Lab) -> None:
     eventually(lambda: all_connected(network_lab))
 
 
+def test_new_search_domain_reaches_instances_and_restarts_none(network_lab: Lab) -> None:
+    """A VPN client adds a name server and its search domain. `outside` is short for `outside.test`."""
+    lab, pids = network_lab, "systemctl show -P MainPID nexus-svc-front nexus-svc-app nexus-svc-onhost"
+    before, original = lab.run(HOST, pids), lab.run(HOST, "cat /etc/resolv.conf")
+    vpn = f"nameserver {ADDRESS[OUTSIDER]}\nsearch test\n"
+
+    def has_domain(service: str) -> bool:
+        return "search nexus.internal test" in inside(lab, service, "cat /etc/resolv.conf")
+
+    try:
+        lab.run(HOST, "cat >/etc/resolv.conf", stdin=vpn)
+        eventually(lambda: all(map(has_domain, ("front", "app", "onhost"))))
+        lab.run(HOST, "systemctl restart nexus-svc-db")
+        lookup = "nsenter -m -n -t $(systemctl show -P MainPID nexus-svc-db) getent ahostsv4 outside"
+        lab.eventually(HOST, f"{lookup} | grep -F {ADDRESS[OUTSIDER]}")
+    finally:
+        lab.run(HOST, "cat >/etc/resolv.conf", stdin=original + "\n")
+    eventually(lambda: not has_domain("app"))
+    eventually(lambda: all_connected(lab))
+    assert lab.run(HOST, pids) == before
+
+
 def test_network_survives_docker_prune_restart_and_drop_policy(network_lab: Lab) -> None:
     lab, bridge = network_lab, "cat /sys/class/net/nexus0/ifindex; ip -4 -o address show dev nexus0"
     before = lab.run(HOST, bridge)

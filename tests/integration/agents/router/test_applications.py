@@ -167,3 +167,16 @@ def test_entry_cannot_claim_a_name_in_another_application(cluster: Cluster, app:
     cluster.serial += 1
     error, _ = cluster.h1.tick(network_state(forged, cluster.serial))
     assert (error.split()[-1], cluster.instances["shop_web"].resolve("db")) == ("db", SERVICES["shop_db"].address)
+
+
+def test_mounted_resolv_conf_follows_the_search_domains_of_the_host(cluster: Cluster) -> None:
+    host_file, router = cluster.h1.root / "run/resolv.conf", cluster.h1.root / "run/nexus-router"
+    original = host_file.read_text()
+    with (router / "resolv.conf").open() as default, (router / "apps/shop/resolv.conf").open() as named:  # like mounts
+        before = [default.read(), named.read()]
+        for line, suffix in (("search vpn.test office.test\n", " vpn.test office.test"), ("", "")):
+            host_file.write_text(original + line)
+            cluster.h1.tick()
+            for file, text in zip((default, named), before, strict=True):
+                file.seek(0)
+                assert file.read().rstrip() == text.replace("nexus.internal", f"nexus.internal{suffix}").rstrip()
