@@ -26,7 +26,7 @@ from ..protocol.dns import (
     RecordState,
     managed_domains,
 )
-from .cloudflare import CloudflareClient
+from .cloudflare import Cloudflare
 from .hook import NO_DOMAIN, HookPublisher
 from .ownership import record_type
 from .probes import BalancerMonitor
@@ -56,7 +56,7 @@ def _client_factory(settings: DnsSettings) -> Callable[[str], DomainClient]:
         from .rfc2136 import Rfc2136Client  # noqa: PLC0415  optional dependency
 
         return partial(Rfc2136Client, settings)
-    return partial(CloudflareClient, settings, {})
+    return Cloudflare(settings).client
 
 
 def _public_addresses(state: RecordInputs, names: Iterable[str]) -> tuple[str, ...]:
@@ -83,6 +83,7 @@ class Term:
         self._domains, self._active = dict(self._written.domains), self._written.active
         self._monitor = BalancerMonitor(settings.http_port, settings.https_port, self._written.balancers)
         self._publisher: Publisher | None = None
+        self._connect = _client_factory(self._dns)  # outlives each publisher, because it knows the provider's rate limit
 
     def reconcile(self, state: RecordInputs) -> None:
         """Probe the load balancers, update the records and write the status. Raises ConsulError."""
@@ -145,7 +146,7 @@ class Term:
         epoch, is_primary = self.fencing_epoch, partial(self._store.holds, self.lock)
         if self._dns.provider is DnsProvider.HOOK:
             return HookPublisher(self._dns, epoch=epoch, is_primary=is_primary, clock=self._clock)
-        return ZonePublisher(self._dns, _client_factory(self._dns), epoch=epoch, is_primary=is_primary, clock=self._clock)
+        return ZonePublisher(self._dns, self._connect, epoch=epoch, is_primary=is_primary, clock=self._clock)
 
     def _write_status(self, balancers: Mapping[str, BalancerState]) -> None:
         domains = {}

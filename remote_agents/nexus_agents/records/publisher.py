@@ -26,7 +26,7 @@ class DomainClient(Protocol):
     """Access to one domain's records. `read` and `replace` raise ProviderError."""
 
     def read(self) -> Records:
-        """Return the records at the provider, bypassing caches."""
+        """Return the records at the provider, at most a few seconds old, and with the result of the last `replace`."""
 
     def replace(self, current: Records, desired: Records) -> None:
         """Replace the result of the last `read` in one transaction. Fails if the ownership record has changed since."""
