@@ -21,10 +21,12 @@ from ..yaml.schema import (
     schema_for_keys,
     validator,
 )
+from .s3_endpoints import correct_bucket_in_host, region_in_host
 
 _COMPONENT = r"/[A-Za-z0-9_][A-Za-z0-9._-]*"
 _ENDPOINT = r"[A-Za-z0-9-]+(?:\.[A-Za-z0-9-]+)*\.?|\[[0-9A-Fa-f:]{3,}\]"
-_S3_URL = re.compile(rf"https?://(?:{_ENDPOINT})(?::(?P<port>[0-9]{{1,5}}))?(?:{_COMPONENT})+/?")
+_S3_URL = re.compile(rf"https?://(?:{_ENDPOINT})(?::(?P<port>[0-9]{{1,5}}))?(?P<path>(?:{_COMPONENT})*)/?")
+_NOT_A_BUCKET = "is not an endpoint followed by a bucket, such as https://s3.eu-west-1.amazonaws.com/BUCKET/PREFIX"
 # The repository server takes ownership of its directory. These belong to others, are temporary, or are hidden from it.
 _RESERVED_PATH = re.compile(
     r"/(media|mnt|opt|srv|var(/(backups|lib|local|opt|spool|www))?)"
@@ -39,9 +41,13 @@ def _validate_s3_url(value: object) -> str:
     if "@" in text or "?" in text:
         raise MessageOnlyError("must not contain credentials or a query; use access_key and secret_key")
     if len(text) > 512 or not (match := _S3_URL.fullmatch(text)):
-        raise Invalid("is not an endpoint followed by a bucket, such as https://s3.eu-west-1.amazonaws.com/BUCKET/PREFIX")
+        raise Invalid(_NOT_A_BUCKET)
     if match["port"] and not 1 <= int(match["port"]) <= 65535:
         raise Invalid("has a port that is out of range (1-65535)")
+    if corrected := correct_bucket_in_host(text):
+        raise MessageOnlyError(f"the bucket must be in the path, not in the host name; use {corrected}")
+    if not match["path"]:
+        raise Invalid(_NOT_A_BUCKET)
     return text.rstrip("/")
 
 
@@ -138,4 +144,6 @@ def find_backup_errors(config: Mapping[str, Mapping[str, Any]], hosts: Collectio
 
 def build_destinations(config: Mapping[str, Mapping[str, Any]]) -> dict[str, BackupDestination]:
     """Build the destinations from the validated `backups` value."""
-    return {name: BackupDestination(**entry) for name, entry in config.items()}
+    return {
+        name: BackupDestination(**{"region": region_in_host(entry.get("s3", "")), **entry}) for name, entry in config.items()
+    }

@@ -51,6 +51,54 @@ def after_deploy(deployed: Services, before: BackupPolicies | None, now: float) 
     return with_volume_policies(with_repositories(BOTH, before, now), deployed.app, backup_policies(BOTH, deployed), now)
 
 
+ENDPOINTS = [
+    "s3.amazonaws.com",
+    "s3.eu-west-1.amazonaws.com",
+    "s3-eu-west-1.amazonaws.com",
+    "s3.dualstack.eu-west-1.amazonaws.com",
+    "s3.cn-north-1.amazonaws.com.cn",
+    "s3.us-west-004.backblazeb2.com",
+    "s3.wasabisys.com",
+    "s3.eu-central-1.wasabisys.com:443",
+    "s3.fr-par.scw.cloud",
+    "s3.gra.io.cloud.ovh.net",
+    "fra1.digitaloceanspaces.com",
+    "fsn1.your-objectstorage.com",
+    "eu-central-1.linodeobjects.com",
+    "storage.googleapis.com",
+    f"{'0a' * 16}.r2.cloudflarestorage.com",
+    f"{'0a' * 16}.eu.r2.cloudflarestorage.com",
+    "tenancy.compat.objectstorage.eu-frankfurt-1.oraclecloud.com",
+]
+
+
+@pytest.mark.parametrize("endpoint", ENDPOINTS)
+@pytest.mark.parametrize(
+    ("bucket", "path", "corrected"),
+    [("shop", "", "shop"), ("my.shop", "/shopping/", "my.shop/shopping"), ("s3-x", "/a", "s3-x/a"), ("a", "/a/b", "a/b")],
+)
+def test_bucket_in_the_host_name_is_refused_with_a_valid_url(endpoint: str, bucket: str, path: str, corrected: str) -> None:
+    url = f"https://{endpoint}/{corrected}"
+    with pytest.raises(InputError, match=re.escape(f"use {url}") + r"(\s|$)"):
+        cluster(b=S3 | {"s3": f"https://{bucket}.{endpoint}{path}"})
+    assert cluster(b=S3 | {"s3": url}).backups["b"].s3 == url
+
+
+@pytest.mark.parametrize(
+    "host", ["eu.s3.example.org", "bucket.vpce-1a2b-3c4d.s3.us-east-1.vpce.amazonaws.com", "[::1]:9000", "127.0.0.1"]
+)
+def test_other_endpoints_are_accepted(host: str) -> None:
+    destination = cluster(b=S3 | {"s3": f"https://{host}/shop"}).backups["b"]
+    assert (destination.s3, destination.region) == (f"https://{host}/shop", "")
+
+
+@pytest.mark.parametrize("domain", ["oraclecloud.com", "oci.customer-oci.com"])
+def test_region_comes_from_the_host_name_at_oracle(domain: str) -> None:
+    oracle = S3 | {"s3": f"https://tenancy.compat.objectstorage.eu-frankfurt-1.{domain}/shop"}
+    assert cluster(b=oracle).backups["b"].region == "eu-frankfurt-1"
+    assert cluster(b=oracle | {"region": "other"}).backups["b"].region == "other"
+
+
 def test_destinations_are_normalized() -> None:
     assert BOTH.backups["nearby"] == BackupDestination(host="w1", max_size=1536 << 20)
     assert BOTH.backups["offsite"].s3 == "https://s3.example.org/bucket"
