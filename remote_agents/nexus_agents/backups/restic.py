@@ -236,7 +236,8 @@ class Restic:
             finally:
                 _stop(process)
         if code and not (live and code == _EXIT_INCOMPLETE and output.has_vanished and not output.has_unreadable):
-            raise classify(code, output.errors)
+            is_refused_deletion = args[0] == "forget" and code == _EXIT_INCOMPLETE  # since restic 0.19
+            raise classify(1 if is_refused_deletion else code, output.errors)
         if args[0] == "dump" and any(map(_FAILED_LOAD.match, output.errors)):  # for example, after a concurrent prune
             raise classify(1, output.errors)
         return "\n".join(output.lines)

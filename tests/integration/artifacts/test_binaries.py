@@ -189,6 +189,11 @@ def test_shipped_pins_cover_every_architecture(program: Program, digits: int) ->
     assert len({packages[-1].version for packages in pins.debian.values()}) == 1
 
 
+def test_pinned_restic_survives_a_vanished_directory_and_a_failed_upload() -> None:
+    """restic's changelog lists the crash (5421) as fixed in 0.18.1, and the hang (5683) in 0.19.0."""
+    assert tuple(map(int, binaries.load_pins("restic").default.split("."))) >= (0, 19, 0)
+
+
 @pytest.mark.parametrize(
     ("header", "expected"),
     [
