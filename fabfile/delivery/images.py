@@ -242,6 +242,11 @@ def _run_images_script(remote: Remote, verb: str, *args: str) -> list[str]:
     return result.stdout.decode("utf-8", "replace").splitlines()
 
 
+def retry_pulls(fleet: Fleet, hosts: Iterable[str]) -> None:
+    """Make the hosts repeat their failed pulls now. A host that does not respond repeats them after its back-off."""
+    for_each_host([fleet[host] for host in hosts], lambda remote: _run_images_script(remote, "retry"))
+
+
 def extract_assets(
     fleet: Fleet, services: Services, hosts: Collection[Host], published: Published, progress: ProgressListener
 ) -> None:

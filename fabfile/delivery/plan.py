@@ -104,11 +104,13 @@ class DeliveryPlan:
 
     Attributes:
         second_copies: The needs of unreachable hosts for the release's artifacts that at most one reachable host gets.
+        pull_retries: The hosts whose failed pulls are repeated, because the image or the login may exist by now.
     """
 
     transfers: tuple[Transfer, ...] = ()
     unavailable: tuple[Unavailable, ...] = ()
     second_copies: tuple[Need, ...] = ()
+    pull_retries: tuple[str, ...] = ()
 
     @property
     def has_work(self) -> bool:

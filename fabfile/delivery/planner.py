@@ -57,7 +57,11 @@ def plan_delivery(
         needs, holders, local, selected=selected, required=required, published_builds=builds, members=members
     )
     scarce = {artifact for artifact in required if len({need.host for need in needs.get(artifact, ())}) < 2}
-    return replace(plan, second_copies=tuple(n for n in all_needs if n.artifact in scarce and n.host not in facts))
+    return replace(
+        plan,
+        second_copies=tuple(n for n in all_needs if n.artifact in scarce and n.host not in facts),
+        pull_retries=tuple(host for host, fact in facts.items() if host in selected and fact.has_pull_backoff),
+    )
 
 
 def _list_code_needs(fleet: Fleet, facts: Mapping[str, Facts], published: Published, release: Release | None) -> list[Need]:

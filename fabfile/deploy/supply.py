@@ -12,6 +12,7 @@ from ..config.model.network import host_address
 from ..config.model.secrets import Secrets
 from ..config.model.service import Published
 from ..delivery.file_plan import plan_service_files
+from ..delivery.images import retry_pulls
 from ..delivery.planner import plan_delivery
 from ..delivery.progress import ProgressListener, run_with_progress
 from ..delivery.service_files import install_service_files
@@ -87,6 +88,7 @@ def supply_hosts(
     """
     install_packages(fleet, {host: names for host, names in supply.packages.items() if host not in installed}, progress)
     install_service_files(fleet, servers, supply.files, secrets, progress)
+    retry_pulls(fleet, supply.artifacts.pull_retries)  # after the logins are installed
     addresses = {name: host_address(fleet.cluster.network, peer.subnet) for name, peer in secrets.mesh.items()}
     return deliver(fleet, supply.artifacts, addresses, progress)
 

@@ -241,6 +241,8 @@ class Facts:
             there is neither the kernel module nor wireguard-go.
         os_like: The IDs of the distributions from which this one is derived.
         selinux: Whether SELinux is enforcing.
+        has_pull_backoff: Whether a failed pull delays the next attempt for some image.
+        failing_pulls: The applications that are waiting for such an image.
     """
 
     machine: str
@@ -289,6 +291,8 @@ class Facts:
     lacks: frozenset[str] = frozenset()
     os_like: frozenset[str] = frozenset()
     selinux: bool = False
+    has_pull_backoff: bool = False
+    failing_pulls: frozenset[str] = frozenset()
 
     @property
     def arch(self) -> Arch | None:

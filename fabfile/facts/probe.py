@@ -130,6 +130,8 @@ def _parse_facts(lines: list[str], contents: Mapping[str, bytes]) -> Facts:
         firewall_rollback_armed="armed" in values,
         routes=tuple(_parse_routes(lines)),
         ipv6_addresses=tuple(_parse_ipv6_addresses(lines)),
+        has_pull_backoff="pull-backoff" in values,
+        failing_pulls=frozenset(row[0] for row in _rows("failing-pull", lines)),
         lacks=frozenset(row[0] for row in _rows("lacks", lines)),
     )
 

@@ -266,6 +266,12 @@ deploy_state() {
   for release in "$root"/var/lib/nexus-releases/*/* "$root"/var/lib/nexus-static/*/*; do
     if [ -d "$release" ]; then say "release ${release#"$root"/var/lib/nexus-*/}"; fi
   done
+  for backoff in "$root"/run/nexus-worker/*.backoff; do
+    [ -f "$backoff" ] || continue
+    say "pull-backoff"
+    backoff=${backoff##*/}
+    if grep -qsF "/$backoff" "$root"/run/systemd/system/nexus-pull-*.service; then say "failing-pull ${backoff%%.*}"; fi
+  done
   if [ -f "$root/run/nexus/lock" ]; then
     while read -r line; do say "lock $line"; done <"$root/run/nexus/lock"
   fi

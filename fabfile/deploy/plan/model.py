@@ -212,7 +212,8 @@ class ApplicationPlan:
     @property
     def affects_services(self) -> bool:
         """Whether a deploy has to wait for the services."""
-        return bool(self.changes or self.failed_releases or self.updated_services or self.standby)
+        retries_pulls = any(self.after.name in fact.failing_pulls for fact in self.facts.values())
+        return bool(self.changes or self.failed_releases or self.updated_services or self.standby or retries_pulls)
 
     @property
     def retries(self) -> dict[str, str]:

@@ -153,7 +153,8 @@ class IsolatedCopy:
         """
         settings = ["Wants=docker.service", "After=docker.service", f"TimeoutStartSec={PULL_TIMEOUT_MINUTES}min"]
         settings += [f"RuntimeDirectory=nexus-pull-{self.name}", "RuntimeDirectoryMode=0700", "UMask=0077"]
-        for line in re.findall(r"^ExecStart=.*", render_pull_unit(replace(self._spec, name=self.name)), re.M):
+        unit = render_pull_unit(replace(self._spec, name=self.name), backs_off=False)
+        for line in re.findall(r"^ExecStart=.*", unit, re.M):
             argv = self._workspace.task_argv(parse_exec_start(line), settings)
             result = subprocess.run(argv, input="", capture_output=True, text=True, errors="replace", check=False)
             if result.returncode:

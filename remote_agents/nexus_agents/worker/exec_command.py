@@ -139,7 +139,7 @@ def _pull_image(one_off: ServiceSpec) -> None:
     """Pull the image if it is missing, as on a worker that has never run this version. Raises OSError."""
     try:
         with tempfile.TemporaryDirectory(dir=RUNTIME_DIR) as directory:  # for the registry's login
-            for argv in _unit_commands(pulls.render_pull_unit(one_off)):
+            for argv in _unit_commands(pulls.render_pull_unit(one_off, backs_off=False)):
                 _run_checked(argv, RUNTIME_DIRECTORY=directory)
     finally:
         for path in (pulls.pull_output_path(one_off.instance), pulls.pull_layers_path(one_off.instance)):

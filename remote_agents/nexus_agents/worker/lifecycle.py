@@ -9,7 +9,7 @@ from typing import Literal
 from ..protocol.reports import InstanceState, WaitReason
 from ..protocol.spec import DEFAULT_DRAIN_TIMEOUT, CheckKind, ServiceSpec
 from ..protocol.timing import LAN
-from .images.pulls import RETRY_DELAY, Pull, pull_target
+from .images.pulls import MAX_RETRY_DELAY, Pull, pull_target
 
 CRASH_LIMIT = 5  # consecutive restarts without a passing check that make a crash loop
 INITIAL_BACKOFF, MAX_BACKOFF = 5.0, 300.0  # seconds; the back-off doubles with each crash loop
@@ -262,7 +262,7 @@ def _wait_for_image(name: str, spec: ServiceSpec, unit: Unit, history: InstanceH
         step = Step("pull", name, f"{spec.image} is required")
         return Evaluation(history, step, listed, InstanceState.PULLING, f"pulling {spec.image}", needs_pull=True)
     if pull.state == "failed":
-        note = f"cannot pull {spec.image}, retrying every {RETRY_DELAY} s: {pull.reason}"
+        note = f"cannot pull {spec.image}, retrying within {MAX_RETRY_DELAY // 60} min: {pull.reason}"
         reason = WaitReason.MISSING_VERSION if pull.awaits_delivery else None
         return Evaluation(history, None, listed, InstanceState.PULL_FAILED, note, needs_pull=True, wait_reason=reason)
     pulled, total = pull.pulled_layers, pull.total_layers

@@ -8,6 +8,7 @@
 #        images.sh ROOT tag IMAGE NAME   give an image another name
 #        images.sh ROOT pull IMAGE KEY   pull the image if it is missing, with the credentials for registry KEY if a deploy
 #                                        installed them
+#        images.sh ROOT retry            end the back-off of all failed pulls, and repeat those that are waiting
 #        images.sh ROOT prune APP IMAGE… remove unneeded managed images and print `removed IMAGE` for each; the given images
 #                                        are retained, and so are those that applications other than APP have uploaded
 #
@@ -80,6 +81,14 @@ pull() {
   fi
   docker pull --quiet "$1"
   if [ -d "${records_dir%/*}" ]; then mkdir -p "$records_dir" && touch "$records_dir/$(printf %s "$1" | tr / +)"; fi
+}
+
+# A restart would cancel a pull that is downloading, so only units between two attempts get one.
+retry() {
+  rm -f "$root"/run/nexus-worker/*.backoff
+  units=$(systemctl list-units --plain --no-legend --full --state=auto-restart 'nexus-pull-*.service' | cut -d ' ' -f 1)
+  # The worker may have removed a unit meanwhile.
+  for unit in $units; do systemctl restart --no-block "$unit" || :; done
 }
 
 # is_assigned IMAGE: succeeds if a service assigned to this worker uses the image.

@@ -13,7 +13,7 @@ from fabfile.ssh.fleet import Fleet
 from tests.e2e.support.built_images import DOCKERFILE, create_context, image_id, index_pages
 from tests.e2e.support.cluster_state import WORKERS
 from tests.e2e.support.instances import instance
-from tests.e2e.support.lab import Lab, eventually, service_hosts
+from tests.e2e.support.lab import Lab, eventually, extra_services, service_hosts, service_lines
 from tests.e2e.support.workloads import is_serving, set_secret, set_services
 
 BOXED = LoadTarget("127.0.7.6", "boxed.lab.test")
@@ -92,6 +92,25 @@ def test_failed_pull_leaves_old_version_serving(services_lab: Lab) -> None:
     assert load.failed() == []
     for other in others:
         services_lab.eventually(other, "! systemctl list-units --all --plain --no-legend 'nexus-pull-*' | grep .")
+
+
+def test_unchanged_deploy_retries_a_pull_that_backs_off(services_lab: Lab) -> None:
+    """The image is lost, for example with a rebuilt Docker, while its registry is down."""
+    lab, host, image = services_lab, WORKERS[0], "127.0.0.1:5998/late:1"
+    service = {"image": image, "port": 8081, "labels": {"host": host}}
+    backoff = "/run/nexus-worker/default.*.backoff"
+    lab.run(host, f"docker tag {demo_services.DEMO_IMAGE} {image}")
+    with extra_services(lab, service_lines({"late": service})):
+        lab.run(host, f"docker image rm --force {image}; systemctl stop nexus-svc-late")
+        lab.eventually(host, f"grep -s 'connection refused' {backoff}")
+        lab.run(host, f'sed -i "1 c $(($(date +%s) + 600)) 600" {backoff}')
+        result = lab.inv("service.deploy", "--yes")
+        assert (result.returncode, f"cannot pull {image}" in " ".join(result.stderr.split())) == (1, True)
+        assert int(lab.run(host, f"head -n 1 {backoff}").split()[1]) < 600  # the registry was contacted again
+        lab.run(host, f"docker tag {demo_services.DEMO_IMAGE} {image}")
+        lab.inv_ok("service.deploy", "--yes")
+        assert lab.run(host, "systemctl is-active nexus-svc-late").strip() == "active"
+    lab.run(host, f"docker image rm --force {image}")
 
 
 def test_worker_builds_the_image_without_a_local_docker(services_lab: Lab) -> None:

@@ -148,3 +148,14 @@ def test_additional_name_is_managed_and_has_the_manifest(shell: str, host: Path,
     run(shell, host, "tag", image, "r.test/jobs:1")
     assert (host / "log").read_text() == f"tag {image} r.test/jobs:1\n"
     assert (managed / "r.test+jobs:1").read_text() == manifest
+
+
+def test_retry_ends_the_back_off_and_restarts_the_waiting_pulls(shell: str, host: Path) -> None:
+    (host / "run/nexus-worker").mkdir()
+    for name in ("shop.12ab.backoff", "web.env"):
+        (host / "run/nexus-worker" / name).touch()
+    listing = "nexus-pull-web.service loaded activating auto-restart Image of the service web"
+    (host / "bin/systemctl").write_text(f'#!/bin/sh\ncase $* in *=auto-restart*) echo {listing} ;; *) echo "$*" ;; esac\n')
+    (host / "bin/systemctl").chmod(0o755)
+    assert run(shell, host, "retry").lines == ("restart --no-block nexus-pull-web.service",)
+    assert os.listdir(host / "run/nexus-worker") == ["web.env"]

@@ -20,6 +20,8 @@ from fabfile.facts.manifest import Account, Directory, File, Manifest, Unit
 from fabfile.facts.model import Facts, LeftoverFault, UnitFact
 from fabfile.facts.probe import parse_probe_output
 from fabfile.network.checks import check_kernels
+from nexus_agents.worker.images.pulls import backoff_path, pull_unit, render_pull_unit
+from nexus_agents.worker.units.service import UNIT_DIR
 from tests.support.hosts.fake_programs import PATH, script_with_fakes
 from tests.support.hosts.script_host import (
     GROUP,
@@ -34,6 +36,7 @@ from tests.support.hosts.script_host import (
     state_dir,
     tree,
 )
+from tests.support.messages import make_spec
 from tests.support.refusals import refused
 
 pytestmark = pytest.mark.parametrize("shell", SHELLS)
@@ -126,6 +129,16 @@ def test_undeployed_host_has_empty_deploy_facts(shell: str, root: Path) -> None:
 
 def test_probe_without_paths_succeeds(shell: str, root: Path) -> None:
     assert probe(shell, root).files == {}
+
+
+def test_failed_pull_is_reported_with_the_application_that_waits_for_it(shell: str, root: Path) -> None:
+    spec = make_spec("shop_web", app="shop", image="r.test/web:2")
+    assert not probe(shell, root, HCL).has_pull_backoff
+    put(root, backoff_path(spec), b"1 15\n")
+    facts = probe(shell, root, HCL)
+    assert (facts.has_pull_backoff, facts.failing_pulls) == (True, set())
+    put(root, f"{UNIT_DIR}/{pull_unit(spec.instance)}", render_pull_unit(spec).encode())
+    assert probe(shell, root, HCL).failing_pulls == {"shop"}
 
 
 def test_missing_os_release_gives_unknown_os_name(shell: str, root: Path) -> None:

@@ -7,11 +7,16 @@ If hosts.yml has a login for the registry, the pull uses a temporary Docker conf
 local Docker is never pulled, because a deploy uploads it. Each pulled image gets a marker file, so that images.sh can
 remove it later.
 
+Registries limit requests: Docker Hub allows an address 100 in 6 hours. After a failure, the unit therefore skips the
+registry for a delay that doubles. The delay is stored per image, so that replicas, job runs and new assignments share it.
+A deploy removes it (images.sh). systemd's own back-off would need version 254, and is per unit.
+
 The unit also extracts the service's `assets`, which must exist before the instance mounts them.
 """
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Literal
@@ -23,7 +28,8 @@ from ..units.service import AGENTS_COMMAND, RUNTIME_DIR, quote_argv
 from . import anonymous_volumes
 
 PULL_TIMEOUT_MINUTES = 30  # per attempt
-RETRY_DELAY = 15  # seconds between attempts
+RETRY_DELAY = 15  # seconds between runs of the unit, and the first delay before the registry is contacted again
+MAX_RETRY_DELAY = 600  # seconds
 MAX_REASON = 300  # characters
 UNIT_PREFIX = "nexus-pull-"
 IMAGE_KEY = "X-Nexus-Image="
@@ -57,15 +63,21 @@ _LAYER_DONE = ("Already exists", "Download complete", "Pull complete")  # Docker
 _ASSETS_SCRIPT = 'said=$1; shift; "$@" 2>"$said" || { cat "$said" >&2; exit 1; }'
 # An image that is already present is not pulled again, so services can start while the registry is down.
 # $1: image; $2: file for Docker's errors; $3: registry key in the logins file; $4: logins file; $5: marker file;
-# $6: file for layer progress; $7: file for the output of `docker image inspect`.
+# $6: file for layer progress; $7: file for the output of `docker image inspect`;
+# $8: `backoff_path`, or empty to ignore it.
 _PULL_SCRIPT = (
     'if /usr/bin/docker image inspect "$1" >"$7" 2>/dev/null; then touch -c "$5"; exit 0; fi; '
+    'now=$(date +%s) due=0 delay=0; if [ -s "$8" ]; then read -r due delay <"$8"; fi; '
+    # The failure is long past, or the clock was set back.
+    f"if [ $((now - due)) -gt {MAX_RETRY_DELAY} ] || [ $((due - now)) -gt {MAX_RETRY_DELAY} ]; then due=0 delay=0; fi; "
+    'if [ "$now" -lt "$due" ]; then tail -n +2 "$8" >"$2"; cat "$2" >&2; exit 1; fi; '
+    f"delay=$((delay ? 2 * delay : {RETRY_DELAY})); delay=$((delay < {MAX_RETRY_DELAY} ? delay : {MAX_RETRY_DELAY})); "
     'own=; if [ -n "$RUNTIME_DIRECTORY" ] && grep -qsF "\\"$3\\"" "$4"; then '
     'export DOCKER_CONFIG="$RUNTIME_DIRECTORY"; own=$DOCKER_CONFIG/config.json; cat "$4" >"$own"; fi; '
     '/usr/bin/docker pull "$1" >"$6" 2>"$2"; code=$?; '
     'if [ -n "$own" ]; then rm -f "$own"; fi; '
-    'if [ "$code" != 0 ]; then cat "$2" >&2; exit 1; fi; '
-    'mkdir -p "$(dirname "$5")"; touch "$5"; /usr/bin/docker image inspect "$1" >"$7" 2>/dev/null; exit 0'
+    'if [ "$code" != 0 ]; then { echo "$((now + delay)) $delay"; cat "$2"; } >"${8:-/dev/null}"; cat "$2" >&2; exit 1; fi; '
+    'rm -f "$8"; mkdir -p "$(dirname "$5")"; touch "$5"; /usr/bin/docker image inspect "$1" >"$7" 2>/dev/null; exit 0'
 )
 LOCAL_IMAGE_MISSING = "it is not on this host; if this lasts, run inv deploy"
 _LOCAL_IMAGE_SCRIPT = (
@@ -123,8 +135,19 @@ def image_marker_path(image: str) -> str:
     return f"{MANAGED_IMAGES_DIR}/{image.replace('/', '+')}"
 
 
-def render_pull_unit(spec: ServiceSpec) -> str:
-    """Render the unit that pulls the spec's image if it is missing, and retries until the unit is removed."""
+def backoff_path(spec: ServiceSpec) -> str:
+    """Return the path of the file with the time of the image's next attempt, the last delay and the last error.
+
+    Each application has its own file, because it has its own logins. probe.sh and images.sh know the form of the name.
+    """
+    return f"{RUNTIME_DIR}/{spec.app}.{hashlib.sha256((spec.image or '').encode()).hexdigest()[:16]}.backoff"
+
+
+def render_pull_unit(spec: ServiceSpec, *, backs_off: bool = True) -> str:
+    """Render the unit that pulls the spec's image if it is missing, and retries until the unit is removed.
+
+    Without `backs_off`, its commands contact the registry even if the image has just failed.
+    """
     name, image = spec.instance, spec.image or ""
     script = _LOCAL_IMAGE_SCRIPT if image.startswith(LOCAL_IMAGE_PREFIX) else _PULL_SCRIPT
     arguments = (
@@ -134,6 +157,7 @@ def render_pull_unit(spec: ServiceSpec) -> str:
         image_marker_path(image),
         pull_layers_path(name),
         anonymous_volumes.inspect_path(name, RUNTIME_DIR),
+        backoff_path(spec) if backs_off else "",
     )
     command = quote_argv(["/bin/sh", "-c", script, "pull", image, *arguments])
     text = _UNIT_TEMPLATE.format(

@@ -9,6 +9,7 @@ import os
 import shlex
 import subprocess
 from dataclasses import replace
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -36,8 +37,8 @@ def test_start_grace_begins_after_pull(pulling: PullingHost) -> None:
     assert "kill web" in pulling.host.calls
 
 
-def run_unit(tmp_path: Path, docker: str, image: str = "r.test/web:2") -> tuple[int, list[str], str]:
-    """Run the pull unit's command with the script `docker` as a fake Docker.
+def run_unit(tmp_path: Path, docker: str, image: str = "r.test/web:2", now: int | None = None) -> tuple[int, list[str], str]:
+    """Run the pull unit's command with the script `docker` as a fake Docker. `now` enables the back-off.
 
     Returns:
         The exit code, the arguments of each Docker call, and the content of the output file.
@@ -50,12 +51,16 @@ def run_unit(tmp_path: Path, docker: str, image: str = "r.test/web:2") -> tuple[
     marker = f"{pulls.MANAGED_IMAGES_DIR}/{image.replace('/', '+')}"
     registry = image.partition("/")[0]
     files = [pulls.pull_layers_path("web"), anonymous_volumes.inspect_path("web", pulls.RUNTIME_DIR)]
+    files.append(pulls.backoff_path(replace(NEW, name="other", image=image)))  # shared by all users of the image
     login = f"/etc/nexus/services/default/{registry}.login"
     assert rest == ["pull", image, pulls.pull_output_path("web"), registry, login, marker, *files]
     argv = [shell, flag, script.replace("/usr/bin/docker", shlex.quote(str(program))), "pull", image, str(output), registry]
     argv += [str(tmp_path / name) for name in ("logins", "images/marker", "layers", "inspect")]
+    argv.append("" if now is None else str(tmp_path / "backoff"))
+    (tmp_path / "date").write_text(f"#!/bin/sh\necho {now or 0}\n")
+    (tmp_path / "date").chmod(0o755)
     (tmp_path / "runtime").mkdir(exist_ok=True)
-    env = {**os.environ, "RUNTIME_DIRECTORY": str(tmp_path / "runtime")}
+    env = {**os.environ, "PATH": f"{tmp_path}:{os.environ['PATH']}", "RUNTIME_DIRECTORY": str(tmp_path / "runtime")}
     code = subprocess.run(argv, check=False, timeout=60, capture_output=True, env=env, umask=0o077).returncode
     return code, log.read_text().splitlines(), output.read_text() if output.exists() else ""
 
@@ -70,6 +75,25 @@ def test_missing_image_is_pulled(code: int, tmp_path: Path) -> None:
     pulled = ["image inspect r.test/web:2", "pull r.test/web:2"]
     assert run_unit(tmp_path, docker) == (code, [*pulled, *pulled[: 1 - code]], "manifest unknown\n")
     assert (tmp_path / "layers").read_text() == "2: Pulling\n"
+
+
+def test_failed_pull_backs_off_up_to_ten_minutes_and_keeps_its_reason(tmp_path: Path) -> None:
+    docker, attempts = "echo manifest unknown >&2; exit 1", list[int]()
+    for second in range(0, 2160, pulls.RETRY_DELAY):
+        (tmp_path / "output").unlink(missing_ok=True)
+        code, calls, output = run_unit(tmp_path, docker, now=10**9 + second)
+        assert (code, output) == (1, "manifest unknown\n")
+        if calls[-1].startswith("pull"):
+            attempts.append(second)
+    assert [after - before for before, after in pairwise(attempts)] == [15, 30, 60, 120, 240, 480, 600, 600]
+
+
+@pytest.mark.parametrize("later", [-86400, 86400])
+def test_back_off_ends_after_a_long_time_or_a_clock_change(tmp_path: Path, later: int) -> None:
+    run_unit(tmp_path, "exit 1", now=10**9)
+    assert run_unit(tmp_path, '[ "$1" = pull ]', now=10**9 + 1)[0] == 1
+    assert run_unit(tmp_path, '[ "$1" = pull ]', now=10**9 + later)[0] == 0
+    assert not (tmp_path / "backoff").exists()
 
 
 def test_only_pulled_image_is_marked_as_managed(tmp_path: Path) -> None:

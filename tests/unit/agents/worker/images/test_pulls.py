@@ -68,7 +68,7 @@ def test_registration_is_not_retained_without_running_instance() -> None:
 def test_pull_failure_note_includes_docker_error() -> None:
     evaluation = evaluate_web(ABSENT, FAILED)
     assert evaluation.state == InstanceState.PULL_FAILED
-    assert evaluation.note == "cannot pull r.test/web:2, retrying every 15 s: manifest unknown"
+    assert evaluation.note == "cannot pull r.test/web:2, retrying within 10 min: manifest unknown"
 
 
 def test_ready_image_leads_to_drain_and_start() -> None:
