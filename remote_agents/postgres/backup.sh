@@ -9,6 +9,7 @@
 #        backup.sh position TAIL        print the state of the write-ahead log (WAL); see nexus_agents/backups/wal.py
 #        backup.sh wal TAIL SEGMENT...  print a tar archive of these segments, of which the last is TAIL
 #        backup.sh boundary END SEGMENT...  describe a batch that ends at END, which is the end of one of these segments
+#        backup.sh idle START END SEGMENT...  print `true` if the WAL from START to END changes no data, or else `false`
 #        backup.sh base START           print a base backup that needs no WAL from before START, as a tar archive
 #        backup.sh extract FILE         read base.tar or wal.tar into a volume that no server is using
 #        backup.sh recover TIME TIMELINE END  replay the extracted WAL up to a Unix time, and leave a stopped, plain database
@@ -372,6 +373,24 @@ boundary() {
   echo "{\"until\": $(date --date="${time:-@0}" +%s.%3N), \"tail\": \"$segment:$size:${checksum:0:16}\"}"
 }
 
+# Health checks and `position` commit empty messages, which also lead to checkpoints. Any other record counts as a change,
+# and so does a record that crosses START, because pg_waldump skips it.
+idle() {
+  local start=$1 end=$2 directory
+  directory=$(query -c 'SHOW data_directory')/pg_wal
+  shift 2
+  link_segments "${@/#/$directory/}"
+  if read_log --start="$(as_lsn "$start")" --end="$(as_lsn "$end")" |
+    awk -v first="$(printf ', lsn: %X/%08X,' $((start >> 32)) $((start & 0xFFFFFFFF)))" '
+      NR == 1 && !index($0, first) { exit 1 }
+      { match($0, /tx: +[0-9]+,/); transaction = substr($0, RSTART, RLENGTH) }
+      /^rmgr: LogicalMessage .* desc: MESSAGE transactional, prefix "nexus"; payload \(0 bytes\)/ { own[transaction]; next }
+      /^rmgr: Transaction .* desc: COMMIT / && transaction in own { next }
+      /^rmgr: Standby .* desc: RUNNING_XACTS / || /^rmgr: XLOG .* desc: CHECKPOINT_(ONLINE|REDO)/ { next }
+      { exit 1 }
+      END { if (!NR) exit 1 }'; then echo true; else echo false; fi
+}
+
 # The archive has the WAL, so the base contains none, and the server may write any amount meanwhile.
 # A standby's base starts at the last checkpoint that it has received, which can be older than the archive.
 base() {
@@ -499,7 +518,7 @@ connect_to_leader() {
 
 main() {
   export PGHOST=/run/postgresql PGUSER=nexus_admin PGPASSWORD=$NEXUS_PG_ADMIN_PASSWORD PGDATABASE=$database
-  if [[ $1 =~ ^(position|boundary|wal|base)$ ]]; then
+  if [[ $1 =~ ^(position|boundary|idle|wal|base)$ ]]; then
     PGDATABASE=template1 # any member has the WAL, and it must be stored even if a database was dropped
   else
     connect_to_leader
@@ -511,7 +530,7 @@ main() {
   # PostGIS's extensions need the default as the session's initial one.
   [ "$1" = load ] || PGOPTIONS+=' -c search_path=pg_catalog'
   PATH=/usr/lib/postgresql/$NEXUS_PG_VERSION/bin:$PATH # Debian's wrappers would start Perl for each query
-  case $1 in dump | load | verify | position | boundary | wal | base | extract | recover) "$@" ;; *) exit 64 ;; esac
+  case $1 in dump | load | verify | position | boundary | idle | wal | base | extract | recover) "$@" ;; *) exit 64 ;; esac
 }
 
 main "$@"

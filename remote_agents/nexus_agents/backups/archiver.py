@@ -30,6 +30,7 @@ from ..protocol.backups import (
     BackupReport,
     Failure,
     FailureReason,
+    RepositoryStatus,
     SnapshotInfo,
     SnapshotKind,
     WorkerSettings,
@@ -42,7 +43,7 @@ from .key_client import fetch_credentials
 from .progress import Progress
 from .restic import CACHE_DIR, LIST_TIMEOUT, Restic
 from .source import Source
-from .wal import Boundary, ServerLog, after_upload, backlog_cuts, next_batch, split_batch
+from .wal import Boundary, ServerLog, after_upload, backlog_cuts, next_batch, skippable_batch, split_batch
 from .workspace import hold_lock
 
 T = TypeVar("T")
@@ -75,12 +76,15 @@ class Archiver:
         self._policy, self._report = policy, ArchiveReport()
         self._report_key = keys.archive_report_key(settings.host, source.volume, destination)
 
-    def ship_wal(self) -> ArchiveReport:
-        """Upload the WAL that the archive lacks."""
+    def ship_wal(self, *, skip_if_idle: bool = False) -> ArchiveReport:
+        """Upload the WAL that the archive lacks. With `skip_if_idle`, WAL that changes no data can wait for a later run."""
         with self._locked_report():
             started = wall_time()
             if self._source.dump_argv(self._policy.service, ()) is None:
                 self._report = replace(self._report, at=started, stopped_at=started, failure=None)
+                return self._report
+            if skip_if_idle and (idle_until := self._idle_until(started)):
+                self._report = replace(self._report, at=started, idle_until=idle_until)
                 return self._report
             try:
                 self._ship(self._open())
@@ -104,6 +108,20 @@ class Archiver:
         with self._locked_report():
             self._report = replace(self._report, base_attempts=attempts, base_attempted_at=wall_time(), base_failure=failure)
         return self._report
+
+    def _idle_until(self, started: float) -> float | None:
+        """Return the time up to which the last batch has all data, or None if an upload is due. Contacts no destination."""
+        with suppress(BackupError, ConsulError):  # the upload reports a lasting failure
+            status, dump = self._status(archive_name(self._source.volume)), self._status(self._source.volume).newest
+            server = self._query_server(self._report.last_batch, started)
+            if batch := skippable_batch(self._report, status, server, dump.at if dump else 0):
+                is_idle = self._query(bool, "idle", str(batch.start), str(batch.end), *server.segment_names(batch.first))
+                return batch.until if is_idle else None
+        return None
+
+    def _status(self, repository: str) -> RepositoryStatus:
+        key = keys.repository_status_key(repository, self._destination)
+        return try_from_data(RepositoryStatus, self._consul.read(key)[1]) or RepositoryStatus()
 
     def _upload_base(self, restic: Restic) -> None:
         label = f"{wall_time():.0f}"

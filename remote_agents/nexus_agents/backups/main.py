@@ -9,7 +9,6 @@ import contextlib
 import os
 import sys
 from collections.abc import Callable, Sequence
-from functools import partial
 from pathlib import Path
 
 from ..common.consul import Consul, ConsulError
@@ -45,11 +44,19 @@ def _run(volume: str, request: bytes, progress: Progress) -> BackupReport:
         return run.run(decode(BackupRequest, request), progress) if request else run.scheduled(progress)
 
 
-def _archive(work: Callable[[Archiver], ArchiveReport], volume: str, request: bytes, progress: Progress) -> ArchiveReport:
+def _archiver(volume: str, destination: str, progress: Progress) -> Archiver:
     settings, token = load_settings()
-    destination = decode(ArchiveRequest, request).destination
     _lower_priority()
-    return work(Archiver(Source(volume), settings, destination, consul=Consul(token), token=token, progress=progress))
+    return Archiver(Source(volume), settings, destination, consul=Consul(token), token=token, progress=progress)
+
+
+def _wal(volume: str, request: bytes, progress: Progress) -> ArchiveReport:
+    archive = decode(ArchiveRequest, request)
+    return _archiver(volume, archive.destination, progress).ship_wal(skip_if_idle=archive.skip_if_idle)
+
+
+def _base(volume: str, request: bytes, progress: Progress) -> ArchiveReport:
+    return _archiver(volume, decode(ArchiveRequest, request).destination, progress).take_base()
 
 
 def _ranges(_volume: str, request: bytes, _progress: Progress) -> ArchiveContents:
@@ -83,8 +90,8 @@ def _consul_snapshot(_volume: str, request: bytes, _progress: Progress) -> Expor
 # Each verb takes the volume, the request (empty for a scheduled run) and the progress, and returns its result message.
 _VERBS: dict[str, Callable[[str, bytes, Progress], object]] = {
     "run": _run,
-    "wal": partial(_archive, Archiver.ship_wal),
-    "base": partial(_archive, Archiver.take_base),
+    "wal": _wal,
+    "base": _base,
     "ranges": _ranges,
     "replay": drill.replay,
     "export": _export,
@@ -111,7 +118,7 @@ def main(argv: Sequence[str]) -> int:
         with open(0, "rb", buffering=0, closefd=False) as stdin:  # unbuffered, because data may follow the line
             request = stdin.readline().strip()
         for flag in (flag for flag in flags if flag.startswith("--to=")):  # the scheduler's units have no input
-            request = encode(ArchiveRequest(destination=flag.removeprefix("--to=")))
+            request = encode(ArchiveRequest(destination=flag.removeprefix("--to="), skip_if_idle=True))
         progress.finish(_VERBS[verb](volume, request, progress))
         return 0
     except BackupError as error:

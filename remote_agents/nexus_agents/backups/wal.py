@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 
-from ..protocol.archive import ArchiveReport, Batch, summarize
-from ..protocol.backups import SnapshotInfo, tag_value
+from ..protocol.archive import IDLE_WAL_INTERVAL, ArchiveReport, Batch, summarize
+from ..protocol.backups import RepositoryStatus, SnapshotInfo, tag_value
 
 _MAX_PART = 256 << 20  # bytes of a backlog in one batch
 
@@ -91,6 +91,26 @@ def next_batch(last: Batch | None, server: ServerLog, base: str = "") -> Batch |
     )
 
 
+def skippable_batch(report: ArchiveReport, status: RepositoryStatus, server: ServerLog, dumped_at: float) -> Batch | None:
+    """Return the next batch if its upload can wait, provided that it changes no data. None if an upload is due anyway.
+
+    It can wait only if it directly continues the last batch, and the primary has seen that batch to be restorable. A standby
+    must also have received a new commit, because one that has lost its leader sees no changes either.
+
+    Args:
+        dumped_at: The time of the newest dump. A batch follows it, because a restore would otherwise prefer the dump.
+    """
+    if not (last := report.last_batch) or report.failure or status.failure:
+        return None
+    if not status.newest or not status.newest.at == status.shipped_at == last.until > dumped_at:
+        return None
+    if not max(last.until, report.idle_until) < server.until < last.until + IDLE_WAL_INTERVAL:
+        return None
+    batch = next_batch(last, server)
+    is_next = batch is not None and (batch.chain, batch.timeline, batch.start) == (last.chain, last.timeline, last.end)
+    return batch if is_next else None
+
+
 def backlog_cuts(batch: Batch, server: ServerLog) -> list[int]:
     """Return the positions at which to split a large batch, in order.
 
@@ -133,6 +153,7 @@ def after_upload(report: ArchiveReport, snapshots: Sequence[SnapshotInfo], newes
     """Return the report after a successful upload, given the archive's complete listing and its `newest` batch."""
     contents = summarize(snapshots)
     report = replace(report, failure=None, gap=contents.last_gap(), base_at=0, base_size=0, wal_since_base=0)
+    report = replace(report, last_batch=newest, idle_until=0)
     if base := max((each.base for each in contents.ranges if each.is_open), key=lambda base: base.at, default=None):
         written = newest.end - int(tag_value(base.tags, "start"))
         report = replace(report, base_at=base.at, base_size=base.size, wal_since_base=written)

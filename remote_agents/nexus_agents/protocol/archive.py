@@ -18,7 +18,8 @@ from .codec import OPTIONAL, TIMESTAMP, try_from_data
 
 BASE_FILE, WAL_FILE = "base.tar", "wal.tar"  # the only file in a snapshot of each kind
 RESOLUTION = 0.001  # seconds, of the times of commits
-WAL_INTERVAL = 300.0  # the longest time between two uploads, in seconds
+WAL_INTERVAL = 300.0  # the longest time until a change is uploaded, in seconds
+IDLE_WAL_INTERVAL = 3900.0  # the longest time between two uploads, in seconds; an hourly dump causes one before that
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,6 +95,7 @@ class ArchiveRequest:
     """`wal` or `base`: add to the archive in one destination. The result is an `ArchiveReport`."""
 
     destination: str
+    skip_if_idle: bool = field(default=False, metadata=OPTIONAL)  # for `wal`; see `IDLE_WAL_INTERVAL`
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,6 +115,8 @@ class ArchiveReport:
     shipped_until: float = field(default=0, metadata=OPTIONAL)  # `until` of the last batch that this host has uploaded
     next_segment: str = field(default="", metadata=OPTIONAL)  # the WAL file with which the next batch must start
     gap: Gap | None = field(default=None, metadata=OPTIONAL)
+    last_batch: Batch | None = field(default=None, metadata=OPTIONAL)  # of the last complete upload from this host
+    idle_until: float = field(default=0, metadata=OPTIONAL)  # no data has changed between that batch and this time
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -283,7 +283,10 @@ def _archive_health(
     """
     status, host = _status(read, archive_name(volume), destination), placement.host if placement else ""
     report = (read(ArchiveReport, keys.archive_report_key(host, volume, destination)) if host else None) or ArchiveReport()
-    is_overdue = placement is not None and now - max(status.shipped_at, report.stopped_at, policy.since) > _MAX_WAL_WAIT
+    complete_until, newest = max(status.shipped_at, status.idle_until), status.last_good
+    if newest and newest.at == status.shipped_at:  # it still has all data
+        newest = replace(newest, at=complete_until)
+    is_overdue = placement is not None and now - max(complete_until, report.stopped_at, policy.since) > _MAX_WAL_WAIT
     failure = (report.failure if is_overdue else None) or (report.base_failure if report.base_attempts > 2 else None)
     is_lasting = status.failure is not None and (is_overdue or now - (status.failing_since or 0) > _MAX_WAL_WAIT)
     failure = failure or (status.failure if is_lasting else None)
@@ -295,7 +298,7 @@ def _archive_health(
     return RepositoryHealth(
         volume=volume,
         destination=destination,
-        newest=status.last_good,
+        newest=newest,
         failure=failure,
         findings=status.findings,
         is_overdue=is_overdue,

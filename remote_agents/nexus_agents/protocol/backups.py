@@ -459,6 +459,7 @@ class RepositoryStatus:
     newest: SnapshotInfo | None = None  # the last complete backup; a failure does not clear it
     count: int = 0  # of backups
     shipped_at: float = field(default=0, metadata=OPTIONAL)  # as in `ArchiveContents`; `newest` is then a recovery point
+    idle_until: float = field(default=0, metadata=OPTIONAL)  # from an `ArchiveReport` whose last batch the primary has seen
     failure: Failure | None = field(default=None, metadata=OPTIONAL)
     failing_since: float | None = field(default=None, metadata=OPTIONAL)
     findings: tuple[Finding, ...] = field(default=(), metadata=OPTIONAL)  # at most one of each kind

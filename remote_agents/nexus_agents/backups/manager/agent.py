@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +16,18 @@ from ...common.notify import log, notify, ping_watchdog
 from ...common.runtime import Event, Thread, sleep, wall_time
 from ...common.watch import watch_ticks
 from ...protocol import keys
-from ...protocol.backups import CONSUL, DrillAssignment, Keyring, ManagerSecrets, ManagerSettings, repository_of, volume_of
+from ...protocol.archive import IDLE_WAL_INTERVAL
+from ...protocol.backups import (
+    CLOCK_TOLERANCE,
+    CONSUL,
+    DrillAssignment,
+    Keyring,
+    ManagerSecrets,
+    ManagerSettings,
+    RepositoryStatus,
+    repository_of,
+    volume_of,
+)
 from ...protocol.codec import decode, from_data
 from ..errors import BackupError
 from ..restic import Restic
@@ -57,6 +68,19 @@ def obsolete_keys(state: State) -> list[str]:
     drilled = [name for name in state.values.names(keys.DRILL_RECORDS) if name not in names]
     stale = [key for pair in unused for key in (keys.repository_ledger_key(*pair), keys.repository_status_key(*pair))]
     return [*stale, *map(keys.drill_record_key, drilled)]
+
+
+def idle_statuses(state: State, destination: str, now: float) -> dict[str, RepositoryStatus]:
+    """Return, by key, the new status of each archive whose worker reports no change since a batch that was confirmed."""
+    changes = {}
+    for name, target in repositories(state):
+        if target == destination and name != volume_of(name):
+            status, report = state.status(name, target), state.archive_report(volume_of(name), target)
+            is_plausible = report.idle_until <= min(status.shipped_at + IDLE_WAL_INTERVAL, now + CLOCK_TOLERANCE)
+            is_confirmed = report.shipped_until == status.shipped_at
+            if is_plausible and is_confirmed and report.idle_until > status.idle_until:
+                changes[keys.repository_status_key(name, target)] = replace(status, idle_until=report.idle_until)
+    return changes
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,8 +139,20 @@ class DestinationLoop:
         due = [volume for volume, name in repositories(state) if name == self._name and self._is_due(state, volume)]
         return min(due, key=lambda volume: self._last(volume).at, default=None)
 
+    def has_work(self, state: State) -> bool:
+        """Return whether `step` would do something."""
+        return bool(self.next_due(state) or idle_statuses(state, self._name, self._clock()))
+
     def step(self) -> bool:
-        """Check one repository, or return False if none is due or this host is not the primary. Raises ConsulError."""
+        """Check one repository, or return False if none is due or this host is not the primary. Raises ConsulError.
+
+        The progress of idle archives is recorded first. That makes no request to the destination.
+        """
+        state = self._store.fetch()
+        for key, status in idle_statuses(state, self._name, self._clock()).items() if state else ():
+            self._store.write({key: status})
+        if state is None or self.next_due(state) is None:
+            return False
         if self._takeovers:
             self._takeovers.refresh([self._name])
         state = self._store.fetch()
@@ -151,7 +187,10 @@ class DestinationLoop:
             return common, consul_snapshots.fingerprint(state), cluster_state.current_label(self._settings)
         failed_drill = state.drill_record(volume).failed.get(self._name)
         if (source := volume_of(volume)) != volume:
-            return common, state.archive_report(source, self._name), state.policies.volumes[source].continuous, failed_drill
+            report = state.archive_report(source, self._name)
+            if not report.failure:  # an idle or a stopped database advances only these
+                report = replace(report, at=0, stopped_at=0, idle_until=0)
+            return common, report, state.policies.volumes[source].continuous, failed_drill
         return common, state.report(volume).results.get(self._name), state.policies.volumes[volume].keep, failed_drill
 
 
@@ -194,7 +233,7 @@ def main(data: Mapping[str, Any], token: str | None) -> int:
         with contextlib.suppress(ConsulError):
             state = reconcile(store, wall_time())
             for loop in loops:
-                if state and loop.next_due(state):
+                if state and loop.has_work(state):
                     loop.wake.set()
         ping_watchdog(consul.connection_status.status())
         sleep(0.2)  # bounds the work that a worker can cause by reporting

@@ -17,10 +17,18 @@ from nexus_agents.backups.schedule import has_backlog, is_base_due, is_wal_due
 from nexus_agents.backups.scheduler import ArchiveScheduler
 from nexus_agents.backups.server import Quota, Upload
 from nexus_agents.backups.source import Source
-from nexus_agents.backups.wal import after_upload
+from nexus_agents.backups.wal import after_upload, skippable_batch
 from nexus_agents.common.consul import KvSnapshot
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.archive import ArchiveReport, Gap, LostSegment, plan_recovery, summarize
+from nexus_agents.protocol.archive import (
+    IDLE_WAL_INTERVAL,
+    ArchiveReport,
+    Gap,
+    LostSegment,
+    plan_recovery,
+    stored_batches,
+    summarize,
+)
 from nexus_agents.protocol.backups import Failure, FailureReason, RepositoryStatus, archive_name
 from tests.support.samples.archive import SEGMENT, START, Archive
 from tests.support.samples.backup_health import (
@@ -144,6 +152,36 @@ def test_wal_is_due_after_five_minutes_or_a_quarter_of_the_retention() -> None:
     assert not has_backlog(replace(report, failure=Failure()), 1 << 30)
 
 
+@pytest.mark.parametrize(
+    ("subject", "change", "is_skipped"),
+    [
+        ("server", {}, True),
+        ("server", {"is_standby": True}, True),
+        ("server", {"until": START + 900 + IDLE_WAL_INTERVAL}, False),
+        ("server", {"history": "restored"}, False),
+        ("server", {"previous_tail": "other"}, False),
+        ("server", {"segments": ()}, False),
+        ("server", {"timeline": 2}, False),
+        ("report", {"idle_until": START + 1200}, False),  # a standby that receives nothing
+        ("report", {"failure": Failure()}, False),
+        ("report", {"last_batch": None}, False),
+        ("status", {"failure": Failure()}, False),
+        ("status", {"newest": None}, False),  # the repository was replaced
+        ("status", {"shipped_at": START + 1000}, False),  # another member has uploaded
+        ("dump", {"dumped_at": START + 1000}, False),
+    ],
+)
+def test_upload_waits_only_in_a_healthy_archive(
+    archive: Archive, subject: str, change: dict[str, Any], is_skipped: bool
+) -> None:
+    last, changes = stored_batches(archive.snapshots)[-1].batch, {"server": {}, "report": {}, "status": {}, subject: change}
+    report = replace(after_upload(ArchiveReport(), archive.snapshots, last), **changes["report"])
+    status = RepositoryStatus(newest=summarize(archive.snapshots).newest(archive.now), shipped_at=last.until)
+    server = replace(replace(archive.server, end=last.end + 100, until=START + 1200), **changes["server"])
+    batch = skippable_batch(report, replace(status, **changes["status"]), server, change.get("dumped_at", START))
+    assert (batch is not None) == is_skipped
+
+
 def test_backlog_is_split_into_growing_batches(archive: Archive) -> None:
     archive.change(retention=64 * SEGMENT)
     batches = archive.ship_backlog(40 * SEGMENT)
@@ -227,6 +265,15 @@ def continuous_values(waited: float, report: ArchiveReport) -> dict[str, Any]:
 )
 def test_only_a_lasting_failure_is_a_problem(waited: float, report: ArchiveReport, is_problem: bool) -> None:
     assert backup_health(continuous_values(waited, report), START).volumes["data"].has_problem == is_problem
+
+
+@pytest.mark.parametrize(("checked", "is_problem"), [(300, False), (1000, True)])
+def test_idle_archive_is_as_recent_as_its_last_check(archive: Archive, checked: float, is_problem: bool) -> None:
+    point = replace(summarize(archive.snapshots).ranges[0].base, at=START - 3000)
+    status = RepositoryStatus(checked_at=START, newest=point, shipped_at=point.at, idle_until=START - checked)
+    values = continuous_values(0, ArchiveReport()) | {keys.repository_status_key(archive_name("data"), "nearby"): status}
+    health = backup_health(values, START).volumes["data"]
+    assert (health.has_problem, health.repositories[-1].newest) == (is_problem, replace(point, at=START - checked))
 
 
 SEGMENTS = [f"0000000200000000000000{number:02X}" for number in range(9, 13)]
