@@ -35,6 +35,7 @@ from . import cluster_state, consul_snapshots
 from .drills import plan_drills
 from .integrity import Jobs
 from .key_service import KeyServer
+from .renames import follow_renames
 from .repository import COMMAND_TIMEOUT, STALE_LOCK_AGE, ArchiveCheck, RepositoryCheck
 from .store import WATCHED_PATHS, State, Store
 from .takeovers import TakeoverCheck
@@ -196,7 +197,10 @@ class DestinationLoop:
 
 def reconcile(store: Store, now: float) -> State | None:
     """Assign drills and delete obsolete keys. Returns None if this host is not the primary. Raises ConsulError."""
-    if (state := store.fetch()) is None:
+    state = store.fetch()
+    while state and follow_renames(store, state, repositories(state)):
+        state = store.fetch()
+    if state is None:
         return None
     changes: dict[str, object] = dict.fromkeys(obsolete_keys(state)[:60])
     for key, message in plan_drills(state, store.alive_hosts(), now).items():

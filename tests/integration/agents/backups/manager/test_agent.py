@@ -41,6 +41,7 @@ from nexus_agents.protocol.backups import (
     Destination,
     DrillRecord,
     DrillResult,
+    Failure,
     FailureReason,
     FindingKind,
     Keyring,
@@ -294,6 +295,24 @@ def test_a_prune_of_an_archive_leaves_the_period_restorable(cluster: Cluster) ->
     remaining = cluster.restic(name).snapshots()
     assert [each.base.at for each in summarize(remaining).ranges] == [int(at) for at in bases[1:]]
     assert (len(remaining), status.findings, status.failure, status.shipped_at) == (8, (), None, model.now)
+
+
+@pytest.mark.parametrize(("location", "is_same"), [("w1:/backups", True), ("w3:/backups", False)])
+def test_a_renamed_destination_keeps_its_findings_and_failed_drills(cluster: Cluster, location: str, is_same: bool) -> None:
+    cluster.check()
+    cluster.back_up()
+    cluster.check()
+    shutil.rmtree(cluster.storage / "volume-data")
+    assert kinds(cluster.check()) == [FindingKind.LOST]
+    drill = DrillResult(host="w2", at=cluster.now, destination="near", failure=Failure())
+    cluster.put(keys.drill_record_key("data"), DrillRecord().with_result(drill))
+    policy = replace(POLICY, destinations=("new",))
+    cluster.put(keys.BACKUP_POLICIES, BackupPolicies(locations={"new": location}, volumes={"data": policy}))
+    reconcile(Store(cluster.client, "m1"), cluster.now)
+    keyring = replace(cluster.keyring, destinations={"new": cluster.keyring.destinations["near"]})
+    assert DestinationLoop(cluster.client, "new", keyring=keyring, settings=cluster.settings).step()
+    assert kinds(cluster.state.status("data", "new")) == [FindingKind.LOST] * is_same
+    assert ("new" in cluster.state.drill_record("data").failed) == is_same
 
 
 def test_a_vanished_repository_is_recreated_and_reported(cluster: Cluster) -> None:
