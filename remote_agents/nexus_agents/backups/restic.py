@@ -103,7 +103,7 @@ class Restic:
         cache_dir: str | Path | None = None,
         limit_kib: int | None = None,
     ) -> None:
-        self.destination = credentials.destination
+        self.destination, self.is_bucket = credentials.destination, credentials.url.startswith("s3:")
         self._may_write = False
         self._environment = {**_ENVIRONMENT, **credentials.environment()}
         self._argv = [str(binary), "--stuck-request-timeout=1m"]

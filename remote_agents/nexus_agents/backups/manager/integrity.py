@@ -25,6 +25,8 @@ from ..restic import Restic
 DAILY_BYTES = 256 << 20  # read from each repository, which bounds the cost of S3's egress
 MAX_PARTS = 30  # one part is read each day, so a large repository exceeds DAILY_BYTES
 _SNAPSHOT_COST = 64 << 10  # bytes; an allowance for the requests and the metadata of one snapshot
+# A check makes about three requests per snapshot, and providers limit or charge them. A daily check is always allowed.
+_BUCKET_SNAPSHOT_COST = 1 << 20
 
 # All in seconds.
 _DAY = 86400
@@ -57,9 +59,10 @@ class Rotation:
         has_budget = not now < self.budget_at <= now + _DAY
         return has_budget and (has_changed or abs(now - self.checked_at) >= _IDLE_INTERVAL)
 
-    def advanced(self, snapshots: int, now: float) -> Rotation:
+    def advanced(self, snapshots: int, now: float, *, is_bucket: bool = False) -> Rotation:
         """Return the rotation after one part of a repository with this many snapshots was read."""
-        days = min((self.stored / self.parts + snapshots * _SNAPSHOT_COST) / DAILY_BYTES, 1)
+        cost = _BUCKET_SNAPSHOT_COST if is_bucket else _SNAPSHOT_COST
+        days = min((self.stored / self.parts + snapshots * cost) / DAILY_BYTES, 1)
         budget_at = min(max(self.budget_at, now - _MAX_CREDIT), now) + days * _DAY
         return replace(self, part=(self.part + 1) % self.parts, budget_at=budget_at)
 
@@ -82,7 +85,8 @@ def check_next_part(restic: Restic, rotation: Rotation, snapshots: int, now: flo
         with suppress(BackupError):  # the check reports the cause
             restic.run("stats", "--json", "--no-lock", "--mode=raw-data", timeout=_TIMEOUT, on_message=stats.update)
         rotation = replace(rotation, stored=stats.get("total_size", rotation.stored))
-    return replace(check(restic, rotation.part, rotation.parts), rotation=rotation.advanced(snapshots, now))
+    advanced = rotation.advanced(snapshots, now, is_bucket=restic.is_bucket)
+    return replace(check(restic, rotation.part, rotation.parts), rotation=advanced)
 
 
 def check(restic: Restic, part: int = 0, parts: int = 1) -> Outcome:

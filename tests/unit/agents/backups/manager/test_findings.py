@@ -180,6 +180,15 @@ def test_a_lost_or_rewound_ledger_alone_causes_no_finding(is_lost: bool) -> None
     assert (history.kinds, history.snapshots[0].at) == ([], history.now - 2 * DAY - HOUR)
 
 
+@pytest.mark.parametrize("snapshots", [20, 190, 2000])
+def test_a_bucket_is_checked_at_least_daily_but_with_few_requests(snapshots: int) -> None:
+    rotation, checks = Rotation(stored=MB), 0
+    for now in range(START, START + 30 * DAY, 600):
+        if rotation.is_due(snapshot(now), now):
+            rotation, checks = rotation.advanced(snapshots, now, is_bucket=True), checks + 1
+    assert 30 <= checks <= max(31, 8000 / snapshots)
+
+
 @pytest.mark.parametrize("stored", [MB, 1000 * MB, MB * MB])
 def test_a_month_of_checks_reads_every_part_within_the_budget(stored: int) -> None:
     rotation, parts = Rotation(stored=stored), []
