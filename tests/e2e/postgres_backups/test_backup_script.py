@@ -207,3 +207,15 @@ def test_oldest_part_of_a_backlog_restores_the_time_before_a_bulk_write(shell: S
         recover "$time" $((end + (1 << 24))) || echo "$?"  # the last segment is missing
     """)  # noqa: S608
     assert output.split() == ["1234", "65"]
+
+
+def test_wal_is_idle_until_data_changes(shell: Shell) -> None:
+    output = shell(f"""{RECOVERY}
+        serve
+        idle_from=$(backup position '' >/dev/null; backup position '' | field end)
+        idle() {{ end=$(backup position '' | field end); backup idle "$idle_from" "$end" $(segments "$end" | tail -n 1); }}
+        idle
+        sql -c 'CREATE TABLE t ()'
+        idle
+    """)
+    assert output.split() == ["true", "false"]
