@@ -1,7 +1,7 @@
 """Scan an archive for secrets before it is uploaded.
 
-To bound the cost, members are checked by name. Only the few that can be a private key are read, and nested archives are
-not opened.
+To bound the cost, `scan_archive` checks members by name, and reads only the few that can be a private key. Nested archives
+are not opened.
 """
 
 from __future__ import annotations
@@ -40,13 +40,23 @@ def scan_archive(name: str, file: IO[bytes]) -> bool:
     has_secret = False
     for member, open_member in _members(file):
         base = posixpath.basename(member)
-        has_key = (base == _STATE_FILE or base.endswith(".pem")) and _has_private_key(open_member)
+        has_key = (base == _STATE_FILE or base.endswith(".pem")) and has_private_key([_read(open_member, _MEMBER_BYTES)])
         if has_key and base == _STATE_FILE:
             raise PathRefusedError(name, "is an archive of a state directory, with the cluster's secrets; move it elsewhere")
         has_secret = (
             has_secret or has_key or member == _SNAPSHOT_FILE or ".nexus" in member.split("/") or looks_secret(member, b"")
         )
     return has_secret
+
+
+def read_members(file: IO[bytes]) -> Iterator[tuple[str, bytes]]:
+    """Yield the name and content of each file in a tar or zip file, up to MAX_UNPACKED_BYTES in total."""
+    remaining = MAX_UNPACKED_BYTES
+    for member, open_member in _members(file):
+        content = _read(open_member, remaining)
+        yield member, content
+        if not (remaining := remaining - len(content)):
+            return
 
 
 def _members(file: IO[bytes]) -> _Members:
@@ -72,9 +82,9 @@ def _tar_members(file: IO[bytes]) -> _Members:
                 return
 
 
-def _has_private_key(open_member: Callable[[], IO[bytes] | None]) -> bool:
+def _read(open_member: Callable[[], IO[bytes] | None], limit: int) -> bytes:
     with suppress(Exception):  # damaged or encrypted
         if member := open_member():
             with member:
-                return has_private_key([member.read(_MEMBER_BYTES)])
-    return False
+                return member.read(limit)
+    return b""

@@ -6,6 +6,8 @@ import re
 import zlib
 from collections.abc import Callable, Iterable
 
+from .secret_keys import find_secret_key
+
 # A header alone is not a key: TLS libraries and their documentation contain it. The body can follow after escaped line
 # breaks (JSON, .env files) or after the header fields of an encrypted key.
 _PEM = re.compile(
@@ -30,12 +32,8 @@ _SECRET_NAME = re.compile(
 _TEMPLATE_SUFFIXES = (".example", ".sample", ".template", ".dist")
 _EXAMPLE_NAME = re.compile(r"(?:^|[/._-])(?:(?:example|sample|template)\.env|env[_-](?:example|sample|template))$")
 _DOCUMENT_SUFFIXES = (".md", ".mdx", ".rst", ".adoc")
-_SECRET_CONTENT = (
-    re.compile(rb"(?m)^(?:export )?[A-Z0-9_]{0,60}(?:PASSWORD|SECRET|TOKEN|_KEY)=[\"']?[^\s$\"']{6}"),
-    re.compile(rb"AKIA[0-9A-Z]{16}\b"),
-    re.compile(rb"gh[pousr]_[A-Za-z0-9]{36}"),
-    re.compile(rb"sk_live_[A-Za-z0-9]{20}"),
-)
+# Publishable keys start with `pk_` at Stripe, and with `pk.` at Mapbox.
+_ASSIGNMENT = re.compile(rb"(?m)^(?:export )?[A-Z0-9_]{0,60}(?:PASSWORD|SECRET|TOKEN|_KEY)=[\"']?(?!pk[_.])[^\s$\"']{6}")
 _ARCHIVE_SIGNATURES = (b"PK\x03\x04", b"BZh", b"\xfd7zXZ\x00")
 _PACKAGE_SUFFIXES = (".jar", ".whl")  # dependencies in the zip format; a project can have hundreds
 _COMPRESSED_SUFFIX = re.compile(r"\.(?:gz|bz2|xz|zst|br)$")
@@ -70,13 +68,14 @@ def has_private_key(chunks: Iterable[bytes]) -> bool:
 
 
 def looks_secret(path: str, content: bytes) -> bool:
-    """Return whether the name or the start of a file suggests credentials. A heuristic, so it only causes warnings."""
+    """Return whether the name or the start of a file suggests credentials. It is a heuristic."""
     path = _COMPRESSED_SUFFIX.sub("", path)
     if path.endswith(_TEMPLATE_SUFFIXES):
         return False
-    # Documentation and examples assign placeholders, so only a provider's token counts there.
-    patterns = _SECRET_CONTENT[1:] if _EXAMPLE_NAME.search(path) or path.endswith(_DOCUMENT_SUFFIXES) else _SECRET_CONTENT
-    return _has_secret_name(path) or any(pattern.search(content, 0, SAMPLE_BYTES) for pattern in patterns)
+    if _has_secret_name(path) or (content and find_secret_key(content[:SAMPLE_BYTES])):
+        return True
+    is_example = _EXAMPLE_NAME.search(path) or path.endswith(_DOCUMENT_SUFFIXES)  # these assign placeholders
+    return not is_example and bool(_ASSIGNMENT.search(content, 0, SAMPLE_BYTES))
 
 
 def _has_secret_name(path: str) -> bool:

@@ -15,6 +15,7 @@ from typing import Literal
 from ..artifacts.binaries import cache_dir
 from ..artifacts.model import elf_architecture
 from ..artifacts.project_paths import ProjectPaths
+from ..artifacts.public_scan import check_public_page, find_public_secrets
 from ..artifacts.source_entries import IgnoreRules, check_executable, check_mount_point, check_static_directory
 from ..artifacts.source_scan import SourceVersion, scan_source
 from ..artifacts.source_store import SourceStore
@@ -33,6 +34,8 @@ from .model import with_source_digests
 _ERROR_TAIL_LINES = 20
 _STDERR = 2
 _PACK_HINT = "paths are relative to the directory of services.yml; use .nexusignore to exclude files"
+_SECRET_HINT = "remove the secret, and revoke it if it was ever published; if it is harmless, list the file in static_allow"
+_MAX_LISTED_FILES = 10
 _OUTPUT_POLL_INTERVAL = 0.2  # seconds
 
 
@@ -42,9 +45,10 @@ def build_and_pack_sources(cluster: Cluster, services: Services, report: Reporte
     Sources that depend on the hosts' architectures are left to `source_variants`.
 
     Raises:
-        InputError: Some directories cannot be packed. The error lists all of them.
+        InputError: Some directories cannot be packed, or a public file contains a secret. The error lists all of them.
         NexusError: A build command failed.
     """
+    _check_maintenance_pages(services)
     portable = [service for service in services if not service.has_source_variants]
     with_source = [service for service in portable if service.source]
     with_static = [service for service in portable if service.static]
@@ -59,6 +63,17 @@ def build_and_pack_sources(cluster: Cluster, services: Services, report: Reporte
     return with_source_digests(_with_architectures(services, packer.architectures), sources, static)
 
 
+def _check_maintenance_pages(services: Services) -> None:
+    directory = services.source.parent if services.source else Path()
+    errors = [
+        service.error_at(("maintenance",), f"{page.file} {problem}").render(services.file_name)
+        for service in services
+        if (page := service.maintenance) and page.file and (problem := check_public_page(directory / page.file, page.page))
+    ]
+    if errors:
+        raise InputError(errors, "use an HTML page without credentials")
+
+
 def _with_architectures(services: Services, architectures: dict[str, tuple[str, ...]]) -> Services:
     entries = (replace(s, architectures=limit) if (limit := architectures.get(s.name)) else s for s in services)
     return replace(services, entries=tuple(entries))
@@ -71,6 +86,7 @@ class SourcePacker:
         self._paths, self._file, self._say = ProjectPaths(file.parent, cluster.state), file, report
         self._versions: dict[tuple[str, str], SourceVersion] = {}
         self._store, self._built = SourceStore(cache_dir(os.environ)), set[tuple[str, ...]]()
+        self._hint = _PACK_HINT
         self.errors: list[str] = []
         self.architectures: dict[str, tuple[str, ...]] = {}  # by service, if its command is a compiled program
 
@@ -83,7 +99,7 @@ class SourcePacker:
     def raise_errors(self) -> None:
         """Raise InputError with the recorded errors, if any."""
         if self.errors:
-            raise InputError(self.errors, _PACK_HINT)
+            raise InputError(self.errors, self._hint)
 
     def pack(self, service: Service, key: Literal["source", "static"], path: str, arch: str = "") -> SourceVersion | None:
         """Return the version, or record an error and return None. If `arch` is given, the command must run there."""
@@ -95,6 +111,8 @@ class SourcePacker:
                 self._record_architectures(service, self._versions[key, path], arch)
             else:
                 self._check_public(service, self._versions[key, path])
+                if self._record_secrets(service, self._versions[key, path], path):
+                    return None
         except (ValueError, OSError) as error:
             self.errors.append(self._with_location(service, key, _describe_error(path, error)))
             return None
@@ -121,9 +139,22 @@ class SourcePacker:
         ]
         if private:
             raise ValueError(
-                f"would publish files that look private: {join_truncated(sorted(private), 10)}; "
+                f"would publish files that look private: {join_truncated(sorted(private), _MAX_LISTED_FILES)}; "
                 "remove them, or list them in static_allow"
             )
+
+    def _record_secrets(self, service: Service, version: SourceVersion, path: str) -> bool:
+        """Record an error for each static file with a secret that `static_allow` does not name. Return whether any has."""
+        allowed = IgnoreRules(service.static_allow)
+        checked = (entry for entry in version.entries if not allowed.matches_path_or_parent(entry.path))
+        secrets = find_public_secrets(self._store, str(self._paths.resolve(path)), checked)
+        problems = [f"{sanitize_line(name)} would publish {secrets[name]}" for name in sorted(secrets)[:_MAX_LISTED_FILES]]
+        if len(secrets) > len(problems):
+            problems.append(f"{len(secrets)} files contain secrets in total")
+        self.errors += [self._with_location(service, "static", f"{path}: {problem}") for problem in problems]
+        if secrets:
+            self._hint = _SECRET_HINT
+        return bool(secrets)
 
     def _record_architectures(self, service: Service, version: SourceVersion, arch: str) -> None:
         """Read the ELF header of the service's command. Raises ValueError if it cannot run on `arch`."""

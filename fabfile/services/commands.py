@@ -16,6 +16,7 @@ from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.frames import STDIN, encode_frame
 from nexus_agents.protocol.spec import ServiceSpec
 
+from ..artifacts.public_scan import check_public_page
 from ..common.errors import HostError, InputError, MultipleErrors
 from ..common.formatting import join_truncated, pluralize, quote_value
 from ..config.model.cluster import Cluster
@@ -305,6 +306,8 @@ def maintenance(
         )
     cluster = load_inventory(inventory_)
     content = changes.read_maintenance_page(cluster, page) if page else ""
+    if page and (problem := check_public_page(cluster.source.parent / page, content)):
+        raise InputError([f"--page {quote_value(page)}: {problem}"], "use an HTML page without credentials")
     name = resolve_service(cluster, name, env)
     with Fleet(cluster) as fleet:
         before = changes.fetch_owner(fleet, name)

@@ -35,7 +35,7 @@ PURE_PATTERNS = (
 OTHER_PURE_MODULES = {
     "artifacts": "dockerignore source_entries vulnerabilities",
     "cluster": "restore_network restore_plan",
-    "common": "errors formatting resources secret_detection strict_json",
+    "common": "errors formatting resources secret_detection secret_keys strict_json",
     "console": "prompts",
     "consul_client": "acl_policies quorum snapshot_format unknown_credentials",
     "deploy/plan": "compatibility diff hosts network placement saved waves",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shutil
+
 import pytest
 import yaml
 
@@ -53,8 +55,10 @@ def test_killed_destroy_resumes_and_restores_the_original_state(one_host: Lab) -
     management_token = lab.secrets()["management"]
     assert host_state(lab) != original
     assert "nothing was changed" in lab.inv_ok("destroy", "--dry-run")
+    shutil.rmtree(lab.state)  # as in a fresh clone, which must save the secrets before it deletes the only copy
     lab.kill_at(f"{HOST} +stop ", *DESTROY)
     lab.inv_ok(*DESTROY)
+    assert any(management_token in file.read_text() for file in lab.state.glob("before-destroy-*/secrets.json"))
     wait_until_idle(lab)
     assert sorted(host_state(lab) ^ original) == []
     assert "nothing to remove" in lab.inv_ok(*DESTROY)

@@ -196,7 +196,7 @@ def test_plan_warns_about_archive_containing_secret(
 ) -> None:
     project.write(f"content/{member}", content)
     archive(project, project.path / "content", form)
-    assert len(project.plan(DIRECTORY_KEYS[0])) == listed
+    assert len(project.plan(DIRECTORY_KEYS[1])) == listed
 
 
 def test_compressed_and_damaged_files_are_checked_by_name(project: Project) -> None:
