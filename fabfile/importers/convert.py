@@ -13,7 +13,7 @@ import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from itertools import pairwise
+from itertools import pairwise, product
 from pathlib import Path
 
 from ..common.errors import InputError, InvalidFile, KeyPath, ValidationError
@@ -121,6 +121,7 @@ def convert_drafts(
     _merge_common_notes(project)
     accepted = _prune_until_valid(project, source, project_files, environment)
     _flag_root_access(project, accepted)
+    _note_inherited_restrictions(project, accepted, lookup)
     declare_writers(project, accepted)
     text = "\n".join(render_services_file(project, source).lines) + "\n"
     notes = [*project.notes, *(note for draft in project.services for note in draft.notes)]
@@ -315,6 +316,24 @@ def _flag_root_access(project: ProjectDraft, accepted: Services) -> None:
             by_name[service.name].note_decision(access.key, access.message)
 
 
+def _note_inherited_restrictions(project: ProjectDraft, accepted: Services, lookup: VariableResolver) -> None:
+    """Report the routes that inherit a restriction. Other proxies restrict each route separately, so these were open."""
+    by_name = {draft.name: draft for draft in project.services}
+    for service in accepted:
+        draft = by_name[service.name]
+        written = {
+            (str(try_interpolate(name, lookup)).lower(), route.get("path", "/").rstrip("/")): route
+            for route in (draft.keys, *draft.keys.get("routes", ()))
+            for name in as_list(route.get("domain"))
+        }
+        for route, key in product(service.all_routes, ACCESS_KEYS):
+            for name in route.domains if getattr(route, key) else ():
+                if key not in written.get((name, route.path.rstrip("/")), {}):
+                    value = '[0.0.0.0/0, "::/0"]' if key == "allow_from" else "false"
+                    text = f"{name}{route.path} now inherits {key}; to open it again, set {key}: {value} on its route"
+                    draft.note_decision("routes", text, required=True)
+
+
 def _placeholder_value(variable: str, project: ProjectDraft) -> str:
     """Return a stand-in for an unset variable, so that the file can be validated.
 
@@ -365,7 +384,7 @@ def _remove_invalid_setting(
         reason = f"{quote_value('.'.join(map(str, path[1:])))}: {reason}"
     show_value = isinstance(value, (str, int)) and quote_value(value) not in reason
     text = f"skipped {quote_value(value)}: {reason}" if show_value else f"skipped: {reason}"
-    draft.note_unsupported(key, text, required=key in ("env_file", "volumes"))
+    draft.note_unsupported(key, text, required=key in ("env_file", "volumes", "routes", "strip"))
     return True
 
 
@@ -393,7 +412,7 @@ def _remove_invalid_variable(draft: ServiceDraft, path: KeyPath) -> bool:
     del draft.env[name]
     draft.note_unsupported(
         "environment",
-        f"skipped {quote_value(name)}: its name or value is invalid (a value must be one line of at most "
+        f"skipped {quote_value(name)}: its name or value is invalid (a value must be text of at most "
         "8192 characters); pass it in a file instead",
     )
     return True

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from ..common.errors import InputError
-from ..config.yaml.file_reader import FileReader, describe_read_error
+from ..config.yaml.file_reader import FileReader, PrivateKeyError, describe_read_error
 from ..config.yaml.interpolation import VariableLookup
-from ..config.yaml.variables import EnvFileError, parse_env_file
+from ..config.yaml.variables import DOTENV_FILE, EnvFileError, parse_env_file
 from .model import ServiceDraft
 from .secrets import is_secret
 from .values import escape_interpolation
@@ -35,6 +35,9 @@ def import_env_file(draft: ServiceDraft, name: str, read: FileReader, lookup: Va
     """
     try:
         values = read_env_values(name, read, lookup)
+    except PrivateKeyError as error:
+        _import_by_reference(draft, name, error, lookup)
+        return
     except FileNotFoundError:
         if required:
             draft.missing_env_files.append(name)
@@ -61,6 +64,17 @@ def import_env_file(draft: ServiceDraft, name: str, read: FileReader, lookup: Va
         draft.note_decision(
             "env_file", f"the passwords in {name} now come from the vault; you can remove them from the file"
         )
+
+
+def _import_by_reference(draft: ServiceDraft, name: str, error: PrivateKeyError, lookup: VariableLookup) -> None:
+    """Import a file with a private key, which `env_file` refuses. The variables of `.env` can be listed in `env` instead."""
+    if name != DOTENV_FILE:
+        _note_unreadable(draft, name, describe_read_error(error))
+        return
+    keys = read_env_values(name, lambda _: error.content, lookup)
+    draft.env = {key: f"${{{key}}}" for key in keys if key.isidentifier() and key not in draft.env_from_files} | draft.env
+    if others := [key for key in keys if not key.isidentifier()]:
+        draft.note_unsupported("env_file", f"set {', '.join(others)} under env", required=True)
 
 
 def _note_unreadable(draft: ServiceDraft, name: str, reason: str) -> None:

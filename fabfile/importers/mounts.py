@@ -406,8 +406,6 @@ def _add_file(draft: ServiceDraft, path: str, target: str, project_files: Projec
         )
         return
     draft.keys.setdefault("files", []).append(_file_entry(path, target, project_files))
-    if path.endswith((".key", "key.pem", ".env", ".htpasswd")):
-        draft.note_decision(key, f"{path} looks like a secret, and inv plan prints files; use secret_files to hide it")
     if not read_only and path.endswith((".db", ".sqlite", ".sqlite3", ".json")):
         draft.note_decision(key, f"{path} is now read-only; use a volume for data that the program writes", required=True)
     elif not read_only:

@@ -16,7 +16,7 @@ from nexus_agents.protocol.spec import PortMapping, PortProtocol
 
 from ..config.services.keys.ports import MAX_PORTS_IN_RANGE, reserved_for
 from ..config.yaml.interpolation import VariableLookup
-from .model import ExposedPort, ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
+from .model import ACCESS_KEYS, ExposedPort, ProjectDraft, ProjectFiles, ServiceDraft, as_mapping
 from .units import to_number
 from .values import try_interpolate
 
@@ -253,6 +253,11 @@ def _ports_to_publish(draft: ServiceDraft) -> list[ExposedPort]:
             draft.note_decision(
                 "ports", "the service is reachable through its domain; use publish to also open the port to everyone"
             )
+    routes = (draft.keys, *draft.keys.get("routes", ()))
+    if any(route.get(key) for route in routes for key in ACCESS_KEYS):
+        routed = {ExposedPort(route.get("port", 0)) for route in routes}
+        if ports := withhold(lambda port: port.unpublished() in routed and not port.address.startswith("127.")):
+            draft.note_decision("ports", f"{ports}: not published, because that would bypass the restriction of a route")
     if ports := withhold(lambda port: ":" in port.address):
         draft.note_unsupported("ports", f"{ports}: a port cannot be published on an IPv6 address")
     if ports := withhold(lambda p: reserved_for(PortMapping(host=p.host or 0, container=p.container, protocol=p.protocol))):

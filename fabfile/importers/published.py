@@ -12,7 +12,7 @@ from functools import cached_property
 from urllib.parse import quote, unquote
 
 from ..config.yaml.interpolation import VariableLookup
-from ..config.yaml.variables import DOTENV_FILE, load_env_file
+from ..config.yaml.variables import DOTENV_FILE, DotenvError, VariableResolver, load_env_file
 from .model import ProjectDraft, ProjectFiles
 from .values import single_variable_name, try_interpolate
 
@@ -38,6 +38,7 @@ class PublishedValues:
 
     def __init__(self, project: ProjectDraft, project_files: ProjectFiles, lookup: VariableLookup) -> None:
         self._project, self._files, self._lookup = project, project_files, lookup
+        self._dotenv = VariableResolver({}, project_files.read)
 
     def find(self, name: str, text: str) -> str:
         """Return a file that publishes a variable's value, or an empty string. `text` has the syntax of services.yml."""
@@ -68,9 +69,17 @@ class PublishedValues:
         yield from in_env_files
         variable = single_variable_name(text)
         if variable and self._lookup(variable):  # the input has only its name
+            if DOTENV_FILE not in in_env_files and self._has_dotenv_value(variable, value):
+                yield DOTENV_FILE
             return
         spelled = [file for file, content in self._inputs.items() if value in content]
         yield from spelled or (() if in_env_files else self._inputs)
+
+    def _has_dotenv_value(self, variable: str, value: str) -> bool:
+        """Return whether `.env` sets the value. Unlike `_env_files`, this works if another line is invalid or a key."""
+        with suppress(DotenvError):
+            return self._dotenv(variable) == value
+        return False
 
     @cached_property
     def _env_files(self) -> dict[str, set[str]]:

@@ -6,7 +6,7 @@ A secret is referenced by name under `secrets`, and its value is never written t
 - the password in a URL (the rest of the URL stays in `env`)
 - a long random string
 - an argument such as `--requirepass X`
-- a value of several lines, which `env` cannot hold
+- a mounted file such as `.env` or `.htpasswd`, which moves to `secret_files`
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import shlex
 from collections.abc import Sequence
 from functools import partial
 
+from ..config.services.keys.secrets import decode_secret
 from ..config.yaml.interpolation import VariableLookup
 from .model import ProjectDraft, ProjectFiles, ServiceDraft
 from .published import PublishedValues, is_public
@@ -30,6 +31,7 @@ from .safety import (
     well_known_names,
 )
 from .values import escape_interpolation, single_variable_name, try_interpolate
+from .writer import secret_names
 
 _SECRET_NAME = re.compile(
     r"(.*[_.-])?([A-Z0-9]*(PASS(WORD|WD|PHRASE|CODE)?|PWD|SECRETS?|TOKEN|CREDENTIALS?"
@@ -64,6 +66,8 @@ _INLINE_CREDENTIAL = re.compile(
 _LOGIN_NAME = re.compile(r"(.*_)?(AUTH|LOGIN|USERS)", re.IGNORECASE)
 _LOGIN = re.compile(r"[\w.@-]+[:/](?!/)\S+")  # a user and a password
 _PASSWORD_SETTING = re.compile(r"(?<![a-z])(password|pwd)=[^\s;&$]", re.IGNORECASE)  # as in a connection string
+_PEM_START = "-----BEGIN"
+_SECRET_FILE_SUFFIXES = (".key", "key.pem", ".env", ".htpasswd")
 _MIN_KNOWN_LENGTH = 8
 _PUBLISHED_HINT = "use a new value: the old one is published in {}"
 _SECRET_MARKER = "\0"
@@ -95,9 +99,7 @@ def is_secret(name: str, value: str) -> bool:
 
 
 def _contains_secret(value: str) -> bool:
-    return bool(
-        _URL_WITH_PASSWORD.search(value) or "-----BEGIN" in value or _references_secret(value) or _looks_random(value)
-    )
+    return bool(_URL_WITH_PASSWORD.search(value) or _PEM_START in value or _references_secret(value) or _looks_random(value))
 
 
 def _looks_random(value: str) -> bool:
@@ -116,6 +118,7 @@ def extract_secrets(project: ProjectDraft, project_files: ProjectFiles, lookup: 
     Args:
         lookup: The operator's variables. A variable with a harmless name may expand to a URL that contains a password.
     """
+    _extract_secret_files(project, project_files)
     published = PublishedValues(project, project_files, lookup)
     names = _SecretNames(project, published, lookup)
     for draft in project.services:
@@ -146,10 +149,6 @@ def extract_secrets(project: ProjectDraft, project_files: ProjectFiles, lookup: 
             has_password = names.contains_known_secret(value) or _PASSWORD_SETTING.search(resolved)
             if has_password and not requests_replacement(value):
                 _extract_from_variable(draft, variable, value, names)
-            elif "\n" in resolved and "${secret:" not in value:
-                _extract_from_variable(draft, variable, value, names)
-                if not _INLINE_CREDENTIAL.search(resolved) and (name := draft.keys.get("secrets", {}).get(variable)):
-                    project.plain_secrets.add(name)
     for draft in project.services:
         for key in ("args", "command", "entrypoint", "release"):
             if key in draft.keys:
@@ -161,6 +160,42 @@ def extract_secrets(project: ProjectDraft, project_files: ProjectFiles, lookup: 
     _describe_values(project, project_files, published, lookup)
 
 
+def _extract_secret_files(project: ProjectDraft, project_files: ProjectFiles) -> None:
+    """Move the mounted files with credentials from `files`, whose content the plan prints, to `secret_files`."""
+    taken = set(secret_names(project))
+    names: dict[str, str] = {}  # by path
+    for draft in project.services:
+        for entry in list(draft.keys.get("files", ())):
+            path, _, target = entry.removesuffix(":exec").partition(":")
+            if not path.endswith(_SECRET_FILE_SUFFIXES) or not (text := _read_secret_file(path, project_files)):
+                continue
+            is_tracked = project_files.is_tracked(path)
+            if is_tracked and path.endswith(".env") and not (_INLINE_CREDENTIAL.search(text) or _contains_secret(text)):
+                continue  # committed defaults
+            if path not in names:
+                name = "FILE_" + re.sub(r"[^A-Z0-9]+", "_", path.upper()).strip("_")
+                while name in taken:
+                    name += "_2"
+                taken.add(name)
+                names[path], project.secret_paths[name], project.secrets[name] = name, path, f"--file {shlex.quote(path)}"
+                if not is_tracked:
+                    project.plain_secrets.add(name)
+            draft.keys.setdefault("secret_files", {})[target] = names[path]
+            if "\n" in text and "user" not in draft.keys:
+                draft.note_decision("secret_files", f"set user if the image switches users before it reads {target}")
+            draft.keys["files"] = [other for other in draft.keys["files"] if other != entry]
+            if not draft.keys["files"]:
+                del draft.keys["files"]
+
+
+def _read_secret_file(path: str, project_files: ProjectFiles) -> str:
+    """Return the text of a file, or an empty string if a secret cannot hold it."""
+    try:
+        return decode_secret(project_files.read(path))
+    except (OSError, ValueError):
+        return ""
+
+
 def _describe_values(
     project: ProjectDraft, project_files: ProjectFiles, published: PublishedValues, lookup: VariableLookup
 ) -> None:
@@ -170,10 +205,8 @@ def _describe_values(
         value = try_interpolate(text, lookup)
         if (variable := single_variable_name(text)) and value == text:
             continue
-        if name in project.plain_secrets or is_public(name, value):
-            project.plain_secrets.add(name)
-            if "\n" in value:
-                project.secrets[name] = "its value has several lines: use --file"
+        if _PEM_START in value and is_public(name, value):
+            project.secrets[name] = "its value has several lines: use --file"
         elif name in internal and is_weak(value):
             project.secrets[name] = "use a new random value: the old one is short or well known"
         elif is_guessable(value, known_names) and "://" not in value:

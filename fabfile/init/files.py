@@ -21,7 +21,7 @@ def plan_ignore_files(directory: Path, patterns: Mapping[str, Sequence[str]]) ->
     Returns the changes, and a manual step for each ignore file that is not a regular file, such as a symbolic link.
 
     Raises:
-        NotUtf8Error: An ignore file has another encoding, which appending UTF-8 would damage.
+        NotUtf8Error: An ignore file is in UTF-16, which appending UTF-8 would damage.
     """
     changes, steps = [], []
     for name, required in patterns.items():
@@ -46,7 +46,7 @@ def is_ignored(directory: Path, name: str) -> bool:
 
 
 def _read_ignore_file(directory: Path, name: str) -> str:
-    return decode_text((directory / name).read_bytes(), name) if (directory / name).is_file() else ""
+    return decode_text((directory / name).read_bytes(), name, foreign=True) if (directory / name).is_file() else ""
 
 
 def _is_in_effect(file_name: str, text: str, pattern: str) -> bool:

@@ -6,11 +6,9 @@ import os
 import posixpath
 import re
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 
 from ..common.dockerfile import copied_paths
-from ..common.errors import InputError
 from ..common.paths import canonical_path
 from ..config.yaml.variables import DOTENV_FILE
 from ..importers.builds import build_paths
@@ -63,8 +61,7 @@ def _exclude_from_images(
     ]
     named = [path for file in dockerfiles for path in copied_paths(repository.read(file))]
     for file in ignore_files:
-        with suppress(InputError):  # a link out of the project, for which the operator gets a manual step
-            named += re.findall(r"(?m)^!(\S+)", repository.read(file))
+        named += re.findall(r"(?m)^!(\S+)", repository.scan(file))  # `plan_ignore_files` reports an unreadable one
     needed = {name for name in (*private, *PACKAGES) if any(Path(p.lstrip("/")).is_relative_to(name) for p in named)}
     for file in ignore_files:
         # A project with its own Dockerfile and ignore file has already decided whether to copy the installed packages.

@@ -10,6 +10,7 @@ from functools import cached_property
 from pathlib import Path
 
 from ..common.errors import InputError
+from ..common.text import NotUtf8Error, decode_text
 from ..config.model.service import Services
 from ..config.yaml.file_reader import describe_read_error
 from ..config.yaml.variables import VariableResolver
@@ -59,13 +60,13 @@ class Repository:
             raise InputError([f"{name}: {describe_read_error(error)}"], "fix it, then run this command again") from None
 
     def scan(self, name: str) -> str:
-        """Return the start of a file that is only searched for ASCII words, or an empty string if it is unreadable.
+        """Return up to 1 MiB of a file that is only searched, or an empty string if it is unreadable or binary.
 
-        Source code may have any encoding that its language allows, and a program that a script calls may be binary.
+        Unlike `read`, this accepts a Latin-1 comment, as the languages of such files do.
         """
         try:
-            return self.files.read(name).decode("utf-8-sig", "replace").replace("\r\n", "\n")
-        except OSError:
+            return decode_text(self.files.read(name), name, foreign=True).replace("\r\n", "\n")
+        except (OSError, NotUtf8Error):
             return ""
 
     def has(self, name: str) -> bool:

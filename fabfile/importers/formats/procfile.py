@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import re
-from contextlib import suppress
 
-from ...config.yaml.file_reader import FileReader
+from ...config.yaml.file_reader import FileReader, PathRefusedError
 from ...config.yaml.interpolation import VariableLookup
 from ...config.yaml.variables import DOTENV_FILE
 from ..env_files import import_env_file, read_env_values
@@ -54,9 +53,10 @@ def read_procfile(text: str, read: FileReader, lookup: VariableLookup) -> Projec
 
 def _read_dotenv(project: ProjectDraft, read: FileReader, lookup: VariableLookup) -> None:
     """Import the variables in .env, which Foreman reads. Platforms such as Heroku store them elsewhere."""
-    has_variables = False
-    with suppress(OSError):
+    try:
         has_variables = bool(read_env_values(DOTENV_FILE, read, lookup))
+    except OSError as error:
+        has_variables = isinstance(error, PathRefusedError)  # the import handles or reports it
     if has_variables:
         for draft in project.services:
             import_env_file(draft, DOTENV_FILE, read, lookup)

@@ -47,6 +47,7 @@ _OTHER_TOOL_LABEL = re.compile(
 )
 
 _MIDDLEWARE_PREFIX = "traefik.http.middlewares."
+_LOGIN_LABEL = re.compile(r"traefik\.http\.middlewares\.[^.]+\.forwardauth\.address")
 _FORWARD_AUTH_URL = re.compile(r"http://([\w.-]+)(?::([0-9]{1,5}))?(/.*)?")
 _SUPPORTED_MIDDLEWARE_OPTIONS = (
     r"forwardauth\.(address|authresponseheaders|trustforwardheader)|ip(allow|white)list\.sourcerange|compress"
@@ -318,8 +319,25 @@ def apply_traefik_middlewares(drafts: Mapping[str, ServiceDraft], services: Mapp
                     converted.add(middleware)
                 else:
                     _report_unconverted(draft, rule, middleware, options.get(middleware, []), service_labels)
-    for draft in (drafts[name] for name in labels if name in drafts):
-        _settle_labels(draft, converted, listed)
+    _open_login_pages([drafts[name] for name in labels if name in drafts])
+    for name in (name for name in labels if name in drafts):
+        hosts = {key: _FORWARD_AUTH_URL.fullmatch(text) for key, text in labels[name].items() if _LOGIN_LABEL.fullmatch(key)}
+        own_logins = {key.split(".")[3] for key, url in hosts.items() if url and drafts.get(url[1]) is drafts[name]}
+        _settle_labels(drafts[name], converted, listed, own_logins)
+
+
+def _open_login_pages(drafts: list[ServiceDraft]) -> None:
+    """Keep a login service below a site that it protects from inheriting that site's `forward_auth`."""
+    routes = [(draft.name, route) for draft in drafts for route in (draft.keys, *draft.keys.get("routes", ()))]
+    protected = {
+        (login["service"], domain)
+        for _, route in routes
+        if (login := route.get("forward_auth"))
+        for domain in as_list(route.get("domain"))
+    }
+    for name, route in routes:
+        if any((name, domain) in protected for domain in as_list(route.get("domain"))):
+            route.setdefault("forward_auth", False)
 
 
 def block_unconverted_access(draft: ServiceDraft) -> None:
@@ -344,11 +362,11 @@ def _router_middlewares(router: str, service_labels: Labels, entry_points: Mappi
     return ",".join([*(entry_points.get(point, "") for point in points), service_labels.get(f"{router}middlewares", "")])
 
 
-def _settle_labels(draft: ServiceDraft, converted: set[str], listed: set[str]) -> None:
+def _settle_labels(draft: ServiceDraft, converted: set[str], listed: set[str], own_logins: set[str]) -> None:
     """Revise the notes and blocks of the first pass, now that the use of each middleware is known.
 
     A middleware that no router lists may still have applied to every router, through Traefik's configuration file. It
-    blocks the routes that have no other restriction.
+    blocks the routes that have no other restriction, except those of the login service that it calls.
     """
 
     def split(label: str) -> tuple[str, str]:
@@ -363,9 +381,9 @@ def _settle_labels(draft: ServiceDraft, converted: set[str], listed: set[str]) -
     for label in [label for label in draft.unconverted_access if label.lower().startswith(_MIDDLEWARE_PREFIX)]:
         routes = draft.unconverted_access.pop(label)
         if split(label)[0] not in listed:
-            routes = [route for route in routes if not any(map(route.get, ACCESS_KEYS))]
+            routes = [route for route in routes if not (split(label)[0] in own_logins or any(map(route.get, ACCESS_KEYS)))]
         if routes and split(label)[0] not in converted:
-            draft.unconverted_access[label] = routes
+            draft.unconverted_access.setdefault(f"the middleware {split(label)[0]}", []).extend(routes)
         elif not is_imported(label):
             draft.note_unsupported_label(label, "it is not applied")
 

@@ -50,6 +50,11 @@ def test_compose_spelling_gives_the_same_service(written: str, plain: str) -> No
     assert result == expected != empty
 
 
+def test_value_of_several_lines_is_imported() -> None:
+    text = 'services: {a: {image: x, environment: {A: "hi 😀\\nthere"}}}'
+    assert convert("compose.yml", text)["a"]["env"] == {"A": "hi 😀\nthere"}
+
+
 def test_size_without_a_unit_counts_bytes() -> None:
     assert "shm_size" not in convert("compose.yml", "services: {a: {image: x, shm_size: 65536}}")["a"]
 

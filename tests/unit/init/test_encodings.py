@@ -74,7 +74,7 @@ def test_utf16_ignore_file_is_not_appended_to(tmp_path: Path) -> None:
 
 
 def test_ignore_file_keeps_its_bytes_and_line_endings(tmp_path: Path) -> None:
-    old = b"\xef\xbb\xbf.nexus/\r\nbuild"
+    old = b"\xef\xbb\xbf.nexus/\r\n# caf\xe9\r\nbuild"
     (tmp_path / ".gitignore").write_bytes(old)
     with writing(tmp_path, plan_ignore_files(tmp_path, {".gitignore": [".nexus/", ".env"]})[0]):
         assert (tmp_path / ".gitignore").read_bytes() == old + b"\r\n# Added by nexus init\r\n.env\r\n"

@@ -7,10 +7,12 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from fabfile.config.services.parser import parse_services
 from fabfile.config.yaml.file_reader import null_reader
-from fabfile.importers.files import import_files
+from fabfile.importers.files import import_files, open_project_files
 from tests.unit.init.test_application import describe
 
 PASSWORD = "Vq7-Lm2k-Zr9w-Hd4t"
@@ -95,8 +97,30 @@ def test_database_password_in_git_is_replaced_for_its_clients(tmp_path: Path) ->
 def test_value_of_several_lines_reaches_the_application(tmp_path: Path, value: str, place: str) -> None:
     inline = compose(f"environment: {{TEXT: {json.dumps(value, ensure_ascii=False)}}}")
     commit(tmp_path, compose("env_file: .env") | {".env": f'TEXT="{value}"\n'} if place == ".env" else inline)
-    app, services = describe(tmp_path, {})
-    assert (services["web"]["secrets"], app.secrets) == (["TEXT"], {"TEXT": value})
+    app, _ = describe(tmp_path, {})
+    web = parse_services(app.files["services.yml"], Path("services.yml"), open_project_files(tmp_path).read, {}).service(
+        "web"
+    )
+    assert (web.env | {variable: app.secrets[name] for variable, name in web.secrets.items()})["TEXT"] == value
+
+
+@pytest.mark.parametrize("is_tracked", [False, True])
+def test_private_key_in_dotenv_goes_to_the_vault_unless_git_has_it(tmp_path: Path, is_tracked: bool) -> None:
+    key = Ed25519PrivateKey.generate().private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
+    dotenv = {".env": f'TITLE=shop\nGITHUB_APP_PEM="{key}"\n'}
+    commit(tmp_path, compose("env_file: .env") | (dotenv if is_tracked else {}))
+    app, services = describe(tmp_path, dotenv)
+    assert app.secrets == ({} if is_tracked else {"GITHUB_APP_PEM": key})
+    assert (services["web"]["secrets"], list(services["web"]["env"])) == (["GITHUB_APP_PEM"], ["TITLE"])
+
+
+@pytest.mark.parametrize("is_tracked", [False, True])
+def test_mounted_env_file_becomes_a_secret_file(tmp_path: Path, is_tracked: bool) -> None:
+    dotenv = {".env": f"ADMIN_PASSWORD={PASSWORD}\nTITLE=shop\n"}
+    commit(tmp_path, compose("volumes: ['./.env:/app/.env:ro']") | (dotenv if is_tracked else {}))
+    app, services = describe(tmp_path, dotenv)
+    assert (services["web"].get("files"), services["web"]["secret_files"]) == (None, {"/app/.env": "FILE_ENV"})
+    assert app.secrets == ({} if is_tracked else {"FILE_ENV": dotenv[".env"]})
 
 
 @pytest.mark.parametrize("name", [".env", "app.env"])

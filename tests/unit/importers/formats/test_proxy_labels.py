@@ -77,7 +77,16 @@ def test_allow_list_is_imported_and_unused_one_blocks_the_other_routes() -> None
     admin = parse_result(result).service("wiki").all_routes[1]
     assert (admin.allow_from, admin.compress) == (("10.0.0.0/8", "::1/128"), True)
     assert parse_result(result).service("wiki").all_routes[0].allow_from == ("127.0.0.1/32",)
-    assert [note.text.split(".")[3] for note in result.notes if note.is_required] == ["x"]
+    assert ["the middleware x " in note.text for note in result.notes if note.is_required] == [True]
+
+
+def test_login_service_for_other_projects_stays_open() -> None:
+    labels = {
+        "traefik.http.routers.a.rule": "Host(`w.org`)",
+        "traefik.http.middlewares.sso.forwardauth.address": "http://login:9091/verify",
+    }
+    result = import_services(login={"image": "authelia/authelia", "expose": ["9091"], "labels": labels})
+    assert [route.allow_from for route in parse_result(result).service("login").all_routes] == [()]
 
 
 @pytest.mark.parametrize("ranges", [["192.0.2.1", "0.0.0.0/0"], ["${LAN}"], ["192.0.2.1/24, no"]])
@@ -134,3 +143,39 @@ def test_disabled_container_gets_no_route() -> None:
     service = routed(routers_a_rule="Host(`a.org`)") | {"expose": [3000]}
     service["labels"]["traefik.enable"] = "false"
     assert parse_result(import_services(web=service)).service("web").domain is None
+
+
+def with_rule(rule: str, **labels: str) -> dict[str, Any]:
+    """Return a service with the router `a`. In the name of a label, `_` stands for a dot."""
+    settings = {f"traefik.http.{name.replace('_', '.')}": text for name, text in {"routers_a_rule": rule, **labels}.items()}
+    return {"image": "w", "expose": ["80"], "labels": settings}
+
+
+LAN = {"routers_a_middlewares": "lan", "middlewares_lan_ipallowlist_sourcerange": "10.0.0.0/8"}
+
+
+def test_route_that_inherits_a_restriction_is_reported() -> None:
+    result = import_services(wiki=with_rule("Host(`w.org`)", routers_b_rule="Host(`w.org`) && PathPrefix(`/hooks`)", **LAN))
+    assert {route.allow_from for route in parse_result(result).service("wiki").all_routes} == {("10.0.0.0/8",)}
+    assert ["w.org/hooks" in note.text for note in result.notes if note.is_required] == [True]
+
+
+def test_only_the_port_of_a_restricted_route_is_unpublished() -> None:
+    service = with_rule("Host(`w.org`)", **LAN) | {"ports": ["10.0.0.1:8080:80", "2222:22"]}
+    assert "publish: [2222:22]" in import_services(wiki=service).text.replace('"', "")
+
+
+def test_login_page_below_its_site_needs_no_login() -> None:
+    site = with_rule("Host(`w.org`)", routers_a_middlewares="sso", middlewares_sso_forwardauth_address="http://login/v")
+    services = parse_result(import_services(wiki=site, login=with_rule("Host(`w.org`) && PathPrefix(`/auth`)")))
+    assert [(route.path, bool(route.forward_auth)) for s in services for route in s.all_routes] == [
+        ("/", True),
+        ("/auth", False),
+    ]
+
+
+def test_invalid_restricted_route_does_not_open_its_path() -> None:
+    header = {"routers_a_middlewares": "lan,h", "middlewares_h_headers_customresponseheaders_X-A": "a\nb"}
+    service = with_rule("Host(`w.org`) && PathPrefix(`/admin`)", **LAN | header)
+    service["labels"] = {"traefik.http.routers.b.rule": "Host(`w.org`)"} | service["labels"]
+    assert all(route.allow_from for route in parse_result(import_services(wiki=service)).service("wiki").all_routes)
