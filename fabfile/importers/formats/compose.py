@@ -54,7 +54,7 @@ def read_compose(trees: Sequence[YamlDocument], project_files: ProjectFiles, loo
     services = top.get("services", {} if any(isinstance(document.get("include"), list) for document in documents) else None)
     if not isinstance(services, dict):
         top, services = {}, top  # Compose file format 1 has the services at the top level
-    services = {name: resolve_extends(name, services, project_files, lookup) for name in services}
+    services = resolve_extends(services, project_files, lookup)
     # The converters read `tracked`. Everything that only inspects the file reads `services`.
     tracked = track({key: value for key, value in top.items() if key != "services"})
     read_top_level_keys(tracked, project, project_files)

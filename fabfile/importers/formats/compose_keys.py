@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Any
 
 from ...common.formatting import quote_value
@@ -383,10 +384,14 @@ def _read_labels_key(draft: ServiceDraft, value: Any, context: ComposeContext) -
     )
 
 
-def _secret_name(compose_name: str, declared: Iterable[str]) -> str:
+def _secret_name(compose_name: str, declared: Collection[str]) -> str:
     """Return the name in the vault, which differs from that of all other `declared` secrets."""
-    names = unique_names([*declared, compose_name], lambda name: re.sub(r"[^A-Za-z0-9_]+|^(?=[0-9])", "_", name))
-    return names[compose_name]
+    return _secret_names((*declared,) if compose_name in declared else (*declared, compose_name))[compose_name]
+
+
+@lru_cache(maxsize=1)  # every use of a secret needs the names of all
+def _secret_names(compose_names: tuple[str, ...]) -> dict[str, str]:
+    return unique_names(compose_names, lambda name: re.sub(r"[^A-Za-z0-9_]+|^(?=[0-9])", "_", name))
 
 
 def _read_profiles(draft: ServiceDraft, value: Any, context: ComposeContext) -> None:

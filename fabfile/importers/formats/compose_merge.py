@@ -6,7 +6,7 @@ import posixpath
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
-from functools import reduce
+from functools import cache, reduce
 from typing import Any
 
 from ...common.errors import InputError
@@ -92,7 +92,7 @@ def load_project(
         entries = [entry for file in files if isinstance(file.get("include"), list) for entry in file.pop("include")]
         for file in files:  # before the merge, which removes the !override and !reset tags that `extends` needs
             if services := as_mapping(file.get("services")):
-                file["services"] = {name: resolve_extends(name, services, project_files, lookup) for name in services}
+                file["services"] = resolve_extends(services, project_files, lookup)
         return merge_compose_files([*(read_entry(entry, directory) for entry in entries), *files])
 
     def read_entry(entry: Any, directory: str) -> dict[str, Any]:
@@ -178,26 +178,26 @@ def _rebase(document: dict[str, Any], directory: str, lookup: VariableLookup) ->
     return document
 
 
-def resolve_extends(
-    name: str, services: Mapping[str, Any], project_files: ProjectFiles, lookup: VariableLookup, depth: int = 0
-) -> Any:
-    """Return the service merged with the service that it extends. `extends` stays if the base cannot be read."""
-    service = as_mapping(services[name])
-    extends = as_mapping(service.get("extends")) or {"service": service.get("extends")}
-    candidates, base = services, str(extends.get("service"))
-    if file := extends.get("file"):
-        path = posixpath.normpath(str(file))
+def resolve_extends(services: Mapping[str, Any], project_files: ProjectFiles, lookup: VariableLookup) -> dict[str, Any]:
+    """Merge each service with the service that it extends. `extends` stays if the base cannot be read."""
+
+    @cache
+    def services_in(path: str) -> Mapping[str, Any]:
         document = _rebase(_read_document(path, project_files) or {}, posixpath.dirname(path), lookup)
-        candidates = as_mapping(document.get("services"))
-    if (
-        "extends" not in service
-        or extends.keys() - {"file", "service"}
-        or base not in candidates
-        or depth > _MAX_EXTENDS_DEPTH
-    ):
-        return services[name]
-    rest = {key: value for key, value in service.items() if key != "extends"}
-    return merge_compose_files([as_mapping(resolve_extends(base, candidates, project_files, lookup, depth + 1)), rest])
+        return as_mapping(document.get("services"))
+
+    def resolve(name: str, neighbors: Mapping[str, Any], depth: int) -> Any:
+        service = as_mapping(neighbors[name])
+        extends = as_mapping(service.get("extends")) or {"service": service.get("extends")}
+        base, file = str(extends.get("service")), extends.get("file")
+        candidates = services_in(posixpath.normpath(str(file))) if file else neighbors
+        is_usable = "extends" in service and extends.keys() <= {"file", "service"} and base in candidates
+        if not is_usable or depth > _MAX_EXTENDS_DEPTH:
+            return neighbors[name]
+        rest = {key: value for key, value in service.items() if key != "extends"}
+        return merge_compose_files([as_mapping(resolve(base, candidates, depth + 1)), rest])
+
+    return {name: resolve(name, services, 0) for name in services}
 
 
 def _read_document(file: str, project_files: ProjectFiles) -> dict[str, Any] | None:

@@ -7,6 +7,7 @@ import json
 import pstats
 from typing import Any
 
+from fabfile.config.yaml.file_reader import null_reader
 from fabfile.importers.convert import convert_files
 from fabfile.importers.model import ProjectFiles
 
@@ -18,15 +19,23 @@ def service(n: int) -> dict[str, Any]:
         "environment": {f"V{n}": "a", "B": "b", "C": "c", "D": "d", "API_TOKEN": f"k{n}-Lm2k-Zr9w"},
         "volumes": [f"v{n}:/data"],
         "depends_on": previous,
+        "secrets": [f"key{n}"],
+        "extends": {"file": "compose.yml", "service": "s0"} if n else None,
         "tty": True,
     }
 
 
 def count_calls(size: int) -> int:
     """Return how many calls the importers' own code makes. The parser's work is not theirs."""
-    text = json.dumps({"services": {f"s{n}": service(n) for n in range(size)}})
+    text = json.dumps(
+        {"services": {f"s{n}": service(n) for n in range(size)}, "secrets": {f"key{n}": {} for n in range(size)}}
+    )
+
+    def read(name: str) -> bytes:
+        return text.encode() if name == "compose.yml" else null_reader(name)
+
     profile = cProfile.Profile()
-    profile.runcall(convert_files, {"compose.yml": text}, ProjectFiles(), {})
+    profile.runcall(convert_files, {"compose.yml": text}, ProjectFiles(read), {})
     callers = (entry[4] for entry in vars(pstats.Stats(profile))["stats"].values())
     return sum(counts[0] for by_caller in callers for caller, counts in by_caller.items() if "importers" in caller[0])
 
