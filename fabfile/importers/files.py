@@ -17,7 +17,7 @@ from ..workspace.editing import read_config_text, split_bom
 from ..workspace.git import find_in_index, list_tracked_files, read_blob, read_file_history, read_head
 from ..workspace.services_file import with_git_commit
 from .convert import ImportResult, convert_files
-from .model import ProjectFiles
+from .model import ProjectFiles, to_unix_newlines
 
 _FILE_TYPES_HINT = "specify a Compose file, a Kamal deploy.yml or a Procfile"
 _SAMPLE_FILE = re.compile(r"(?i)(?<![a-z])(example|sample|template|dist)(?![a-z])")
@@ -44,7 +44,7 @@ def import_files(file_list: str) -> ImportResult:
 
 
 def _read_input(path: Path) -> str:
-    return split_bom(read_config_text(path, _FILE_TYPES_HINT))[1].replace("\r\n", "\n")
+    return to_unix_newlines(split_bom(read_config_text(path, _FILE_TYPES_HINT))[1])
 
 
 def open_project_files(directory: Path) -> ProjectFiles:

@@ -26,6 +26,11 @@ LOOPBACK_ONLY = ("127.0.0.1",)  # an `allow_from` value that blocks all remote c
 ACCESS_KEYS = ("allow_from", "forward_auth", "basic_auth")
 
 
+def to_unix_newlines(text: str) -> str:
+    """Replace the line endings CRLF and CR with LF."""
+    return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
 def _no_files(_: str) -> Sequence[str]:
     return ()
 
@@ -63,7 +68,7 @@ class ProjectFiles:
         """
         if len(data := self.read(name)) > MAX_YAML_BYTES:
             raise InputError([f"{name}: is larger than {MAX_YAML_BYTES >> 20} MiB; is this the right file?"])
-        return decode_text(data, name).replace("\r\n", "\n")
+        return to_unix_newlines(decode_text(data, name))
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ from ..config.yaml.file_reader import describe_read_error
 from ..config.yaml.variables import VariableResolver
 from ..importers.convert import parse_drafts
 from ..importers.files import open_project_files
-from ..importers.model import ProjectDraft
+from ..importers.model import ProjectDraft, to_unix_newlines
 from ..importers.values import as_list, try_interpolate
 from ..workspace.services_file import with_git_commit
 
@@ -65,7 +65,7 @@ class Repository:
         Unlike `read`, this accepts a Latin-1 comment, as the languages of such files do.
         """
         try:
-            return decode_text(self.files.read(name), name, foreign=True).replace("\r\n", "\n")
+            return to_unix_newlines(decode_text(self.files.read(name), name, foreign=True))
         except (OSError, NotUtf8Error):
             return ""
 

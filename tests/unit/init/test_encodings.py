@@ -35,10 +35,11 @@ def save(directory: Path, name: str, encoding: str, newline: str = "\n") -> Path
     return directory
 
 
+@pytest.mark.parametrize("newline", ["\r\n", "\r"])
 @pytest.mark.parametrize("name", PROJECTS)
-def test_bom_and_crlf_change_nothing(tmp_path: Path, name: str) -> None:
+def test_bom_and_line_endings_change_nothing(tmp_path: Path, name: str, newline: str) -> None:
     clean = describe_application(save(tmp_path, name, "utf-8"), {})
-    assert describe_application(save(tmp_path, name, "utf-8-sig", "\r\n"), {}) == clean
+    assert describe_application(save(tmp_path, name, "utf-8-sig", newline), {}) == clean
 
 
 @pytest.mark.parametrize("name", ["Procfile", "config/deploy.yml", "compose.yml"])
