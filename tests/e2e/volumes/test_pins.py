@@ -42,9 +42,9 @@ def test_version_that_has_served_with_a_new_volume_is_not_reverted(cluster):
     crash_once = "[ -e /srv/notes/note ] || { echo kept >/srv/notes/note; sleep 15; exit 1; }; exec sleep infinity"
     after = before | {"command": ["sh", "-c", crash_once], "volumes": ["notes:/srv/notes"]}
     with extra_services(cluster, service_lines({"notes": before})):
+        host = service_host(cluster, "notes")
         file.write_text(file.read_text().replace(service_lines({"notes": before}), service_lines({"notes": after})))
         cluster.inv("deploy", "--yes")
         eventually(lambda: "was not reverted (it has served with notes)" in cluster.inv_ok("events"), 60)
-        host = service_host(cluster, "notes")
         cluster.eventually(host, "cat /proc/$(systemctl show -P MainPID nexus-svc-notes)/root/srv/notes/note")
     remove_volumes(cluster, "notes")
