@@ -33,7 +33,8 @@ class Period:
 
     def is_current(self, listing: BackupListing) -> bool:
         """Return whether uploads keep extending the period, so that a restore can expect to reach the present."""
-        is_recent = listing.now - self.end <= WAL_INTERVAL + _UPLOAD_GRACE
+        idle_until = max((s.idle_until for (_, to), s in listing.statuses.items() if to == self.destination), default=0)
+        is_recent = listing.now - max(self.end, idle_until) <= WAL_INTERVAL + _UPLOAD_GRACE
         return self.is_open and is_recent and self.destination in listing.following
 
     def row(self, listing: BackupListing) -> list[str]:

@@ -17,7 +17,7 @@ from fabfile.common.formatting import format_exact_time
 from fabfile.common.refusals import Refusal
 from fabfile.deploy.recovery_time import describe_time_before
 from nexus_agents.protocol.archive import summarize
-from nexus_agents.protocol.backups import BackupPolicy, SnapshotInfo, SnapshotKind
+from nexus_agents.protocol.backups import BackupPolicy, RepositoryStatus, SnapshotInfo, SnapshotKind
 from tests.support.refusals import refused
 from tests.support.samples.archive import SEGMENT, START, Archive
 
@@ -159,3 +159,9 @@ def test_rename_refuses_the_archive_of_an_earlier_database(archive: Archive) -> 
     with refused(Refusal.VOLUME_NAME_TAKEN):
         plan_backup_copies("new", listing_of(archive), replace(listing_of(archive), backups=()))
     assert plan_backup_copies("new", listing_of(archive), listing_of(archive)) == ("local",)
+
+
+def test_range_of_an_idle_database_reaches_the_present_without_an_upload(archive: Archive) -> None:
+    listing = listing_of(archive, 3000, following=frozenset({"local"}))
+    idle = replace(listing, statuses={("wal-db-data", "local"): RepositoryStatus(idle_until=listing.now - 60)})
+    assert [list_periods(each.archives)[-1].is_current(each) for each in (listing, idle)] == [False, True]
