@@ -15,7 +15,6 @@ from nexus_agents.protocol.applications import short_name
 from nexus_agents.protocol.spec import ServiceSpec
 
 from ...common.errors import KeyPath
-from ...common.secret_detection import looks_secret
 from ..model.cluster import Cluster
 from ..model.service import Published, Service, Services
 from .keys.image import database_data_directory
@@ -44,7 +43,6 @@ def find_service_warnings(services: Services, cluster: Cluster) -> tuple[str, ..
             *_service_warnings(service, cluster),
             *find_network_warnings(service, services, cluster),
             *_private_name_warnings(service),
-            *_secret_file_warnings(service, services.contents),
         )
     )
     return tuple(dict.fromkeys(warnings))  # the members of a database share an entry
@@ -164,14 +162,6 @@ def _service_warnings(service: Service, cluster: Cluster) -> KeyWarnings:
     yield from _option_warnings(service, eligible_workers)
     if any(service.short_name == host.name for host in cluster.hosts):
         yield (), f"is also the name of a host; inside services, {service.short_name} resolves to this service"
-
-
-def _secret_file_warnings(service: Service, contents: Mapping[str, bytes]) -> KeyWarnings:
-    for file in service.files:
-        if looks_secret(file.source, contents.get(file.sha256, b"")):
-            yield ("files",), f"{file.source} looks like a secret, and the plan shows its content; use secret_files"
-    if (page := service.maintenance) and looks_secret(page.file, page.page.encode()):
-        yield ("maintenance",), f"{page.file} looks like a secret and will be published; use an HTML page"
 
 
 def _loopback_bind_warnings(service: Service) -> KeyWarnings:

@@ -239,7 +239,8 @@ def _validate_patterns(value: object) -> tuple[str, ...]:
 STATIC_ALLOW_KEY = Key(
     "static_allow",
     _validate_patterns,
-    "files in `static` to publish although they look like databases, dumps, backups, logs or credentials",
+    "files in `static` to publish although they look like databases, dumps, backups, logs or credentials, "
+    "or contain a secret API key",
     "such files are refused",
     requires=(("static", "requires static: it names files in that directory"),),
 )
