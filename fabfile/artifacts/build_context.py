@@ -25,7 +25,7 @@ from ..common.secret_detection import secret_reason
 from ..config.model.image import ImageBuild
 from ..config.yaml.file_reader import PathRefusedError
 from .binaries import cache_dir
-from .dockerignore import PathPatterns, is_excluded
+from .dockerignore import PathPatterns, decode_dockerignore, is_excluded
 from .file_index import FileIndex, Finding
 from .project_paths import ProjectPaths, scan_file
 from .source_store import SourceStore
@@ -87,7 +87,7 @@ def read_context(build: ImageBuild, directory: Path) -> BuildContext:
     try:
         dockerfile = (directory / build.dockerfile).read_bytes()
         candidates = (directory / f"{build.dockerfile}.dockerignore", directory / ".dockerignore")
-        ignore = next((_read_text(file) for file in candidates if file.is_file()), "")
+        ignore = next((_read_ignore_file(file) for file in candidates if file.is_file()), "")
         names = sorted(_list_files(directory, "", PathPatterns(ignore.splitlines())))
         names = _copied_names(directory, names, _copied_patterns(dockerfile))
         index = _open_index("digests", directory, build.dockerfile)
@@ -128,8 +128,8 @@ def check_isolation(dockerfile: bytes, tag: str) -> None:
         )
 
 
-def _read_text(file: Path) -> str:
-    return decode_docker_file(file.read_bytes(), display_path(file))
+def _read_ignore_file(file: Path) -> str:
+    return decode_dockerignore(file.read_bytes(), display_path(file))
 
 
 def _list_files(root: Path, prefix: str, ignored: PathPatterns) -> Iterator[str]:
@@ -203,7 +203,7 @@ def check_context(build: ImageBuild, directory: Path, state: Path, tag: str, rep
         raise NexusError(f"cannot build the image {tag}: directory {build.context} not found", _HINT)
     if dockerfile.is_file():
         with suppress(OSError):  # the build reports it
-            _read_text(dockerfile)
+            decode_docker_file(dockerfile.read_bytes(), display_path(dockerfile))
     for name in _scan_context(paths, context, build.dockerfile, tag):
         problem = f"{sanitize_line(name)} in the build context of {tag} looks like a secret {secret_reason(name)}"
         report(f"warning: {problem}; add it to .dockerignore")
@@ -215,7 +215,7 @@ def _scan_context(paths: ProjectPaths, context: Path, dockerfile: str, tag: str)
     # BuildKit prefers it to .dockerignore; the legacy builder ignores it.
     dockerfile_ignore = context / f"{dockerfile}.dockerignore"
     ignore_files = {
-        file: _read_text(file) if file.is_file() else ""
+        file: _read_ignore_file(file) if file.is_file() else ""
         for file in (context / ".dockerignore", *([dockerfile_ignore] if dockerfile_ignore.exists() else []))
     }
     pending, index = [(context, "")], _open_index("secrets", context, dockerfile)

@@ -8,8 +8,24 @@ from collections.abc import Iterable, Iterator, Sequence
 from fnmatch import fnmatchcase
 from functools import cache
 
+from ..common.dockerfile import decode_docker_file
+from ..common.errors import InputError
+
 _TOKEN = re.compile(r"\*\*/?|\[[^]]+]|\\.|.")
 _WILDCARDS = {"**/": "(.*/)?", "**": ".*", "*": "[^/]*", "?": "[^/]"}
+_CARRIAGE_RETURN_LINE_END = re.compile(r"\r[ \t]*[^\s\]]")  # not the one in `Icon[\r]`, a usual pattern for macOS
+
+
+def decode_dockerignore(data: bytes, source: str) -> str:
+    """Decode a .dockerignore file. Raises InputError if Docker would not find the patterns that an editor shows."""
+    text = decode_docker_file(data, source)
+    if match := _CARRIAGE_RETURN_LINE_END.search(text):
+        line = text.count("\n", 0, match.start()) + 1
+        raise InputError(
+            [f"{source}:{line}: has CR line ends, so Docker reads several patterns as one"],
+            "save the file with Unix (LF) or Windows (CRLF) line ends",
+        )
+    return text
 
 
 class PathPatterns:

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from ..artifacts.dockerignore import is_excluded
+from ..artifacts.dockerignore import decode_dockerignore, is_excluded
 from ..common.errors import RefusedError
 from ..common.refusals import Refusal
 from ..common.text import decode_text
@@ -21,7 +21,7 @@ def plan_ignore_files(directory: Path, patterns: Mapping[str, Sequence[str]]) ->
     Returns the changes, and a manual step for each ignore file that is not a regular file, such as a symbolic link.
 
     Raises:
-        NotUtf8Error: An ignore file is in UTF-16, which appending UTF-8 would damage.
+        InputError: An ignore file is in UTF-16, which appending UTF-8 would damage, or Docker would misread its lines.
     """
     changes, steps = [], []
     for name, required in patterns.items():
@@ -46,14 +46,15 @@ def is_ignored(directory: Path, name: str) -> bool:
 
 
 def _read_ignore_file(directory: Path, name: str) -> str:
-    return decode_text((directory / name).read_bytes(), name, foreign=True) if (directory / name).is_file() else ""
+    data = (directory / name).read_bytes() if (directory / name).is_file() else b""
+    return decode_dockerignore(data, name) if name.endswith(".dockerignore") else decode_text(data, name, foreign=True)
 
 
 def _is_in_effect(file_name: str, text: str, pattern: str) -> bool:
     if not file_name.endswith(".dockerignore"):
         # Only Docker normalizes lines. To Git, `.env/` is a directory, and `./.env` matches nothing.
         comparable = r"!.*|(/|\*\*/)?[^\s/]+" + ("/?" if pattern.endswith("/") else "")
-        text = "\n".join(line for line in text.splitlines() if re.fullmatch(comparable, line))
+        text = "\n".join(line for line in re.split(r"\r?\n", text) if re.fullmatch(comparable, line))
     return is_excluded(text, pattern.strip("/").split("/"))
 
 

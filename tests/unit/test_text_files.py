@@ -10,10 +10,12 @@ from fabfile.artifacts.build_context import check_context, read_context
 from fabfile.artifacts.source_scan import scan_source
 from fabfile.artifacts.source_store import SourceStore
 from fabfile.cluster.commands.secrets import read_passphrase
+from fabfile.common.errors import InputError
 from fabfile.common.strict_json import parse_json_object
 from fabfile.common.text import NotUtf8Error
 from fabfile.config.model.image import ImageBuild
 from fabfile.config.services.parser import parse_services
+from fabfile.init.files import plan_ignore_files
 from fabfile.ssh import sudo
 from fabfile.ssh.host_keys.known_hosts import read_known_hosts
 from fabfile.state.recovery import read_recovery_key
@@ -56,6 +58,21 @@ def test_utf16_that_docker_would_misread_is_refused(tmp_path: Path, name: str) -
     project = write_project(tmp_path, {"Dockerfile": b"FROM scratch", name: "notes.txt\r\n".encode("utf-16")})
     with pytest.raises(NotUtf8Error, match=f"{name}:1"):
         check_context(ImageBuild(), project, tmp_path / "state", "web", print)
+
+
+@pytest.mark.parametrize("name", [".dockerignore", "Dockerfile.dockerignore"])
+def test_line_ends_that_docker_ignores_are_refused(tmp_path: Path, name: str) -> None:
+    project = write_project(tmp_path, {"Dockerfile": b"FROM scratch", name: b"Icon[\r]\r\r\nnotes.txt\r.env\r"})
+    with pytest.raises(InputError, match=f"{name}:2"):
+        check_context(ImageBuild(), project, tmp_path / "state", "web", print)
+    with pytest.raises(InputError, match=f"{name}:2"):
+        plan_ignore_files(project, {name: [".env"]})
+
+
+def test_line_ends_that_git_ignores_exclude_nothing(tmp_path: Path) -> None:
+    project = write_project(tmp_path, {".gitignore": b"notes.txt\r.env\r"})
+    (change,), _ = plan_ignore_files(project, {".gitignore": [".env"]})
+    assert change.text.endswith("\n.env\n")
 
 
 @pytest.mark.parametrize("ignore", [BOM + b"notes.txt\r\n", b"./notes.txt", b"# f\xfcr mich\nnotes.txt"])
