@@ -161,7 +161,7 @@ def extract_secrets(project: ProjectDraft, project_files: ProjectFiles, lookup: 
 
 
 def _extract_secret_files(project: ProjectDraft, project_files: ProjectFiles) -> None:
-    """Move the mounted files with credentials from `files`, whose content the plan prints, to `secret_files`."""
+    """Move the mounted files with credentials from `files` to `secret_files`, which the vault holds."""
     taken = set(secret_names(project))
     names: dict[str, str] = {}  # by path
     for draft in project.services:
@@ -280,7 +280,8 @@ def _percent_decode(text: str) -> str:
 def _extract_from_variable(draft: ServiceDraft, variable: str, value: str, names: _SecretNames) -> None:
     draft.env.pop(variable, None)
     if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_]*", variable):
-        draft.note_unsupported("environment", f"{variable} contains a secret, but is not a valid name for a secret variable")
+        problem = f"{variable} contains a secret, but is not a valid name for a secret variable"
+        draft.note_unsupported("environment", problem, required=True)
         return
     draft.keys.setdefault("secrets", {})[variable] = names.name_for(variable, value, draft.name)
 

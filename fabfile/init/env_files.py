@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import posixpath
 import re
+from functools import partial
 from typing import Any
 
 from ..config.yaml.variables import DOTENV_FILE
 from ..importers.model import ProjectDraft, ServiceDraft
+from ..importers.secrets import is_secret
 from ..importers.values import escape_interpolation, try_interpolate
 from ..importers.writer import secret_names
 from .files import is_ignored
@@ -19,6 +21,9 @@ _REFERENCE = re.compile(r"\$\$|\$\{(\w+)(?::?[-?+][^{}]*)?\}")
 _PRIVATE_NAME = re.compile(r"(?i)(PASS(WORD|WD)?|PWD|SECRET|TOKEN|KEY|CREDENTIAL|PRIVATE|WEBHOOK|SALT|PEPPER)S?(_|$)|AUTH$")
 _HARMLESS_VALUE = re.compile(r"|[0-9]{1,5}[a-z]?|true|false|yes|no|on|off|/[a-z_./-]*", re.IGNORECASE)
 _TOKEN = re.compile(r"(?=[\w+=-]*[0-9])(?=[\w+=-]*[A-Za-z])[\w+=-]{20}")
+_BASE64_RUN = re.compile(r"[A-Za-z0-9+/]{24,}")
+_CASE_CHANGE = re.compile(r"[a-z0-9][A-Z]")  # frequent in a random key, and rare in a path
+_PASSWORD_SETTING = re.compile(r"(?i)(password|pwd|secret|token|key)=[^\s;&$]")
 
 
 def inline_env_files(repository: Repository, project: ProjectDraft, app: Application) -> None:
@@ -29,22 +34,23 @@ def inline_env_files(repository: Repository, project: ProjectDraft, app: Applica
     has_private_dotenv = _is_private(repository, DOTENV_FILE)
     taken, copied = set(secret_names(project)), dict[str, None]()
 
-    def substitute(match: re.Match[str]) -> str:
+    def substitute(match: re.Match[str], is_public: bool) -> str:
         if not (match[1] and has_private_dotenv) or match[1] in repository.environment:
             return match[0]
-        if (value := repository.lookup(match[1])) is None or _may_be_credential(match[1], value):
+        if (value := repository.lookup(match[1])) is None or (not is_public and _may_be_credential(match[1], value)):
             return match[0]
         if (result := str(try_interpolate(match[0], repository.lookup))) == match[0]:
             return result
         copied[DOTENV_FILE] = None
         return escape_interpolation(result)
 
-    def resolve(value: Any) -> Any:
+    def resolve(value: Any, is_public: bool = False) -> Any:
         if isinstance(value, dict):
             return {key: resolve(item) for key, item in value.items()}
         if isinstance(value, list):
             return [resolve(item) for item in value]
-        return _REFERENCE.sub(substitute, _REFERENCE.sub(substitute, value)) if isinstance(value, str) else value
+        replace = partial(substitute, is_public=is_public)
+        return _REFERENCE.sub(replace, _REFERENCE.sub(replace, value)) if isinstance(value, str) else value
 
     for draft in project.services:
         private = {}
@@ -55,7 +61,11 @@ def inline_env_files(repository: Repository, project: ProjectDraft, app: Applica
             private = {name: text for name, text in values.items() if _may_be_credential(name, text)}
             draft.env, draft.env_from_files = values | draft.env, {}
             draft.notes = [note for note in draft.notes if note.key != "env_file" or note.is_required]
-        draft.env, draft.keys = resolve(draft.env), resolve(draft.keys)
+        draft.env = resolve(draft.env)
+        draft.keys = {key: resolve(value, key == "image") for key, value in draft.keys.items()}  # a tag can be a hash
+        for name in dict.fromkeys(_REFERENCE.findall(str(draft.keys))) if has_private_dotenv else ():
+            if name and name not in repository.environment and repository.lookup(name):
+                app.steps.append(f"Set {name} wherever you deploy: {draft.name} needs it, and a clone lacks {DOTENV_FILE}")
         for name, text in draft.env.items() if has_private_dotenv else ():
             needed = [n for n in _REFERENCE.findall(text) if n and n not in repository.environment]
             if any(map(repository.lookup, needed)) and "${secret:" not in text:
@@ -76,6 +86,10 @@ def _is_private(repository: Repository, name: str) -> bool:
 
 
 def _may_be_credential(name: str, value: str) -> bool:
+    if is_secret("", value) or _PASSWORD_SETTING.search(value):
+        return True
+    if any(len(_CASE_CHANGE.findall(run)) >= 4 for run in _BASE64_RUN.findall(value)):
+        return True
     return bool(_TOKEN.search(value) or (_PRIVATE_NAME.search(name) and not _HARMLESS_VALUE.fullmatch(value)))
 
 

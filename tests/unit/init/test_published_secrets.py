@@ -142,3 +142,31 @@ def test_last_env_file_sets_the_password(tmp_path: Path) -> None:
     files = {"a.env": "API_TOKEN=k2Jd-one", "b.env": "API_TOKEN=k2Jd-two"}
     app, services = describe(tmp_path, compose("env_file: [a.env, b.env]") | files)
     assert (services["web"]["env_file"], app.secrets) == (["a.env", "b.env"], {"API_TOKEN": "k2Jd-two"})
+
+
+@pytest.mark.parametrize("value", ["postgres://me:hunter2x@db.net/a", "Host=db.net;Password=hunter2x"])
+@pytest.mark.parametrize("setting", ["command: [run, '${STORE}']", "healthcheck: {test: [CMD, ping, '${STORE}']}"])
+def test_private_password_is_not_copied_to_arguments(tmp_path: Path, setting: str, value: str) -> None:
+    app, _ = describe(tmp_path, compose(setting) | {".env": f"STORE={value}"})
+    assert "hunter2x" not in app.files["services.yml"]
+    assert any("STORE" in step and ".env" in step for step in app.steps)
+
+
+@pytest.mark.parametrize(
+    "value", ["wJalrXUtnF/K7MDENG/bPxRfiCYzz3sd/8fKd", "https://chat.net/hooks/1/abcDEFghiJKLmnoPQRstuVWXyz"]
+)
+def test_private_key_with_a_harmless_name_goes_to_the_vault(tmp_path: Path, value: str) -> None:
+    app, _ = describe(tmp_path, compose("env_file: .env") | {".env": f"TARGET={value}\nDATA=/var/lib/shop/v2/Uploads/all"})
+    assert app.secrets == {"TARGET": value}
+
+
+def test_fresh_clone_deploys_the_tag_that_is_a_commit_hash(tmp_path: Path) -> None:
+    tag = "3f786850e387550fdab836ed7e6dc881de23001b"
+    files = {"compose.yml": "services: {web: {image: 'shop:${TAG:-latest}'}}", ".env": f"TAG={tag}"}
+    assert describe(tmp_path, files)[1]["web"]["image"] == f"shop:{tag}"
+
+
+def test_password_that_no_secret_variable_can_hold_is_a_step(tmp_path: Path) -> None:
+    app, _ = describe(tmp_path, compose("env_file: .env") | {".env": f"spring.datasource.password={PASSWORD}"})
+    assert PASSWORD not in app.files["services.yml"]
+    assert any("spring.datasource.password" in step for step in app.steps)
