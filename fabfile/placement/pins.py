@@ -60,7 +60,9 @@ def with_pins(services: Services, inputs: PinInputs) -> Services:
         recorded = named_hosts(deployed[service.name].labels) if service.name in deployed else set()
         hosts = _volume_hosts(service, inputs.published)
         if not hosts and (hosts := _choose_hosts(service, recorded, leader, pinned, inputs)):
-            pinned[service.name] = _on_hosts(service, hosts)
+            # The label in services.yml can be a custom one from hosts.yml, and stays if it selects the same hosts.
+            is_explicit = HOST_LABEL in service.labels and hosts == _workers_for(service, inputs.published)
+            pinned[service.name] = service if is_explicit else _on_hosts(service, hosts)
         for path in paths if hosts else ():
             first_users.setdefault(path, _PathUser(recorded, hosts))
     return replace(services, entries=tuple(pinned.values()))
@@ -74,6 +76,10 @@ def _on_hosts(service: Service, hosts: Collection[str]) -> Service:
     return replace(service, labels={**service.labels, HOST_LABEL: ",".join(sorted(hosts))})
 
 
+def _workers_for(service: Service, published: Published) -> set[str]:
+    return Workload(hosts=published.hosts.hosts if published.hosts else {}).workers_for(service)
+
+
 def _volume_hosts(spec: ServiceSpec, published: Published) -> set[str]:
     """Return where the named volumes are. They hold a service there, and a label would prevent their restore elsewhere."""
     return {published.volume_hosts[name] for name in spec.pinned_volumes if name in published.volume_hosts}
@@ -85,7 +91,7 @@ def _choose_hosts(
     """Return the hosts to which a service is tied: those that it has used, then those of the `leader`, then new ones."""
     published, count = inputs.published, max(1, service.replicas.max)
     hosts = published.hosts.hosts if published.hosts else {}
-    workers = Workload(hosts=hosts).workers_for(service)
+    workers = _workers_for(service, published)
     eligible = {host for host in workers if _mounted(service).isdisjoint(inputs.missing_paths.get(host, ()))}
     peers = leader.after & eligible
     if peers and recorded and recorded == leader.before and recorded.isdisjoint(peers):
@@ -128,6 +134,8 @@ def _with_hostname(service: Service, deployed: ServiceSpec | None, inputs: PinIn
         return service
     name = short_name(service.app, (deployed or service).name)
     instances = [(h, s) for h, specs in workload.assignments.items() for s in specs.values() if s.name == service.name]
+    if assigned := next((spec.default_hostname for _, spec in instances if spec.default_hostname), ""):
+        return replace(service, default_hostname=assigned)  # a snapshot restore has withheld or replaced the published spec
     if len({host for host, _ in instances}) == 1:
         host, spec = instances[0]
         instance = name if service.can_overlap else short_name(spec.app, spec.instance)

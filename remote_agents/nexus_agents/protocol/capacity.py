@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from .codec import LENIENT, OPTIONAL, StrEnum
 from .spec import ServiceSpec
 
-# For a service without `memory`. It is not a limit. Six such services and a rollout fit on a 1 GB host with all roles.
 HOST_LABEL = "host"
+# For a service without `memory`. It is not a limit. Six such services and a rollout fit on a 1 GB host with all roles.
 DEFAULT_REQUEST_MB = 64
 MIN_DATABASE_COPY_MB = 96  # the smallest limit of the PostgreSQL server in a restore drill
 BASE_RESERVE_MB = 192  # the kernel, systemd, sshd, a Consul client and the agents that every host runs
@@ -47,7 +47,7 @@ def missing_labels(required: Mapping[str, str], host: str, labels: Mapping[str, 
     return {
         key: value
         for key, value in required.items()
-        if (labels.get(key, host) not in named_hosts(required) if key == HOST_LABEL else labels.get(key) != value)
+        if labels.get(key) != value and not (key == HOST_LABEL and host in named_hosts(required))
     }
 
 

@@ -111,9 +111,22 @@ class Rollout:
         old, new = self.previous.replicas, desired.replicas
         if desired.is_member:  # its host may have changed since
             return replace(self.previous, replicas=new, labels=desired.labels)
-        if self.previous.pinned_volumes and not new.is_zero and (old.all or new.all or new.max > 1):
-            return self.previous
-        return replace(self.previous, replicas=new)
+        previous = _with_pins_of(desired, self.previous)
+        if previous.pinned_volumes and not new.is_zero and (old.all or new.all or new.max > 1):
+            return previous
+        return replace(previous, replicas=new)
+
+
+def _with_pins_of(desired: ServiceSpec, previous: ServiceSpec) -> ServiceSpec:
+    """Return `previous` with the hostname and the hosts that a deploy has recorded for its data since it was assigned."""
+    shares_path = not set(previous.written_host_paths).isdisjoint(desired.written_host_paths)
+    # Otherwise the deploy has also moved the service, to hosts on which `previous` may be unable to run.
+    fits = previous.labels.items() <= desired.labels.items() and previous.architectures == desired.architectures
+    return replace(
+        previous,
+        labels=desired.labels if shares_path and fits else previous.labels,
+        default_hostname=previous.default_hostname or desired.default_hostname,
+    )
 
 
 def start_period_of(check: HealthCheck) -> float:

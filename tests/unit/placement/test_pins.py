@@ -12,6 +12,7 @@ from fabfile.placement.pins import PinInputs, with_pins
 from fabfile.services.changes import with_replicas
 from fabfile.volumes.risks import DataState, find_data_risks
 from nexus_agents.protocol.network import ClusterHost, DesiredHosts
+from nexus_agents.protocol.rollouts import Rollout, RolloutState, running_spec
 from nexus_agents.protocol.spec import Replicas, Schedule, VolumeMount
 from nexus_agents.worker.network import docker_flags
 from nexus_agents.worker.units.one_off import one_off_spec
@@ -152,3 +153,40 @@ def test_other_hostnames_are_unchanged(mq, expected):
 def test_nothing_new_is_recorded_without_the_workload():
     web = service("web", PATH), service("mq", DATA)
     assert pin(replace(state(), workload=lambda: None), *web) == web
+
+
+@pytest.mark.parametrize("own", [{}, {"host": "box-w2"}], ids=["recorded", "explicit"])
+def test_worker_with_a_custom_host_label_remains_eligible(own):
+    hosts = {name: replace(host, labels={"host": f"box-{name}"}) for name, host in HOSTS.items()}
+    web = service("web", PATH, labels=own)
+    inputs = state(web, on={"web": ["w2"]}, hosts=hosts)
+    [pinned] = pin(inputs, web)
+    assert (inputs.workload().workers_for(pinned), risk_ids(inputs, web)) == ({"w2"}, [])
+    assert pinned.labels == (own or {"host": "w2"})
+
+
+def test_hostname_outlasts_the_loss_of_the_published_spec():
+    [mq] = pin(state(), service("mq", DATA))
+    inputs = state(mq, on={"mq": ["w2"]}, volume_hosts={"data": "w2"})
+    withheld = replace(inputs, published=replace(inputs.published, services={}, unreadable={"mq": mq.app}))
+    assert pin(withheld, service("mq", DATA)) == (mq,)
+
+
+def reverted(old, new):
+    """Return the spec that runs after the deploy of `new` has been reverted, and the workload with it."""
+    inputs = state(old, on={old.name: ["w2"]}, volume_hosts={"data": "w2"})
+    desired = pin(inputs, replace(new, image="app:2"))[0].spec()
+    record = Rollout(revision=desired.revision, state=RolloutState.REVERTED, previous=old.spec())
+    return running_spec(desired, record), inputs.workload()
+
+
+def test_revert_to_a_version_without_pins_retains_them():
+    web, workload = reverted(service("web", PATH), service("web", PATH))
+    assert (web.image, workload.workers_for(web)) == ("app:1", {"w2"})
+    mq, _ = reverted(service("mq", DATA), service("mq", DATA))
+    assert (mq.image, hostname(mq, "w3")) == ("app:1", "mq-w2")
+
+
+def test_revert_of_a_move_returns_to_the_previous_host():
+    web, workload = reverted(service("web", PATH, labels={"host": "w2"}), service("web", PATH, labels={"host": "w3"}))
+    assert workload.workers_for(web) == {"w2"}
