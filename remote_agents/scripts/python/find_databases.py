@@ -52,7 +52,8 @@ UPLOAD = re.compile(
 # A container may collect assets or install packages at its start. Some applications also store uploads among their assets.
 ASSETS = re.compile(
     r"/((\w+[_-])?static[_-]?(files|root)?|assets|packs|bundles|dist|build|\.next|\.nuxt|\.output|themes|plugins"
-    r"|node_modules|vendor|gems|(site|dist)-packages|usr/share)/(?!(.*/)?(uploads|attachments)/)",
+    r"|vendor|gems|(site|dist)-packages|usr/share)/(?!(.*/)?(uploads|attachments)/)"
+    r"|/node_modules/",  # API clients have source directories with those names
     re.I,
 )
 STARTUP_SECONDS = 300  # a file that appears among the assets after this time is an upload

@@ -78,6 +78,8 @@ def test_links_and_fifos_are_not_opened(tmp_path: Path) -> None:
         ("/app/.next/static/media/logo.png", 20, False),
         ("/rails/public/assets/logo.png", 20, False),
         ("/app/node_modules/a/logo.png", 20, False),
+        ("/app/node_modules/sdk/resources/uploads/parts.d.ts", 20, False),
+        ("/app/node_modules/cms/uploads/prices.csv", 3600, True),
         ("/app/png.log", 1, False),
         ("/app/media/talk.mp4", 1, True),
         ("/app/uploads/2027/prices.csv", 1, True),
