@@ -13,6 +13,7 @@ from nexus_agents.protocol.applications import short_name
 from nexus_agents.protocol.capacity import HOST_LABEL, named_hosts
 from nexus_agents.protocol.spec import Replicas, ServiceSpec, container_hostname
 
+from ..config.model.record import ApplicationRecord
 from ..config.model.service import Published, Service, Services
 from .capacity import Workload
 
@@ -144,5 +145,13 @@ def _with_hostname(service: Service, deployed: ServiceSpec | None, inputs: PinIn
         # It is stopped, or had `replicas: all`. A later deploy records the name if the host is not known yet.
         hosts = _volume_hosts(deployed, inputs.published)
         return replace(service, default_hostname=container_hostname(name, min(hosts))) if hosts else service
+    record = inputs.published.records.get(service.app, ApplicationRecord())
+    if service.name in record.hostnames:  # it was removed, and returns to its volumes
+        return replace(service, default_hostname=record.hostnames[service.name])
+    unused = set(record.volumes).difference(*(spec.pinned_volumes for spec in inputs.published.services.values()))
+    if unused.issuperset(service.pinned_volumes) and (hosts := _volume_hosts(service, inputs.published)):
+        return replace(
+            service, default_hostname=container_hostname(name, min(hosts))
+        )  # likewise, before names were recorded
     # Without a suffix, the service's name would resolve to the instance itself, and bypass its port mappings.
     return replace(service, default_hostname=container_hostname(name, "0"))

@@ -116,7 +116,8 @@ def desired_application(cluster: Cluster, services: Services, record: Applicatio
     )
     completed = replace(record, environment=services.environment, settings=settings, volumes=application.volumes)
     owners = {domain: route.owner for route in application.routes if route.owner for domain in route.domains}
-    return replace(application, record=replace(completed, domain_owners=owners))
+    hostnames = {**record.hostnames, **{s.name: s.default_hostname for s in services if s.default_hostname}}
+    return replace(application, record=replace(completed, domain_owners=owners, hostnames=hostnames))
 
 
 def _settings_of(service: Service) -> ServiceSettings:

@@ -114,6 +114,7 @@ class ApplicationRecord:
         settings: By service. Those with only defaults are omitted.
         volumes: The named volumes that it has or has had. No other application may mount them.
         builds: The inputs of its images, by the ID of the build. 0.3.0 recorded none.
+        hostnames: The `default_hostname` of each service that has or has had one. Its volumes outlast a service.
     """
 
     environment: str = field(default="", metadata=OPTIONAL)
@@ -125,3 +126,4 @@ class ApplicationRecord:
     domain_owners: Mapping[str, str] = field(default_factory=dict, metadata=OPTIONAL)  # where it is a guest, by domain
     volumes: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
     builds: Mapping[str, BuildInputs] = field(default_factory=dict, metadata=OPTIONAL)
+    hostnames: Mapping[str, str] = field(default_factory=dict, metadata=OPTIONAL)

@@ -77,6 +77,7 @@ def plan_application(
     before = application_in(published, services.app)
     # After `volume.rename`, only the specs have the new name.
     record = replace(record, volumes=before.volumes, builds=release.images.inputs)
+    record = replace(record, hostnames=before.record.hostnames) if before.record else record
     after = desired_application(cluster, services, record).with_windows_of(before)
     policies = with_volume_policies(published.backups, after.name, after.policies, now=0)
     return ApplicationPlan(

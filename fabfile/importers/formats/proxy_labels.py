@@ -277,7 +277,7 @@ def read_nginx_proxy_env(draft: ServiceDraft) -> None:
     draft.listen_port = int(port) if port.isdecimal() else draft.listen_port
     add_routes(draft, [(name.strip(), "/") for name in names])
     for route in _routes_matching(draft, [(name.strip(), "/") for name in names]):
-        if draft.env.get("NETWORK_ACCESS") == "internal":
+        if ("NETWORK_ACCESS", "internal") in draft.env.items():
             draft.deny_access(route, "environment", "NETWORK_ACCESS admitted only internal clients")
     dropped = [name for name in draft.env if name.startswith("LETSENCRYPT_")]
     for name in dropped:

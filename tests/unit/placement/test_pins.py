@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from fabfile.common.errors import InputError
+from fabfile.config.model.record import ApplicationRecord
 from fabfile.config.model.service import Published, Service, Services
 from fabfile.config.model.service_diff import diff_services
 from fabfile.placement.capacity import Workload
@@ -190,3 +191,10 @@ def test_revert_to_a_version_without_pins_retains_them():
 def test_revert_of_a_move_returns_to_the_previous_host():
     web, workload = reverted(service("web", PATH, labels={"host": "w2"}), service("web", PATH, labels={"host": "w3"}))
     assert workload.workers_for(web) == {"w2"}
+
+
+@pytest.mark.parametrize(("hostnames", "expected"), [({"mq": "mq-w1"}, "mq-w1"), ({}, "mq-w2")])
+def test_removed_service_returns_to_its_volume_with_its_hostname(hostnames, expected):
+    inputs, record = state(volume_hosts={"data": "w2"}), ApplicationRecord(volumes=("data",), hostnames=hostnames)
+    inputs = replace(inputs, published=replace(inputs.published, records={"default": record}))
+    assert hostname(pin(inputs, service("mq", DATA))[0].spec(), "w3") == expected
