@@ -148,7 +148,8 @@ def container_risks(services: Mapping[str, str], found: Findings) -> tuple[DataR
 def _no_volume_risk(service: str, places: Mapping[str, ContainerData]) -> DataRisk:
     """Describe the data in a service's containers.
 
-    A saved plan compares the message, so only the hint names the containers, which can move, and a single upload.
+    A saved plan compares the message, so only the hint names the containers, which can move. Uploads are
+    named by their directories.
     """
     databases = sorted({path for data in places.values() for path in data.databases})
     uploads = sorted({path for data in places.values() for path in data.uploads})
@@ -161,9 +162,9 @@ def _no_volume_risk(service: str, places: Mapping[str, ContainerData]) -> DataRi
         else "uploads that are"
     )
     message = f"{service} would lose {what} outside every volume: {join_truncated([*databases, *directories], _MAX_NAMES)}"
-    hint = f"to keep the data, copy it from {join_truncated(places, _MAX_NAMES)} into a new volume before you accept"
+    hint = f"copy the data from {join_truncated(places, _MAX_NAMES)} into a new volume, and then accept"
     if not databases:
-        hint += f"; if files such as {posixpath.basename(uploads[0])} are disposable, list their directory in `tmpfs`"
+        hint += "; for disposable files, use `tmpfs`"
     return DataRisk(RiskKind.NO_VOLUME, (service,), message, f"{hint}: docs/guides/data-risks.md")
 
 

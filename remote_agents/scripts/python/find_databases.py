@@ -4,24 +4,26 @@ Sent on stdin, followed by a line `main({"nexus-svc-web": ["/app/previews"], …
 and the directories to skip in each. Prints a JSON object with the `databases` and `uploads` of each container, or its
 `errors`. Nothing is written to the host.
 
-A container is untrusted: its symlinks are not followed, only regular files are opened, and only their headers are read.
+A container is untrusted: its symlinks are not followed, and only regular files are opened.
 """
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import re
 import signal
 import stat
 import subprocess
-from collections.abc import Iterable, Iterator
-from contextlib import ExitStack
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import ExitStack, suppress
 from itertools import islice
-from typing import Any
+from typing import Any, BinaryIO, TypeVar
 
 from nexus_agents.common.unix_http import request
 
+T = TypeVar("T")
 SOCKET = "/run/docker.sock"
 TIMEOUT = 600  # seconds per container; on a busy host, Docker can take minutes to list the changes
 MAX_PATHS, MAX_PATH_LENGTH = 20, 200  # per container
@@ -60,8 +62,8 @@ STARTUP_SECONDS = 300  # a file that appears among the assets after this time is
 ADDED = 1  # Docker's kind of change for a path that the image does not have
 
 
-def read_header(root: str, path: str, since: float) -> bytes | None:
-    """Return the first bytes of a regular file below `root` that was modified at or after the Unix time `since`."""
+def read_file(root: str, path: str, since: float, read: Callable[[BinaryIO], T]) -> T | None:
+    """Apply `read` to a regular file below `root`, if it was modified at or after the Unix time `since`."""
     with ExitStack() as stack:
         try:
             # O_PATH does not open the file itself, so a FIFO cannot block and a device has no effect.
@@ -74,9 +76,45 @@ def read_header(root: str, path: str, since: float) -> bytes | None:
             if not stat.S_ISREG(status.st_mode) or status.st_mtime < since:
                 return None
             with open(f"/proc/self/fd/{descriptor}", "rb", buffering=0) as file:
-                return file.read(32)
+                return read(file)
         except OSError:  # it has been deleted, or a parent is now a symlink
             return None
+
+
+def read_header(root: str, path: str, since: float) -> bytes | None:
+    return read_file(root, path, since, lambda file: file.read(32))
+
+
+def checksum(file: BinaryIO) -> bytes:
+    digest = hashlib.sha256()
+    while chunk := file.read(1 << 20):
+        digest.update(chunk)
+    return digest.digest()
+
+
+def list_image_files(root: str, changed: Collection[str], extensions: tuple[str, ...]) -> dict[int, list[str]]:
+    """Return the image's unchanged files that have one of the extensions, by size. Mounts are skipped."""
+    device, by_size = os.stat(root).st_dev, dict[int, list[str]]()
+    for directory, subdirectories, names, descriptor in os.fwalk(f"{root}/"):
+        if os.fstat(descriptor).st_dev != device:
+            subdirectories.clear()
+            continue
+        for name in (name for name in names if name.endswith(extensions)):
+            with suppress(OSError):
+                if (path := os.path.join(directory[len(root) :], name)) not in changed:
+                    by_size.setdefault(os.lstat(name, dir_fd=descriptor).st_size, []).append(path)
+    return by_size
+
+
+def without_copies(root: str, uploads: list[str], changed: Collection[str]) -> Iterator[str]:
+    """Yield the uploads whose content the image lacks. A build at the container's start copies the image's pictures."""
+    extensions = tuple({os.path.splitext(path)[1] for path in uploads} - {""})
+    originals = list_image_files(root, changed, extensions) if extensions else {}
+    for path in uploads:
+        others = originals.get(read_file(root, path, 0, lambda file: os.fstat(file.fileno()).st_size) or -1, ())
+        own = read_file(root, path, 0, checksum) if others else None
+        if not any(read_file(root, other, 0, checksum) == own for other in others):
+            yield path
 
 
 def find_databases(root: str, paths: Iterable[str], since: float, target: str = "") -> Iterator[str]:
@@ -124,7 +162,8 @@ def inspect(container: Any, skipped: list[str]) -> dict[str, list[str]]:
     root, changes = f"/proc/{details['State']['Pid']}/root", query(f"{url}/changes") or ()
     databases = set(find_databases(root, outside((change["Path"] for change in changes), skipped), since))
     added = outside((change["Path"] for change in changes if change["Kind"] == ADDED), skipped)
-    uploads = set(islice(find_uploads(root, added, since), MAX_PATHS))
+    changed = {change["Path"] for change in changes}
+    uploads = set(islice(without_copies(root, list(find_uploads(root, added, since)), changed), MAX_PATHS))
     for mount in details["Mounts"]:
         # An image's VOLUME is not among the changes, but Docker removes it with the container.
         if mount["Type"] == "volume" and not mount["Name"].startswith("nexus-"):

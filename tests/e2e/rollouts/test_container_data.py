@@ -40,6 +40,7 @@ def cluster(fresh_lab: Lab) -> Lab:
     context = create_context(fresh_lab, "pages")
     with closing(sqlite3.connect(context / "www/seed")) as database:
         database.execute("create table users (name)")
+    (context / "www/logo.png").write_text("a picture")
     (context / "Dockerfile").write_text(f"{DOCKERFILE}VOLUME /anonymous\n")
     configure(fresh_lab)
     quiet = Lab(fresh_lab.inventory, verbose=False)
@@ -52,6 +53,7 @@ def test_database_in_a_container_is_a_risk_and_can_be_kept(cluster: Lab, tmp_pat
     in_container(cluster, "busybox mkdir /data /tmp; busybox cp /www/seed /tmp/a; busybox chown 7 /www/seed")
     configure(cluster, env={"VERSION": "2"})
     in_container(cluster, "busybox mkdir /assets; busybox touch /assets/logo.png /data/photo.jpg")
+    in_container(cluster, "busybox mkdir /site; busybox cp /www/logo.png /site")
     result = cluster.inv("deploy", "--yes")
     assert (result.returncode, "no-volume:web" in result.stderr, "volume: /data/\n" in result.stderr) == (1, True, True)
     assert "would lose uploads" in cluster.inv("chaos.kill-service", "--yes").stderr

@@ -15,6 +15,7 @@ def test_drain_does_not_move_a_service_away_from_its_host_path(cluster):
         host = service_host(cluster, "logger")
         assert "nothing changed" in cluster.deploy()
         assert cluster.inv("service.scale", "logger", "2", "--yes").returncode != 0
+        assert "its data in /srv/lab-log is on this host" in cluster.inv("host.drain", host, "--yes").stderr
         cluster.inv_ok("host.drain", host, "--yes", "--allow-downtime")
         try:
             assert not services(cluster)["logger"]["instances"]

@@ -22,10 +22,14 @@ from tests.support.samples.workloads import DATABASE, running, sized
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the program runs only on hosts")
 
 
-def find(root: Path, *paths: str, since: float = 0, kind: str = "databases") -> set[str]:
+def load_program() -> dict[str, Any]:
     program: dict[str, Any] = {}
     exec((PROGRAMS / "find_databases.py").read_text(), program)  # noqa: S102
-    return set(program[f"find_{kind}"](str(root), paths, since))
+    return program
+
+
+def find(root: Path, *paths: str, since: float = 0, kind: str = "databases") -> set[str]:
+    return set(load_program()[f"find_{kind}"](str(root), paths, since))
 
 
 def create_database(file: Path) -> None:
@@ -95,6 +99,14 @@ def test_uploads_are_recognized(tmp_path: Path, path: str, seconds_after_start: 
     file.touch()
     os.utime(file, (0, 100 + seconds_after_start))
     assert find(tmp_path, path, "/deleted.png", since=100, kind="uploads") == ({path} if is_upload else set())
+
+
+def test_copies_of_the_images_pictures_are_no_uploads(tmp_path: Path) -> None:
+    added = {"/site/logo.3f9a.png": "logo", "/site/same-size.png": "user", "/media/a.pdf": "twice", "/media/b.pdf": "twice"}
+    for path, content in {"/docs/logo.png": "logo", **added}.items():
+        (file := tmp_path / path[1:]).parent.mkdir(exist_ok=True)
+        file.write_text(content)
+    assert list(load_program()["without_copies"](str(tmp_path), list(added), added)) == list(added)[1:]
 
 
 def test_uploads_are_a_risk_whose_message_does_not_change_with_each_file() -> None:

@@ -187,6 +187,7 @@ class DesiredService:
         readiness_only: A failing check is no reason to try another host.
         group: The name of the group of which it is a member, if any.
         replicated_volumes: The volumes of a member.
+        host_paths: The host paths in which it stores data.
     """
 
     name: str
@@ -210,6 +211,7 @@ class DesiredService:
     readiness_only: bool = False
     group: str = ""
     replicated_volumes: tuple[str, ...] = ()
+    host_paths: tuple[str, ...] = ()
 
     def matches(self, worker: Worker) -> bool:
         """Return whether the worker has the service's labels and one of its architectures."""
@@ -242,6 +244,7 @@ def desired_services(specs: Mapping[str, ServiceSpec], counts: Mapping[str, int]
             readiness_only=spec.check.readiness_only,
             group=spec.member_of,
             replicated_volumes=spec.pinned_volumes if spec.is_member else (),
+            host_paths=spec.written_host_paths,
         )
     return desired
 

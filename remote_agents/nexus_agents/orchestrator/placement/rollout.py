@@ -74,7 +74,9 @@ def drain_blockers(placement: ServicePlacement, steps: Collection[Action]) -> di
             stuck=is_last_attempt and all(state in FAILING_STATES for _, state in down),
         )
     else:
-        blocker = RemainingService(code=RemainingReason.NO_OTHER_WORKER, reason="no other worker can run it", stuck=True)
+        paths = ", ".join(placement.desired.host_paths)
+        reason = f"its data in {paths} is on this host: docs/guides/volumes.md" if paths else "no other worker can run it"
+        blocker = RemainingService(code=RemainingReason.NO_OTHER_WORKER, reason=reason, stuck=True)
     return dict.fromkeys(hosts, blocker)
 
 
