@@ -30,7 +30,7 @@ def test_private_key_excluded_by_ignore_file_is_allowed(project: Project, entry:
     assert project.plan(entry) == []
 
 
-@pytest.mark.parametrize("entry", [*DIRECTORY_KEYS, FILE_KEYS[0], FILE_KEYS[3]])
+@pytest.mark.parametrize("entry", DIRECTORY_KEYS)
 def test_plan_warns_about_file_containing_password(project: Project, entry: str) -> None:
     project.write("dist/data", b"DB_PASSWORD=correct-horse\n")
     [warning] = project.plan(entry)

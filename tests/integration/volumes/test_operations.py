@@ -220,6 +220,7 @@ def test_restore_reproduces_backup_and_keeps_replaced_data(hosts: VolumeHosts, l
     assert replaced.startswith("data.replaced-")
     assert hosts.volume_dir("w1", f"{replaced}/random").read_text() == "newer"
     assert hosts.placement("data") == {"host": "w1", "hold": None}
+    assert hosts.context().placements.all()["data"].restore_id
 
 
 @pytest.mark.slow_variants

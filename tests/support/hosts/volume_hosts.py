@@ -147,7 +147,9 @@ class VolumeHosts:
         return sorted(p.name for p in directory.iterdir() if p.name not in (".lock", ".said")) if directory.is_dir() else []
 
     def placement(self, name: str) -> Any:
-        return self.consul.entries.get(keys.volume_key(name), (0, None))[1]
+        """Return the stored placement, without the random ID of the last restore."""
+        stored = self.consul.entries.get(keys.volume_key(name), (0, None))[1]
+        return {key: value for key, value in stored.items() if key != "restore_id"} if isinstance(stored, dict) else stored
 
     def context(self, name: str = "") -> VolumeContext:
         """Return the context with which a volume command starts."""

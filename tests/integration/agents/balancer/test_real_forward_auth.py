@@ -51,7 +51,7 @@ def make_routes(**keys: Any) -> list[Route]:
     """Return routes that are public at / and require a login at /admin."""
     admin = {"domain": "a.test", "path": "/admin", "forward_auth": LOGIN, **keys}
     services = {
-        "web": {"command": "x", "port": 1, "domain": "a.test", "routes": [admin]},
+        "web": {"command": "x", "port": 1, "domain": "a.test", "forward_auth": False, "routes": [admin]},
         "login": {"command": "x", "port": 2},
     }
     return deployed_routes(parse_services(json.dumps({"services": services}), Path("services.yml")))

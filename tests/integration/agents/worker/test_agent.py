@@ -82,7 +82,7 @@ def test_start_writes_files_then_reloads_then_restarts(tmp_path: Path, monkeypat
     log = tmp_path / "log"
     units = fake_systemctl(tmp_path, monkeypatch, f'ls {tmp_path}/units {tmp_path}/env >>{log}; echo "$*" >>{log}')
     monkeypatch.setattr(systemd, "RUNTIME_DIR", str(tmp_path / "env"))
-    monkeypatch.setattr(systemd, "env_path", lambda name: str(tmp_path / "env" / f"{name}.env"))
+    monkeypatch.setattr("nexus_agents.worker.units.service.RUNTIME_DIR", str(tmp_path / "env"))
     systemd.start([spec()], "w1")
     lines = log.read_text().splitlines()
     expected = ["nexus-svc-web.service", "daemon-reload", "restart --no-block nexus-svc-web.service"]
@@ -99,7 +99,7 @@ def test_interrupted_start_is_detected(tmp_path: Path, monkeypatch: pytest.Monke
     """The agent dies after writing the unit file. Its successor must not mistake the old process for the new revision."""
     fake_systemctl(tmp_path, monkeypatch, f"[ $1 != show ] || cat <<'X'\n{SYSTEMCTL_SHOW}X")
     monkeypatch.setattr(systemd, "RUNTIME_DIR", str(tmp_path / "env"))
-    monkeypatch.setattr(systemd, "env_path", lambda name: str(tmp_path / "env" / f"{name}.env"))
+    monkeypatch.setattr("nexus_agents.worker.units.service.RUNTIME_DIR", str(tmp_path / "env"))
     real = systemd.systemctl
 
     def killed(*args: str, **options: Any) -> str:
@@ -119,7 +119,7 @@ def test_interrupted_start_is_detected(tmp_path: Path, monkeypatch: pytest.Monke
 def test_instances_start_with_one_reload_although_one_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     fake_systemctl(tmp_path, monkeypatch, f'echo "$*" >>{tmp_path}/log')
     monkeypatch.setattr(systemd, "RUNTIME_DIR", str(tmp_path))
-    monkeypatch.setattr(systemd, "env_path", lambda name: str(tmp_path / f"{name}.env"))
+    monkeypatch.setattr("nexus_agents.worker.units.service.RUNTIME_DIR", str(tmp_path))
     errors = systemd.start([at_address(2), spec("api", secrets_digest="missing"), at_address(3, slot=2)], "w1")
     units = "nexus-svc-web.service nexus-svc-web.2.service"
     assert errors.keys() == {"api"}

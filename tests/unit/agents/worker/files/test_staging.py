@@ -38,7 +38,7 @@ class Worker:
         monkeypatch.setattr(staging, "UPLOAD_DIR", str(self.uploads))
         monkeypatch.setattr(staging, "EXECUTABLES_DIR", str(directory / "executables"))
         monkeypatch.setattr(systemd, "RUNTIME_DIR", str(self.run))
-        monkeypatch.setattr(systemd, "env_path", lambda name: str(self.run / f"{name}.env"))
+        monkeypatch.setattr("nexus_agents.worker.units.service.RUNTIME_DIR", str(self.run))
 
     def deploy(self, value: str = "hunter2", conf: bytes = b"\xff one", upload: bool = True, **fields: Any) -> ServiceSpec:
         entry = {"secrets": {"PGPASSWORD": "DB"}, "secret_files": ["PEM"], "files": ["c/a.conf:/etc/a.conf"], **fields}
