@@ -15,8 +15,10 @@ from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Any
 
+from nexus_agents.protocol.spec import writes_data
+
 from ..artifacts.image_files import locate_files
-from ..config.model.service import Services, host_path, writes_data
+from ..config.model.service import Services, host_path
 from ..config.services.keys.files import MAX_FILE_BYTES, MAX_FILES
 from ..config.services.keys.image import database_data_directory
 from ..config.services.keys.source import is_reserved_mount_path

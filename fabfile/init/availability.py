@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from nexus_agents.protocol.dns import managed_domains
+from nexus_agents.protocol.spec import writes_data
 
 from ..config.model.cluster import Cluster, Role
-from ..config.model.service import Service, Services, writes_data
+from ..config.model.service import Service, Services
 from .databases import POSTGRES, REDIS, database_of_image
 from .model import ANY_DOMAIN, SinglePoint
 

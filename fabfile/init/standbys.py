@@ -5,7 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Collection
 
-from ..config.model.service import Service, Services, writes_data
+from nexus_agents.protocol.spec import writes_data
+
+from ..config.model.service import Service, Services
 from ..importers.model import ProjectDraft, ServiceDraft
 from ..importers.mounts import set_mount_keys
 from ..importers.safety import is_console

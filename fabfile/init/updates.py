@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 
-from ..config.model.service import writes_data
+from nexus_agents.protocol.spec import writes_data
+
 from ..importers.model import ProjectDraft
 from ..importers.mounts import set_mount_keys
 from .backups import is_upload_volume

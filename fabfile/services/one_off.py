@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.spec import Replicas, ServiceSpec
+from nexus_agents.protocol.spec import Replicas, ServiceSpec, writes_data
 from nexus_agents.protocol.volumes import VolumePlacement
 
 from ..common.errors import InputError
-from ..config.model.service import VOLUMES_DIRECTORY, writes_data
+from ..config.model.service import VOLUMES_DIRECTORY
 from ..consul_client.kv import KvStore, Put
 from ..deploy.agent_versions import find_outdated, refuse_outdated
 from ..health.queries import manager_remotes

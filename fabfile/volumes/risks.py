@@ -17,14 +17,14 @@ from nexus_agents.protocol.backups import BackupPolicies
 from nexus_agents.protocol.capacity import missing_labels, named_hosts
 from nexus_agents.protocol.codec import StrEnum, try_decode
 from nexus_agents.protocol.network import DesiredHosts
-from nexus_agents.protocol.spec import DesiredServices, Replicas, ServiceSpec, VolumeMount
+from nexus_agents.protocol.spec import DesiredServices, Replicas, ServiceSpec, VolumeMount, writes_data
 from nexus_agents.protocol.volumes import VolumePlacement
 
 from ..common.formatting import format_interval
 from ..config.model.backups import backup_policies, with_repositories, with_volume_policies
 from ..config.model.cluster import Cluster
 from ..config.model.postgres import find_databases
-from ..config.model.service import Services, host_path, writes_data
+from ..config.model.service import Services, host_path
 from ..config.services.keys.image import unprotected_data_directory
 
 # The KV prefixes that `parse_data_state` needs.

@@ -7,11 +7,12 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 
 from nexus_agents.protocol.backups import BackupPolicies, BackupPolicy
+from nexus_agents.protocol.spec import writes_data
 
 from ...common.formatting import format_bytes, format_interval
 from .cluster import Cluster
 from .postgres import ARCHIVE_RECIPE, recipe_of
-from .service import Services, writes_data
+from .service import Services
 
 _DATABASE_DRILL_INTERVAL = 86400.0  # seconds
 # These servers also rewrite their logs, so their volumes can shrink in normal operation.

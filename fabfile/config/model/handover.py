@@ -13,10 +13,9 @@ from dataclasses import dataclass, replace
 from nexus_agents.protocol.applications import short_name
 from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.shared_paths import path_contains, path_prefix
-from nexus_agents.protocol.spec import PortProtocol, ServiceSpec
+from nexus_agents.protocol.spec import PortProtocol, ServiceSpec, writes_data
 
 from .application import ApplicationState
-from .service import writes_data
 
 Specs = Mapping[str, ServiceSpec]
 

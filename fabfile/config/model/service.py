@@ -26,8 +26,8 @@ from nexus_agents.protocol.spec import (
     RouteCheck,
     ServiceSpec,
     VolumeMount,
+    writes_data,
 )
-from nexus_agents.protocol.spec import writes_data as writes_data
 from nexus_agents.protocol.versions import ServiceVersions, with_current_settings
 
 from ...common.errors import KeyPath, ValidationError

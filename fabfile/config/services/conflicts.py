@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from nexus_agents.protocol.routes import GUEST_MARKER, Route
 from nexus_agents.protocol.shared_paths import find_sharing_route
-from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.spec import ServiceSpec, writes_data
 
 from ...common.errors import KeyPath, ValidationError
 from ..model.routes import ServiceRoute
@@ -23,7 +23,6 @@ from ..model.service import (
     Services,
     desired_routes,
     host_path,
-    writes_data,
 )
 from .keys.network import SHARED_NETWORK_PREFIX
 from .keys.ports import host_ports, ports_overlap
