@@ -201,7 +201,7 @@ def test_names_survive_a_replaced_resolv_conf(network_lab: Lab) -> None:
 
 def test_new_search_domain_reaches_instances_and_restarts_none(network_lab: Lab) -> None:
     """A VPN client adds a name server and its search domain. `outside` is short for `outside.test`."""
-    lab, pids = network_lab, "systemctl show -P MainPID nexus-svc-front nexus-svc-app nexus-svc-onhost"
+    lab, pids = network_lab, "systemctl show -P MainPID nexus-svc-db nexus-svc-app nexus-svc-onhost"
     before, original = lab.run(HOST, pids), lab.run(HOST, "cat /etc/resolv.conf")
     vpn = f"nameserver {ADDRESS[OUTSIDER]}\nsearch test\n"
 
@@ -211,8 +211,8 @@ def test_new_search_domain_reaches_instances_and_restarts_none(network_lab: Lab)
     try:
         lab.run(HOST, "cat >/etc/resolv.conf", stdin=vpn)
         eventually(lambda: all(map(has_domain, ("front", "app", "onhost"))))
-        lab.run(HOST, "systemctl restart nexus-svc-db")
-        lookup = "nsenter -m -n -t $(systemctl show -P MainPID nexus-svc-db) getent ahostsv4 outside"
+        lab.run(HOST, "systemctl restart nexus-svc-front")
+        lookup = "nsenter -m -n -t $(systemctl show -P MainPID nexus-svc-front) getent ahostsv4 outside"
         lab.eventually(HOST, f"{lookup} | grep -F {ADDRESS[OUTSIDER]}")
     finally:
         lab.run(HOST, "cat >/etc/resolv.conf", stdin=original + "\n")
