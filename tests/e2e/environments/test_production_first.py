@@ -53,6 +53,7 @@ def cluster(baseline: Baseline) -> Lab:
     lab.deploy()
     lab.inv_ok("deploy", "--env", "staging", "--yes")
     eventually(lambda: all(health["last_backup"] for health in backup_health(lab).values()), 120, lambda: backup_health(lab))
+    lab.wait_healthy()  # the backups have stopped services
     return lab
 
 
