@@ -215,7 +215,7 @@ def test_wal_is_idle_until_data_changes(shell: Shell) -> None:
         idle_from=$(backup position '' >/dev/null; backup position '' | field end)
         idle() {{ end=$(backup position '' | field end); backup idle "$idle_from" "$end" $(segments "$end" | tail -n 1); }}
         idle
-        sql -c 'CREATE TABLE t ()'
+        sql -c 'CREATE TABLE not_idle ()'
         idle
     """)
     assert output.split() == ["true", "false"]
