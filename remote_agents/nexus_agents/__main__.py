@@ -4,6 +4,7 @@
 
 - `exec`, `run`: run an operator's command over SSH (`worker.exec_command`).
 - `assets`: extract assets from an image, for pulls and deploys (`worker.files.assets`).
+- `pull`: pull an image that a standby needs, for the delivery agent (`worker.images.standby_pull`).
 - `secret-owner`, `volume-owner`, `check-paths`: prepare an instance before it starts (`worker.files.secret_owner`,
   `worker.volumes.owner`, `worker.volumes.host_paths`).
 - `grant`, `fetch`, `share`, `serve-peer`: copy images and sources between hosts (`delivery.grants`, `delivery.fetch`,
@@ -64,6 +65,10 @@ def main(argv: list[str]) -> int:
         from .worker.files import assets
 
         return assets.main(argv[1:])
+    if argv[:1] == ["pull"] and len(argv) == 3:
+        from .worker.images import standby_pull
+
+        return standby_pull.main(argv[1:])
     if argv == ["grant"]:
         from .delivery import grants
 

@@ -113,6 +113,10 @@ def _find_present(artifacts: Collection[Artifact]) -> set[Artifact]:
 def _fetch(token: str, entry: NeededArtifact, needs: HostNeeds) -> Missing | None:
     artifact = entry.artifact
     try:
+        if artifact.kind is ArtifactKind.IMAGE and not shutil.which("docker"):
+            return Missing(cause=Cause.NO_DOCKER)
+        if artifact.is_from_registry:
+            return store.pull_in_subprocess(artifact)
         if artifact.kind is not ArtifactKind.FILE:
             return _fetch_from_peers(entry, needs)
         files.fetch_file(artifact.name, artifact.build, [needs.addresses[name] for name in needs.managers], token)
@@ -124,8 +128,6 @@ def _fetch(token: str, entry: NeededArtifact, needs: HostNeeds) -> Missing | Non
 
 
 def _fetch_from_peers(entry: NeededArtifact, needs: HostNeeds) -> Missing | None:
-    if entry.artifact.kind is ArtifactKind.IMAGE and not shutil.which("docker"):
-        return Missing(cause=Cause.NO_DOCKER)
     if not entry.peers:
         return Missing(cause=Cause.NO_ORIGIN)
     origins = tuple(Origin(host=peer, address=needs.addresses[peer], ticket=entry.ticket) for peer in entry.peers)

@@ -10,8 +10,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from ..common import docker_api
-from ..protocol.codec import encode, try_decode
-from ..protocol.delivery import Artifact, ArtifactKind
+from ..protocol.codec import encode, short_text, try_decode
+from ..protocol.delivery import Artifact, ArtifactKind, Cause, Missing
 from ..protocol.peers import FailedAttempt, Fetch, FetchError, Fetches, FetchEvent, FetchState
 
 ROOT = Path("/")
@@ -38,6 +38,15 @@ def find_present(artifacts: Collection[Artifact], root: Path = ROOT) -> set[Arti
         images = (artifact for artifact in artifacts if artifact.kind == ArtifactKind.IMAGE)
         found.update(image for image in images if docker_api.inspect("images", image.name, DOCKER_TIMEOUT))
     return found
+
+
+def pull_in_subprocess(image: Artifact) -> Missing | None:
+    """Run the zipapp's `pull` subcommand for an image from a registry. Returns None if it has succeeded."""
+    argv = [sys.executable, "-I", sys.argv[0], "pull", image.app, image.name]
+    result = subprocess.run(argv, capture_output=True, text=True, errors="replace", check=False)
+    if result.returncode == 0:
+        return None
+    return Missing(cause=Cause.PULL_FAILED, detail=short_text(result.stderr.strip().rpartition("\n")[2]))
 
 
 def fetch_in_subprocess(fetch: Fetch) -> FetchEvent:

@@ -24,9 +24,10 @@ from ..protocol.delivery import (
     Need,
     NeededArtifact,
     list_needs,
+    list_standby_pulls,
     parse_catalog,
 )
-from ..protocol.delivery_health import find_gaps
+from ..protocol.delivery_health import Gap, find_gaps
 from ..protocol.network import ClusterHost, DesiredHosts
 from ..protocol.reports import InstanceState, WaitReason
 from ..protocol.rollouts import running_spec
@@ -35,7 +36,7 @@ from .placement.model import InstanceReports
 
 # All in seconds.
 SYNC_INTERVAL = 1.0
-RESYNC_INTERVAL = 10.0  # for the inputs that the primary does not follow: routes, logins and rollback versions
+RESYNC_INTERVAL = 10.0  # for the inputs that the primary does not follow: routes, logins, standbys and rollback versions
 FAILING_FETCH_TIMEOUT = 60.0  # for which an instance may wait while its host's attempts fail
 Lacking = Mapping[tuple[str, str], bool]  # (service, worker that lacks the running version) -> whether it is fetching it
 
@@ -47,7 +48,8 @@ def list_running_needs(catalog: Catalog, hosts: Mapping[str, ClusterHost]) -> li
     if specs != catalog.desired:
         running = set(list_needs(replace(catalog, desired=specs), hosts))
         needs = [replace(need, is_current=replace(need, is_current=True) in running) for need in needs]
-    return [need for need in needs if need.artifact.build]
+    pulls = list_standby_pulls(replace(catalog, desired=specs), hosts)  # last, because they may need a login
+    return [need for need in (*needs, *pulls) if need.artifact.build]
 
 
 def plan_records(
@@ -61,8 +63,8 @@ def plan_records(
         by_artifact.setdefault(need.artifact, {}).setdefault(need.host, need)
     entries: dict[str, list[NeededArtifact]] = {}
     for artifact, by_host in by_artifact.items():
-        is_file = artifact.kind is ArtifactKind.FILE
-        ticket = "" if is_file else tickets.get(artifact) or secrets.token_hex(16)
+        has_peers = artifact.kind is not ArtifactKind.FILE and not artifact.is_from_registry
+        ticket = (tickets.get(artifact) or secrets.token_hex(16)) if has_peers else ""
         ring = sorted(by_host)  # each host starts with its successor, so that they do not all load one origin
         for position, host in enumerate(ring):
             need = by_host[host]
@@ -70,7 +72,7 @@ def plan_records(
                 artifact=need.artifact,
                 is_current=need.is_current,
                 since=listed_at.get((host, artifact), float(round(unix_now))),
-                peers=() if is_file else (*ring[position + 1 :], *ring[:position]),
+                peers=(*ring[position + 1 :], *ring[:position]) if has_peers else (),
                 ticket=ticket,
             )
             entries.setdefault(host, []).append(entry)
@@ -80,6 +82,17 @@ def plan_records(
         host: HostNeeds(epoch=epoch, artifacts=tuple(listed), managers=managers, addresses=addresses)
         for host, listed in entries.items()
     }
+
+
+def find_lacking(needs: Sequence[Need], gaps: Sequence[Gap]) -> Lacking:
+    """Return the services that each worker cannot start, whether or not they are assigned to it."""
+    causes = {(gap.host, gap.artifact): gap.cause for gap in gaps}
+    lacking: dict[tuple[str, str], bool] = {}
+    for need in needs:
+        if need.is_current and need.artifact.is_for_worker and (cause := causes.get((need.host, need.artifact))):
+            key = need.service, need.host
+            lacking[key] = lacking.get(key, True) and cause is Cause.FETCHING
+    return lacking
 
 
 class NeedsPublisher(Thread):
@@ -123,7 +136,7 @@ class NeedsPublisher(Thread):
 
     def sync(self) -> None:
         """Write the records that differ from a consistent read. Raises ConsulError or NotPrimaryError."""
-        prefixes = (*CATALOG_INPUTS, keys.DESIRED_HOSTS, keys.DELIVERY_NEEDS, keys.EPOCH)
+        prefixes = (*CATALOG_INPUTS, keys.STANDBY_RECORDS, keys.DESIRED_HOSTS, keys.DELIVERY_NEEDS, keys.EPOCH)
         response = self._consul.put("/v1/txn?consistent", [{"KV": {"Verb": "get-tree", "Key": key}} for key in prefixes])
         entries = [result["KV"] for result in (response or {}).get("Results") or ()]
         values = self._values = KvSnapshot(entries, self._values)
@@ -145,13 +158,7 @@ class NeedsPublisher(Thread):
         self._inputs = inputs
 
     def _find_lacking(self, reports: Mapping[str, DeliveryReport]) -> Lacking:
-        causes = {(g.host, g.artifact): g.cause for g in find_gaps(self._records, reports, self._lock.epoch, wall_time())}
-        lacking: dict[tuple[str, str], bool] = {}
-        for need in self._needs:
-            if need.is_current and (cause := causes.get((need.host, need.artifact))):
-                key = need.service, need.host
-                lacking[key] = lacking.get(key, True) and cause is Cause.FETCHING
-        return lacking
+        return find_lacking(self._needs, find_gaps(self._records, reports, self._lock.epoch, wall_time()))
 
 
 class ArtifactWaits:

@@ -17,6 +17,7 @@ from .images import LOCAL_IMAGE_REGISTRY, docker_auth_key, image_registry
 from .network import ClusterHost
 from .routes import Route, RouteTable
 from .spec import DesiredServices, ServiceSpec, content_hash
+from .standby import StandbyRecord
 from .versions import VERSION_PREFIXES, ServiceVersions, parse_service_versions, with_current_settings
 from .volumes import VolumePlacement
 
@@ -28,7 +29,7 @@ CATALOG_INPUTS = (keys.DESIRED_SERVICES, keys.ROUTES, keys.VOLUMES, keys.LOGINS,
 
 
 class ArtifactKind(StrEnum):
-    """What an artifact is. A FILE comes only from a manager, and the others come from peers."""
+    """What an artifact is. A FILE comes only from a manager, and the others come from peers or from a registry."""
 
     IMAGE = "image"
     SOURCE = "source"
@@ -43,6 +44,7 @@ class Artifact:
     Attributes:
         name: Its name on the hosts: an image reference, `SERVICE/VERSION`, or a file's absolute path.
         build: The image ID, manifest checksum or `file_digest` that it must match. Empty if it was never built for `arch`.
+            For an image from a registry, it is the application whose login pulls it.
         arch: Empty if all hosts have the same build.
         digest: For an image that a worker has built, its entry in `ServiceSpec.build_digests`.
         label: What a file is, for display: `secrets of web`.
@@ -61,6 +63,16 @@ class Artifact:
     def id(self) -> str:
         """Hexadecimal digits that identify it in reports and requests. Equal artifacts have the same."""
         return content_hash([self.kind, self.name, self.build, self.arch])[:24]
+
+    @property
+    def is_from_registry(self) -> bool:
+        """Whether it is an image that the host pulls. Only a standby needs one in advance."""
+        return self.kind == ArtifactKind.IMAGE and not self.name.startswith(f"{LOCAL_IMAGE_REGISTRY}/")
+
+    @property
+    def is_for_worker(self) -> bool:
+        """Whether a worker needs it to run the service. Static files and certificates are for load balancers."""
+        return self.kind != ArtifactKind.STATIC and not self.name.startswith(f"{names.CERTIFICATES_DIR}/")
 
     @property
     def title(self) -> str:
@@ -83,7 +95,7 @@ class Need:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NeededArtifact:
-    """An entry of `HostNeeds`. A file has neither peers nor a ticket."""
+    """An entry of `HostNeeds`. A file or an image from a registry has neither peers nor a ticket."""
 
     artifact: Artifact
     is_current: bool  # a version that should run now uses it; after a revert, that is the previous one
@@ -112,6 +124,7 @@ class Cause(StrEnum):
     CORRUPT = "corrupt"
     DISK_FULL = "disk-full"
     NO_DOCKER = "no-docker"
+    PULL_FAILED = "pull-failed"
     FAILED = "failed"
 
 
@@ -139,6 +152,7 @@ class Catalog:
         desired: The specs by name. Versions and routes of other services need nothing.
         volume_hosts: Volume -> the host that has its data.
         logins: The path of each registry login that exists -> its digest.
+        standby_hosts: Volume -> the host that has its standby copy. Only the primary reads these.
     """
 
     desired: Mapping[str, ServiceSpec]
@@ -146,18 +160,24 @@ class Catalog:
     routes: tuple[Route, ...] = ()
     volume_hosts: Mapping[str, str] = field(default_factory=dict)
     logins: Mapping[str, str] = field(default_factory=dict)
+    standby_hosts: Mapping[str, str] = field(default_factory=dict)
 
 
 def parse_catalog(values: Mapping[str, bytes]) -> Catalog | None:
-    """Parse the KV values of CATALOG_INPUTS, by key. Returns None if a spec is unreadable, or none was published."""
+    """Parse the KV values of CATALOG_INPUTS and of any standby records, by key.
+
+    Returns None if a spec is unreadable, or none was published.
+    """
     if (versions := parse_service_versions(values)) is None:
         return None
-    volume_hosts, logins = {}, {}
+    volume_hosts, logins, standby_hosts = {}, {}, {}
     for key, value in values.items():
         if key.startswith(keys.LOGINS) and (digest := try_decode(str, value)):
             logins[f"{names.SERVICES_DIR}/{key.removeprefix(keys.LOGINS)}"] = digest
         elif key.startswith(keys.VOLUMES) and (placement := try_decode(VolumePlacement, value)) and placement.host:
             volume_hosts[key.removeprefix(keys.VOLUMES)] = placement.host
+        elif key.startswith(keys.STANDBY_RECORDS) and (record := try_decode(StandbyRecord, value)) and record.standby:
+            standby_hosts.update(dict.fromkeys(record.volumes, record.standby))
     table = try_decode(RouteTable, values.get(keys.ROUTES))
     return Catalog(
         desired=decode(DesiredServices, values[keys.DESIRED_SERVICES]).services,
@@ -165,6 +185,7 @@ def parse_catalog(values: Mapping[str, bytes]) -> Catalog | None:
         routes=table.routes if table else (),
         volume_hosts=volume_hosts,
         logins=logins,
+        standby_hosts=standby_hosts,
     )
 
 
@@ -203,6 +224,21 @@ def list_needs(catalog: Catalog, hosts: Mapping[str, ClusterHost]) -> list[Need]
         if "loadbalancer" in host.roles:
             add(name, _certificates(catalog), True)
     return sorted(needs.values(), key=lambda need: need.is_current)
+
+
+def list_standby_pulls(catalog: Catalog, hosts: Mapping[str, ClusterHost]) -> list[Need]:
+    """Return the registry images that standbys need, so that a takeover does not depend on a registry."""
+    needs = []
+    for spec in catalog.desired.values():
+        if not spec.image or spec.unverified:
+            continue
+        image = Artifact(ArtifactKind.IMAGE, spec.image, spec.app, app=spec.app, service=spec.name)
+        standbys = {catalog.standby_hosts.get(volume.source, "") for volume in spec.volumes}
+        for name in sorted(standbys & hosts.keys()):
+            can_run = capacity.can_run_on(spec.architectures, hosts[name].architecture or "")
+            if image.is_from_registry and can_run and is_eligible(spec, name, hosts[name], catalog.volume_hosts):
+                needs.append(Need(artifact=image, host=name, service=spec.name, is_current=True))
+    return needs
 
 
 def list_stored_files(catalog: Catalog) -> set[Artifact]:

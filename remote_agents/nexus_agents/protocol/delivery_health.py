@@ -17,6 +17,7 @@ _CAUSE_TEXTS = {
     Cause.CORRUPT: "the available copy is corrupt",
     Cause.DISK_FULL: "the disk is full",
     Cause.NO_DOCKER: "Docker is not installed",
+    Cause.PULL_FAILED: "the pull failed",
     Cause.FAILED: "the installation failed",
 }
 

@@ -143,10 +143,10 @@ def backoff_path(spec: ServiceSpec) -> str:
     return f"{RUNTIME_DIR}/{spec.app}.{hashlib.sha256((spec.image or '').encode()).hexdigest()[:16]}.backoff"
 
 
-def render_pull_unit(spec: ServiceSpec, *, backs_off: bool = True) -> str:
-    """Render the unit that pulls the spec's image if it is missing, and retries until the unit is removed.
+def pull_argv(spec: ServiceSpec, *, backs_off: bool = True) -> list[str]:
+    """Return the command that makes one attempt to pull the spec's image. Its unit must have a `RuntimeDirectory`.
 
-    Without `backs_off`, its commands contact the registry even if the image has just failed.
+    Without `backs_off`, it contacts the registry even if the image has just failed.
     """
     name, image = spec.instance, spec.image or ""
     script = _LOCAL_IMAGE_SCRIPT if image.startswith(LOCAL_IMAGE_PREFIX) else _PULL_SCRIPT
@@ -159,7 +159,13 @@ def render_pull_unit(spec: ServiceSpec, *, backs_off: bool = True) -> str:
         anonymous_volumes.inspect_path(name, RUNTIME_DIR),
         backoff_path(spec) if backs_off else "",
     )
-    command = quote_argv(["/bin/sh", "-c", script, "pull", image, *arguments])
+    return ["/bin/sh", "-c", script, "pull", image, *arguments]
+
+
+def render_pull_unit(spec: ServiceSpec, *, backs_off: bool = True) -> str:
+    """Render the unit that runs `pull_argv`, and retries until the unit is removed."""
+    name, image = spec.instance, spec.image or ""
+    command = quote_argv(pull_argv(spec, backs_off=backs_off))
     text = _UNIT_TEMPLATE.format(
         name=name,
         service=spec.name,

@@ -15,10 +15,11 @@ from nexus_agents.orchestrator.delivery import (
     NeedsPublisher,
 )
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.standby import StandbyRecord
 from tests.integration.agents.orchestrator.test_network import HOSTS, Primary
 from tests.sim.consul_model.backends import RealConsul
 from tests.support.consul.real_api import real_consul
-from tests.unit.agents.orchestrator.test_delivery import NEW
+from tests.unit.agents.orchestrator.test_delivery import BOXED, NEW
 
 
 @pytest.fixture(scope="module")
@@ -56,6 +57,16 @@ def test_records_follow_the_hosts_and_are_rewritten_after_a_restore(primary: Pri
     publisher.sync()
     assert primary.get(keys.delivery_needs_key("w2")) is None
     assert "peers" not in primary.get(keys.delivery_needs_key("m1"))["artifacts"][0]
+
+
+def test_need_for_a_registry_image_follows_the_standby(primary: Primary) -> None:
+    primary.deploy(BOXED)
+    publisher = publisher_of(primary)
+    for active, standby in (("m1", "w2"), ("w2", "m1")):
+        primary.put(keys.standby_key("default"), StandbyRecord(active=active, standby=standby, volumes=("data",)))
+        publisher.sync()
+        [entry] = primary.get(keys.delivery_needs_key(standby))["artifacts"]
+        assert (entry["artifact"]["name"], primary.get(keys.delivery_needs_key(active))) == (BOXED.image, None)
 
 
 def test_former_primary_cannot_write_records(primary: Primary) -> None:

@@ -12,6 +12,7 @@ from nexus_agents.alerts.delivery_rule import delivery_conditions
 from nexus_agents.orchestrator.delivery import (
     FAILING_FETCH_TIMEOUT,
     ArtifactWaits,
+    find_lacking,
     list_running_needs,
     plan_records,
 )
@@ -23,6 +24,7 @@ from nexus_agents.protocol.leadership import PrimaryLock
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.reports import InstanceReport, InstanceState, WaitReason
 from nexus_agents.protocol.rollouts import Rollout, RolloutState
+from nexus_agents.protocol.spec import ServiceSpec, VolumeMount
 from nexus_agents.protocol.versions import ServiceVersions
 from tests.support.kv_snapshots import kv_snapshot
 from tests.support.samples.network_services import service
@@ -65,6 +67,47 @@ def test_version_does_not_fail_while_its_host_fetches_it(is_fetching: bool | Non
         return bool(detector.update([AssignedInstance("w1", NEW, waits.as_pulling(reports, at)["w1"]["web"])], at))
 
     assert next(filter(has_failed, range(900)), None) == fails_at
+
+
+BOXED = service("web", image="r.test/web:2", volumes=(VolumeMount(source="data", target="/data"),))
+
+
+def standby_catalog(*specs: ServiceSpec) -> Catalog:
+    return Catalog(desired={spec.name: spec for spec in specs}, volume_hosts={"data": "w1"}, standby_hosts={"data": "w2"})
+
+
+def test_only_the_standby_pulls_and_only_the_images_of_its_volumes_services() -> None:
+    catalog = standby_catalog(BOXED, service("other", image="r.test/other:1"))
+    records = plan_records(list_running_needs(catalog, WORKERS), WORKERS, {}, 1, 0)
+    [entry] = records.pop("w2").artifacts
+    assert (entry.artifact.name, entry.is_current, entry.peers, entry.ticket, records) == (BOXED.image, True, (), "", {})
+
+
+def test_after_a_revert_the_standby_does_not_need_the_failed_image() -> None:
+    reverted = Rollout(revision="r2", state=RolloutState.REVERTED, previous=BOXED)
+    catalog = standby_catalog(replace(BOXED, revision="r2", image="r.test/typo:3"))
+    needs = list_running_needs(replace(catalog, versions=ServiceVersions(rollouts={"web": reverted})), WORKERS)
+    assert [(need.artifact.name, need.is_current) for need in needs] == [(BOXED.image, True)]
+
+
+@pytest.mark.parametrize(
+    "spec", [BOXED, replace(BOXED, image="nexus.invalid/web:aa"), replace(BOXED, image=None, source_sha256="aa")]
+)
+def test_standby_lacks_every_service_of_an_artifact_until_it_has_it(spec: ServiceSpec) -> None:
+    needs = list_running_needs(standby_catalog(spec, replace(spec, name="queue")), WORKERS)
+    records = plan_records(needs, WORKERS, {}, 1, 0)
+    ids = tuple(entry.artifact.id for entry in records["w2"].artifacts)
+    gaps = find_gaps(records, {"w2": DeliveryReport(missing=dict.fromkeys(ids, Missing(cause=Cause.PULL_FAILED)))}, 1, 0)
+    assert find_lacking(needs, gaps) == {("web", "w2"): False, ("queue", "w2"): False}
+    assert {(gap.host, gap.is_current, gap.is_tolerated) for gap in gaps} == {("w2", True, False)}
+    assert find_gaps(records, {"w2": DeliveryReport(present=ids)}, 1, 0) == []
+
+
+def test_missing_static_files_do_not_keep_a_worker_from_running_the_service() -> None:
+    hosts = {"w1": replace(WORKERS["w1"], roles=("worker", "loadbalancer"))}
+    needs = list_running_needs(Catalog(desired={"web": service("web", static_sha256="aa")}), hosts)
+    gaps = find_gaps(plan_records(needs, hosts, {}, 1, 0), {"w1": DeliveryReport()}, 1, CONFIRMATION_TIMEOUT)
+    assert (len(gaps), find_lacking(needs, gaps)) == (1, {})
 
 
 def test_new_artifacts_and_older_agents_are_no_gap() -> None:
