@@ -4,31 +4,31 @@ from __future__ import annotations
 
 import subprocess
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 import pytest
 
 from fabfile.lab import compose
-from fabfile.lab.demo_services import BUILD_SCRIPT, DEMO_IMAGE
+from fabfile.lab.demo_services import DEMO_IMAGE
 from nexus_agents.orchestrator.cluster_view import FLAP_COOLDOWN
 from tests.e2e.support.lab import Lab, eventually, service_hosts
+from tests.e2e.support.moving_registry import moving_registry
 from tests.e2e.support.postgres import Postgres
-from tests.e2e.support.standby import DIRECTORY, SECONDS, SERVERS, Site, Uploads, uploading
+from tests.e2e.support.standby import (
+    CLOCK,
+    DIRECTORY,
+    OUTLASTS_A_LEASE,
+    SECONDS,
+    SERVERS,
+    Site,
+    Uploads,
+    dropping,
+    uploading,
+)
 
-# It appends the time to its volume, whether or not a client can reach it.
-_TICK = "while :; do /bin/busybox date +%s >>/log/ticks; /bin/busybox sleep 0.2; done"
-CLOCK = {
-    "image": DEMO_IMAGE,
-    "command": ["/bin/busybox", "sh", "-c", _TICK],
-    "stop_timeout": "1s",
-    "volumes": [{"source": "log", "target": "/log", "standby": True}],
-}
 # It connects to the site and only waits, as the worker of a queue does.
 _WAIT = "while :; do /bin/busybox nc web 8080 -e /bin/busybox cat; /bin/busybox sleep 1; done"
 READER = {"image": DEMO_IMAGE, "command": ["/bin/busybox", "sh", "-c", _WAIT], "stop_timeout": "1s", "replicas": "all"}
 _LEASE = "nexus-standby-lease@default"
-_OUTLASTS_A_LEASE = 33  # seconds
 
 
 @pytest.fixture(scope="module")
@@ -36,8 +36,7 @@ def site(fresh_lab: Lab) -> Site:
     site = Site(fresh_lab)
     site.use_three_servers()
     site.configure(clock=CLOCK, reader=READER)
-    for host in SERVERS:
-        fresh_lab.run(host, "sh -s", stdin=BUILD_SCRIPT)
+    site.build_demo_image()
     fresh_lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=SECONDS)
     return site
 
@@ -59,20 +58,6 @@ def report(site: Site, uploads: Uploads, fault_at: float) -> set[int]:
     pause, oldest = uploads.longest_pause, uploads.oldest(missing, fault_at)
     print(f"paused for {pause:.1f} s; {len(missing)} uploads are missing, the oldest from {oldest:.1f} s before the fault")
     return missing
-
-
-@contextmanager
-def dropping(lab: Lab, host: str, match: str) -> Iterator[None]:
-    """Drop the mesh's packets to and from the host that match."""
-    chains = "".join(
-        f"chain {hook} {{ type filter hook {hook} priority -300; {side}ifname nexus-wg {match} drop; }}\n"
-        for hook, side in (("prerouting", "i"), ("postrouting", "o"))
-    )
-    lab.run(host, "nft -f -", stdin=f"table inet test {{\n{chains}}}\n")
-    try:
-        yield
-    finally:
-        lab.run(host, "nft delete table inet test")
 
 
 def test_standby_takes_over_after_a_power_off_and_nothing_is_deleted(site: Site) -> None:
@@ -107,13 +92,13 @@ def test_single_faults_stop_and_move_nothing(site: Site) -> None:
     process = "systemctl show -P MainPID nexus-svc-clock"
     before = lab.run(active, process)
     lab.run(active, f"systemctl restart nexus-worker && systemctl kill --signal KILL {_LEASE} && systemctl stop consul")
-    time.sleep(_OUTLASTS_A_LEASE)
+    time.sleep(OUTLASTS_A_LEASE)
     lab.run(active, "systemctl start consul")
     lab.wait_healthy()
     site.hosts_in_sync()
     lab.inv("host.promote", standby, "--yes")
     with Postgres(lab).powered_off(standby):
-        time.sleep(_OUTLASTS_A_LEASE)
+        time.sleep(OUTLASTS_A_LEASE)
     assert site.hosts_in_sync()[0] == active
     assert lab.run(active, process) == before
 
@@ -140,3 +125,24 @@ def test_drill_needs_consent_and_reports_the_takeover(site: Site) -> None:
     output = lab.inv_ok(*drill, "--force", "a test", timeout=2 * SECONDS)
     print(output)
     assert f"{standby} has taken over log, media, thumbs" in output
+
+
+def test_takeover_needs_no_registry(site: Site) -> None:
+    lab, (active, standby, third) = site.lab, site.hosts_in_sync(FLAP_COOLDOWN + SECONDS)
+    # Each host has built its own demo image, but their registries must serve the same one.
+    base = lab.run(active, f"docker tag {DEMO_IMAGE} base:1 && docker save base:1 | base64")
+    for host in (standby, third):
+        lab.run(host, "base64 -d | docker load", stdin=base)
+    has_pulled = "ls /var/lib/nexus-worker/images | grep clock"
+    with moving_registry(lab, SERVERS, "base:1") as registry:
+        clock = CLOCK | {"image": registry.push("clock:1", {"/version": "1"})}
+        site.configure(clock=clock, reader=READER)
+        lab.inv_ok("deploy", "--yes", timeout=SECONDS)
+        lab.eventually(standby, has_pulled)
+    lab.run(third, f"! {has_pulled}")
+    site.configure(clock=clock, reader=READER | {"env": {"VERSION": "2"}})
+    lab.inv_ok("deploy", "--yes", timeout=SECONDS)  # it prunes images
+    site.hosts_in_sync()
+    with Postgres(lab).powered_off(active):
+        wait_until_active(site, standby)
+        lab.eventually(standby, 'docker exec "$(docker ps --quiet --filter name=clock)" /bin/busybox cat /version')

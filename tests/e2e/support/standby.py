@@ -17,12 +17,23 @@ import yaml
 
 from fabfile.chaos.runner.load import LoadTarget, fetch, make_tls_context
 from fabfile.lab import compose
+from fabfile.lab.demo_services import BUILD_SCRIPT, DEMO_IMAGE
+from tests.e2e.support.cluster_state import running_instances
 from tests.e2e.support.lab import Lab, eventually, service_lines
 
 SERVERS = ("m1", "w1", "w2")
 VOLUMES = ("media", "thumbs")
 DIRECTORY = "/var/lib/nexus-volumes"
 SECONDS = 150
+OUTLASTS_A_LEASE = 33  # seconds
+# It appends the time to its volume, whether or not a client can reach it.
+_TICK = "while :; do /bin/busybox date +%s >>/log/ticks; /bin/busybox sleep 0.2; done"
+CLOCK = {
+    "image": DEMO_IMAGE,
+    "command": ["/bin/busybox", "sh", "-c", _TICK],
+    "stop_timeout": "1s",
+    "volumes": [{"source": "log", "target": "/log", "standby": True}],
+}
 _DOMAIN = "uploads.lab.test"
 _ADDRESSES = [node.ssh for node in compose.NODES if node.name in SERVERS]
 _NUMBERS = count()
@@ -96,6 +107,20 @@ def uploading() -> Iterator[Uploads]:
         list(clients)
 
 
+@contextmanager
+def dropping(lab: Lab, host: str, match: str) -> Iterator[None]:
+    """Drop the mesh's packets to and from the host that match."""
+    chains = "".join(
+        f"chain {hook} {{ type filter hook {hook} priority -300; {side}ifname nexus-wg {match} drop; }}\n"
+        for hook, side in (("prerouting", "i"), ("postrouting", "o"))
+    )
+    lab.run(host, "nft -f -", stdin=f"table inet test {{\n{chains}}}\n")
+    try:
+        yield
+    finally:
+        lab.run(host, "nft delete table inet test")
+
+
 @dataclass(frozen=True)
 class Site:
     """The service `web` with VOLUMES, on a cluster of SERVERS that have all roles."""
@@ -113,9 +138,17 @@ class Site:
         web = upload_service(standby=standby)
         self.lab.inventory.with_name("services.yml").write_text(f"services:\n{service_lines({'web': web, **others})}")
 
-    def standby(self) -> dict[str, Any]:
+    def build_demo_image(self) -> None:
+        for host in SERVERS:
+            self.lab.run(host, "sh -s", stdin=BUILD_SCRIPT)
+
+    def processes(self, *services: str) -> dict[tuple[str, str], str]:
+        """Return the main PID of each running instance of the services, by (host, unit)."""
+        return {key: pid for name in services for key, pid in running_instances(self.lab, name, SERVERS).items()}
+
+    def standby(self, app: str = "default") -> dict[str, Any]:
         """Return what `status` reports."""
-        [standby] = self.lab.status()["standbys"]
+        [standby] = (standby for standby in self.lab.status()["standbys"] if standby["app"] == app)
         return dict(standby)
 
     def hosts(self) -> tuple[str, str, str]:
