@@ -37,8 +37,11 @@ def standby_conditions(cluster: AlertInputs, rules: Rules, now: float) -> Iterat
         if standby.problem:
             if standby.obstacle:
                 action = f"the services stay down until {record.active} returns, or until you move the volumes"
+            elif standby.damage:
+                action = "reading that file fails until you replace it, or move the volumes to their standby"
             else:
                 action = "the services keep running, and their host keeps retrying"
+            is_urgent = standby.is_almost_full or standby.damage
             yield Condition(
                 id=f"standby:{standby.app}",
                 rule="standby",
@@ -47,5 +50,5 @@ def standby_conditions(cluster: AlertInputs, rules: Rules, now: float) -> Iterat
                 action=action,
                 next_command="nexus volume.list; nexus help docs/runbook/standby-errors.md",
                 app=standby.app,
-                min_duration=0 if standby.is_almost_full else _OBSTACLE_DELAY if standby.obstacle else rules["standby"],
+                min_duration=0 if is_urgent else _OBSTACLE_DELAY if standby.obstacle else rules["standby"],
             )

@@ -26,6 +26,7 @@ REPORT_INTERVAL = 30.0  # seconds between reports while nothing changes
 MIN_IMAGE_SIZE = 512 << 20  # bytes
 Reader = Callable[[type[Any], str], Any]
 _MAX_RESERVE = 1 << 30  # bytes
+_MAX_IMAGE_RESERVE = 10 << 30  # bytes
 _COUNTER = wire(clean=within(0, 2**53))
 
 
@@ -35,6 +36,14 @@ def usable_space(total: int, free: int) -> int:
     The host retains a reserve of 5 % of the disk, at most 1 GiB. The result is negative if less than that is free.
     """
     return free - min(_MAX_RESERVE, total // 20)
+
+
+def image_space(total: int, free: int) -> int:
+    """Return the bytes that an image may grow by on a disk with these sizes in bytes.
+
+    A tenth of the disk, at most 10 GiB, remains for databases, backups and restores. The result can be negative.
+    """
+    return free - min(_MAX_IMAGE_RESERVE, total // 10)
 
 
 def _volume_names(value: Any) -> Any:
@@ -71,7 +80,7 @@ class StandbyRecord:
     record with a lower generation.
 
     Attributes:
-        generation: Increases with every change.
+        generation: Increases with every change, except one of `min_free`.
         active: The host that runs the services, which the volumes' placements also name. Empty if the application no longer
             has standby volumes.
         standby: The host that receives the copy. Empty while no worker can be the standby.
@@ -81,6 +90,7 @@ class StandbyRecord:
         retains_copies: Whether the volumes or hosts that this generation drops may have the newest data. Their copies
             then become old copies. Otherwise they are deleted.
         takeover: The last automatic failover, if any.
+        min_free: The bytes that the services should see as free. Records that differ only in it are equal.
     """
 
     generation: int = field(default=0, metadata=_COUNTER)
@@ -91,6 +101,7 @@ class StandbyRecord:
     promote_from: int = field(default=0, metadata=_COUNTER)
     retains_copies: bool = False
     takeover: Takeover | None = field(default=None, metadata=OPTIONAL)
+    min_free: int = field(default=0, compare=False, metadata=OPTIONAL)
 
     @property
     def hosts(self) -> tuple[str, ...]:
@@ -126,10 +137,19 @@ class Snapshot:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ImageState:
-    """The state that a host stores in its image: the last applied record, and the newest snapshot that both hosts had."""
+    """The state that a host stores in its image.
+
+    Attributes:
+        record: The last applied record.
+        copy: The newest snapshot that both hosts had.
+        scrubbed_at: The Unix time at which the last scrub ended.
+        damage: The path of a damaged file in this host's volumes or copy, starting with the volume's name.
+    """
 
     record: StandbyRecord = field(default_factory=StandbyRecord)
     copy: Snapshot | None = None
+    scrubbed_at: float = field(default=0, metadata=OPTIONAL)
+    damage: str = field(default="", metadata=OPTIONAL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -140,6 +160,7 @@ class StandbyReport:
         equal_at: When the standby's copy was last known to equal the volumes. 0 if that standby has never had a copy.
         problem: Why the last attempt to copy has failed.
         is_almost_full: Whether the active host's image needs to grow, and the host's disk has no free space.
+        damage: The path of a damaged file on the active host.
     """
 
     standby: str
@@ -147,6 +168,7 @@ class StandbyReport:
     equal_at: float = field(default=0, metadata=TIMESTAMP)
     problem: str = field(default="", metadata=wire(omit=True, lenient=True, clean=short_text))
     is_almost_full: bool = field(default=False, metadata=LENIENT)
+    damage: str = field(default="", metadata=wire(omit=True, lenient=True, clean=short_text))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -174,6 +196,7 @@ class StandbyHealth:
     can_take_over: bool = False
     obstacle: str = ""
     is_almost_full: bool = False
+    damage: str = ""
 
     @property
     def is_behind(self) -> bool:
@@ -185,6 +208,8 @@ class StandbyHealth:
         record, names = self.record, ", ".join(self.record.volumes)
         if self.obstacle:
             return f"{record.standby} does not take over {names} from {record.active}, because {self.obstacle}"
+        if self.damage:
+            return f"the file {self.damage} is damaged on {record.active}"
         if self.is_almost_full:
             return f"the image of {names} on {record.active} is almost full, and that host has no room to grow it"
         if not record.standby:
@@ -210,6 +235,7 @@ def evaluate_standby(app: str, record: StandbyRecord, report: StandbyReport | No
         age=max(0.0, (report.at if is_current else max(now, report.at)) - report.equal_at) if report.equal_at else None,
         cause=report.problem if is_recent else f"{record.active} has stopped reporting",
         is_almost_full=report.is_almost_full,
+        damage=report.damage,
     )
 
 

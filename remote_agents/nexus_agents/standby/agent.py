@@ -1,4 +1,4 @@
-"""The agent of one application's image. It mounts and grows the image, applies the record in Consul, and runs the sender.
+"""The agent of one application's image. It mounts, resizes and scrubs the image, applies the record, and runs the sender.
 
 Once the image is mounted, no service depends on this agent. The lease agent (`lease`) decides whether the services may run.
 """
@@ -18,12 +18,15 @@ from ..common.watch import Watch
 from ..protocol import keys
 from ..protocol.codec import to_data, try_from_data
 from ..protocol.standby import BEHIND_AFTER, CYCLE, REPORT_INTERVAL, Role, StandbyRecord, StandbyReport
-from . import btrfs, contents
+from . import btrfs, contents, scrub, sizing
 from .image import Image
 from .roles import apply_record
 from .sender import Sender
 
 _SPACE_INTERVAL = 0.25  # seconds between checks of the free space
+_SHRINK_INTERVAL = 30.0  # seconds; the image shrinks if two checks in a row find it too large
+_SCRUB_CHECK_INTERVAL = 60.0  # seconds
+_FAILURE_PAUSE = 3600.0  # seconds after a shrink or a scrub that has failed, because both cause much I/O
 _RETRY_DELAY = 1.0  # seconds after a failure to copy; it doubles with each transfer that fails
 _MAX_RETRY_DELAY = 30.0  # seconds
 
@@ -40,7 +43,8 @@ class StandbyAgent:
         self._image, self._host, self._consul = image, host, consul
         self._desired: StandbyRecord | None = None  # the newest record in Consul
         self._copy_due, self._maintenance_due, self._report_due, self._is_deleted = Event(), Event(), Event(), Event()
-        self._generation, self._is_almost_full = 0, False
+        self._growth_due = Event()
+        self._generation, self._min_free, self._is_almost_full = 0, 0, False
         self._errors: dict[str, str] = {}  # the last error of each activity, so that a repeated error is logged once
 
     def run(self) -> None:
@@ -52,13 +56,16 @@ class StandbyAgent:
         self._sender = Sender(self._image)
         notify("READY=1")
         Watch(self._consul, f"/v1/kv/{keys.standby_key(self._image.app)}", self._on_record).start()
-        for loop in (self._copy_forever, self._maintain_forever, self._report_forever):
+        loops = (self._copy_forever, self._maintain_forever, self._report_forever, self._shrink_forever, self._scrub_forever)
+        for loop in loops:
             Thread(target=loop, daemon=True).start()
         free, checked_at = -1, 0.0
         while not self._is_deleted.is_set():
             with suppress(OSError):  # the image is being deleted
                 current = os.statvfs(self._image.root).f_bfree
-                if current != free or (self._is_almost_full and now() - checked_at > CYCLE):
+                is_retry_due = now() - checked_at > (CYCLE if self._is_almost_full else _SHRINK_INTERVAL)
+                if current != free or is_retry_due or self._growth_due.is_set():
+                    self._growth_due.clear()
                     free, checked_at = current, now()
                     self._attempt("growing the image", self._grow)
             sleep(_SPACE_INTERVAL)
@@ -81,9 +88,41 @@ class StandbyAgent:
             self._errors[activity] = str(error)
 
     def _grow(self) -> None:
-        self._is_almost_full = not self._image.grow()
-        if self._is_almost_full and wall_time() - self._sender.status.equal_at > 2 * CYCLE:
-            self._release_snapshots()
+        try:
+            self._image.grow()
+        finally:
+            self._is_almost_full = not self._image.has_room()
+            if self._is_almost_full and wall_time() - self._sender.status.equal_at > 2 * CYCLE:
+                self._release_snapshots()
+
+    def _shrink_forever(self) -> None:
+        while True:
+            sleep(_SHRINK_INTERVAL)
+            self._attempt("shrinking the image", self._shrink)
+            if "shrinking the image" in self._errors:
+                sleep(_FAILURE_PAUSE)
+
+    def _shrink(self) -> None:
+        if not sizing.excess(space := self._image.space()):
+            return
+        if space.spare >= 0:  # otherwise the host needs the space now
+            sleep(_SHRINK_INTERVAL)
+        while self._image.shrink():
+            sleep(2 * _SPACE_INTERVAL)  # lets the image grow instead, if the services have written much
+        if sizing.excess(self._image.space()) > sizing.HEADROOM:
+            raise OSError("its free space is too fragmented")
+
+    def _scrub_forever(self) -> None:
+        while True:
+            sleep(_SCRUB_CHECK_INTERVAL)
+            self._attempt("scrubbing the image", self._scrub)
+            if "scrubbing the image" in self._errors:
+                sleep(_FAILURE_PAUSE)
+
+    def _scrub(self) -> None:
+        if scrub.is_due(self._image.read_state(), wall_time(), has_read_error=self._sender.has_read_error):
+            scrub.scrub(self._image)
+            self._report_due.set()
 
     def _release_snapshots(self) -> None:
         """On the active host, free space by deleting the snapshots retained for a slow or unreachable standby.
@@ -110,6 +149,9 @@ class StandbyAgent:
             for name in apply_record(self._image, self._desired, self._host) if self._desired else ():
                 log(f"retained the old copy {name}")
             record = self._image.read_state().record
+        if (record.generation, record.min_free) != (self._generation, self._min_free):
+            self._min_free = record.min_free
+            self._growth_due.set()
         if record.generation != self._generation:
             self._generation = record.generation
             if self._sender.status.generation != record.generation:  # the sender still uses the previous generation
@@ -156,8 +198,10 @@ class StandbyAgent:
         while True:
             self._report_due.wait(CYCLE)
             self._report_due.clear()
+            self._sender.check_connection()
             with suppress(OSError, ConsulError):
-                record, status = self._image.read_state().record, self._sender.status
+                state, status = self._image.read_state(), self._sender.status
+                record = state.record
                 if record.active != self._host:
                     continue
                 is_known = status.standby == record.standby
@@ -167,6 +211,7 @@ class StandbyAgent:
                     equal_at=status.equal_at if is_known else 0,
                     problem=status.problem if is_known else "",
                     is_almost_full=self._is_almost_full,
+                    damage=state.damage,
                 )
                 summary = (replace(report, at=0, equal_at=0), record.generation, report.at - report.equal_at > BEHIND_AFTER)
                 if summary != reported or now() - reported_at >= REPORT_INTERVAL:

@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import stat
 import subprocess
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 
 ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C"}
+DAMAGE_ERRORS = (errno.EIO, errno.EUCLEAN)  # for a wrong checksum, and for invalid metadata
+_SYSFS = Path("/sys/fs/btrfs")
+_SCRUB_RATE = 50 << 20  # bytes per second
+_SCRUB_FOUND_DAMAGE = 3  # an exit code; see btrfs-scrub(8)
 _SUBVOLUME_INODE = 256  # of the root directory of every subvolume; see btrfs-subvolume(8)
 
 
@@ -25,12 +32,16 @@ class Subvolume:
 
 def run(*argv: str | Path) -> str:
     """Run a program, and return its output."""
+    return _run(*argv).stdout
+
+
+def _run(*argv: str | Path, allowed: int = 0) -> subprocess.CompletedProcess[str]:
     result = subprocess.run(
         argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace", env=ENVIRONMENT, check=False
     )
-    if result.returncode:
+    if result.returncode not in (0, allowed):
         raise OSError(f"{argv[0]}: {last_error(result.stderr)}")
-    return result.stdout
+    return result
 
 
 def last_error(output: str) -> str:
@@ -96,6 +107,35 @@ def delete(path: Path) -> None:
             run("btrfs", "property", "set", "-f", "-t", "subvol", path, "ro", "false")
     if os.path.lexists(path):
         run("rm", "-rf", "--", path)
+
+
+@cache
+def receivable_version() -> int:
+    """Return the newest stream format that this host's btrfs-progs handle. Version 2 can describe holes in files."""
+    found = re.search(r"v(\d+)\.(\d+)", run("btrfs", "--version"))
+    return 2 if found and (int(found[1]), int(found[2])) >= (6, 2) else 1
+
+
+def sendable_version() -> int:
+    """Return the newest stream format that this host's kernel and btrfs-progs can both write."""
+    with suppress(FileNotFoundError):
+        return min(receivable_version(), int((_SYSFS / "features/send_stream_version").read_text()))
+    return 1
+
+
+def scrub(path: Path) -> bool:
+    """Read the whole file system at a low priority, and return whether all checksums are correct."""
+    # Most I/O schedulers ignore priorities, so the rate is limited too. /sys is read-only in a container.
+    with suppress(OSError):
+        uuid = run("findmnt", "--noheadings", "--output", "UUID", path).strip()
+        (_SYSFS / uuid / "devinfo/1/scrub_speed_max").write_text(str(_SCRUB_RATE))
+    return not _run("btrfs", "scrub", "start", "-B", "-f", "-c", "3", path, allowed=_SCRUB_FOUND_DAMAGE).returncode
+
+
+def cancel_scrub(path: Path) -> None:
+    """End the scrub, if one is running. Most kernels do not end it when its process is killed."""
+    with suppress(OSError):
+        run("btrfs", "scrub", "cancel", path)
 
 
 def unallocated(path: Path) -> int:

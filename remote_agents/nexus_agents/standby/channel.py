@@ -24,11 +24,15 @@ TIMEOUT = 300.0  # seconds for one read or write; a standby with a slow disk can
 _CONNECT_TIMEOUT = 4.0  # seconds
 _LENGTH = struct.Struct("!I")
 _MAX_LINE = 4096  # bytes
-_TCP_OPTIONS = {  # the connection to a host that has lost power fails after 30 s
+_UNREACHABLE_AFTER = 30_000  # milliseconds
+_TCP_INFO = struct.Struct("2xBB52xI")  # tcpi_retransmits, tcpi_probes and tcpi_last_ack_recv of Linux's struct tcp_info
+# An idle connection to a host that has lost power fails after 30 s. For a busy one, see `Channel.is_unreachable`.
+# TCP_USER_TIMEOUT would cover both, but it also ends the connection to a host that is only slow to read.
+_TCP_OPTIONS = {
     socket.TCP_NODELAY: 1,
     socket.TCP_KEEPIDLE: 10,
     socket.TCP_KEEPINTVL: 5,
-    socket.TCP_USER_TIMEOUT: 30_000,
+    socket.TCP_KEEPCNT: 4,
 }
 
 
@@ -37,12 +41,14 @@ class Request:
     """A request that the standby report which copy it has.
 
     With `snapshot`, the standby first receives that snapshot. With `lease`, the standby also confirms that lease.
+    `is_full` says that the snapshot's stream reuses nothing of the standby's copy.
     """
 
     app: str
     generation: int
     snapshot: Snapshot | None = None
     lease: LeaseRequest | None = None
+    is_full: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,6 +59,8 @@ class Reply:
     error: str = field(default="", metadata=wire(clean=short_text))
     is_confirmed: bool = False
     is_bad_stream: bool = False  # btrfs rejected the stream for another reason than a lack of space
+    is_damaged: bool = False  # the standby needs a full stream
+    stream_version: int = 1  # the newest format of `btrfs send` that the standby can read
 
 
 class Channel:
@@ -86,6 +94,12 @@ class Channel:
             if length > CHUNK_SIZE:
                 raise OSError("invalid chunk")
             yield self._read(length)
+
+    def is_unreachable(self) -> bool:
+        """Return whether the other host's kernel has not acknowledged anything for 30 s, despite retries."""
+        info = self._connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+        retransmits, probes, silent_for = _TCP_INFO.unpack(info)
+        return bool(max(retransmits, probes) > 1 and silent_for >= _UNREACHABLE_AFTER)
 
     def interrupt(self) -> None:
         """Shut down the connection, so that a read or write in another thread fails."""

@@ -108,7 +108,8 @@ def discard(path: Path) -> None:
 
 def stage(image: Image, name: str, source: Path | None) -> None:
     """Copy `source` into the image, for `commit` to make it the volume `name`. None stages an empty directory."""
-    with image.locked(f"copy-{name}"):  # the copy of an interrupted command may still be running
+    # The copy of an interrupted command may still be running. The second lock keeps the image from shrinking.
+    with image.locked(f"copy-{name}"), image.locked("staging"):
         _stage(image, name, source)
 
 
@@ -237,15 +238,36 @@ def delete_unused(image: Image) -> None:
 
 @contextmanager
 def frozen(image: Image, name: str) -> Iterator[Path]:
-    """Yield the volume's directory in a temporary read-only snapshot. The data is crash-consistent."""
+    """Yield the directory of a volume or an old copy in a temporary read-only snapshot. The data is crash-consistent."""
+    with _temporary_snapshot(image, name) as path:
+        with image.locked():
+            if not (source := list_links(image).get(name)):
+                raise OSError(f"this host's image has no data for {name}")
+            btrfs.require_no_nested_subvolume(source.parent)
+            btrfs.snapshot(source.parent, path, read_only=True)
+        yield path / source.name
+
+
+@contextmanager
+def frozen_volumes(image: Image) -> Iterator[Path | None]:
+    """Yield a temporary snapshot of `live`, or else of the standby's copy. Yield None if the host has neither."""
+    with _temporary_snapshot(image, ".all") as path:
+        with image.locked():
+            copy = image.read_state().copy
+            source = image.path_of(copy) if copy and not image.live.exists() else image.live
+            if exists := source.exists():  # `btrfs receive` could mistake a read-only snapshot for the copy
+                btrfs.snapshot(source, path, read_only=False)
+        yield path if exists else None
+
+
+@contextmanager
+def _temporary_snapshot(image: Image, name: str) -> Iterator[Path]:
+    """Yield an unused path for a snapshot, and delete that snapshot afterwards."""
     path = image.backups / name
     with image.locked(f"backup-{name}"):
         btrfs.delete(path)
-        with image.locked():
-            btrfs.require_no_nested_subvolume(image.live)
-            btrfs.snapshot(image.live, path, read_only=True)
         try:
-            yield path / name
+            yield path
         finally:
             with suppress(OSError):  # the agent tries again
                 btrfs.delete(path)

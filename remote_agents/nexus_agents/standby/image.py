@@ -1,4 +1,4 @@
-"""Create, mount and grow the image file that holds one application's standby volumes on this host.
+"""Create, mount and resize the image file that holds one application's standby volumes on this host.
 
 In the volumes' directory:
 
@@ -14,16 +14,18 @@ In the image:
     live                    a subvolume with one directory per volume; only the active host has it
     snapshots/SNAPSHOT      read-only snapshots of `live`, as sent or received
     old/ID/NAME             old copies
-    backups/NAME            a read-only snapshot of `live`, while a backup reads it
+    backups/NAME            a snapshot that a backup or a scrub is reading
 
 Methods raise OSError.
 """
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import shutil
+import struct
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -32,24 +34,14 @@ from pathlib import Path
 from ..common.atomic_files import write_atomically
 from ..protocol.codec import ProtocolError, decode, encode
 from ..protocol.standby import APP_NAME, MIN_IMAGE_SIZE, STANDBY_DIRECTORY, ImageState, Snapshot, usable_space
-from . import btrfs
+from . import btrfs, sizing
 
 WORKER_SETTINGS = "/etc/nexus/worker.json"  # also read by the standby agents and the `standby` subcommand
-HEADROOM = 1 << 30  # bytes that stay unallocated; a service cannot write that much between two checks
 _LOW_SPACE = 256 << 20  # bytes
-_MIN_GROWTH = 64 << 20  # bytes
-
-
-def growth(size: int, unallocated: int, usable: int, needed: int = 0) -> int:
-    """Return the bytes to add to an image, so that `needed` more bytes fit. All arguments are in bytes.
-
-    `size` and `unallocated` describe the image. `usable` is the space that the host's disk can spare, and limits the
-    result. The result is 0 if the image needs no growth, or if the host can spare too little.
-    """
-    if (missing := needed + HEADROOM - unallocated) <= 0:
-        return 0
-    added = min(missing + max(HEADROOM // 2, size // 10), usable) >> 20 << 20
-    return added if added >= _MIN_GROWTH else 0
+_SECTOR_SIZE = "4096"  # bytes; every kernel can mount it, and direct I/O works with it on every disk
+# FS_IOC_GETFLAGS, FS_IOC_SETFLAGS, FS_NOCOW_FL, and FS_COMPR_FL with FS_NOCOMP_FL, from linux/fs.h
+_GET_FLAGS, _SET_FLAGS = (code | struct.calcsize("l") << 16 for code in (0x80006601, 0x40006602))
+_NO_COW, _COMPRESSION = 0x800000, 0x404
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,9 +139,12 @@ class Image:
             raise OSError(f"{self.volumes_dir} has too little free space for an image")
         new = self.file.with_suffix(".new")
         new.unlink(missing_ok=True)
-        _allocate(new, MIN_IMAGE_SIZE)
+        new.touch(0o600)
+        _disable_copy_on_write(new)
+        _extend(new, MIN_IMAGE_SIZE)
         # Without --nodiscard, mkfs would make the file sparse again.
-        btrfs.run("mkfs.btrfs", "--quiet", "--nodiscard", "--metadata", "single", "--label", f"nexus-{self.app}", new)
+        options = ("--quiet", "--nodiscard", "--metadata", "single", "--sectorsize", _SECTOR_SIZE)
+        btrfs.run("mkfs.btrfs", *options, "--label", f"nexus-{self.app}", new)
         btrfs.run("sync", new)
         new.rename(self.file)
         btrfs.run("sync", self.directory)
@@ -158,8 +153,13 @@ class Image:
         """Mount the image, unless it is mounted. The caller holds the lock."""
         if not os.path.ismount(self.root):
             self.root.mkdir(exist_ok=True)
-            btrfs.run("mount", "-t", "btrfs", "-o", "loop,noatime,nodiscard,nosuid,nodev", self.file, self.root)
-            device = self._loop_device()
+            device = btrfs.run(
+                "losetup", "--find", "--show", "--nooverlap", "--sector-size", _SECTOR_SIZE, self.file
+            ).strip()
+            try:
+                btrfs.run("mount", "-t", "btrfs", "-o", "noatime,nodiscard,nosuid,nodev", device, self.root)
+            finally:
+                btrfs.run("losetup", "--detach", device)  # the kernel defers this until the image is unmounted
             with suppress(OSError):  # some file systems have no direct I/O, and then cache the data twice
                 btrfs.run("losetup", "--direct-io=on", device)
             with suppress(OSError):  # so that fstrim cannot make the file sparse; /sys is read-only in a container
@@ -176,6 +176,8 @@ class Image:
 
     def destroy(self) -> None:
         """Unmount and delete the image with everything in it. The caller holds the lock."""
+        if os.path.ismount(self.root):
+            btrfs.cancel_scrub(self.root)
         for path in (self.received, self.root):
             if os.path.ismount(path):
                 btrfs.run("umount", "--lazy", path)
@@ -185,18 +187,63 @@ class Image:
             with suppress(OSError):
                 path.rmdir()
 
+    def space(self) -> sizing.Space:
+        """Measure the space in the image and on the host's disk."""
+        host = shutil.disk_usage(self.directory)
+        return sizing.Space(
+            size=self.file.stat().st_size,
+            free=shutil.disk_usage(self.root).free,
+            unallocated=btrfs.unallocated(self.root),
+            host_total=host.total,
+            host_free=host.free,
+            is_active=self.live.exists(),
+            min_free=self.read_state().record.min_free,
+        )
+
     def grow(self, needed: int = 0) -> bool:
         """Grow the image as needed, within the host's free space. Return whether `needed` more bytes then fit."""
         with self.locked("size"):
-            size = self.file.stat().st_size
-            unallocated = btrfs.unallocated(self.root)
-            if added := growth(size, unallocated, self.usable_space(), needed):
-                _allocate(self.file, size + added)
-            if added or shutil.disk_usage(self.root).total < size - _MIN_GROWTH:  # or an earlier growth was interrupted
-                btrfs.run("losetup", "--set-capacity", self._loop_device())
-                btrfs.run("btrfs", "filesystem", "resize", "max", self.root)
-                btrfs.sync(self.root)
+            self._fill_file()
+            if added := sizing.growth(self.space(), needed):
+                _extend(self.file, added)
+                self._fill_file()
+        return self.has_room(needed)
+
+    def has_room(self, needed: int = 0) -> bool:
+        """Return whether `needed` more bytes fit without making the image almost full."""
         return shutil.disk_usage(self.root).free >= needed + _LOW_SPACE
+
+    def shrink(self) -> bool:
+        """Take one step towards giving unneeded space back to the host. Return whether it made progress.
+
+        The file is cut only after the smaller file system is on disk. If that is interrupted, the file system is merely
+        smaller than its file, which the next `grow` or `shrink` corrects.
+        """
+        with self.locked("staging"), self.locked("size"):
+            self._fill_file()
+            space = self.space()
+            if not (removed := sizing.shrinkage(space)):
+                return bool(sizing.excess(space)) and self._compact(space)
+            size = space.size - removed
+            btrfs.run("btrfs", "filesystem", "resize", str(size), self.root)
+            btrfs.sync(self.root)
+            if shutil.disk_usage(self.root).total > size:
+                raise OSError("btrfs has not shrunk the file system")
+            os.truncate(self.file, size)
+            btrfs.run("losetup", "--set-capacity", self._loop_device())
+        return True
+
+    def _compact(self, space: sizing.Space) -> bool:
+        """Merge some half-empty block groups, and return whether that has left more space unallocated."""
+        btrfs.run("btrfs", "balance", "start", "-dusage=60,limit=4", self.root)
+        return btrfs.unallocated(self.root) > space.unallocated
+
+    def _fill_file(self) -> None:
+        """Extend the file system to the end of the file, if it is smaller. The caller holds the lock `size`."""
+        if shutil.disk_usage(self.root).total <= self.file.stat().st_size - sizing.MIN_STEP:
+            btrfs.run("losetup", "--set-capacity", self._loop_device())
+            btrfs.run("btrfs", "filesystem", "resize", "max", self.root)
+            btrfs.sync(self.root)
 
     def delete_snapshots(self, *, keep: Snapshot | None) -> None:
         """Delete all snapshots except `keep`, and the remains of failed transfers. The caller holds the lock."""
@@ -221,14 +268,29 @@ class Image:
         return btrfs.run("findmnt", "--noheadings", "--nofsroot", "--output", "SOURCE", self.root).split()[0]
 
 
-def _allocate(file: Path, size: int) -> None:
-    """Create or extend the file to `size` bytes, and allocate all its blocks.
+def _disable_copy_on_write(file: Path) -> None:
+    """Make a btrfs host overwrite the empty file's future blocks in place, so that a write needs no free space."""
+    with open(file, "rb") as opened:
+        try:
+            flags = struct.unpack("I", fcntl.ioctl(opened, _GET_FLAGS, bytes(4)))[0] & ~_COMPRESSION
+            for value in (flags, flags | _NO_COW):  # btrfs refuses the flag while the file has one for compression
+                fcntl.ioctl(opened, _SET_FLAGS, struct.pack("I", value))
+        except OSError as error:
+            if error.errno not in (errno.EOPNOTSUPP, errno.ENOTTY):  # ext4 and XFS always overwrite in place
+                raise
 
-    A sparse image would lose acknowledged writes once the host's disk is full.
+
+def _extend(file: Path, added: int) -> None:
+    """Add `added` bytes to the file, and allocate their blocks.
+
+    A sparse image would lose acknowledged writes once the host's disk is full. Only the new range is allocated, because
+    XFS requires free space for the whole range of a request.
     """
-    descriptor = os.open(file, os.O_RDWR | os.O_CREAT, 0o600)
-    try:
-        os.posix_fallocate(descriptor, 0, size)
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+    with open(file, "r+b") as opened:
+        size = opened.seek(0, os.SEEK_END)
+        try:
+            os.posix_fallocate(opened.fileno(), size, added)
+        except OSError:
+            opened.truncate(size)  # frees what was allocated
+            raise
+        os.fsync(opened)

@@ -7,7 +7,7 @@ usage: standby apply APP                  apply the `StandbyRecord` on stdin, an
        standby commit-export APP NAME     make that copy the volume
        standby drop APP NAME              delete a volume or an old copy
        standby flush APP                  wait until the standby has everything that was written before the call
-       standby shutdown APP               at a shutdown of the active host, send the last changes
+       standby shutdown APP               end a scrub; at a shutdown of the active host, send the last changes
        standby dissolve APP               turn everything into plain directories, and delete the image
 
 It prints `Progress` lines. After an error, the exit code is 1 and stderr has the reason.
@@ -21,6 +21,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 
+from ..common.notify import notify
 from ..common.runtime import now, send_wake_signal, sleep
 from ..protocol.codec import ProtocolError, decode, encode
 from ..protocol.standby import Progress, Role, Snapshot, StandbyRecord
@@ -32,6 +33,8 @@ from .sender import read_status
 
 _STALL_TIMEOUT = 45.0  # seconds without progress after which a flush fails, if the sender reports an error
 _SILENT_TIMEOUT = 600.0  # the same if the sender reports no error, as when the standby writes to a slow disk
+_SHUTDOWN_TIMEOUTS = (20.0, 120.0)  # the same two at a shutdown
+_STOP_EXTENSION = 20  # seconds that systemd waits after each line of progress, like the unit's TimeoutStopSec
 _POLL_INTERVAL = 0.02  # seconds
 _PROGRESS_INTERVAL = 5.0  # seconds
 
@@ -67,9 +70,10 @@ def _run(verb: str, image: Image, arguments: Sequence[str]) -> Progress:
                 contents.drop(image, name)
         case ("flush",):
             btrfs.run("systemctl", "start", unit_name(image.app))
-            return Progress(copy=_flush(image))
+            return Progress(copy=_flush(image, _STALL_TIMEOUT, _SILENT_TIMEOUT))
         case ("shutdown",):
-            return Progress(copy=_flush(image) if _has_last_changes(image) else None)
+            btrfs.cancel_scrub(image.root)
+            return Progress(copy=_flush(image, *_SHUTDOWN_TIMEOUTS) if _has_last_changes(image) else None)
         case ("dissolve",):
             dissolve(image)
         case _:
@@ -126,23 +130,25 @@ def _has_last_changes(image: Image) -> bool:
     return record.active == _own_name() and bool(record.standby and record.volumes) and not read_status(image).problem
 
 
-def _flush(image: Image) -> Snapshot:
+def _flush(image: Image, stall_timeout: float, silent_timeout: float) -> Snapshot:
+    """Wait until the standby has all earlier writes, for as long as the transfer makes progress. Return its copy."""
     record, requested = _require_active(image), now()
     with image.locked():
         linked = contents.list_volumes(image.live) & contents.list_links(image).keys()
     if unfinished := linked.symmetric_difference(record.volumes):
         raise OSError(f"{min(unfinished)} has not finished joining or leaving the standby volumes; deploy {image.app} again")
     _wake_agent(image)
-    sent, progressed_at, printed_at = 0, now(), now()
+    sent, copy, progressed_at, printed_at = 0, read_status(image).copy, now(), now()
     while True:
         status = read_status(image)
         if status.copy and status.equal_since_boot >= requested and status.equal_generation == record.generation:
             return status.copy
-        if status.sent > sent:  # a transfer that keeps failing at the same point is no progress
-            sent, progressed_at = status.sent, now()
-        if now() - progressed_at > (_STALL_TIMEOUT if status.problem else _SILENT_TIMEOUT):
+        if status.sent > sent or status.copy != copy:  # a transfer that keeps failing at the same point is no progress
+            sent, copy, progressed_at = status.sent, status.copy, now()
+        if now() - progressed_at > (stall_timeout if status.problem else silent_timeout):
             raise OSError(f"the standby on {record.standby} is not current: {status.problem or 'it does not respond'}")
         if now() - printed_at >= _PROGRESS_INTERVAL:
             printed_at = now()
             _print(Progress(sent=status.sent))
+            notify(f"EXTEND_TIMEOUT_USEC={_STOP_EXTENSION * 10**6}")
         sleep(_POLL_INTERVAL)

@@ -34,11 +34,12 @@ def serve(connection: socket.socket, open_image: Callable[[str], Image] = Image)
                 request = channel.receive(Request)
                 transfer = _Transfer(open_image(request.app), request.generation, peer=peer, own=own)
                 if request.snapshot:
-                    transfer.receive(channel, request.snapshot)
+                    transfer.receive(channel, request.snapshot, is_full=request.is_full)
                 copy = transfer.confirm_copy()
                 if request.lease:
                     confirm_lease(open_image(request.app), request.generation, request.lease)
-                channel.send(Reply(copy=copy, is_confirmed=request.lease is not None))
+                reply = Reply(copy=copy, is_confirmed=request.lease is not None)
+                channel.send(reply if request.lease else transfer.with_stream_needs(reply))
         except ConnectionError:
             return
         except OSError as error:
@@ -74,7 +75,11 @@ class _Transfer:
         copy = self._authorize().copy
         return copy if copy and self._image.has_snapshot(copy) else None
 
-    def receive(self, channel: Channel, snapshot: Snapshot) -> None:
+    def with_stream_needs(self, reply: Reply) -> Reply:
+        """Return the reply with what the sender must know to choose its next stream."""
+        return replace(reply, is_damaged=bool(self._authorize().damage), stream_version=btrfs.receivable_version())
+
+    def receive(self, channel: Channel, snapshot: Snapshot, *, is_full: bool) -> None:
         """Receive the stream, and make its snapshot the copy once it is complete and on disk."""
         image = self._image
         with image.locked("receiver"):
@@ -86,7 +91,8 @@ class _Transfer:
                     raise BadStreamError("the stream did not contain its snapshot")
                 btrfs.sync(image.root)
                 with image.locked():  # the host may have been promoted in the meantime
-                    image.write_state(replace(self._authorize(), copy=snapshot))
+                    state = self._authorize()
+                    image.write_state(replace(state, copy=snapshot, damage="" if is_full else state.damage))
             finally:
                 with suppress(OSError):
                     self._delete_others()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import secrets
 import subprocess
@@ -50,12 +51,13 @@ def read_status(image: Image) -> SenderStatus:
 
 
 class Sender:
-    """The sender of one image. Other threads may use only `interrupt` and `status`."""
+    """The sender of one image. Other threads may use only `interrupt`, `check_connection`, `status` and `has_read_error`."""
 
     def __init__(self, image: Image, port: int = STANDBY_PORT) -> None:
         self._image, self._port = image, port
         self._channel: Channel | None = None
         self._bad_streams = 0
+        self.has_read_error = False  # whether the last stream failed because the image is damaged
         self.status = read_status(image)
         self._update(pid=os.getpid())
 
@@ -85,6 +87,12 @@ class Sender:
         if channel := self._channel:
             channel.interrupt()
 
+    def check_connection(self) -> None:
+        """End the transfer that is in progress if the standby has become unreachable."""
+        with suppress(OSError):  # the connection has just been closed
+            if (channel := self._channel) and channel.is_unreachable():
+                channel.interrupt()
+
     def close(self) -> None:
         if self._channel:
             self._channel.close()
@@ -94,24 +102,27 @@ class Sender:
         image, request = self._image, Request(app=self._image.app, generation=record.generation)
         channel = self._channel = self._channel or connect(record, self._port)
         channel.send(request)
-        remote = self._receive_copy(channel)
+        reply = self._receive_reply(channel)
+        remote = reply.copy
+        is_repair = reply.is_damaged and not image.read_state().damage  # a damaged host cannot read a full stream
         base = remote if remote and image.has_snapshot(remote) and self._bad_streams < _MAX_BAD_STREAMS else None
         btrfs.sync(image.root)
         with image.locked():
             self._keep_only(record, base)
             if missing := set(record.volumes) - contents.list_volumes(image.live):
                 raise OSError(f"{record.active} has no data for {min(missing)}")  # the standby may have the only copy
-            if base and not image.has_changed_since(base):
+            if base and not is_repair and not image.has_changed_since(base):
                 return base
             btrfs.require_no_nested_subvolume(image.live)
             sequence = max(remote.sequence if remote else 0, self.status.copy.sequence if self.status.copy else 0) + 1
             snapshot = Snapshot(sequence=sequence, token=secrets.token_hex(8), at=wall_time())
             btrfs.snapshot(image.live, image.path_of(snapshot), read_only=True)
         # After a failure, the next cycle deletes the snapshot. The standby may have it, if only its reply was lost.
-        channel.send(replace(request, snapshot=snapshot))
+        parent = None if is_repair else base
+        channel.send(replace(request, snapshot=snapshot, is_full=parent is None))
         with suppress(ConnectionError):  # the reply has the reason
-            self._send_stream(channel, snapshot, base)
-        if self._receive_copy(channel) != snapshot:
+            self._send_stream(channel, snapshot, parent, min(reply.stream_version, btrfs.sendable_version()))
+        if self._receive_reply(channel).copy != snapshot:
             raise OSError("the standby has not stored the copy")
         self._bad_streams = 0
         with image.locked():
@@ -127,16 +138,17 @@ class Sender:
             self._image.write_state(replace(state, copy=copy))
         self._image.delete_snapshots(keep=copy)
 
-    def _receive_copy(self, channel: Channel) -> Snapshot | None:
+    def _receive_reply(self, channel: Channel) -> Reply:
         reply = channel.receive(Reply)
         self._bad_streams += reply.is_bad_stream
         if reply.error:
             raise OSError(reply.error)
-        return reply.copy
+        return reply
 
-    def _send_stream(self, channel: Channel, snapshot: Snapshot, base: Snapshot | None) -> None:
-        parent = ["-p", str(self._image.path_of(base))] if base else []
-        argv, pipe = ["btrfs", "send", "--quiet", *parent, str(self._image.path_of(snapshot))], subprocess.PIPE
+    def _send_stream(self, channel: Channel, snapshot: Snapshot, base: Snapshot | None, version: int) -> None:
+        options = ["-p", str(self._image.path_of(base))] if base else []
+        options += ["--proto", str(version)] if version > 1 else []  # older btrfs-progs lack the option
+        argv, pipe = ["btrfs", "send", "--quiet", *options, str(self._image.path_of(snapshot))], subprocess.PIPE
         sent, stored_at = 0, now()
         with subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=pipe, stderr=pipe, env=btrfs.ENVIRONMENT) as process:
             assert process.stdout is not None  # noqa: S101
@@ -150,9 +162,12 @@ class Sender:
                 errors = process.communicate()[1]
             finally:
                 process.kill()
+        reason = btrfs.last_error(errors.decode(errors="replace"))
+        self.has_read_error = any(os.strerror(code) in reason for code in btrfs.DAMAGE_ERRORS)
         if process.returncode:
-            self._bad_streams += 1
-            raise OSError(f"btrfs send: {btrfs.last_error(errors.decode(errors='replace'))}")
+            # A full stream would not help with damage, or with a kernel before 5.16 that is shrinking the image.
+            self._bad_streams += not (self.has_read_error or os.strerror(errno.EAGAIN) in reason)
+            raise OSError(f"btrfs send: {reason}")
         channel.send_chunk(b"")
 
     def _update(self, **changes: object) -> None:

@@ -16,7 +16,7 @@ from threading import Thread
 import pytest
 
 from nexus_agents.protocol.standby import Snapshot, StandbyRecord
-from nexus_agents.standby import btrfs, contents, receiver
+from nexus_agents.standby import btrfs, contents, receiver, scrub
 from nexus_agents.standby.channel import Channel, Reply, Request
 from nexus_agents.standby.image import Image
 from nexus_agents.standby.roles import apply_record, dissolve
@@ -207,3 +207,77 @@ def with_checksums(stream: bytes) -> bytes:
                 crc = crc >> 1 ^ (0x82F63B78 if crc & 1 else 0)
         result[position + 6 : position + 10], position = crc.to_bytes(4, "little"), end
     return bytes(result)
+
+
+def damage(image: Image, marker: bytes) -> None:
+    """Overwrite the first bytes of the block that starts with `marker`, as a faulty disk would."""
+    btrfs.sync(image.root)
+    with open(image.file, "r+b") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as content:
+        os.pwrite(file.fileno(), b"rotten", content.find(marker, 0))
+        os.fsync(file)
+
+
+def test_damaged_standby_keeps_its_copy_until_a_full_one_has_arrived(pair: Pair) -> None:
+    standby, content = pair.images["b"], os.urandom(1 << 16)
+    (pair.data("a") / "photo").write_bytes(content)
+    copy = pair.send().status.copy
+    damage(standby, content[:32])
+    scrub.scrub(standby)
+    assert (standby.read_state().damage, standby.read_state().copy) == ("data/photo", copy)
+    assert pair.send().status.problem == ""
+    assert (standby.read_state().damage, (pair.copy() / "photo").read_bytes()) == ("", content)
+    repaired = pair.send().status.copy
+    scrub.scrub(standby)
+    assert (standby.read_state().damage, pair.send().status.copy) == ("", repaired)
+
+
+def test_damage_on_the_active_host_is_named_until_the_file_is_replaced(pair: Pair) -> None:
+    active, content = pair.images["a"], os.urandom(1 << 16)
+    copy = pair.send().status.copy
+    (pair.data("a") / "photo").write_bytes(content)
+    damage(active, content[:32])
+    with closing(Sender(active, pair.port)) as sender:
+        assert not any(sender.run_cycle(active.read_state()) for _ in range(5))
+    assert (sender.has_read_error, active.read_state().copy) == (True, copy)
+    for _ in range(2):
+        scrub.scrub(active)
+        assert active.read_state().damage == "data/photo"
+    (pair.data("a") / "photo").unlink()
+    scrub.scrub(active)
+    assert (active.read_state().damage, pair.send().status.problem) == ("", "")
+
+
+def test_move_repairs_a_damaged_active_host(pair: Pair) -> None:
+    content = os.urandom(1 << 16)
+    (pair.data("a") / "photo").write_bytes(content)
+    pair.send()
+    damage(pair.images["a"], content[:32])
+    scrub.scrub(pair.images["a"])
+    assert pair.send().status.problem == ""
+    pair.apply(swapped(pair))
+    assert pair.send("b").status.problem == ""
+    assert (pair.copy("a") / "photo").read_bytes() == content
+
+
+def test_sparse_file_with_a_new_hole_is_copied(pair: Pair) -> None:
+    (file := pair.data("a") / "disk").write_bytes(os.urandom(4 << 20))
+    pair.send()
+    btrfs.run("fallocate", "--punch-hole", "--offset", "4096", "--length", "3M", file)
+    assert pair.send().status.problem == ""
+    assert (pair.copy() / "disk").read_bytes() == file.read_bytes()
+    assert pair.request(ADDRESSES["a"], Request(app="shop", generation=2)).stream_version == btrfs.receivable_version()
+
+
+def test_backup_reads_the_old_copy_that_a_restore_has_left(pair: Pair) -> None:
+    image = pair.images["a"]
+    (pair.data("a") / "before").touch()
+    contents.stage(image, "data", None)
+    [old] = contents.commit(image, "data")
+    with contents.frozen(image, old) as previous, contents.frozen(image, "data") as current:
+        assert (os.listdir(previous), os.listdir(current)) == (["before"], [])
+
+
+def test_min_free_is_stored_within_a_generation(pair: Pair) -> None:
+    pair.apply(replace(RECORD, min_free=7 << 30))
+    pair.apply(replace(RECORD, generation=1, min_free=1 << 30))
+    assert pair.images["a"].space().min_free == 7 << 30
