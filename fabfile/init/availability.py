@@ -65,7 +65,7 @@ def _volume_remedy(service: Service) -> str:
     database = database_of_image(service.image or "")
     if database is POSTGRES:
         return "move it to the `postgres` key, and replicate it: docs/guides/postgres.md"
-    standby = "with three servers, give it a standby: docs/guides/standby-volumes.md"
+    standby = "with three managers, give it a standby: docs/guides/standby-volumes.md"
     if database is REDIS:
         return f"if it is only a cache, remove its volumes{', backup and restore' if service.backup else ''}; or, {standby}"
     return standby

@@ -43,7 +43,7 @@ from .application import describe_application
 from .availability import cluster_points, manual_domains
 from .files import plan_ignore_files, writing
 from .model import ANY_DOMAIN, Application, FileChange, Proposal, Questions, Request
-from .standbys import MIN_SERVERS
+from .standbys import MIN_MANAGERS, MIN_SERVERS
 
 # The default hints for these refusals suggest the `trust` command, which does not work without a hosts.yml.
 _TRUST_HINTS = {
@@ -90,7 +90,7 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
             can_back_up=True,
             is_backup_local=is_local,
             capacity=capacity,
-            has_standbys=_supports_standbys(cluster, hosts),
+            has_standbys=_supports_standbys(cluster, proposed),
             plain_volumes=_list_stored_volumes(cluster, hosts),
         )
         backups = inventory.render_repositories(proposed, facts) if application.has_backups else ""
@@ -113,7 +113,7 @@ def propose(request: Request, env: Mapping[str, str], *, yes: bool) -> Proposal:
             can_back_up=can_back_up,
             is_backup_local=is_local,
             capacity=capacity,
-            has_standbys=_supports_standbys(cluster, workers),
+            has_standbys=_supports_standbys(cluster, cluster.hosts),
             plain_volumes=() if is_new else {*workload.volume_hosts, *_list_stored_volumes(cluster, workers)} - with_standby,
         )
     if application.has_backups and len(cluster.hosts) == 1 and not cluster.has_bucket:
@@ -225,9 +225,10 @@ def _probe(cluster: Cluster, hosts: Sequence[Host]) -> tuple[dict[str, Facts], d
         return facts, for_each_host(fleet, list_ports)[0]  # the ports are only advisory, so errors are ignored
 
 
-def _supports_standbys(cluster: Cluster, workers: Sequence[Host]) -> bool:
-    """Return whether enough of the workers have btrfs, loop devices and the free space for a standby disk image."""
-    if len(workers) < MIN_SERVERS:
+def _supports_standbys(cluster: Cluster, hosts: Sequence[Host]) -> bool:
+    """Return whether there are enough managers, and enough workers with btrfs, loop devices and space for a disk image."""
+    workers = [host for host in hosts if host.has_role("worker")]
+    if sum(host.has_role("manager") for host in hosts) < MIN_MANAGERS or len(workers) < MIN_SERVERS:
         return False
     with Fleet(cluster, workers) as fleet:
         images = fetch_images(fleet, DEFAULT_APP, ()).values()

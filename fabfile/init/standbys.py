@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+import shlex
+from collections.abc import Collection, Sequence
 
 from nexus_agents.protocol.spec import writes_data
 
@@ -16,9 +17,13 @@ from .databases import REDIS, database_of_image
 from .model import Application
 from .repository import Repository
 
-MIN_SERVERS = 3  # with fewer servers, losing the active host can also lose the quorum of the managers
+MIN_MANAGERS = 3  # with fewer, losing one host can lose the quorum, without which no standby takes over
+MIN_SERVERS = 3  # workers that support standbys, so that a new standby can replace a lost host
 # Another image may name its own configuration file in its command, which `args` would replace.
 _OFFICIAL_REDIS = re.compile(r"(docker\.io/)?((library/)?redis|valkey/valkey)([:@].*)?")
+_SERVER = r"(\S*/)?(redis|valkey)-server"
+_SERVER_IN_SCRIPT = re.compile(rf"(?<!\S){_SERVER}( +\S+\.conf)?(?=\s+--|\s*$)")  # up to where its options begin
+_APPEND = ("--appendonly", "yes")
 _NAMED_BY_HOSTNAME = ("rabbitmq",)  # these images store their data in a directory named after the host
 
 
@@ -73,21 +78,40 @@ def _ask_for_earlier_settings(service: Service, draft: ServiceDraft, volume: str
     start = f"{volume} already has data. If {service.name} wrote it"
     if _is_redis(service, draft) and not service.command:
         app.steps.append(f'{start} with the append-only file, set this again: args: [--appendonly, "yes"]')
+    elif _is_redis(service, draft) and _with_append_only_file(draft):
+        app.steps.append(f"{start} with the append-only file, add this option to its `args` again: --appendonly yes")
     if draft.image_name in _NAMED_BY_HOSTNAME and "hostname" not in draft.keys:
         app.steps.append(f"{start} with a `hostname`, set the same one again, or {service.name} starts without its queues")
 
 
+def _with_append_only_file(draft: ServiceDraft) -> list[str] | None:
+    """Return the `args` that also enable the append-only file. None if they set that option, or do not start the server."""
+    args = _words(draft.keys.get("args"))
+    command = [*_words(draft.keys.get("entrypoint")), *args]
+    if re.search(r"--(appendonly|sentinel)\b", " ".join(command), re.IGNORECASE):
+        return None
+    # The image's entrypoint puts the server's name before options or a configuration file.
+    if not command or re.fullmatch(rf"{_SERVER}|-.*|.*\.conf", command[0]):
+        return [*args, *_APPEND]
+    if args and command[-2:-1] == ["-c"] and _SERVER_IN_SCRIPT.search(args[-1]):
+        return [*args[:-1], _SERVER_IN_SCRIPT.sub(rf"\g<0> {' '.join(_APPEND)}", args[-1])]
+    return None
+
+
+def _words(command: str | Sequence[str] | None) -> list[str]:
+    return shlex.split(command) if isinstance(command, str) else list(command or ())
+
+
 def _make_redis_append(service: Service, draft: ServiceDraft, app: Application) -> None:
-    """Enable the append-only file if the service runs the official image with its default settings.
+    """Enable the append-only file if the service runs the official image, and its command does not decide that.
 
     Otherwise, warn the operator about the data that a failover can lose.
     """
     is_official = _OFFICIAL_REDIS.fullmatch(service.image or "")
-    has_settings = service.command or service.options.entrypoint or service.files or len(service.volumes) > 1
     if is_official and not any(mount.target == "/data" and not mount.read_only for mount in service.volumes):
         app.steps.append(f"Check where {service.name} stores its data: by default that is /data, which has no volume")
-    elif is_official and not has_settings:
-        draft.keys["args"] = ["--appendonly", "yes"]  # the image's entrypoint puts the server's name first
+    elif is_official and (args := _with_append_only_file(draft)):
+        draft.keys["args"] = args
         app.notes.append(
             f"{service.name} writes each change to its volume (--appendonly yes), and ignores a copied dump.rdb"
         )

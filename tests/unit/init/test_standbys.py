@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -9,7 +11,9 @@ import pytest
 
 from fabfile.config.model.backups import backup_policies
 from fabfile.config.services.parser import parse_services
+from fabfile.init import operations
 from fabfile.init.model import Application, Questions
+from fabfile.volumes.standby.hosts import HostImage
 from nexus_agents.protocol.backup_sizes import has_shrunk
 from nexus_agents.protocol.backups import VOLATILE_TAG, SnapshotInfo, SnapshotKind
 from tests.unit.deploy.desired.test_backups import CLUSTER
@@ -45,9 +49,32 @@ def test_every_valid_volume_gets_a_standby_and_frequent_backups(tmp_path: Path) 
     assert {name for name, policy in backup_policies(CLUSTER, parsed).items() if policy.is_volatile} == {"jobs", "mq"}
 
 
-def test_redis_with_its_own_settings_keeps_them(tmp_path: Path) -> None:
-    _, services = propose(tmp_path, f"{WEB}, queue: {{image: 'redis:7', command: [--save, '1 1'], volumes: ['jobs:/data']}}")
-    assert services["queue"]["args"] == ["--save", "1 1"]
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ("command: [--save, '1 1']", ["--save", "1 1", "--appendonly", "yes"]),
+        ("command: redis-server --maxmemory 1g", ["redis-server", "--maxmemory", "1g", "--appendonly", "yes"]),
+        ("command: redis-server /etc/redis.conf", ["redis-server", "/etc/redis.conf", "--appendonly", "yes"]),
+        ("entrypoint: [redis-server, --maxmemory, 1g]", ["--appendonly", "yes"]),
+        ("command: [sh, -c, 'exec redis-server --hz 5']", ["sh", "-c", "exec redis-server --appendonly yes --hz 5"]),
+        ("command: [--appendonly, 'no']", ["--appendonly", "no"]),
+        ("command: [--appendonly, 'yes']", ["--appendonly", "yes"]),
+        ("command: [/start.sh, --fast]", ["/start.sh", "--fast"]),
+    ],
+)
+def test_redis_keeps_its_options_and_gets_an_append_only_file(tmp_path: Path, settings: str, expected: list[str]) -> None:
+    app, _ = propose(tmp_path, f"{WEB}, queue: {{image: 'redis:7', {settings}, volumes: ['jobs:/data']}}")
+    [queue] = (s for s in parse_services(app.files["services.yml"], Path("services.yml")) if s.name == "queue")
+    assert list(queue.command or ()) == expected
+    assert any("since its last save" in note for note in app.notes) == ("appendonly yes" not in " ".join(expected))
+
+
+@pytest.mark.parametrize(("managers", "expected"), [(1, False), (2, False), (3, True)])
+def test_standbys_need_three_managers(monkeypatch: pytest.MonkeyPatch, managers: int, expected: bool) -> None:
+    hosts = [replace(CLUSTER.hosts[0], name=f"w{n}", roles=("worker", "manager")[: 1 + (n < managers)]) for n in range(3)]
+    monkeypatch.setattr(operations, "Fleet", lambda _, workers: nullcontext(workers))
+    monkeypatch.setattr(operations, "fetch_images", lambda workers, *_: {w.name: HostImage(usable=1 << 40) for w in workers})
+    assert operations._supports_standbys(CLUSTER, hosts) is expected
 
 
 def test_existing_data_gets_a_step_for_the_settings_that_it_may_need(tmp_path: Path) -> None:
@@ -124,7 +151,7 @@ def test_secret_that_another_service_requires_is_kept(tmp_path: Path) -> None:
 
 def test_worker_that_cannot_share_the_uploads_and_an_unprotected_redis_are_reported(tmp_path: Path) -> None:
     others = "worker: {build: ., deploy: {replicas: 2}}"
-    others += ", queue: {image: 'redis:7', command: [--save, '60 1'], volumes: ['q:/data']}"
+    others += ", queue: {image: 'redis:7', command: [--appendonly, 'no'], volumes: ['q:/data']}"
     app, _ = propose(tmp_path, f"{WEB}, {others}")
     assert [step for step in app.steps if "worker needs web's files" in step]
     assert [note for note in app.notes if "since its last save" in note]
