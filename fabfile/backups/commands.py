@@ -26,7 +26,7 @@ from ..consul_client.ownership import read_ownership
 from ..state.operations import push_history
 from ..volumes.checks import find_only_copy, plan_backup, refuse_replicated
 from ..volumes.commands import NAME_HELP, affected_services, downtime_note, load_volume, open_context, wait_for_services
-from ..volumes.model import Placement
+from ..volumes.model import AWAITING_RESTORE, Placement
 from ..volumes.operations import VolumeContext
 from ..volumes.rename import prepare_rename, renaming
 from ..volumes.rename_plan import check_names
@@ -232,7 +232,9 @@ def restore(
         _reject_with_file({"--at": at, "--from": from_, "--partial": partial, "--accept-risk": accept_risk}, file)
         size, kind = verify_backup(file)
     cluster, name = load_volume(inventory_, name, env)
-    with open_context(cluster, f"volume.restore {name}", name) as context:
+    with open_context(
+        cluster, shlex.join(("volume.restore", name, *filter(None, [file]), *options.arguments)), name
+    ) as context:
         if file:
             with open_backup_for_reading(file) as content:
                 result = run_restore(context, prepare_restore(context, name, kind, host=host, size=size), yes, content)
@@ -272,7 +274,8 @@ def apply_restore(context: VolumeContext, prepared: Restore, content: Iterable[b
         print_message(f"{name}: already restored on {prepared.host}")
     else:
         held_at = restore_volume(context, prepared, content)
-        stopped_at = held_at if _is_serving(context, prepared) else None
+        had_data = has_current_data(survey, name) and prepared.placement.hold != AWAITING_RESTORE
+        stopped_at = held_at if had_data else None
         print_message(f"{name}: restored on {prepared.host}")
     missing = missing_companions(survey, name, prepared.host)
     for other in missing:

@@ -17,7 +17,7 @@ from ..common.errors import InputError, RefusedError
 from ..common.formatting import sanitize_line
 from ..common.refusals import Refusal
 from ..config.model.postgres import UPDATE_COMMAND, recipe_of
-from ..consul_client.lock_holders import LockHolder
+from ..consul_client.application_lock import ApplicationLock
 from ..health.queries import fetch_services_health
 from ..volumes import operations
 from ..volumes.checks import VolumeChange, free_space_errors, require_single_host, select_dump_loader
@@ -218,7 +218,8 @@ def restore_volume(context: VolumeContext, restore: Restore, content: Iterable[b
         HostError: A step failed. The volume has either all of its previous data or all of the backup.
     """
     name, target = restore.placement.name, context.fleet[restore.host]
-    with context.locked(name) as holder:
+    with context.locked(name) as lock:
+        holder, restore = lock.holder, replace(restore, placement=context.placements.refresh(restore.placement))
         # The lock was not held while the operator confirmed. Check for changes now, because staging can take hours.
         if context.survey.group(name):
             fetch_unchanged_database(context, name)
@@ -238,8 +239,8 @@ def restore_volume(context: VolumeContext, restore: Restore, content: Iterable[b
                 run_volume_script(target, "clean", name)
             if live := live_destinations(context, name):  # so that another restore can undo this one
                 upload_wal(context.fleet[context.survey.placements[name].host], name, live, context.report)
-            stopped_at = time.monotonic()
-            _commit(context, restore, holder)
+            stopped_at = context.placements.stopped_at([name])
+            _commit(context, restore, lock)
         _retire_old_copy(context, restore)
     if app:
         context.standby_volumes(app).warn_unless_current()
@@ -274,27 +275,28 @@ def _stage(context: VolumeContext, restore: Restore, copy_id: str, content: Iter
         context.report(f"warning: {sanitize_line(warning)}")
 
 
-def _commit(context: VolumeContext, restore: Restore, holder: LockHolder) -> None:
+def _commit(context: VolumeContext, restore: Restore, lock: ApplicationLock) -> None:
     placement, name, target = restore.placement, restore.placement.name, context.fleet[restore.host]
     is_replicated = bool(context.survey.group(name))
     if is_replicated:  # the primary may have moved the backups to another member
         placement = replace(context.placements.get(name) or placement, host=restore.host)
     is_lost = needs_fence(context.survey, placement)
-    with context.hold(placement, holder, wait=not is_lost) as held:
+    with context.hold(placement, lock, wait=not is_lost) as held:
         is_fenced = is_lost and context.survey.services(name)
         current = fence_volume(context.servers, context.survey, held, context.report) if is_fenced else held
         if restore.host != placement.host:  # a target that was fenced earlier may still run the services on a stale copy
             wait_until_unused(target, name, context.users(name), context.report)
+            current = context.placements.begin_switch(current)
         elif current.hold not in PERSISTENT_HOLDS:  # a rerun would replace what the services write after a failure
             current = context.placements.write(current, current.host, COMMITTING_RESTORE)
         record_undone_releases(context, name, restore.plan.source.at if restore.plan else None)
-        _replace_data(context, name, restore.host, holder.id)
+        _replace_data(context, name, restore.host, lock.holder.id)
         if is_replicated:
             start_generation(context, name, restore.host)
         if restore.pending:  # before the hold is released, so that a rerun never discards what the services write
             committed = replace(restore.pending, committed=True, at=time.time())
             context.kv_store.put(keys.pending_restore_key(name), committed)
-        context.placements.write(replace(current, restore_id=holder.id), restore.host, None)
+        context.placements.write(replace(current, restore_id=lock.holder.id), restore.host, None)
 
 
 def _replace_data(context: VolumeContext, name: str, host: str, copy_id: str) -> None:

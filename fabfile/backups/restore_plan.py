@@ -48,6 +48,13 @@ class RestoreOptions:
         """The options as the operator typed them, in the form that `PendingRestore.options` stores."""
         return self.at, self.host, self.destination
 
+    @property
+    def arguments(self) -> tuple[str, ...]:
+        """The command-line options that repeat the restore. Without them, a second run could select another backup."""
+        values = {"--at": self.at, "--host": self.host, "--from": self.destination}
+        words = tuple(word for option, value in values.items() if value for word in (option, value))
+        return (*words, "--partial") if self.partial else words
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestorePlan:

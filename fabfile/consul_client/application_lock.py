@@ -58,6 +58,11 @@ class ApplicationLock:
         self._session, self._app, self.holder = session, app, holder
 
     @property
+    def session(self) -> str:
+        """The ID of the Consul session that holds the lock."""
+        return self._session.id
+
+    @property
     def fence(self) -> CheckSession:
         """An operation that makes `KvStore.transact` raise KvConflictError if the lock was lost."""
         return CheckSession(APPLICATION_LOCKS + self._app, self._session.id)

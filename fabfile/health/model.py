@@ -118,7 +118,8 @@ class ClusterHealth:
         consul, ownership = self.consul, self.consul.services_health.ownership
         return (
             *_quorum_problems(consul, self.hosts),
-            *standby_problems(consul.services_health.standbys),  # early, because a lost host causes many other problems
+            # Early, because a lost host causes many other problems.
+            *standby_problems(consul.services_health.standbys, self.cluster, consul.backups),
             *(problem for host in self.hosts for problem in _host_problems(host)),
             # Without a leader no agent can write, which the quorum problem already covers.
             *(problem for host in self.hosts if consul.leader for problem in _agent_problems(host)),
@@ -412,7 +413,10 @@ def _missing_instances(name: str, verdict: ServiceVerdict) -> Problem:
 
 def _waiting_problem(service: ServiceHealth) -> Problem:
     values = {"name": service.name, "why": service.waiting_reason}
-    if held := service.held_volume:
+    if (held := service.held_volume) and held.is_abandoned:
+        hint = f"run it again: inv {held.command}"
+        return Problem(ProblemKind.HOLD_ABANDONED, {"name": service.name, "volume": held.name}, hint=hint)
+    if held:
         return Problem(ProblemKind.VOLUME_LOCKED, values | {"command": held.command})
     return Problem(ProblemKind.NO_CAPACITY if service.shortage else ProblemKind.SERVICE_WAITING, values)
 

@@ -169,6 +169,13 @@ class ProblemKind(Enum):
         "service {name} {why}",
         "inv volume.list\nwait for {command}, or run it again if it was interrupted",
     )
+    HOLD_ABANDONED = ProblemSpec(
+        "abandoned hold",
+        "no volume is held by a command that has died",
+        Severity.BROKEN,
+        "service {name} is stopped, because the command that holds its volume {volume} has died",
+        "docs/runbook/volume-errors.md",
+    )
     VOLUME_STANDBY = ProblemSpec(
         "standby volumes",
         "each volume with `standby` has a current copy on a second host, and room to grow",
@@ -410,7 +417,7 @@ class ProblemKind(Enum):
     )
 
 
-_FIXED_BY_ONE_COMMAND = (ProblemKind.DRIFT, ProblemKind.ACL_DRIFT, ProblemKind.LEFTOVER_FAULT)
+_FIXED_BY_ONE_COMMAND = (ProblemKind.DRIFT, ProblemKind.ACL_DRIFT, ProblemKind.LEFTOVER_FAULT, ProblemKind.HOLD_ABANDONED)
 
 
 @dataclass(frozen=True, slots=True)

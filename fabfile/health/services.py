@@ -131,10 +131,15 @@ class InstanceNote:
 
 @dataclass(frozen=True, slots=True)
 class HeldVolume:
-    """A volume that an operator's command is working on. `command` includes its arguments."""
+    """A volume that an operator's command is working on. `command` includes its arguments.
+
+    Attributes:
+        is_abandoned: Whether the command has lost its lock without releasing the hold.
+    """
 
     name: str
     command: str
+    is_abandoned: bool = False
 
 
 @dataclass(frozen=True, slots=True)

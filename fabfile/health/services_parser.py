@@ -72,6 +72,7 @@ KV_PREFIXES = (
     keys.ADDRESS_LEDGER,
     keys.DELIVERY_REPORTS,
     keys.RESPONSES,
+    keys.APPLICATION_LOCKS,
 )
 _STALE_NOTE = "its health is unknown, because nexus-worker has stopped reporting"
 
@@ -105,6 +106,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
         for key, value in values.items()
         if key.startswith(keys.VOLUMES)
     }
+    lock_sessions = {entry.session for entry in entries if entry.key.startswith(keys.APPLICATION_LOCKS)}
     services, jobs, paused = [], parse_jobs(desired.services, values, live), parse_pauses(requests)
     marked = valid_entries(float, values.get(keys.STALE_REPORTS))
     instances = assigned_instances(assignments, reports, live, marked)
@@ -148,7 +150,7 @@ def parse_services_health(entries: Iterable[KvEntry], checks: Sequence[Mapping[s
                 is_static=spec is not None and spec.is_static_site and bool(spec.static_sha256),
                 shortfall=min(as_count(requests.missing_replicas.get(name)), count or 0),
                 anonymous_volumes=tuple(map(sanitize_line, anonymous[name].paths)) if name in anonymous else (),
-                held_volume=_held_volume(spec, volumes),
+                held_volume=_held_volume(spec, volumes, lock_sessions),
                 address=network.service_address(name),
                 revision=sanitize_line(spec.revision) if spec else "",
                 rollout=update.rollout,
@@ -319,10 +321,13 @@ def _backoff_hosts(all_failures: object, service: str) -> tuple[tuple[str, str],
     return tuple((host, sanitize_line(failures[host].reason)) for host in sorted(failures))
 
 
-def _held_volume(spec: ServiceSpec | None, volumes: Mapping[str, VolumePlacement]) -> HeldVolume | None:
+def _held_volume(
+    spec: ServiceSpec | None, volumes: Mapping[str, VolumePlacement], lock_sessions: Collection[str]
+) -> HeldVolume | None:
     for name in spec.pinned_volumes if spec else ():
         if name in volumes and (hold := volumes[name].hold):
-            return HeldVolume(sanitize_line(name), sanitize_line(hold.command)) if hold.command else None
+            held = HeldVolume(sanitize_line(name), sanitize_line(hold.command), hold.is_abandoned(lock_sessions))
+            return held if hold.command else None
     return None
 
 

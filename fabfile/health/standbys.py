@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
+from nexus_agents.protocol.backup_health import BackupHealth
 from nexus_agents.protocol.codec import try_from_data
 from nexus_agents.protocol.standby import StandbyHealth, evaluate_standbys
 from nexus_agents.protocol.timing import format_duration
 
 from ..common.formatting import sanitize_line
+from ..config.model.cluster import Cluster
+from .newest_data import find_newer_backups, recovery_commands
 from .problems import Problem, ProblemKind
 
 STANDBY_COLUMNS = ["standby volumes", "host", "standby", "age of the copy"]
@@ -31,11 +34,13 @@ def standby_rows(standbys: Iterable[StandbyHealth]) -> list[list[str]]:
     return [list(map(sanitize_line, row)) for row in rows]
 
 
-def standby_problems(standbys: Iterable[StandbyHealth]) -> Iterator[Problem]:
+def standby_problems(standbys: Iterable[StandbyHealth], cluster: Cluster, backups: BackupHealth | None) -> Iterator[Problem]:
     """Yield a problem for each standby that is missing or behind, and for each disk image that is almost full."""
     for standby in (standby for standby in standbys if standby.problem):
         record = standby.record
-        hint = f"recover {record.active}, or accept the loss: inv volume.move {record.volumes[0]} {record.standby}"
+        copied_at = backups.at - standby.age if backups and standby.age is not None else 0
+        newer = find_newer_backups(cluster, backups, record.active, dict.fromkeys(record.volumes, copied_at))
+        hint = f"recover {record.active}, or accept the loss: {recovery_commands(record, record.volumes, newer)}"
         yield Problem(ProblemKind.VOLUME_STANDBY, {"what": standby.problem}, hint=hint if standby.obstacle else "")
 
 

@@ -63,6 +63,7 @@ _SERVICE_PROBLEMS = (
     ProblemKind.SERVICE_WAITING,
     ProblemKind.NO_CAPACITY,
     ProblemKind.VOLUME_LOCKED,
+    ProblemKind.HOLD_ABANDONED,
     ProblemKind.INSTANCE,
     ProblemKind.JOB_FAILED,
     ProblemKind.NO_QUORUM,

@@ -20,6 +20,7 @@ from ..deploy.plan.waves import Wave
 from ..facts.identity import HostIdentity, read_identities
 from ..facts.managers import describe_fault_tolerance, running_managers
 from ..facts.model import Facts
+from ..health.newest_data import recovery_commands
 from ..placement.capacity import Workload
 from ..placement.outages import UNMOVABLE, Cause, Effect, Outage, describe_impacts, unmovable_services
 
@@ -49,6 +50,7 @@ class Removal:
         broken: The services that were already unhealthy for another reason than this host.
         databases: Those with a member on the host. Their volumes are not in `volumes`, because other hosts have the data.
         leaderless: The databases that are down for lack of members.
+        newer_backups: The host's standby volumes whose newest backup is newer than the standby's copy.
     """
 
     cluster: Cluster
@@ -71,6 +73,14 @@ class Removal:
     broken: tuple[str, ...] = ()
     databases: tuple[Database, ...] = ()
     leaderless: frozenset[str] = frozenset()
+    newer_backups: frozenset[str] = frozenset()
+
+    @property
+    def newer_copies(self) -> set[str]:
+        """The volumes whose newest data outside this host is on an available standby."""
+        available = self.workload.live_hosts - {self.host.name}
+        records = (record for record in self.workload.standbys.values() if record.standby in available)
+        return {name for record in records for name in record.volumes} - self.newer_backups
 
     @property
     def arguments(self) -> str:
@@ -128,9 +138,9 @@ def _check_volumes(removal: Removal) -> None:
     left = sorted(removal.volumes.keys() - removal.restores.keys())
     if not left or removal.leave_volumes:
         return
-    standbys = (record for record in removal.workload.standbys.values() if set(left) & set(record.volumes))
-    if removal.dead and (copied := next((record for record in standbys if record.standby), None)):
-        hint = f"continue from the standby's copy: inv volume.move {copied.volumes[0]} {copied.standby}"
+    on_standby = removal.newer_copies.intersection(left)
+    if removal.dead and (copied := next((r for r in workload.standbys.values() if on_standby & set(r.volumes)), None)):
+        hint = f"continue from the newest data: {recovery_commands(copied, copied.volumes, removal.newer_backups)}"
     elif removal.backed_up and not removal.restores:
         hint = f"to restore the newest backup of {', '.join(removal.backed_up)}: --restore"
     elif removal.dead:

@@ -45,8 +45,7 @@ def plan_restores(
     restores: dict[str, str] = {}
     if requested or (can_prompt and not removal.leave_volumes):
         workload = replace(removal.workload, dead=removal.workload.dead | {name})
-        available = workload.live_hosts
-        newer = {name for record in workload.standbys.values() if record.standby in available for name in record.volumes}
+        newer = removal.newer_copies
         for volume in (volume for volume in backed_up if volume not in newer):  # `check_removal` suggests the standby
             restores[volume] = name if is_replaced else _choose_worker(workload, volume)
             workload = workload.with_volumes_on(restores[volume], colocated_volumes(workload.specs.values(), volume))

@@ -5,7 +5,7 @@ Every step is safe to repeat, so an interrupted removal can be resumed.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -29,15 +29,18 @@ from ..deploy.agent_versions import require_supported_cluster
 from ..deploy.rollout import gates
 from ..facts.identity import read_identities
 from ..facts.managers import running_managers
+from ..health.newest_data import find_newer_backups
 from ..health.postgres.status import replicated_databases
-from ..health.queries import fetch_services_health, manager_remotes
-from ..placement.capacity import movable_standbys
+from ..health.queries import fetch_backup_health, fetch_services_health, manager_remotes
+from ..placement.capacity import Workload, movable_standbys
 from ..placement.outages import predict_drain
 from ..ssh.errors import command_error
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
 from ..state.operations import retain_managers
 from ..volumes.model import named_volumes
+from ..volumes.standby.hosts import fetch_images
+from ..volumes.standby.move import copy_times
 from ..volumes.store import PlacementStore
 from ..workspace.editing import read_config_text
 from ..workspace.hosts_file import find_host_entry
@@ -119,7 +122,22 @@ def plan_removal(fleet: Fleet, host: Host, dead: bool, leave_volumes: bool, comm
         broken=broken_elsewhere(health.services, host.name),
         databases=databases,
         leaderless=frozenset(name for name, d in replicated_databases(health).items() if d.is_down_for_lack_of_members),
+        newer_backups=_fetch_newer_backups(fleet, servers, health.workload, host.name, volumes),
     )
+
+
+def _fetch_newer_backups(
+    fleet: Fleet, servers: Sequence[Remote], workload: Workload, host: str, volumes: Collection[str]
+) -> frozenset[str]:
+    """Return the standby volumes among the host's `volumes` that have a newer backup than the standby's copy."""
+    copied_at: dict[str, float] = {}
+    for app, record in workload.standbys.items():
+        if record.standby in workload.live_hosts and (names := [name for name in record.volumes if name in volumes]):
+            standby = (remote for remote in fleet if remote.host.name == record.standby)
+            for image in fetch_images(standby, app, names).values():  # if it is unreachable, its copy may be newer
+                copied_at |= copy_times(image, names)
+    backups = fetch_backup_health(servers) if copied_at else None
+    return frozenset(find_newer_backups(fleet.cluster, backups, host, copied_at))
 
 
 def show_removal(removal: Removal) -> None:

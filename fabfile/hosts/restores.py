@@ -59,7 +59,8 @@ def show_host_restores(plans: Sequence[RestorePlan]) -> None:
 def apply_host_restores(cluster: Cluster, plans: Sequence[RestorePlan]) -> None:
     """Restore the confirmed backups, and wait for their services. Raises NexusError or Exit, like `volume.restore`."""
     for plan in plans:
-        with open_context(cluster, f"volume.restore {plan.volume}", plan.volume) as context:
+        command = " ".join(("volume.restore", plan.volume, *plan.options.arguments))
+        with open_context(cluster, command, plan.volume) as context:
             if is_usable(context.survey, plan.volume) and not (plan.was_usable or plan.is_in_place):
                 problem = f"{plan.volume} has data again, which can be newer than the confirmed backup; it was not restored"
                 raise RefusedError(Refusal.CONCURRENT_CHANGE, problem, "check it with inv volume.list, and run this again")

@@ -21,6 +21,7 @@ from ..console.names import resolve_volume
 from ..console.output import confirm, confirm_by_name, print_json, print_message, print_table
 from ..consul_client.published_services import read_deployed_services
 from ..health.backups import BACKUP_COLUMNS, backup_notes, backup_problems, backup_rows, volume_backups_json
+from ..health.newest_data import find_newer_backups
 from ..health.queries import fetch_backup_health, fetch_services_health
 from ..health.standbys import STANDBY_COLUMNS, standby_json, standby_problems, standby_rows
 from ..health.wait import SERVICE_READY_TIMEOUT, wait_until_converged
@@ -30,10 +31,10 @@ from ..state.inventory import require_deployed_hosts
 from ..workspace.services_file import load_services_file
 from . import operations
 from .checks import check_volume_name, lacks_quorum, plan_move, plan_removal, require_host
-from .model import Placement, VolumeSurvey, list_volume_states
+from .model import AWAITING_RESTORE, Placement, VolumeSurvey, list_volume_states
 from .operations import VolumeContext
 from .risk_review import review_risks
-from .standby.move import MoveKind, apply_standby_move, plan_standby_move
+from .standby.move import MoveKind, apply_standby_move, copy_times, plan_standby_move
 from .store import survey_volumes
 from .transfer import check_matching_uids, pull_missing_images
 
@@ -123,7 +124,7 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
         if context.survey.standbys:
             print()
             print_table(STANDBY_COLUMNS, standby_rows(context.survey.standbys))
-            for problem in standby_problems(context.survey.standbys):
+            for problem in standby_problems(context.survey.standbys, context.fleet.cluster, health):
                 print_message(problem.line)
         if health:
             print()
@@ -175,14 +176,15 @@ def move(
             _confirm_move(context, to_move, host, yes)
             for placement in to_move:
                 pull_missing_images(context.survey, placement.name, context.fleet[host], print_message)
-        started_at = time.monotonic()
+        was_held = any(placement.hold not in (None, AWAITING_RESTORE) for placement in placements)
+        stopped_at = context.placements.stopped_at([placement.name for placement in placements])
         cleaned_up = operations.move_volumes(context, placements, host)
         if to_move:
-            wait_for_services(context, name, started_at)
+            wait_for_services(context, name, stopped_at)
         else:
             print_message(f"{name} is on {host}{'; cleaned up after an interrupted command' if cleaned_up else ' already'}")
             if cleaned_up:
-                wait_for_services(context, name, None)
+                wait_for_services(context, name, stopped_at if was_held else None)
 
 
 def _move_standby_volumes(context: VolumeContext, app: str, name: str, host: str, *, yes: bool, accept_risk: str) -> None:
@@ -194,7 +196,10 @@ def _move_standby_volumes(context: VolumeContext, app: str, name: str, host: str
     if name not in names and planned.kind is not MoveKind.ADOPT:
         problem = f"{name} is an old copy in a standby image, or has not finished joining the standby volumes"
         raise RefusedError(Refusal.UNFINISHED_OPERATION, problem, f"deploy the application {app} again")
-    accepted = review_risks(planned.risks(time.time()), accept_risk, yes=yes)
+    backups = fetch_backup_health(context.servers) if planned.kind is MoveKind.PROMOTE else None
+    copied_at = copy_times(planned.state.images.get(host), names)
+    newer = find_newer_backups(context.fleet.cluster, backups, planned.record.active, copied_at)
+    accepted = review_risks(planned.risks(time.time(), newer), accept_risk, yes=yes)
     if planned.kind is not MoveKind.STAY:
         check_change_fits(workload, workload.with_volumes_on(host, names))
         services = context.survey.services_of_all(names)

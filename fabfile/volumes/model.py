@@ -37,11 +37,13 @@ class Placement:
     Attributes:
         host: Empty if the entry is corrupt.
         hold: The reason why the volume's services must stay stopped. None if the volume is not held.
-        since: The Unix time at which the hold was set.
+        since: The Unix time since which the volume has been held, by this command or by an interrupted one.
         index: The ModifyIndex of the KV entry. 0 if there is no entry.
         command: The command that set the hold.
         fenced: The hosts that may still run the volume's services on a stale copy; see the `fence` module.
         restore_id: Identifies the last restore. A new value makes a backup due.
+        session: The Consul session of the lock under which the hold was set.
+        is_releasable: Whether the primary releases the hold if that session ends.
     """
 
     name: str
@@ -52,10 +54,29 @@ class Placement:
     command: str = ""
     fenced: tuple[str, ...] = ()
     restore_id: str = ""
+    session: str = ""
+    is_releasable: bool = False
+
+    def claimed_by(self, command: str, session: str, *, is_serving: bool) -> Placement:
+        """Return the placement with the details of the hold that a command is about to set.
+
+        Args:
+            is_serving: Whether the services could run on this host if the volume were not held.
+        """
+        is_releasable = is_serving and self.index != 0 and (self.hold is None or self.is_releasable)
+        return replace(self, command=command, session=session, is_releasable=is_releasable)
 
     def value(self) -> VolumePlacement:
         """Return the value to store in the KV entry."""
-        hold = None if self.hold is None else VolumeHold(reason=self.hold, since=self.since, command=self.command)
+        hold = None
+        if self.hold is not None:
+            hold = VolumeHold(
+                reason=self.hold,
+                since=self.since,
+                command=self.command,
+                session=self.session,
+                releasable=self.is_releasable and self.hold not in PERSISTENT_HOLDS,
+            )
         return VolumePlacement(host=self.host, hold=hold, fenced=self.fenced, restore_id=self.restore_id)
 
 
@@ -273,9 +294,17 @@ def parse_placement(key: str, value: bytes | str | None, index: int) -> Placemen
     placement = try_decode(VolumePlacement, value) or VolumePlacement()
     hold = placement.hold or VolumeHold()
     reason = sanitize_line(hold.reason) if placement.hold else None
-    name = key.removeprefix(keys.VOLUMES)
     return Placement(
-        name, placement.host, reason, float(hold.since), index, hold.command, placement.fenced, placement.restore_id
+        name=key.removeprefix(keys.VOLUMES),
+        host=placement.host,
+        hold=reason,
+        since=float(hold.since),
+        index=index,
+        command=hold.command,
+        fenced=placement.fenced,
+        restore_id=placement.restore_id,
+        session=hold.session,
+        is_releasable=hold.releasable,
     )
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
@@ -19,14 +19,13 @@ from ..common.errors import HostError, NexusError, RefusedError, parsing_host_da
 from ..common.formatting import format_file_timestamp
 from ..common.refusals import Refusal
 from ..config.model.service import Services
-from ..consul_client.application_lock import application_lock
+from ..consul_client.application_lock import ApplicationLock, application_lock
 from ..consul_client.kv import KvStore
-from ..consul_client.lock_holders import LockHolder
 from ..consul_client.published_services import fetch_published_services
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote, guarded_by
 from .checks import LayoutFinding, VolumeChange, check_layout, parse_layout
-from .model import PERSISTENT_HOLDS, Placement, VolumeDirectory, VolumeSurvey, volume_owners
+from .model import PERSISTENT_HOLDS, Placement, VolumeDirectory, VolumeSurvey, colocated_volumes, volume_owners
 from .standby.operations import StandbyVolumes
 from .store import PlacementStore
 from .transfer import TransferProgress, copy_volume, run_volume_script
@@ -60,7 +59,7 @@ class VolumeContext:
         return PlacementStore(self.servers)
 
     @contextmanager
-    def locked(self, *names: str) -> Iterator[LockHolder]:
+    def locked(self, *names: str) -> Iterator[ApplicationLock]:
         """Hold the locks of the applications that own the volumes. Waits for running deploys of these applications.
 
         A host cannot check a Consul session, so each command and request in the block first verifies that the locks
@@ -82,7 +81,7 @@ class VolumeContext:
                 if _mounted_by(desired.services.values() if desired else (), name) - _mounted_by(self.survey.specs, name):
                     problem = f"{name}: another process has changed its services"
                     raise RefusedError(Refusal.CONCURRENT_CHANGE, problem, "run the same command again")
-            yield held.holder
+            yield held
 
     @contextmanager
     def quiesce(self, placement: Placement) -> Iterator[tuple[Placement, str]]:
@@ -91,22 +90,33 @@ class VolumeContext:
         A host that is dead or no longer in hosts.yml is not contacted.
         """
         with (
-            self.locked(placement.name) as holder,
-            self.hold(placement, holder, wait=placement.host in self.survey.free) as held,
+            self.locked(placement.name) as lock,
+            self.hold(placement, lock, wait=placement.host in self.survey.free) as held,
         ):
-            yield held, holder.id
+            yield held, lock.holder.id
 
-    def hold(self, placement: Placement, holder: LockHolder, *, wait: bool) -> AbstractContextManager[Placement]:
+    def hold(self, placement: Placement, lock: ApplicationLock, *, wait: bool) -> AbstractContextManager[Placement]:
         """Return a context manager that holds the volume. See `hold_volume`.
 
         Args:
-            holder: The holder of the application's lock, which the caller has acquired.
+            lock: The application's lock, which the caller has acquired.
             wait: Whether to wait until the volume's host confirms that the volume is unused.
         """
         remote = self.fleet[placement.host] if wait else None
-        users = self.users(placement.name)
-        reason = f"{self.command} ({holder.owner})"
-        return hold_volume(self.placements, replace(placement, command=self.command), remote, reason, users, self.report)
+        placement, stored = self.placements.refresh(placement), self.placements.all()
+        # If a volume that the services also need has already moved, they cannot run here again.
+        hosts = {stored[name].host for name in colocated_volumes(self.survey.specs, placement.name)[1:] if name in stored}
+        has_data = any(
+            self.survey.directory(placement.name, h) for h in (placement.host, *self.survey.members(placement.name))
+        )
+        claimed = placement.claimed_by(
+            self.command, lock.session, is_serving=wait and has_data and hosts <= {placement.host}
+        )
+        return hold_volume(self.placements, claimed, remote, self.hold_reason(lock), self.users(placement.name), self.report)
+
+    def hold_reason(self, lock: ApplicationLock) -> str:
+        """Return the reason of this command's holds, as shown to other operators."""
+        return f"{self.command} ({lock.holder.owner})"
 
     def standby_volumes(self, app: str) -> StandbyVolumes:
         """Return the operations on an application's standby volumes."""
@@ -172,6 +182,7 @@ def move_volume(context: VolumeContext, placement: Placement, host: str) -> None
                 raise HostError(source.host.name, f"{name} came into use during the copy: {usage}", "inv events")
             if host in placement.fenced:
                 wait_until_unused(target, name, context.users(name), context.report)
+            held = context.placements.begin_switch(held)
             run_volume_script(target, "commit", name, copy_id, old_copy_suffix("moved"))
         context.placements.write(held, host, None)
         context.report(f"{name}: now placed on {host}")
@@ -236,6 +247,7 @@ def remove_volume(context: VolumeContext, directory: VolumeDirectory, placement:
             context.placements.delete_data_markers(directory.name, directory.host)
         return
     with context.quiesce(placement) as (held, _):
+        held = context.placements.begin_switch(held)
         if directory.image:
             _drop(context, directory)
         _forget_standby(context, directory.name, retain=False)
@@ -318,6 +330,7 @@ def hold_volume(
     """Hold the volume while the block runs, and release it afterwards. Only PERSISTENT_HOLDS outlast a failure.
 
     An existing hold is taken over. The caller has the application's lock, so no other command can be relying on that hold.
+    The primary may release the hold if this command dies, so the block must call `begin_switch` before it changes data.
 
     Args:
         remote: The volume's host, which must confirm that the volume is unused. None if the host is dead.
@@ -340,7 +353,7 @@ def hold_volume(
             else:
                 release_hold(store, placement.name)
         except NexusError as error:
-            report(f"{placement.name} is still held ({error.first_line}): {release_hint}")
+            report(f"{placement.name} may still be held ({error.first_line}); if so, {release_hint}")
         raise
     release_hold(store, placement.name)
 

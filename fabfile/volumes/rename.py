@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -12,6 +11,7 @@ from nexus_agents.protocol.volumes import RENAMING
 
 from ..common.errors import NexusError, RefusedError
 from ..common.refusals import Refusal
+from ..consul_client.application_lock import ApplicationLock
 from ..consul_client.kv import Delete, KvConflictError, KvEntry, Put, values_by_key
 from .checks import VolumeChange
 from .operations import VolumeContext, require_safe_layout
@@ -39,20 +39,20 @@ def prepare_rename(context: VolumeContext, old: str, new: str) -> Rename | None:
 
 @contextmanager
 def renaming(context: VolumeContext, plan: Rename, copy_backups: Callable[[], None]) -> Iterator[float | None]:
-    """Rename the volume, and yield the monotonic time at which its services began to stop, or None if resuming.
+    """Rename the volume, and yield the monotonic time at which its services began to stop, or None if they run again.
 
     The caller waits for the services inside the `with` block. The old name stays held until the block ends, so that a
     primary that has not yet read the new specs cannot create an empty volume under the old name.
 
     Args:
-        copy_backups: Called under the lock before the services stop. Not called if the names are already held.
+        copy_backups: Called under the lock before the services stop. Not called if both names are already held.
 
     Raises:
         RefusedError: Another command has changed the volume since it was planned.
         HostError: A step failed. Running the same command again resumes the rename.
     """
     old, stopped_at = plan.source.name, None
-    with context.locked(old, plan.new):
+    with context.locked(old, plan.new) as lock:
         # Plan again, because the lock was not held while the operator confirmed.
         survey = replace(context.survey, placements=context.placements.all())
         current = plan_rename(survey, _read_records(context, old, plan.new), old=old, new=plan.new, command=context.command)
@@ -61,9 +61,9 @@ def renaming(context: VolumeContext, plan: Rename, copy_backups: Callable[[], No
             raise RefusedError(Refusal.CONCURRENT_CHANGE, problem, "run the same command again")
         if plan.stage is RenameStage.NOT_STARTED:
             copy_backups()
-            stopped_at = time.monotonic()
         if plan.stage is not RenameStage.COMMITTED:
-            _stop_services(context, plan)
+            stopped_at = context.placements.stopped_at([old])
+            _stop_services(context, plan, lock)
             _switch(context, plan)
         yield stopped_at
         context.placements.delete_data_markers(old)
@@ -71,23 +71,27 @@ def renaming(context: VolumeContext, plan: Rename, copy_backups: Callable[[], No
         context.kv_store.transact(Delete(key) for key in obsolete)
 
 
-def _stop_services(context: VolumeContext, plan: Rename) -> None:
-    """Hold both names, and wait until the volume is unused.
+def _stop_services(context: VolumeContext, plan: Rename, lock: ApplicationLock) -> None:
+    """Hold the volume until it is unused, and then hold both names until the rename is finished.
 
     On failure, the holds are undone, unless this command is resuming an earlier rename.
     """
     source, remote = plan.source, context.fleet[plan.source.host]
-    held = replace(source, hold=RENAMING, since=round(time.time(), 3), command=context.command).value()
-    # The marker stops the worker from creating an empty directory, even if a restored Consul snapshot drops the hold.
-    added = {keys.volume_key(plan.new): held, keys.volume_marker_key(source.host, plan.new): True}
+    key, marker = keys.volume_key(plan.new), keys.volume_marker_key(source.host, plan.new)
     users = VolumeUsers(plan.services, context.survey.stop_timeout(source.name))
+    is_new = plan.stage is RenameStage.NOT_STARTED
+    claimed = context.placements.refresh(source).claimed_by(context.command, lock.session, is_serving=True)
     try:
-        _write(context, {**added, keys.volume_key(source.name): held})
+        held = context.placements.write(claimed, source.host, context.hold_reason(lock) if is_new else RENAMING)
         wait_until_unused(remote, source.name, users, context.report)
+        value = replace(held, hold=RENAMING).value()
+        # The marker stops the worker from creating an empty directory, even if a restored Consul snapshot drops the hold.
+        added = Put(key, value), Put(marker, True)
+        context.kv_store.transact((lock.fence, Put(keys.volume_key(source.name), value, index=held.index), *added))
     except BaseException:
-        if plan.stage is RenameStage.NOT_STARTED:
+        if is_new:
             with suppress(NexusError):
-                _write(context, {**dict.fromkeys(added), keys.volume_key(source.name): source.value()})
+                _write(context, {key: None, marker: None, keys.volume_key(source.name): replace(source, hold=None).value()})
         raise
 
 

@@ -27,7 +27,7 @@ from ..common.formatting import quote_value, sanitize_line
 from ..common.refusals import Refusal
 from ..config.model.versions import is_rolled_back, version_digest
 from .checks import plan_backup, refuse_replicated, refuse_standby, require_single_host
-from .model import Placement, VolumeSurvey
+from .model import PERSISTENT_HOLDS, Placement, VolumeSurvey
 
 T = TypeVar("T")
 Values = Mapping[str, bytes]  # by KV key
@@ -99,7 +99,7 @@ def plan_rename(survey: VolumeSurvey, values: Values, *, old: str, new: str, com
     if source and target and (source.hold, source.command) == (RENAMING, command):
         stage = RenameStage.HELD if (target.hold, target.command) == (RENAMING, command) else RenameStage.COMMITTED
     else:
-        stage, source = RenameStage.NOT_STARTED, _check_start(survey, values, old, new)
+        stage, source = RenameStage.NOT_STARTED, _check_start(survey, values, old, new, command)
     if stage is not RenameStage.COMMITTED:
         if problem := survey.unavailable.get(source.host):
             hint = f"recover it, or first run inv volume.restore {old} --host HOST"
@@ -117,8 +117,9 @@ def _exists(survey: VolumeSurvey, name: str) -> bool:
     return name in (*survey.placements, *(directory.name for directory in survey.directories), *mounted)
 
 
-def _check_start(survey: VolumeSurvey, values: Values, old: str, new: str) -> Placement:
-    if (held := survey.placements.get(old)) and held.hold is not None:
+def _check_start(survey: VolumeSurvey, values: Values, old: str, new: str, command: str) -> Placement:
+    held = survey.placements.get(old)
+    if held and held.hold is not None and (held.hold in PERSISTENT_HOLDS or held.command != command):
         hint = f"finish it: inv {sanitize_line(held.command)}" if held.command else "inv volume.list"
         raise RefusedError(Refusal.UNFINISHED_OPERATION, f"{old} is held: {held.hold}", hint)
     source = plan_backup(survey, old)

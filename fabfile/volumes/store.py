@@ -24,6 +24,7 @@ from ..health.standbys import parse_standbys
 from ..ssh.fleet import Fleet, for_each_host
 from ..ssh.remote import Remote
 from .model import (
+    AWAITING_RESTORE,
     Placement,
     VolumeDirectory,
     VolumeSurvey,
@@ -58,12 +59,12 @@ class PlacementStore:
     def write(self, before: Placement, host: str, hold: str | None) -> Placement:
         """Set the host and the hold of a placement, and return the stored result.
 
-        The placement's `command` is preserved. A `hold` of None releases the hold and lifts any fence of `host`.
+        The other details of a hold are preserved. A `hold` of None releases it and lifts any fence of `host`.
 
         Raises:
             RefusedError: Another process has changed the entry since `before` was read.
         """
-        after = replace(before, host=host, hold=hold, since=round(time.time(), 3) if hold is not None else 0)
+        after = replace(before, host=host, hold=hold, since=0 if hold is None else before.since or round(time.time(), 3))
         if hold is None:  # the host's copy becomes the active one
             after = replace(after, fenced=tuple(other for other in after.fenced if other != host))
         self._kv.put(keys.volume_key(before.name), after.value(), index=before.index)
@@ -72,6 +73,25 @@ class PlacementStore:
             problem = f"{before.name}: another process has changed its placement"
             raise RefusedError(Refusal.CONCURRENT_CHANGE, problem, "inv volume.list")
         return stored
+
+    def begin_switch(self, held: Placement) -> Placement:
+        """Make the hold outlast this command, and return the stored result. Call this before changing data on a host.
+
+        Raises:
+            RefusedError: The hold has ended, so the services may have written since they were stopped.
+        """
+        return self.write(replace(held, is_releasable=False), held.host, held.hold)
+
+    def refresh(self, placement: Placement) -> Placement:
+        """Return the stored placement if its only change is that the primary has released its hold, or else `placement`."""
+        current = self.get(placement.name) if placement.is_releasable else None
+        return current if current and current.value() == replace(placement, hold=None).value() else placement
+
+    def stopped_at(self, names: Collection[str]) -> float:
+        """Return the monotonic time at which an interrupted command stopped the volumes' services, or else now."""
+        now, stored = time.time(), self.all().values()
+        held = (p.since for p in stored if p.name in names and p.since and p.hold != AWAITING_RESTORE)
+        return time.monotonic() - (now - min((now, *held)))
 
     def delete(self, placement: Placement) -> None:
         """Delete the entry, unless it changed since it was read."""

@@ -361,7 +361,8 @@ def _plan_replacement(
 
     def remaining_restores() -> dict[str, str]:
         is_offered = not (yes or old.leave_volumes) and sys.stdin.isatty()
-        if not (restore or is_offered) or not (volumes := backed_up_volumes(old, services)):
+        volumes = [name for name in backed_up_volumes(old, services) if name not in old.newer_copies]
+        if not (restore or is_offered) or not volumes:
             return {}
         return dict.fromkeys(unrestored_volumes(survey_volumes(fleet, services)[0], old.host.name, volumes), old.host.name)
 

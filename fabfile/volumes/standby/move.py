@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import time
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 
@@ -12,13 +12,14 @@ from nexus_agents.protocol.timing import format_duration
 from ...common.errors import HostError, RefusedError
 from ...common.formatting import format_second
 from ...common.refusals import Refusal
+from ...health.newest_data import recovery_commands
 from ...network.packages import install_on_host
 from ..fence import fence_volume
 from ..model import Placement
 from ..risks import DataRisk, RiskKind
 from ..store import PlacementStore
 from ..transfer import check_matching_uids, pull_missing_images
-from .hosts import PACKAGE, RUNBOOK, Requirement, Storage, flush
+from .hosts import PACKAGE, RUNBOOK, HostImage, Requirement, Storage, flush
 from .operations import StandbyVolumes, released
 from .plan import StandbyState, find_obstacle
 
@@ -47,8 +48,13 @@ class StandbyMove:
             return self.state.images[self.target].record
         return replace(self.state.record, volumes=self.state.undisplaced)
 
-    def risks(self, now: float) -> tuple[DataRisk, ...]:
-        """Return the risk of a stale copy if the move is a promotion, and no risk otherwise. `now` is in Unix seconds."""
+    def risks(self, now: float, newer_backups: Mapping[str, float]) -> tuple[DataRisk, ...]:
+        """Return the risk of a stale copy if the move is a promotion, and no risk otherwise.
+
+        Args:
+            now: The Unix time.
+            newer_backups: The result of `find_newer_backups`.
+        """
         if self.kind is not MoveKind.PROMOTE or not (copy := self.state.images[self.target].copy):
             return ()
         names, age = ", ".join(self.record.volumes), format_duration(now - copy.at)
@@ -58,7 +64,16 @@ class StandbyMove:
         if absent := sorted(set(self.record.volumes) - self.state.images[self.target].copied):
             message += f". It lacks {', '.join(absent)}, which must be restored from a backup"
         hint = f"if {self.record.active} returns, it retains what it has as an old copy"
+        if newer_backups:
+            ages = (f"{name} from {format_duration(now - at)} ago" for name, at in sorted(newer_backups.items()))
+            message += f". There is a newer backup of {', '.join(ages)}"
+            hint = f"use the newest data instead: {recovery_commands(self.record, self.record.volumes, newer_backups)}"
         return (DataRisk(RiskKind.STALE_COPY, (self.state.app,), message, hint),)
+
+
+def copy_times(image: HostImage | None, names: Iterable[str]) -> dict[str, float]:
+    """Return the Unix time of a standby's copy of each volume, or 0 if it has none. `image` is None if it is unreachable."""
+    return {name: image.copy.at if image and image.copy and name in image.copied else 0 for name in names}
 
 
 def plan_standby_move(state: StandbyState, target: str) -> StandbyMove:
@@ -145,7 +160,7 @@ def _swap(volumes: StandbyVolumes, move: StandbyMove) -> float:
         record = volumes.change(record, replace(record, standby=target, addresses=addresses, retains_copies=True))
     volumes.apply(record, (target, record.active))
     flush(source, volumes.app, volumes.report)  # send most of the data now, to shorten the downtime
-    stopped_at = time.monotonic()
+    stopped_at = PlacementStore(volumes.servers).stopped_at(record.volumes)
     with volumes.holding(record.volumes, record.active) as held:
         copy = flush(source, volumes.app, volumes.report)
         swapped = replace(record, active=target, standby=record.active, promote_from=copy.sequence, retains_copies=False)
@@ -158,7 +173,7 @@ def _promote(volumes: StandbyVolumes, move: StandbyMove) -> None:
     record, state = move.record, move.state
     copy = state.images[move.target].copy
     is_alive = record.active in state.workload.live_hosts
-    with volumes.holding(record.volumes, record.active, wait=is_alive) as held:
+    with volumes.holding(record.volumes, record.active, wait=is_alive, is_serving=False) as held:
         if not is_alive:
             for name in record.volumes:
                 if volumes.survey.services(name):

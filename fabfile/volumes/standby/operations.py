@@ -97,18 +97,29 @@ class StandbyVolumes:
         run_standby(self.fleet[host], verb, self.app, *arguments, report=self.report)
 
     @contextmanager
-    def holding(self, names: Collection[str], host: str, *, wait: bool = True) -> Iterator[dict[str, Placement]]:
+    def holding(
+        self, names: Collection[str], host: str, *, wait: bool = True, is_serving: bool = True
+    ) -> Iterator[dict[str, Placement]]:
         """Hold all these volumes at once while the block runs, which stops their services. Yield the placements by name.
+
+        The primary may release the holds if this command dies, so the block must call `begin_switch` before it changes
+        data on a host.
 
         Args:
             host: The host that has the volumes.
             wait: Whether to wait until the host confirms that the volumes are unused.
+            is_serving: Whether the services could run on the host if the volumes were not held.
         """
-        store, since = PlacementStore(self.servers), round(time.time(), 3)
-        stored = store.all()
-        current = (stored.get(name, Placement(name, host)) for name in names)
-        held = (p for p in current if p.hold not in PERSISTENT_HOLDS)
-        self._transact(_put(replace(p, host=host, hold=self.command, since=since, command=self.command)) for p in held)
+        store, now = PlacementStore(self.servers), round(time.time(), 3)
+        with self.locked() as lock:
+            stored = store.all()
+            current = (stored.get(name, Placement(name, host)) for name in names)
+            held = (
+                p.claimed_by(self.command, lock.session, is_serving=is_serving and p.host == host)
+                for p in current
+                if p.hold not in PERSISTENT_HOLDS
+            )
+            self._transact(_put(replace(p, host=host, hold=self.command, since=p.since or now)) for p in held)
         try:
             if wait:
                 if services := self.survey.services_of_all(names):
@@ -122,9 +133,14 @@ class StandbyVolumes:
             try:
                 self.release(names)
             except NexusError as error:
-                self.report(f"{', '.join(names)}: still held ({error.first_line}); run the same command again")
+                self.report(f"{', '.join(names)}: may still be held ({error.first_line}); run the same command again")
             raise
         self.release(names)
+
+    def begin_switch(self, held: Mapping[str, Placement]) -> dict[str, Placement]:
+        """Make the holds outlast this command, and return the stored placements. Raises RefusedError if one has ended."""
+        self._transact(_put(replace(placement, is_releasable=False)) for placement in held.values())
+        return {name: placement for name, placement in PlacementStore(self.servers).all().items() if name in held}
 
     def release(self, names: Collection[str]) -> None:
         """Release the holds of the volumes, except PERSISTENT_HOLDS, which belong to an unfinished restore or rename."""
@@ -231,14 +247,17 @@ def apply_plan(volumes: StandbyVolumes, plan: StandbyPlan, blocked: Collection[s
         volumes.apply(record, (*(host for host in images if host != plan.active), plan.active))
         if names := (*plan.created, *plan.converted, *plan.exported):
             with volumes.holding(names, plan.active) as held:
-                _move_data(volumes, plan)
-                placements = (released(placement, plan.active) for placement in held.values())
+                commits = _stage_data(volumes, plan)
+                switching = volumes.begin_switch(held)
+                for verb, name in commits:
+                    volumes.run(plan.active, verb, name)
+                placements = (released(placement, plan.active) for placement in switching.values())
                 record = volumes.change(record, with_volumes(record, plan.volumes), placements)
             volumes.apply(record, (plan.active, *images))
 
 
-def _move_data(volumes: StandbyVolumes, plan: StandbyPlan) -> None:
-    """Copy the held volumes into or out of the image.
+def _stage_data(volumes: StandbyVolumes, plan: StandbyPlan) -> list[tuple[str, str]]:
+    """Stage new copies of the held volumes inside or outside the image. Return the verb and volume of each commit.
 
     The host is inspected again first: its state may have changed since the plan, but cannot change during the hold.
     """
@@ -246,12 +265,14 @@ def _move_data(volumes: StandbyVolumes, plan: StandbyPlan) -> None:
     if not (image := fetch_images([volumes.fleet[host]], plan.app, plan.volumes).get(host)):
         raise HostError(host, "cannot inspect its volumes", "run the same command again")
     stored: Mapping[str, Storage] = image.volumes
+    commits = []
     for name in (*plan.created, *plan.converted):
         if stored.get(name) is Storage.OTHER or (name in plan.converted and name not in stored):
             raise OutdatedPlanError(f"the volume {name}")
         if stored.get(name) is not Storage.IMAGE:
             volumes.run(host, "stage", name, *([name] if name in stored else []))
-            volumes.run(host, "commit", name)
+            commits.append(("commit", name))
     for name in plan.exported:
         volumes.run(host, "stage-export", name)
-        volumes.run(host, "commit-export", name)
+        commits.append(("commit-export", name))
+    return commits

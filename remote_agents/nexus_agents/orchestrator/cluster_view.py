@@ -34,6 +34,7 @@ from .placement.model import Instance, InstanceReports, VolumePlacement, Worker
 from .release_commands import IndexedRelease, ReleaseReports, read_releases
 from .restarts import StoredRequests, read_restart_requests
 from .rollouts.store import rollout_indexes
+from .volume_holds import ReleasableHolds, read_releasable_holds
 from .volume_store import read_volume_placements
 
 T = TypeVar("T")
@@ -181,6 +182,10 @@ class ClusterView:
     def volume_placements(self) -> dict[str, VolumePlacement]:
         """Return the placement of each volume, by name."""
         return self._decode(read_volume_placements, self._values.get("volumes"))
+
+    def releasable_holds(self) -> ReleasableHolds:
+        """Return the holds that end if their command dies."""
+        return self._decode(read_releasable_holds, self._values.get("volumes"))
 
     def standby_values(self) -> KvSnapshot:
         """Return the records, reports and decisions of standby volumes."""

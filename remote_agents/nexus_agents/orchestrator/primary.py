@@ -53,6 +53,7 @@ from .rollouts.tracker import Instances, RolloutInputs, RolloutTracker, assigned
 from .rollouts.versions import network_specs, reverted_specs, route_check_specs
 from .stale_reports import ReportAges, avoid_stale_hosts
 from .volume_failover import FailoverInputs, plan_failovers
+from .volume_holds import release_abandoned_holds
 from .volume_store import (
     backfill_operations,
     backup_move_operations,
@@ -168,6 +169,8 @@ class PrimaryLoop:
         self._lock.prune_events()
         if (hosts := self._view.desired_hosts()) is None:
             return "no hosts have been published yet: nothing was changed"
+        if release_abandoned_holds(self._consul, self._lock, self._view.releasable_holds()):
+            return self._plan_again("the command that held a volume has died")
         self._mark_stale_reports()
         published, self._stopped = self._view.desired_state()
         self._lock.service_apps |= {name: spec.app for name, spec in (published.services if published else {}).items()}

@@ -79,9 +79,9 @@ DNS_STATUS = "nexus/dns"  # dns.DnsStatus
 METRICS = "nexus/metrics/"  # monitoring.MetricsHistory
 DRILL_HOLD = "nexus/drills/hold"  # monitoring.DrillHold
 APPLICATIONS = "nexus/applications/"  # the last deploy of each application; see applications.environment_names
+APPLICATION_LOCKS = "nexus/application-locks/"  # the command that is changing each application
 
 # Used only by the operator.
-APPLICATION_LOCKS = "nexus/application-locks/"  # the command that is changing each application
 AUDIT = "nexus/audit/"
 ROLLING_OPERATIONS = "nexus/rolling-operations/"
 UNDONE_RELEASES = "nexus/undone-releases/"  # restores.UndoneRelease, by service

@@ -49,6 +49,7 @@ class EventKind(StrEnum):
     REMOVE = "remove"
     REPLACE = "replace"
     PROMOTED = "promoted"  # a standby has taken over its volumes
+    HOLD_ENDED = "hold-ended"  # the command that held a volume has died
     SCALE = "scale"
     BLOCKED = "wait"
     ANONYMOUS_VOLUMES = "anonymous-volumes"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -38,19 +38,31 @@ def _hold(value: Any) -> Any:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VolumeHold:
-    """An operator's command is working on the volume, so no service may use it."""
+    """An operator's command is working on the volume, so no service may use it.
+
+    Attributes:
+        session: The Consul session with which the command holds an application lock. Empty if unknown.
+        releasable: Whether the primary may release the hold once that lock is gone: the services could run before the
+            hold, and the command has not begun to change the data.
+    """
 
     reason: str = field(default="", metadata=LENIENT)
     since: float = field(default=0, metadata=LENIENT_TIMESTAMP)  # Unix seconds
     command: str = field(default="", metadata=wire(omit=True, lenient=True))
+    session: str = field(default="", metadata=wire(omit=True, lenient=True))
+    releasable: bool = field(default=False, metadata=wire(omit=True, lenient=True))
+
+    def is_abandoned(self, lock_sessions: Container[str]) -> bool:
+        """Return whether the command has lost its lock, given the sessions of all application locks since the hold."""
+        return bool(self.session) and self.session not in lock_sessions
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VolumePlacement:
     """The host that has a volume's data, under `keys.volume_key`.
 
-    The primary creates it with the first placement. After that, only the operator changes it. Read a damaged value as
-    `VolumePlacement()`: its location is unknown, which is no reason to start or stop anything.
+    The primary creates it with the first placement. After that, it only promotes a standby or releases an abandoned
+    hold. Read a damaged value as `VolumePlacement()`: its location is unknown, which is no reason to start or stop anything.
 
     For a group's volume, it is the host of the member that takes the backups, and the primary moves it.
     """

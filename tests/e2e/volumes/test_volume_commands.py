@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from fabfile.consul_client.application_lock import SESSION_TTL
 from tests.e2e.support.lab import Lab, eventually, remove_volumes, service_host, service_hosts
 from tests.e2e.support.volumes import NAME, VOLUME_DIR, fill, other_worker, tree, volume_host, volumes
 
@@ -51,10 +52,10 @@ def test_volume_blocks_the_removal_of_its_host(cluster: Lab) -> None:
 
 
 def test_killed_move_can_be_resumed(cluster: Lab) -> None:
-    """After SIGKILL during the copy, the volume is reported as held. One side is w2, whose SSH user is not root."""
+    """After SIGKILL during the copy, the service starts again unaided. One side is w2, whose SSH user is not root."""
     lab, host = cluster, volume_host(cluster)
     lab.run(host, f"head -c 150M /dev/urandom >{VOLUME_DIR}/ballast")
-    before, target, incoming = tree(lab, host), other_worker(host), f"/var/lib/nexus-volumes/.incoming-{NAME}-*"
+    target, incoming = other_worker(host), f"/var/lib/nexus-volumes/.incoming-{NAME}-*"
     with lab.start_inv("volume.move", NAME, target, "--yes") as move:
         try:
             lab.eventually(target, f"test $(du -sm {incoming} | cut -f 1) -gt 20")
@@ -62,7 +63,10 @@ def test_killed_move_can_be_resumed(cluster: Lab) -> None:
             os.killpg(move.pid, signal.SIGKILL)
     volume = volumes(lab)[NAME, host]
     assert (volume["ok"], volume["state"].startswith("held since")) == (False, True)
-    assert service_hosts(lab, "keeper") == []
+    eventually(lambda: service_hosts(lab, "keeper") == [host], seconds=2 * SESSION_TTL + 40)
+    assert volumes(lab)[NAME, host]["ok"]
+    lab.run(host, f"echo later >{VOLUME_DIR}/written-after-the-release")
+    before = tree(lab, host)
     lab.inv_ok("volume.move", NAME, target, "--yes")
     eventually(lambda: service_hosts(lab, "keeper") == [target])
     assert tree(lab, target) == before

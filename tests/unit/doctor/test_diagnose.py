@@ -184,6 +184,12 @@ CASES: list[tuple[dict[str, Any], str, str, str]] = [
         "service db: version r2 was reverted to r1",
     ),
     (
+        services(ServiceHealth("db", 0, (), waiting_reason="waits", held_volume=HeldVolume("data", "deploy", True))),
+        "abandoned hold",
+        "broken",
+        "service db is stopped, because the command that holds its volume data has died",
+    ),
+    (
         services(ServiceHealth("db", 0, (), waiting_reason="waits", held_volume=HeldVolume("data", "volume.move data w1"))),
         "locked volume",
         "broken",

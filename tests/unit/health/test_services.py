@@ -114,6 +114,7 @@ def test_kv_prefixes_cover_keys_written_by_agents() -> None:
         keys.ADDRESS_LEDGER,
         keys.delivery_report_key("w1"),
         keys.RESPONSES + "lb1",
+        keys.APPLICATION_LOCKS + "shop",
     )
     assert [[p for p in KV_PREFIXES if key.startswith(p)] for key in agent_keys] == [[p] for p in KV_PREFIXES]
 
@@ -413,6 +414,8 @@ def test_pull_progress_comes_from_fields(fields: dict[str, Any], layers: tuple[i
     ("hold", "held"),
     [
         (VolumeHold(command="volume.move data w1"), HeldVolume("data", "volume.move data w1")),
+        (VolumeHold(command="deploy", session="running"), HeldVolume("data", "deploy")),
+        (VolumeHold(command="deploy", session="ended"), HeldVolume("data", "deploy", is_abandoned=True)),
         (VolumeHold(reason="by hand"), None),
         (None, None),
     ],
@@ -420,6 +423,7 @@ def test_pull_progress_comes_from_fields(fields: dict[str, Any], layers: tuple[i
 def test_held_volume_names_its_command(hold: VolumeHold | None, held: HeldVolume | None) -> None:
     specs = {"db": make_spec("db", volumes=(VolumeMount(source="data", target="/data"),)), **WEB}
     entries = [*kv(specs, {}, {}), entry(keys.volume_key("data"), VolumePlacement(host="w1", hold=hold))]
+    entries.append(replace(entry(keys.APPLICATION_LOCKS + "default", {}), session="running"))
     assert [service.held_volume for service in parse_services_health(entries, []).services] == [held, None]
 
 

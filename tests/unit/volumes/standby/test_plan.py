@@ -187,12 +187,12 @@ def test_outdated_record_needs_the_operator_to_name_the_current_host() -> None:
 
 
 def test_copy_is_promoted_only_if_the_active_host_is_dead_and_as_a_risk() -> None:
-    assert plan_standby_move(make_state(w1=ACTIVE, w2=STANDBY), "w2").risks(now=400) == ()
+    assert plan_standby_move(make_state(w1=ACTIVE, w2=STANDBY), "w2").risks(400, {}) == ()
     with pytest.raises(RefusedError, match="is alive in the cluster"):
         plan_standby_move(make_state(w2=STANDBY), "w2")
     with pytest.raises(RefusedError, match="has no copy"):
         plan_standby_move(make_state(dead="w1", w2=STANDBY, w3=EMPTY), "w3")
-    [risk] = plan_standby_move(make_state(dead="w1", w2=STANDBY), "w2").risks(now=400)
+    [risk] = plan_standby_move(make_state(dead="w1", w2=STANDBY), "w2").risks(400, {})
     assert (risk.id, "5 min ago" in risk.message) == ("stale-copy:default", True)
 
 
