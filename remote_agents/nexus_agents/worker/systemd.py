@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import os
 import subprocess
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from pathlib import Path
 
@@ -35,7 +35,7 @@ from .volumes.mounts import VOLUMES_DIR, create_marker_path, pinned_volumes, sta
 from .volumes.setup_unit import render_volumes_unit
 
 _GLOB = unit_name("*")
-_PROPERTIES = "Id,ActiveState,NRestarts,MainPID,Job,CPUUsageNSec"
+_PROPERTIES = "Id,ActiveState,SubState,NRestarts,MainPID,ControlPID,Job,CPUUsageNSec"
 _RUN_PROPERTIES = "Result,ExecMainCode,ExecMainStatus,ExecMainStartTimestampMonotonic,ExecMainExitTimestampMonotonic"
 _NOT_MEASURED = (1 << 64) - 1  # systemd's CPUUsageNSec when it has no value
 UNFINISHED = "unfinished"  # the revision of a unit whose last start was interrupted; it matches no spec
@@ -89,7 +89,7 @@ def list_units(names: Collection[str] | None = None) -> tuple[dict[str, Unit], d
             continue
         units[name] = replace(
             units.get(name, Unit(None, "inactive")),
-            active=properties["ActiveState"],
+            active=effective_state(properties),
             restarts=int(properties["NRestarts"]),
             pid=int(properties["MainPID"]),
             queued=properties.get("Job", "") not in ("", "0"),
@@ -97,6 +97,17 @@ def list_units(names: Collection[str] | None = None) -> tuple[dict[str, Unit], d
         cpu_time = properties.get("CPUUsageNSec", "")
         cpu_times[name] = int(cpu_time) if cpu_time.isdecimal() and int(cpu_time) != _NOT_MEASURED else -1
     return units, cpu_times
+
+
+def effective_state(properties: Mapping[str, str]) -> str:
+    """Return a unit's ActiveState, or `failed` if nothing will move it on: it has no job, no process and no restart timer.
+
+    If a required unit fails during an automatic restart, systemd 257 leaves the service `activating` for ever.
+    """
+    state = properties["ActiveState"]
+    is_busy = any(properties.get(name, "") not in ("", "0") for name in ("Job", "MainPID", "ControlPID"))
+    is_stalled = not is_busy and properties.get("SubState") != "auto-restart"
+    return "failed" if is_stalled and state not in ("active", "inactive", "deactivating") else state
 
 
 def has_process(pid: int) -> bool:

@@ -98,7 +98,7 @@ class VolumeHistory(Thread):
             self._due.set()
             return "checking with Consul whether its volumes have moved to another host"
         if inactive := systemd.inactive_volumes(spec):
-            return f"waiting until this host may write to the standby volume {inactive[0]}"
+            return f"waiting for a lease, without which this host may not write to the standby volume {inactive[0]}"
         if missing := systemd.missing_volumes(spec):
             self._missing |= set(missing)
             self._due.set()

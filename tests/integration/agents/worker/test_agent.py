@@ -31,6 +31,7 @@ MainPID=0
 NRestarts=0
 Id=nexus-svc-my_job-2.service
 ActiveState=activating
+SubState=auto-restart
 """
 
 
