@@ -87,7 +87,7 @@ ROUTER_PATHS = (
 PEER_SOCKET = "nexus-peer.socket"
 PEER_UNIT = "nexus-peer@.service"
 STANDBY_SOCKET = "nexus-standby-receiver.socket"
-STANDBY_UNITS = (STANDBY_SOCKET, "nexus-standby-receiver@.service", "nexus-standby@.service", "nexus-standby-lease@.service")
+STANDBY_UNITS = (STANDBY_SOCKET, "nexus-standby-receiver.service", "nexus-standby@.service", "nexus-standby-lease@.service")
 PEER_PATHS = (IMAGES_SCRIPT, SYSTEMD_DIRECTORY + PEER_SOCKET, SYSTEMD_DIRECTORY + PEER_UNIT)
 
 # Agents
@@ -231,6 +231,7 @@ _COMPONENT_PATHS = (
     *ROUTER_PATHS,
     *PEER_PATHS,
     *(SYSTEMD_DIRECTORY + unit for unit in STANDBY_UNITS),
+    SYSTEMD_DIRECTORY + "nexus-standby-receiver@.service",  # of 0.7; the upgrade removes it
     LEASE_SCRIPT,
 )
 MANAGED_PATHS = (

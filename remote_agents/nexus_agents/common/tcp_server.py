@@ -1,7 +1,8 @@
-"""The TCP server of the key service, the file service and the backup server."""
+"""The TCP server of the key service, the file service, the backup server and the standby's receiver."""
 
 from __future__ import annotations
 
+import socket
 from collections import Counter
 from socketserver import BaseRequestHandler, ThreadingTCPServer
 from typing import Any
@@ -10,15 +11,23 @@ from .runtime import Lock
 
 
 class LimitedServer(ThreadingTCPServer):
-    """A server that accepts `limit` connections per client address, so that one host cannot use all its threads."""
+    """A server that accepts `limit` connections per client address, so that one host cannot use all its threads.
+
+    `address` can also be a listening socket from systemd.
+    """
 
     allow_reuse_address = True
     daemon_threads = True
 
-    def __init__(self, address: tuple[str, int], handler: type[BaseRequestHandler], limit: int) -> None:
+    def __init__(self, address: tuple[str, int] | socket.socket, handler: type[BaseRequestHandler], limit: int) -> None:
         self._clients: dict[object, str] = {}  # open socket -> its client's address
         self._lock, self._limit = Lock(), limit
-        super().__init__(address, handler)
+        if isinstance(address, socket.socket):
+            super().__init__(address.getsockname(), handler, bind_and_activate=False)
+            self.socket.close()
+            self.socket = address
+        else:
+            super().__init__(address, handler)
 
     def verify_request(self, request: Any, client_address: Any) -> bool:
         with self._lock:

@@ -40,7 +40,8 @@ from .sender import read_status
 
 EXIT_IMAGE_DELETED = 3  # systemd does not restart the agent after this exit code
 _TICK = 0.5  # seconds
-_REQUEST_TIMEOUT = 3.0  # seconds, for the standby and for Consul
+_REQUEST_TIMEOUT = 3.0  # seconds, for Consul
+_CONFIRMATION_TIMEOUT = 10.0  # seconds; a late confirmation from an overloaded standby still extends the lease
 _MIN_WATCHDOG, _MAX_WATCHDOG = 3.0, 30.0  # seconds
 _MAX_LAG = 1e6  # seconds; the lag of a standby whose copy has never been current in this generation
 _REPORT_INTERVAL = 30.0  # seconds after which an unchanged report is written again
@@ -193,7 +194,7 @@ class LeaseAgent:
 
     def _renew(self, record: StandbyRecord) -> None:
         """Renew the lease over one connection, until the record changes. Raises OSError."""
-        with closing(connect(record, timeout=_REQUEST_TIMEOUT)) as channel:
+        with closing(connect(record, timeout=_CONFIRMATION_TIMEOUT)) as channel:
             while (lease := self._lease) and self._record == record:
                 request, sent_at = lease.request(self._duration, self._lag()), now()
                 channel.send(Request(app=self._image.app, generation=record.generation, lease=request))

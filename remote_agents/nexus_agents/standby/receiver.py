@@ -1,4 +1,6 @@
-"""Receive snapshots on a standby. systemd starts one process per connection, in a sandbox.
+"""Confirm leases and receive snapshots on a standby. systemd starts one sandboxed process with the first connection.
+
+A connection gets a thread, and only a transfer starts a program, so an overloaded host can still confirm leases.
 
 WireGuard guarantees the sender's address, which must be that of the active host in the stored record. `btrfs receive` trusts
 its stream, so it runs in a chroot that has only this application's snapshots.
@@ -9,16 +11,24 @@ from __future__ import annotations
 import os
 import socket
 import subprocess
+import sys
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
+from pathlib import Path
+from socketserver import BaseRequestHandler
 
 from ..common.notify import log
-from ..protocol.standby import ImageState, Snapshot
+from ..common.tcp_server import LimitedServer
+from ..protocol.standby import STANDBY_DIRECTORY, ImageState, Snapshot
 from . import btrfs
 from .channel import TIMEOUT, Channel, Reply, Request
 from .image import Image
 from .promises import confirm_lease
+
+_MAX_CONNECTIONS = 128  # per host; each application keeps two open
+_CHECK_INTERVAL = 0.5  # seconds
+_transfers: dict[Image, Channel] = {}  # the connection of each image's last transfer
 
 
 class BadStreamError(OSError):
@@ -80,9 +90,20 @@ class _Transfer:
         return replace(reply, is_damaged=bool(self._authorize().damage), stream_version=btrfs.receivable_version())
 
     def receive(self, channel: Channel, snapshot: Snapshot, *, is_full: bool) -> None:
-        """Receive the stream, and make its snapshot the copy once it is complete and on disk."""
+        """Receive the stream, and make its snapshot the copy once it is complete and on disk.
+
+        The active host has given up any earlier transfer, so that one is ended. While it is still writing to a slow disk,
+        this one fails instead of waiting.
+        """
         image = self._image
-        with image.locked("receiver"):
+        if (earlier := _transfers.get(image)) and earlier is not channel:
+            earlier.interrupt()
+        _transfers[image] = channel
+        with ExitStack() as stack:
+            try:
+                stack.enter_context(image.locked("receiver", wait=False))
+            except BlockingIOError:
+                raise OSError("it is still writing an earlier copy") from None
             self._delete_others()
             try:
                 self._run_receive(channel)
@@ -108,6 +129,8 @@ class _Transfer:
             subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=errors, stderr=errors, env=btrfs.ENVIRONMENT) as process,
         ):
             assert process.stdin is not None  # noqa: S101
+            with suppress(OSError):  # when memory runs out, a transfer should end before the leases do
+                Path(f"/proc/{process.pid}/oom_score_adj").write_text("800")
             try:
                 with suppress(BrokenPipeError):  # `btrfs receive` has failed
                     for chunk in channel.receive_chunks():
@@ -126,7 +149,29 @@ class _Transfer:
                 raise OSError("its disk is full") if "No space left" in reason else BadStreamError(reason)
 
 
+class _Handler(BaseRequestHandler):
+    def handle(self) -> None:
+        serve(self.request)
+
+
+def _image_mounts(process: str) -> set[tuple[str, str]]:
+    """Return the device and the path of each mount of an image that a process sees."""
+    rows = (line.split() for line in Path(f"/proc/{process}/mountinfo").read_text(errors="replace").splitlines())
+    return {(row[2], row[4]) for row in rows if f"/{STANDBY_DIRECTORY}/" in row[4]}
+
+
+def _is_sandbox_current() -> bool:
+    """Return whether this process sees the host's images, and may write to their directories."""
+    image = Image("default")
+    is_read_only = (path.exists() and not os.access(path, os.W_OK) for path in (image.directory.parent, image.runtime_dir))
+    return not any(is_read_only) and _image_mounts("self") == _image_mounts("1")
+
+
 def main() -> int:
-    """Serve the connection on stdin, and return the exit code."""
-    serve(socket.socket(fileno=0))
-    return 0
+    """Serve the listening socket on stdin until the agents or the images change. The next connection starts it again."""
+    server = LimitedServer(socket.socket(fileno=0), _Handler, _MAX_CONNECTIONS)
+    server.timeout, program = _CHECK_INTERVAL, os.stat(sys.argv[0])
+    while True:
+        server.handle_request()
+        if not (os.path.samestat(program, os.stat(sys.argv[0])) and _is_sandbox_current()):
+            return 0

@@ -24,7 +24,7 @@ stop_units() {
   if is_managed_unit nexus-peer.socket; then live systemctl stop 'nexus-peer@*.service' 2>/dev/null || :; fi
   disable_units nexus-standby-receiver.socket
   if is_managed_unit nexus-standby@.service; then
-    live systemctl stop 'nexus-standby@*.service' 'nexus-standby-receiver@*.service' 2>/dev/null || :
+    live systemctl stop 'nexus-standby@*.service' 'nexus-standby-receiver*.service' 2>/dev/null || :
     live systemctl stop 'nexus-standby-lease@*.service' 2>/dev/null || :
     rm -f "$root"/etc/systemd/system/nexus-worker.service.wants/nexus-standby@*.service
     rmdir "$root/etc/systemd/system/nexus-worker.service.wants" 2>/dev/null || :

@@ -98,7 +98,7 @@ def test_rebooting_all_hosts_loses_nothing(site: Site) -> None:
 
 def test_copy_is_promoted_as_a_data_risk_and_the_returning_host_keeps_its_data(site: Site) -> None:
     lab, (active, standby, _) = site.lab, site.hosts()
-    lab.run(standby, "systemctl stop nexus-standby-receiver.socket 'nexus-standby-receiver@*'")
+    lab.run(standby, "systemctl stop nexus-standby-receiver.socket nexus-standby-receiver.service")
     with uploading() as unsent:
         eventually(lambda: "cannot connect" in site.standby()["problem"] if site.standby()["problem"] else False, SECONDS)
         eventually(lambda: not site.standby()["can_take_over"])

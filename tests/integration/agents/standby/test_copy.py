@@ -281,3 +281,11 @@ def test_min_free_is_stored_within_a_generation(pair: Pair) -> None:
     pair.apply(replace(RECORD, min_free=7 << 30))
     pair.apply(replace(RECORD, generation=1, min_free=1 << 30))
     assert pair.images["a"].space().min_free == 7 << 30
+
+
+def test_transfers_do_not_queue_behind_a_slow_one(pair: Pair) -> None:
+    request = Request(app="shop", generation=2, snapshot=Snapshot(sequence=9, token="0" * 16, at=1))
+    with pair.images["b"].locked("receiver"):
+        reply = pair.request(ADDRESSES["a"], request, b"stream")
+    assert "still writing an earlier copy" in reply.error
+    assert pair.send().status.problem == ""

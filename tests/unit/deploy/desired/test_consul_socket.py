@@ -25,6 +25,6 @@ def test_exactly_the_units_that_call_the_api_are_in_its_group() -> None:
         "nexus-upstreams",
         "nexus-netns@",
         "nexus-peer@",
-        "nexus-standby-receiver@",
+        "nexus-standby-receiver",
         "nexus-backup-server",
     }
