@@ -180,6 +180,7 @@ def mesh(cluster: Cluster, vault: Vault, deploy: DeployCallback, log: Log) -> No
             deploy()
             _wait_until_settled(fleet)
         with hold_placement(fleet, _PAUSE_DURATION, "secrets.rotate mesh") as extend_pause:
+            _wait_until_no_leases(fleet)
             deploy()  # an interrupted run may have saved a key, and two hosts must not change at once
             _wait_until_settled(fleet)
             for number, name in enumerate(names, 1):
@@ -190,6 +191,14 @@ def mesh(cluster: Cluster, vault: Vault, deploy: DeployCallback, log: Log) -> No
                 vault.update(partial(_with_new_mesh_key, name=name, is_new_serial=number in (1, len(names))))
                 deploy()
                 _wait_until_settled(fleet)
+
+
+def _wait_until_no_leases(fleet: Fleet) -> None:
+    """Wait until the pause has released the hosts of standby volumes, so that a disconnection stops no service."""
+    for _ in Attempts(SETTLE_TIMEOUT, 0.5):
+        if not any(standby.in_sync for standby in fetch_services_health(manager_remotes(fleet)).standbys):
+            return
+    raise NexusError("the rotation cannot start: a host of standby volumes still needs its lease", "inv deploy --hosts all")
 
 
 def _with_new_mesh_key(current: Secrets, name: str, is_new_serial: bool) -> Secrets:

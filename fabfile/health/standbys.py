@@ -34,6 +34,13 @@ def standby_rows(standbys: Iterable[StandbyHealth]) -> list[list[str]]:
     return [list(map(sanitize_line, row)) for row in rows]
 
 
+def standby_notes(standbys: Iterable[StandbyHealth]) -> Iterator[str]:
+    """Yield why each standby without a problem cannot take over, as during maintenance."""
+    for standby in (standby for standby in standbys if standby.takeover_obstacle and not standby.problem):
+        names = ", ".join(standby.record.volumes)
+        yield sanitize_line(f"{standby.record.standby} cannot take over {names} now, because {standby.takeover_obstacle}")
+
+
 def standby_problems(standbys: Iterable[StandbyHealth], cluster: Cluster, backups: BackupHealth | None) -> Iterator[Problem]:
     """Yield a problem for each standby that is missing or behind, and for each disk image that is almost full."""
     for standby in (standby for standby in standbys if standby.problem):
@@ -53,5 +60,6 @@ def standby_json(standby: StandbyHealth) -> dict[str, Any]:
         "host": standby.record.standby or None,
         "age": None if standby.age is None else round(standby.age, 1),
         "can_take_over": standby.can_take_over,
+        "obstacle": standby.takeover_obstacle or None,
         "problem": standby.problem or None,
     }

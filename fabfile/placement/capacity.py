@@ -13,6 +13,7 @@ from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.routes import Route
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.protocol.standby import StandbyRecord
+from nexus_agents.protocol.takeover import Obstacle, TakeoverFacts, find_obstacle
 
 from ..common.errors import RefusedError
 from ..common.formatting import sanitize_line
@@ -71,7 +72,23 @@ class Workload:
             volume_hosts=self.volume_hosts,
             counts={name: max(r.min, min(r.max, self.counts.get(name, 0))) for name, r in limits.items()},
             environments=self.environments,
+            standbys=self.standbys,
         )
+
+    def takeover_obstacle(self, app: str) -> Obstacle | None:
+        """Return what would keep an application's standby from taking over, apart from what `unsynced` reports."""
+        record, running = self.standbys[app], {n: s for n, s in self.specs.items() if n not in self.stopped}
+        facts = TakeoverFacts(
+            active=record.active,
+            standby=record.standby,
+            specs=[spec for spec in running.values() if not set(record.volumes).isdisjoint(spec.pinned_volumes)],
+            hosts=self.hosts,
+            down=self.dead,
+            drained=self.drained,
+            paused=self.paused,
+            fits=app not in replace(self, specs=running).forecast().unreserved_apps,
+        )
+        return find_obstacle(facts)
 
     def recovered(self) -> Workload:
         """Return the workload with no host dead or drained."""
@@ -235,3 +252,18 @@ def check_change_fits(before: Workload, after: Workload) -> None:
         reasons = {name: s.describe() + describe_memory_owners(after.recovered(), s) for name, s in added.items()}
         lines = (sanitize_line(f"{name} would not fit: {reason}") for name, reason in reasons.items())
         raise RefusedError(Refusal.NO_CAPACITY, "\n".join(lines), shortage_hint(added))
+    check_reservations(before.recovered(), after.recovered())
+
+
+def check_reservations(before: Workload, after: Workload) -> None:
+    """Raise RefusedError if a change takes the memory that is reserved on a standby. A pair that lacks it is no obstacle."""
+    kept = {
+        app
+        for app, record in after.standbys.items()
+        if app in before.standbys and before.standbys[app].hosts == record.hosts
+    }
+    if kept and (lost := kept & after.forecast().unreserved_apps) and (lost := lost - before.forecast().unreserved_apps):
+        records = [after.standbys[app] for app in sorted(lost)]
+        lines = (f"{r.standby} would lack the memory to take over {', '.join(r.volumes)} from {r.active}" for r in records)
+        hint = "lower `memory` or `replicas` in services.yml, or add a worker; nothing was changed"
+        raise RefusedError(Refusal.NO_CAPACITY, sanitize_line("; ".join(lines)), hint)

@@ -42,7 +42,7 @@ class Cause(Enum):
     VOLUME = "the volume {} is not replicated", "set standby: true on it: docs/guides/standby-volumes.md"
     NO_STANDBY = (
         "the standby of {} cannot take over",
-        "it must be current, have enough memory, and not be flapping: inv status",
+        "it must be current and stable, and needs enough memory and three managers: inv status",
     )
     STANDBY = "the standby of {} must take over", ""
     POSTGRES = "the database is not replicated", "set replicas: 3, as in docs/guides/operate-postgres.md"
@@ -140,9 +140,9 @@ def predict_outage(workload: Workload, hosts: Collection[str], gaps: Collection[
         gaps: The artifacts that hosts lack.
     """
     dependencies = find_dependencies(workload.specs, workload.routes)
-    for app, record in movable_standbys(workload, hosts).items():
-        if app not in workload.unsynced and workload.paused.isdisjoint(record.hosts):
-            workload = workload.with_volumes_on(record.standby, record.volumes)
+    failing = {app: r for app, r in workload.standbys.items() if r.active in hosts and r.standby not in hosts}
+    for app in [app for app in failing.keys() - workload.unsynced if not workload.takeover_obstacle(app)]:
+        workload = workload.with_volumes_on(failing[app].standby, failing[app].volumes)
     return _Failure(workload, frozenset(hosts), gaps, shortages_without(workload, *hosts), dependencies).predict()
 
 

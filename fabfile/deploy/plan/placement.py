@@ -11,7 +11,7 @@ from nexus_agents.protocol.capacity import Shortage, ShortageReason, request_mb
 from ...common.errors import InputError, ValidationError
 from ...config.model.application import with_application
 from ...config.model.service import Published, Service, Services
-from ...placement.capacity import Workload, added_shortages, describe_memory_owners, shortage_hint
+from ...placement.capacity import Workload, added_shortages, check_reservations, describe_memory_owners, shortage_hint
 from ...placement.outages import Cause, describe_impacts, predict_outages, worsened_impacts
 from .hosts import desired_hosts
 from .model import ApplicationPlan, DeployPlan
@@ -41,6 +41,8 @@ def check_placement(plan: DeployPlan, after: Published, current: Workload | None
         forecast = planned.forecast()
         if plan.application and (forecast.shortages or planned != planned.recovered()):
             _refuse_added_shortages(plan, plan.application.services, planned)
+        if plan.application:
+            check_reservations(replace(current, hosts=hosts).recovered(), planned.recovered())
         notes += _outage_notes(current, planned)
         notes += (
             f"{name} is updated stop-first: an extra instance ({request_mb(specs[name])} MiB) does not fit"

@@ -26,6 +26,7 @@ from ..protocol.leadership import Heartbeat
 from ..protocol.network import ClusterHost, DesiredHosts, TableVersion
 from ..protocol.reports import InstanceState, WaitReason, WorkerReport
 from ..protocol.spec import DesiredServices
+from ..protocol.standby import StandbyRecord
 from .admission import MAX_INSTANCES
 from .election.promotion import PromotionRequest, parse_request
 from .jobs import JobState, read_jobs
@@ -134,6 +135,10 @@ class ClusterView:
             if report.index is not None
         }
 
+    def is_alive(self, host: str) -> bool:
+        """Return whether the host's Serf check is passing."""
+        return any((c["Node"], c["CheckID"], c["Status"]) == (host, "serfHealth", "passing") for c in self.health())
+
     def can_be_primary(self, host: str) -> bool:
         """Return whether the host's Serf check and its orchestrator's check are both passing."""
         status = {c["CheckID"]: c["Status"] for c in self.health() if c["Node"] == host}
@@ -190,6 +195,11 @@ class ClusterView:
     def standby_values(self) -> KvSnapshot:
         """Return the records, reports and decisions of standby volumes."""
         return self._decode(KvSnapshot, self._values.get("standby"))
+
+    def standbys(self) -> dict[str, StandbyRecord]:
+        """Return the record of each application that has standby volumes."""
+        records = self.standby_values().below(StandbyRecord, keys.STANDBY_RECORDS)
+        return {app: record for app, record in records.items() if record.volumes}
 
     def report_keys(self) -> list[str]:
         """Return all keys that the workers have written, including volume markers."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
@@ -45,6 +46,7 @@ from .notices import Notices, collect_anonymous_volumes, read_notices, service_e
 from .placement.backoff import BackoffTracker
 from .placement.claims import ClaimTracker, release_claims
 from .placement.members import ReadinessHistory, other_generations
+from .placement.memory import MemoryBudget
 from .placement.model import Action, DesiredService, InstanceReports, ObservedState, Worker, desired_services
 from .release_commands import IndexedRelease, ReleaseStep, next_release_step, ready_specs
 from .restarts import RestartTracker, apply_restarts
@@ -180,7 +182,7 @@ class PrimaryLoop:
         drains, pauses = self._view.drains(), self._view.pauses(wall_time())
         in_use = [host for host, assigned in self._assignments.items() if assigned]
         workers = apply_maintenance(self._liveness.workers(hosts.hosts, self._view.health(), now(), in_use), drains, pauses)
-        if self._fail_over_volumes(workers, is_paused=keys.ALL_HOSTS in pauses):
+        if self._fail_over_volumes(hosts, published, workers, is_paused=keys.ALL_HOSTS in pauses):
             return self._plan_again("a standby has taken over")
         failed = {name: hosts.hosts[name].address for name, worker in workers.items() if not worker.reachable}
         offline = self._probes.offline_hosts(failed, self._network.table.offline_hosts if self._network.table else ())
@@ -212,12 +214,24 @@ class PrimaryLoop:
         self._publish_maintenance(maintenance_status(drains, pauses, {}, {}))
         return "no services have been published yet"
 
-    def _fail_over_volumes(self, workers: Mapping[str, Worker], *, is_paused: bool) -> bool:
+    def _fail_over_volumes(
+        self, hosts: DesiredHosts, published: DesiredServices | None, workers: Mapping[str, Worker], *, is_paused: bool
+    ) -> bool:
         """Write the next steps for standby volumes, and return whether placement must be planned again."""
+        if not self._view.standbys():
+            return False
+        specs = {name: spec for name, spec in (published.services if published else {}).items() if name not in self._stopped}
+        specs |= reverted_specs(specs, self._rollouts.records)
+        managers = (name for name, host in hosts.hosts.items() if "manager" in host.roles)
         inputs = FailoverInputs(
             values=self._view.standby_values(),
             workers=workers,
             placements=self._view.volume_placements(),
+            hosts=hosts.hosts,
+            specs=specs.values(),
+            down_managers=frozenset(name for name in managers if not self._view.is_alive(name)),
+            unreserved_apps=self._unreserved_apps(specs, workers),
+            lacking=self.artifact_waits.lacking,
             hosts_without_leases=self._view.hosts_without_leases(),
             is_paused=is_paused,
             now=wall_time(),
@@ -226,6 +240,17 @@ class PrimaryLoop:
         for step in steps:
             self._lock.write(step.operations, step.events)
         return any(step.events for step in steps)
+
+    def _unreserved_apps(self, specs: Specs, workers: Mapping[str, Worker]) -> frozenset[str]:
+        """Return the applications whose standby lacks memory. It needs no reports, because only settled memory counts."""
+        assignments = self._service_assignments()
+        revisions = {host: {name: spec.revision for name, spec in on_host.items()} for host, on_host in assignments.items()}
+        observed = ObservedState(workers, revisions, {}, standbys=self._view.standbys())
+        observed = replace(observed, claims=ClaimTracker().update(observed, assignments, specs, self._rollouts.records))
+        counts = Counter(spec.name for on_host in assignments.values() for spec in on_host.values())
+        scaled = {name: max(1, counts[name]) for name, spec in specs.items() if spec.replicas.cpu is not None}
+        desired = desired_services({name: spec for name, spec in specs.items() if not spec.is_job}, scaled)
+        return MemoryBudget(observed, desired).unreserved_apps
 
     def _place(
         self,
@@ -442,6 +467,7 @@ class PrimaryLoop:
             volume_copies=copies,
             unreadable=unreadable,
             environments=self._view.environments(),
+            standbys=self._view.standbys(),
             lacking=frozenset(self.artifact_waits.lacking),
             lagging=frozenset(host for host, seen in inputs.reported_versions.items() if seen < stored.get(host, seen)),
             recently_ready=self._readiness.update(self._assignments or {}, inputs.reports, now()),

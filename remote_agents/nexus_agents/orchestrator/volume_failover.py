@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from ..common.consul import KvSnapshot, encode_value
@@ -12,7 +12,10 @@ from ..protocol import keys, volumes
 from ..protocol.codec import to_data
 from ..protocol.failover import FailoverState, LeaseReport, may_promote, next_state
 from ..protocol.leadership import Event, EventKind
+from ..protocol.network import ClusterHost
+from ..protocol.spec import ServiceSpec
 from ..protocol.standby import StandbyRecord, Takeover
+from ..protocol.takeover import Obstacle, TakeoverFacts, find_obstacle
 from .placement.model import VolumePlacement, Worker
 
 
@@ -26,11 +29,23 @@ class FailoverStep:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FailoverInputs:
-    """The state of the cluster. `values` has the keys under `keys.STANDBY`, and `now` is in Unix seconds."""
+    """The state of the cluster. `values` has the keys under `keys.STANDBY`, and `now` is in Unix seconds.
+
+    Attributes:
+        specs: The services and jobs that are not stopped.
+        down_managers: The managers that Consul does not list as alive.
+        unreserved_apps: See `MemoryBudget`.
+        lacking: (service, host) -> whether the host is still fetching the version that it lacks.
+    """
 
     values: KvSnapshot
     workers: Mapping[str, Worker]
     placements: Mapping[str, VolumePlacement]
+    hosts: Mapping[str, ClusterHost]
+    specs: Collection[ServiceSpec] = ()
+    down_managers: frozenset[str] = frozenset()
+    unreserved_apps: frozenset[str] = frozenset()
+    lacking: Mapping[tuple[str, str], bool] = field(default_factory=dict)
     hosts_without_leases: frozenset[str] = frozenset()
     is_paused: bool
     now: float
@@ -49,11 +64,8 @@ def plan_failovers(inputs: FailoverInputs) -> Iterator[FailoverStep]:
             # The host was rolled back after this request. Since then, it has been writing without updating the standby.
             request = replace(request, wants_sync=False)
         is_down = record.active not in inputs.workers or not inputs.workers[record.active].alive
-        state = next_state(
-            _generation(record, stored, request), stored, request, is_down=is_down, obstacle=_find_obstacle(record, inputs)
-        )
-        standby = inputs.workers.get(record.standby)
-        state = replace(state, is_standby_flapping=bool(standby and standby.flapping))
+        obstacle = _find_obstacle(app, record, inputs, is_down=is_down)
+        state = next_state(_generation(record, stored, request), stored, request, is_down=is_down, obstacle=obstacle)
         if state != stored:
             yield FailoverStep([_check(values, record_key), _replace(state_key, state, values.index(state_key))])
         elif answer and state.generation == record.generation and may_promote(state, answer):
@@ -71,16 +83,28 @@ def _generation(record: StandbyRecord, state: FailoverState, request: LeaseRepor
     return record.generation
 
 
-def _find_obstacle(record: StandbyRecord, inputs: FailoverInputs) -> str:
-    active, standby = inputs.workers.get(record.active), inputs.workers.get(record.standby)
+def _find_obstacle(app: str, record: StandbyRecord, inputs: FailoverInputs, *, is_down: bool) -> Obstacle | None:
+    workers = inputs.workers.values()
+    specs = [spec for spec in inputs.specs if not set(record.volumes).isdisjoint(spec.pinned_volumes)]
     placements = [inputs.placements.get(name) for name in record.volumes]
-    if inputs.is_paused or any(worker and worker.paused for worker in (active, standby)):
-        return "placement is paused"
-    if not all(placement and placement.host == record.active and placement.hold is None for placement in placements):
-        return "a command is working on the volumes"
-    if not (standby and standby.alive):
-        return "it is down too"
-    return "it is flapping" if standby.flapping else "it is drained" if standby.drained else ""
+    fetching = [inputs.lacking[key] for spec in specs if (key := (spec.name, record.standby)) in inputs.lacking]
+    down = {worker.name for worker in workers if not worker.alive} | (inputs.down_managers - set(record.hosts))
+    return find_obstacle(
+        TakeoverFacts(
+            active=record.active,
+            standby=record.standby,
+            specs=specs,
+            hosts=inputs.hosts,
+            down=down | {record.active} if is_down else down,
+            drained={worker.name for worker in workers if worker.drained},
+            paused={worker.name for worker in workers if worker.paused or inputs.is_paused},
+            flapping={worker.name for worker in workers if worker.flapping},
+            is_held=not all(each and each.host == record.active and each.hold is None for each in placements),
+            fits=app not in inputs.unreserved_apps,
+            # A download delays a takeover, but is no reason to give up the lease during every deploy.
+            has_versions=not fetching if is_down else all(fetching),
+        )
+    )
 
 
 def _promotion(app: str, record: StandbyRecord, answer: LeaseReport, inputs: FailoverInputs) -> FailoverStep:

@@ -16,6 +16,7 @@ import math
 from dataclasses import dataclass, field, replace
 
 from .codec import OPTIONAL, TIMESTAMP, short_text, wire, within
+from .takeover import Obstacle
 
 LEASE_BY_PROFILE = {"lan": 25.0, "wan": 30.0}  # a lease's duration, counted from when its request was sent
 RENEW_INTERVAL = 1.0
@@ -37,7 +38,8 @@ class FailoverState:
         in_sync: Whether the active host is bound in this round. False releases the active host from the round.
         promoting: Whether the standby is asked to refuse the round, because the active host is down.
         obstacle: Why the standby does not take over although the active host is down.
-        is_standby_flapping: Whether the standby has failed so often that it would not take over. Only reports use this.
+        blocker: Why the standby could not take over if the active host failed. That host then runs alone, because a lease
+            could only stop its services.
     """
 
     generation: int = field(default=0, metadata=_COUNTER)
@@ -45,7 +47,7 @@ class FailoverState:
     in_sync: bool = False
     promoting: bool = False
     obstacle: str = field(default="", metadata=_TEXT)
-    is_standby_flapping: bool = field(default=False, metadata=OPTIONAL)
+    blocker: Obstacle | None = field(default=None, metadata=wire(omit=True, lenient=True))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,6 +56,7 @@ class LeaseReport:
 
     Attributes:
         wants_sync: From the active host: True requests to be recorded as in sync, and False requests to run alone.
+        is_expired: From the active host: its lease has ended, so its services are stopped.
         is_ready: From the standby: it has refused the round, and the lease has ended.
         obstacle: From the standby: why it is not ready.
         sequence: From the standby: the sequence number of its copy.
@@ -63,6 +66,7 @@ class LeaseReport:
     generation: int = field(metadata=_COUNTER)
     round: int = field(metadata=_COUNTER)
     wants_sync: bool = False
+    is_expired: bool = field(default=False, metadata=OPTIONAL)
     is_ready: bool = False
     obstacle: str = field(default="", metadata=_TEXT)
     sequence: int = field(default=0, metadata=_COUNTER)
@@ -107,6 +111,7 @@ class ActiveLease:
     deadline: float
     confirmed_at: float = -math.inf
     can_be_released: bool = False  # the host has read a decision for this generation, so the primary knows the generation
+    is_blocked: bool = False  # that decision says that no takeover is possible
 
     @classmethod
     def resume(cls, stored: Promise, generation: int, deadline: float = 0) -> ActiveLease:
@@ -127,24 +132,30 @@ class ActiveLease:
             return self
         if self.promise.is_bound:
             return replace(self, deadline=sent_at + request.duration, confirmed_at=sent_at)
-        if request.lag > BIND_LAG or not self.can_be_released:
+        if request.lag > BIND_LAG or self.is_blocked or not self.can_be_released:
             return self
         # The next confirmation sets the deadline, so that a slow disk cannot use up the first lease.
         return replace(self, promise=replace(self.promise, round=request.round, is_bound=True), confirmed_at=sent_at)
 
     def observed(self, state: FailoverState) -> ActiveLease:
         """Return the lease after reading the primary's decision, which may be outdated."""
-        promise = self.promise
-        if promise.is_bound and (state.generation, state.round, state.in_sync) == (promise.generation, promise.round, False):
-            return replace(self, promise=replace(promise, is_bound=False), deadline=math.inf)
-        return replace(self, can_be_released=state.generation == promise.generation and state.round <= promise.round)
+        promise, is_current = self.promise, state.generation == self.promise.generation
+        lease = replace(self, is_blocked=is_current and state.blocker is not None)
+        if promise.is_bound and is_current and state.round == promise.round and not state.in_sync:
+            return replace(lease, promise=replace(promise, is_bound=False), deadline=math.inf)
+        return replace(lease, can_be_released=is_current and state.round <= promise.round)
 
     def report(self, now: float, lag: float) -> LeaseReport | None:
         """Return the report for the primary, or None if the host has just bound itself and awaits its first deadline."""
-        wants_sync = self.promise.is_bound and now - self.confirmed_at < SILENCE and lag <= MAX_LAG
+        wants_sync = self.promise.is_bound and now - self.confirmed_at < SILENCE and lag <= MAX_LAG and not self.is_blocked
         if wants_sync and self.deadline == math.inf:
             return None
-        return LeaseReport(generation=self.promise.generation, round=self.promise.round, wants_sync=wants_sync)
+        return LeaseReport(
+            generation=self.promise.generation,
+            round=self.promise.round,
+            wants_sync=wants_sync,
+            is_expired=now >= self.deadline,
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -202,22 +213,23 @@ def answer_promotion(
 
 
 def next_state(
-    generation: int, state: FailoverState, request: LeaseReport | None, *, is_down: bool, obstacle: str = ""
+    generation: int, state: FailoverState, request: LeaseReport | None, *, is_down: bool, obstacle: Obstacle | None = None
 ) -> FailoverState:
     """Return the primary's decision for the record of this generation.
 
     Args:
         request: The active host's report.
         is_down: Whether Consul considers the active host failed.
-        obstacle: Why no takeover is allowed now, such as a pause. Empty if a takeover is allowed.
+        obstacle: Why no takeover is allowed now, such as a pause.
     """
     if state.generation != generation:
         state = FailoverState(generation=generation)
     if request and request.generation == generation and _supersedes(request, state):
         state = FailoverState(generation=generation, round=request.round, in_sync=request.wants_sync)
-    if is_down and not state.in_sync:
-        obstacle = "its copy was not in sync"
-    return replace(state, promoting=is_down and not obstacle, obstacle=obstacle if is_down else "")
+    if not is_down:
+        return replace(state, promoting=False, obstacle="", blocker=obstacle)
+    reason = "its copy was not in sync" if not state.in_sync else obstacle.reason if obstacle else ""
+    return replace(state, promoting=not reason, obstacle=reason, blocker=None)
 
 
 def _supersedes(request: LeaseReport, state: FailoverState) -> bool:

@@ -14,6 +14,7 @@ from typing import Any
 from . import keys
 from .codec import LENIENT, OPTIONAL, TIMESTAMP, StrEnum, short_text, wire, within
 from .failover import FailoverState, LeaseReport
+from .takeover import Obstacle
 from .volumes import VOLUME_NAME
 
 STANDBY_PORT = 876  # on each worker's mesh address; privileged, like the other ports of the agents
@@ -185,7 +186,9 @@ class StandbyHealth:
     """The state of one application's standby. `age` is in seconds, or None if the standby has no known copy.
 
     Attributes:
-        can_take_over: Whether the primary has recorded that the two hosts are in sync, and that the standby is not flapping.
+        in_sync: Whether the primary has recorded that the two hosts are in sync, so that the active host needs a lease.
+        blocker: Why the standby could not take over if the active host failed.
+        lacks_lease: Whether the active host reports that its lease has ended.
         obstacle: Why the standby has not taken over from an active host that is down.
     """
 
@@ -193,10 +196,21 @@ class StandbyHealth:
     record: StandbyRecord
     age: float | None = None
     cause: str = ""
-    can_take_over: bool = False
+    in_sync: bool = False
+    blocker: Obstacle | None = None
+    lacks_lease: bool = False
     obstacle: str = ""
     is_almost_full: bool = False
     damage: str = ""
+
+    @property
+    def can_take_over(self) -> bool:
+        return not self.takeover_obstacle
+
+    @property
+    def takeover_obstacle(self) -> str:
+        """Why the standby cannot take over, as a clause, or an empty string."""
+        return self.obstacle or (self.blocker.reason if self.blocker else "" if self.in_sync else "its copy is not in sync")
 
     @property
     def is_behind(self) -> bool:
@@ -208,8 +222,12 @@ class StandbyHealth:
         record, names = self.record, ", ".join(self.record.volumes)
         if self.obstacle:
             return f"{record.standby} does not take over {names} from {record.active}, because {self.obstacle}"
+        if self.lacks_lease:
+            return f"{record.active} has no lease for {names}, so their services are stopped"
         if self.damage:
             return f"the file {self.damage} is damaged on {record.active}"
+        if self.blocker and self.blocker.is_fault:
+            return f"{record.standby} cannot take over {names} from {record.active}, because {self.blocker.reason}"
         if self.is_almost_full:
             return f"the image of {names} on {record.active} is almost full, and that host has no room to grow it"
         if not record.standby:
@@ -261,5 +279,11 @@ def _read_standby(app: str, record: StandbyRecord, read: Reader, now: float) -> 
         health = replace(health, age=max(health.age, now - report.equal_at))
     answer = read(LeaseReport, keys.lease_report_key(record.standby, app))
     is_answered = state.promoting and answer and (answer.generation, answer.round) == (state.generation, state.round)
-    can_take_over = state.in_sync and not state.is_standby_flapping
-    return replace(health, can_take_over=can_take_over, obstacle=answer.obstacle if is_answered else state.obstacle)
+    request = read(LeaseReport, keys.lease_report_key(record.active, app))
+    return replace(
+        health,
+        in_sync=state.in_sync,
+        blocker=state.blocker,
+        lacks_lease=bool(request and request.generation == record.generation and request.is_expired),
+        obstacle=answer.obstacle if is_answered else state.obstacle,
+    )

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from ...protocol.capacity import Shortage
 from ...protocol.network import ClusterHost
 from ...protocol.spec import ServiceSpec
+from ...protocol.standby import StandbyRecord
 from .claims import ClaimTracker
 from .members import other_generations
 from .memory import MemoryBudget
@@ -30,12 +31,14 @@ class Forecast:
         shortages: The services and jobs that do not fit.
         stop_first: The services whose update is stop-first only because a second copy does not fit.
         free_mb: By live worker of known size. Negative if it is overcommitted.
+        unreserved_apps: See `MemoryBudget`.
     """
 
     assignments: Mapping[str, Mapping[str, ServiceSpec]]
     shortages: Mapping[str, Shortage]
     stop_first: frozenset[str]
     free_mb: Mapping[str, int]
+    unreserved_apps: frozenset[str]
 
 
 def forecast(
@@ -48,6 +51,7 @@ def forecast(
     volume_hosts: Mapping[str, str] | None = None,
     counts: Mapping[str, int] | None = None,
     environments: frozenset[str] = frozenset(),
+    standbys: Mapping[str, StandbyRecord] | None = None,
 ) -> Forecast:
     """Return the result of publishing `hosts` and `specs`.
 
@@ -58,6 +62,7 @@ def forecast(
         volume_hosts: The host of each volume that has one. Any other volume is where its service is assigned.
         counts: The replica counts of autoscaled services. The default is their minimum.
         environments: The applications that are placed last.
+        standbys: The hosts of each application's standby volumes.
     """
     workers = {
         name: replace(Worker.from_host(name, host), alive=name not in dead, drained=name in drained)
@@ -75,7 +80,9 @@ def forecast(
     for _ in range(MAX_STEPS):
         revisions = {host: {name: spec.revision for name, spec in on_host.items()} for host, on_host in assigned.items()}
         instances = {(n, h): Instance(r, passing=True) for h in workers.keys() - dead for n, r in revisions[h].items()}
-        observed = ObservedState(workers, revisions, instances, volume_placements=volumes, environments=environments)
+        observed = ObservedState(
+            workers, revisions, instances, volume_placements=volumes, environments=environments, standbys=standbys or {}
+        )
         observed = replace(observed, claims=ClaimTracker().update(observed, assigned, specs, {}))
         live = [spec for host in sorted(workers.keys() - dead) for spec in assigned[host].values()]
         held, pending = _held_versions(specs, live, awaited)
@@ -99,7 +106,7 @@ def forecast(
         if shortage := plan_one_off(replace(with_jobs[name], count=1), observed, with_jobs).shortage:
             shortages[name] = shortage
     free = {name: memory.free(name) for name, w in workers.items() if w.alive and w.allocatable_mb is not None}
-    return Forecast(assigned, shortages, frozenset(stop_first), free)
+    return Forecast(assigned, shortages, frozenset(stop_first), free, memory.unreserved_apps)
 
 
 def _held_versions(

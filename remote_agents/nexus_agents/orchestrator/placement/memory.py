@@ -3,12 +3,17 @@
 Decisions use the *settled* memory: what is free once draining instances, job runs, release commands and the replicas that
 are being replaced have ended. A step is then taken only when it also fits *now*. A passing shortage therefore delays an
 update, but does not make it stop-first. Nothing is ever removed to free memory.
+
+The services of standby volumes have memory *reserved* on their standby, if it fits. While their host is up, other services
+avoid that memory, but take it rather than not run; a deploy that would need it is refused. Once their host fails, the
+reservation is *firm*, and only they can use it.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
+from typing import NamedTuple
 
 from ...protocol import keys
 from .model import Action, DesiredService, MemoryClaim, ObservedState
@@ -17,12 +22,18 @@ UNLIMITED = 1 << 40  # the memory of a worker whose size is unknown
 _NO_CLAIM = MemoryClaim(0, 0)
 
 
+class _Reservation(NamedTuple):
+    size: int
+    is_firm: bool
+
+
 class MemoryBudget:
     """The free memory of each worker. Pass each service's steps to `admit` before planning the next service.
 
     Attributes:
         is_limited: Whether the size of any worker is known.
         weights: Each worker's size as a multiple of the smallest. It is rounded, so that similar hosts get equal shares.
+        unreserved_apps: The applications whose standby lacks the memory for their services.
     """
 
     def __init__(self, observed: ObservedState, desired: Mapping[str, DesiredService]) -> None:
@@ -41,10 +52,36 @@ class MemoryBudget:
                 self._settled[host] += claim.lasting_mb
         for name in self._claims.keys() & desired.keys():
             self._settle(desired[name], ())
+        self._reserved: dict[str, dict[str, _Reservation]] = {host: {} for host in observed.workers}  # by host and service
+        self.unreserved_apps = self._reserve_for_standbys(desired) if self.is_limited else frozenset[str]()
 
-    def free(self, host: str) -> int:
-        """Return the settled free memory. It is negative on an overcommitted worker."""
-        return self._sizes.get(host, UNLIMITED) - self._settled[host]
+    def _reserve_for_standbys(self, desired: Mapping[str, DesiredService]) -> frozenset[str]:
+        """Reserve memory on each host of standby volumes that does not run their services. Return `unreserved_apps`.
+
+        The active host needs it after a takeover or a move, until the services have started there.
+        """
+        workers, requests, unreserved = self._observed.workers, [], set[str]()
+        for app, record in self._observed.standbys.items():
+            services = [s for s in desired.values() if s.count and not set(record.volumes).isdisjoint(s.volumes)]
+            has_failed = not (record.active in workers and workers[record.active].reachable and workers[record.active].alive)
+            for host in (host for host in record.hosts if host in workers and workers[host].alive):
+                requests.append((not (has_failed or host == record.active), app, host, services))
+        for is_loose, app, host, services in sorted(requests, key=lambda request: request[:3]):
+            sizes = {service.name: self.unreserved([service], host) for service in services}
+            if sum(sizes.values()) <= max(0, self.spare(host)):
+                self._reserved[host] |= {name: _Reservation(size, not is_loose) for name, size in sizes.items() if size}
+            elif host == self._observed.standbys[app].standby:
+                unreserved.add(app)
+        return frozenset(unreserved)
+
+    def free(self, host: str, service: str = "") -> int:
+        """Return the settled free memory, without the firm reservations of other services. Negative if overcommitted."""
+        firm = (each.size for name, each in self._reserved.get(host, {}).items() if each.is_firm and name != service)
+        return self._sizes.get(host, UNLIMITED) - self._settled[host] - sum(firm)
+
+    def spare(self, host: str) -> int:
+        """Return the settled free memory that is not reserved at all."""
+        return self.free(host) - sum(each.size for each in self._reserved.get(host, {}).values() if not each.is_firm)
 
     def free_now(self, host: str) -> int:
         """Return the memory that is free at this moment."""
@@ -52,7 +89,7 @@ class MemoryBudget:
 
     def capacity(self, service: DesiredService, host: str) -> int:
         """Return how many more of the service's instances fit in the settled memory."""
-        return max(0, self.free(host)) // service.request_mb
+        return max(0, self.free(host, service.name)) // service.request_mb
 
     def pressure(self, host: str, added_mb: int) -> float:
         """Return a sort key for how full the worker would be, relative to its size."""
@@ -69,7 +106,9 @@ class MemoryBudget:
     def fits_in_slot(self, service: DesiredService, host: str, slot: int) -> bool:
         """Return whether the desired version can take over a slot. If it needs no more, it can even on a full worker."""
         claim = self._observed.claims.get((keys.instance_name(service.name, slot), host), _NO_CLAIM)
-        return service.request_mb <= max(claim.used_mb if claim.lasting_mb else 0, self.free(host) + claim.lasting_mb)
+        return service.request_mb <= max(
+            claim.used_mb if claim.lasting_mb else 0, self.free(host, service.name) + claim.lasting_mb
+        )
 
     def admit(self, service: DesiredService, steps: tuple[Action, ...]) -> tuple[tuple[Action, ...], tuple[Action, ...]]:
         """Reserve memory for a service's steps. Return those to take now, and those that wait for memory to be released."""
@@ -77,6 +116,7 @@ class MemoryBudget:
             return steps, ()
         delayed = []
         for step in (step for step in steps if step.kind != "remove"):
+            self._reserved[step.host].pop(service.name, None)
             # A worker stops the previous user of a slot before it starts the next one.
             growth = service.request_mb - self._observed.claims.get((step.instance, step.host), _NO_CLAIM).used_mb
             if growth > max(0, self.free_now(step.host)):

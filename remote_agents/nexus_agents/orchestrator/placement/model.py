@@ -17,6 +17,7 @@ from ...protocol.hosts import RemainingService
 from ...protocol.network import ClusterHost
 from ...protocol.reports import InstanceReport, InstanceState
 from ...protocol.spec import DEFAULT_RESTART_AFTER, ServiceSpec
+from ...protocol.standby import StandbyRecord
 
 InstanceReports = Mapping[str, Mapping[str, InstanceReport]]  # by host and instance
 
@@ -139,6 +140,7 @@ class ObservedState:
         lacking: The (service, host) where the host has yet to fetch the service's version.
         lagging: The hosts whose report is older than their assignment.
         recently_ready: The (instance, host) of the members that have passed their check lately. See `members`.
+        standbys: The hosts of each application's standby volumes.
     """
 
     workers: Mapping[str, Worker]
@@ -155,6 +157,7 @@ class ObservedState:
     lacking: frozenset[tuple[str, str]] = frozenset()
     lagging: frozenset[str] = frozenset()
     recently_ready: frozenset[tuple[str, str]] = frozenset()
+    standbys: Mapping[str, StandbyRecord] = field(default_factory=dict)
 
     def assigned(self, service: str, host: str) -> dict[str, str]:
         """Return the revision of each instance of a service that is assigned to a host."""

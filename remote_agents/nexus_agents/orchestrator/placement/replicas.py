@@ -76,7 +76,7 @@ class ServicePlacement:
         misplaced: Replicas on live workers that do not match, are drained or have a backoff.
         lost: Replicas on dead workers. Empty with `replicas: all`, where those assignments simply remain.
         free: An eligible host for each further replica, best first. For a stackable service, hosts repeat.
-        stable: The eligible hosts that can take another replica and are not flapping, best first.
+        stable: The eligible hosts that can take another replica without reserved memory, and are not flapping, best first.
         eligible: The number of eligible workers, plus those that only a backoff excludes.
         last_resort: Like `free`, for the hosts that only a backoff excludes. They are better than no host.
         backoffs: Host -> why the service failed there. Empty with `replicas: all`, which leaves no choice of host.
@@ -156,6 +156,7 @@ def current_placement(
     well_placed = tuple(filter(is_well_placed, replicas))
     candidates = _Candidates(desired, observed, load, memory, Counter(r.host for r in replicas))
     needed = max(1, count - len(well_placed))
+    unreserved = (h for h in eligible if memory.spare(h) >= desired.request_mb)
     return ServicePlacement(
         desired=desired,
         count=count,
@@ -163,7 +164,7 @@ def current_placement(
         misplaced=tuple(r for r in replicas if not is_well_placed(r) and workers[r.host].alive),
         lost=tuple(r for r in replicas if not workers[r.host].alive and desired.count is not None),
         free=candidates.spread(eligible, needed),
-        stable=candidates.spread([h for h in eligible if not workers[h].flapping], len(eligible), per_host=1),
+        stable=candidates.spread([h for h in unreserved if not workers[h].flapping], len(eligible), per_host=1),
         eligible=len(matching),
         last_resort=candidates.spread(matching - eligible, max(needed, len(backoffs))),
         duplicates=duplicates,
@@ -258,7 +259,10 @@ class _Candidates:
                 added_mb = (added + 1) * self.desired.request_mb
                 must_wait, crowding = added_mb > memory.free_now(host), (present + added) / memory.weights[host]
                 load = memory.pressure(host, added_mb), self.load.get(host, 0) + added
-                options.append((not worker.reachable, lacks_version, must_wait, crowding, worker.flapping, load, host))
+                is_reserved = added_mb > memory.spare(host)
+                options.append(
+                    (not worker.reachable, is_reserved, lacks_version, must_wait, crowding, worker.flapping, load, host)
+                )
         return tuple(option[-1] for option in sorted(options)[:count])
 
 

@@ -238,7 +238,7 @@ class VolumePlanner:
             worker, memory = observed.workers[host], self._memory
             own_mb = sum(claim.lasting_mb for service in group for claim in memory.claims(service, host).values())
             replicas_mb = memory.unreserved((s for s in everywhere if s.matches(worker)), host)
-            spare_mb = memory.free(host) + own_mb - needed_mb - replicas_mb
+            spare_mb = memory.spare(host) + own_mb - needed_mb - replicas_mb
             followers = [peer for peer in unplaced if peer.matches(worker)]
             followers_mb = memory.unreserved(followers, host)
             return (

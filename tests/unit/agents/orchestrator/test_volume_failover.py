@@ -12,7 +12,11 @@ from nexus_agents.orchestrator.volume_failover import FailoverInputs, plan_failo
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.failover import FailoverState, LeaseReport
-from nexus_agents.protocol.standby import StandbyRecord, evaluate_standbys
+from nexus_agents.protocol.network import ClusterHost
+from nexus_agents.protocol.spec import VolumeMount
+from nexus_agents.protocol.standby import StandbyHealth, StandbyRecord, evaluate_standbys
+from nexus_agents.protocol.takeover import Obstacle
+from tests.support.samples.workloads import sized
 
 RECORD = StandbyRecord(
     generation=1, active="w1", standby="w2", addresses={"w1": "10.9.1.1", "w2": "10.9.2.1"}, volumes=("data",)
@@ -23,16 +27,61 @@ def snapshot(values: dict[str, str]) -> KvSnapshot:
     return KvSnapshot({"Key": key, "Value": value, "ModifyIndex": 1} for key, value in values.items())
 
 
-@pytest.mark.parametrize("is_flapping", [True, False])
-def test_flapping_standby_is_reported_before_the_active_host_fails(is_flapping: bool) -> None:
-    state = FailoverState(generation=1, round=1, in_sync=True, is_standby_flapping=not is_flapping)
+HOSTS = {name: ClusterHost(address="10.9.0.1", roles=("manager", "worker")) for name in ("w1", "w2", "w3")}
+APP = sized("app", 100, volumes=(VolumeMount(source="data", target="/data"),))
+UP = {"w1": Worker("w1", alive=True), "w2": Worker("w2", alive=True)}
+
+
+def health_after_decision(**changes) -> StandbyHealth:
+    """Return what `status` reads once the primary has decided about a pair that was in sync."""
+    state = FailoverState(generation=1, round=1, in_sync=True)
     messages = {keys.standby_key("shop"): RECORD, keys.failover_key("shop"): state}
     values = {key: encode_value(to_data(message)) for key, message in messages.items()}
-    workers = {"w1": Worker("w1", alive=True), "w2": Worker("w2", alive=True, flapping=is_flapping)}
-    [step] = plan_failovers(FailoverInputs(values=snapshot(values), workers=workers, placements={}, is_paused=False, now=0))
-    values |= {operation["Key"]: operation["Value"] for operation in step.operations if "Value" in operation}
+    placements = {"data": VolumePlacement("w1")}
+    inputs = FailoverInputs(
+        values=snapshot(values), workers=UP, placements=placements, hosts=HOSTS, specs=[APP], is_paused=False, now=0
+    )
+    for step in plan_failovers(replace(inputs, **changes)):
+        values |= {operation["Key"]: operation["Value"] for operation in step.operations if "Value" in operation}
     [health] = evaluate_standbys(values, snapshot(values).get, 0)
-    assert health.can_take_over == (not is_flapping)
+    return health
+
+
+OBSTACLES = {
+    Obstacle.PAUSED: {"is_paused": True},
+    Obstacle.HELD: {"placements": {}},
+    Obstacle.DOWN: {"workers": UP | {"w2": Worker("w2", alive=False)}},
+    Obstacle.DRAINED: {"workers": UP | {"w2": Worker("w2", alive=True, drained=True)}},
+    Obstacle.FLAPPING: {"workers": UP | {"w2": Worker("w2", alive=True, flapping=True)}},
+    Obstacle.UNSUITABLE: {"specs": [replace(APP, labels={"disk": "ssd"})]},
+    Obstacle.MEMORY: {"unreserved_apps": frozenset({"shop"})},
+    Obstacle.VERSION: {"lacking": {("app", "w2"): False}},
+    Obstacle.QUORUM: {"down_managers": frozenset({"w3"})},
+}
+
+
+@pytest.mark.parametrize("changes", [{}, {"lacking": {("app", "w2"): True}}, {"unreserved_apps": frozenset({"blog"})}])
+def test_standby_without_an_obstacle_can_take_over(changes) -> None:
+    assert health_after_decision(**changes).can_take_over
+
+
+@pytest.mark.parametrize("obstacle", Obstacle)
+def test_obstacle_is_reported_before_the_active_host_fails(obstacle: Obstacle) -> None:
+    health = health_after_decision(**OBSTACLES[obstacle])
+    assert (health.blocker, health.can_take_over) == (obstacle, False)
+    assert (obstacle.reason in health.problem) == obstacle.is_fault
+
+
+@pytest.mark.parametrize("obstacle", [o for o in Obstacle if o is not Obstacle.QUORUM])
+def test_obstacle_prevents_the_takeover(obstacle: Obstacle) -> None:
+    changes = OBSTACLES[obstacle]
+    workers = changes.get("workers", UP) | {"w1": Worker("w1", alive=False)}
+    assert health_after_decision(**changes | {"workers": workers}).obstacle == obstacle.reason
+
+
+def test_single_manager_on_the_active_host_cannot_arrange_a_takeover() -> None:
+    hosts = {name: host if name == "w1" else replace(host, roles=("worker",)) for name, host in HOSTS.items()}
+    assert health_after_decision(hosts=hosts).blocker is Obstacle.QUORUM
 
 
 def test_standby_of_a_rolled_back_host_is_never_asked_to_take_over() -> None:
@@ -45,6 +94,7 @@ def test_standby_of_a_rolled_back_host_is_never_asked_to_take_over() -> None:
         values=snapshot({key: encode_value(to_data(message)) for key, message in messages.items()}),
         workers={"w1": Worker("w1", alive=False), "w2": Worker("w2", alive=True)},
         placements={"data": VolumePlacement("w1")},
+        hosts=HOSTS,
         is_paused=False,
         now=0,
     )

@@ -17,6 +17,7 @@ import pytest
 
 from nexus_agents.protocol import failover
 from nexus_agents.protocol.failover import ActiveLease, Contact, FailoverState, LeaseReport, LeaseRequest, Promise
+from nexus_agents.protocol.takeover import Obstacle
 
 DURATION, TICK, KILL_TIME = failover.LEASE_BY_PROFILE["lan"], 0.5, 1.0
 FAULTS = ("active off", "standby off", "link", "active's Consul", "standby's Consul", "quorum", "copy", "active's agent")
@@ -117,7 +118,8 @@ class World:
     def _run_primary(self) -> None:
         if self.has("quorum"):
             return
-        state = failover.next_state(1, self.state, self.request, is_down=self.time - self.seen_at > 8)
+        obstacle = Obstacle.PAUSED if self.has("pause") else None
+        state = failover.next_state(1, self.state, self.request, is_down=self.time - self.seen_at > 8, obstacle=obstacle)
         if state != self.state:
             self.state = state
             self.history.append(state)
@@ -136,12 +138,12 @@ def in_sync() -> World:
 def run_random_faults() -> int:
     """Return the number of runs that have ended in a takeover."""
     takeovers = 0
-    for seed in range(150):
+    for seed in range(200):
         world = World(random := Random(seed), faults={"slow": 0} if seed % 2 else {})  # noqa: S311
         for _ in range(8):
             world.run(random.choice((1, 10, 40, 80)))
             faults = random.choice((random.sample(FAULTS, 2), ("link", "active's Consul"), ("copy", "active's Consul")))
-            for fault in faults:
+            for fault in (*faults, "pause") if seed >= 150 and random.random() < 0.4 else faults:
                 world.inject(fault, random.choice((3, 20, 28, 50, 120)))
         takeovers += world.promoted_at is not None
     return takeovers
@@ -221,3 +223,15 @@ def test_host_does_not_bind_itself_before_it_has_heard_from_a_primary() -> None:
     world.inject("standby off", 999)
     world.run(100)
     assert world.stopped_at is None
+
+
+def test_host_needs_no_lease_while_no_takeover_is_possible() -> None:
+    world = in_sync()
+    world.inject("pause", 200)
+    world.run(5)
+    world.inject("link", 100)
+    world.inject("active's Consul", 100)
+    world.run(190)
+    assert (world.stopped_at, world.promoted_at, world.state.in_sync) == (None, None, False)
+    world.run(20)
+    assert world.state.in_sync

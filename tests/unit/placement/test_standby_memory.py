@@ -1,0 +1,54 @@
+"""The memory that is reserved on a standby, in placement, in the plan and in `doctor`."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from fabfile.common.refusals import Refusal
+from fabfile.placement.capacity import check_change_fits
+from fabfile.placement.outages import Cause, predict_outage
+from nexus_agents.protocol.spec import VolumeMount
+from nexus_agents.protocol.standby import StandbyRecord
+from nexus_agents.protocol.takeover import Obstacle
+from tests.support.refusals import refused
+from tests.support.samples.workloads import HOSTS, running, sized
+
+SMALL = dict.fromkeys(("s1", "s2"), HOSTS["s1"])  # 500 MiB each
+APP = sized("app", 300, volumes=(VolumeMount(source="data", target="/data"),))
+RECORD = StandbyRecord(generation=1, active="s1", standby="s2", addresses={}, volumes=("data",))
+NEIGHBOR = sized("neighbor", 300, labels={"host": "s2"})
+
+
+def pair(*others, hosts=SMALL):
+    return running(APP, *others, hosts=hosts, volume_hosts={"data": "s1"}, standbys={"shop": RECORD})
+
+
+def test_other_services_prefer_a_host_without_a_reservation() -> None:
+    hosts = SMALL | {"s3": HOSTS["s1"]}
+    workload = pair(sized("web", 300), hosts=hosts)
+    assert (workload.hosts_of("web"), workload.takeover_obstacle("shop")) == ({"s3"}, None)
+
+
+def test_change_that_needs_the_reserved_memory_is_refused() -> None:
+    with refused(Refusal.NO_CAPACITY):
+        check_change_fits(pair(), pair().with_spec(NEIGHBOR))
+    check_change_fits(pair(), pair().with_spec(sized("small", 150, labels={"host": "s2"})))
+
+
+def test_pair_that_does_not_fit_is_reported_but_evicts_and_blocks_nothing() -> None:
+    workload = pair(NEIGHBOR)
+    assert (workload.hosts_of("neighbor"), workload.takeover_obstacle("shop")) == ({"s2"}, Obstacle.MEMORY)
+    assert Cause.NO_STANDBY in {impact.cause for impact in predict_outage(workload, ["s1"]).impacts}
+    check_change_fits(workload, workload.with_spec(sized("small", 100)))
+
+
+def test_stopped_service_needs_no_reservation() -> None:
+    assert replace(pair(NEIGHBOR), stopped=frozenset({"app"})).takeover_obstacle("shop") is None
+
+
+def test_replicas_of_the_failed_host_leave_the_reserved_memory_alone() -> None:
+    """They are replaced long before the lease ends."""
+    workload = pair(sized("aaa", 150, labels={"host": "s1"}), sized("kept", 100, labels={"host": "s2"}))
+    failed = replace(workload.with_spec(sized("aaa", 150)), dead=frozenset({"s1"}))
+    assert "aaa" in failed.forecast().shortages
+    assert failed.takeover_obstacle("shop") is None
