@@ -41,6 +41,7 @@ from .restore_plan import (
     has_current_data,
     is_in_place,
     is_usable,
+    newer_copy_warnings,
     plan_host,
     plan_source,
 )
@@ -177,7 +178,12 @@ def prepare_plan(context: VolumeContext, plan: RestorePlan) -> Restore:
         restore,
         request=replace(restore.request, source=stored),
         plan=plan,
-        warnings=(*warnings, *_check_architecture(context, plan, restore.host), *restore.warnings),
+        warnings=(
+            *warnings,
+            *newer_copy_warnings(context.survey, name, time.time() - source.at),
+            *_check_architecture(context, plan, restore.host),
+            *restore.warnings,
+        ),
         pending=PendingRestore(
             options=plan.options.typed,
             at=time.time(),

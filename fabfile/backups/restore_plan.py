@@ -279,6 +279,17 @@ def missing_companions(survey: VolumeSurvey, name: str, host: str) -> list[str]:
     return [p.name for p in others if p and (p.host != host or p.hold is not None or not has_current_data(survey, p.name))]
 
 
+def newer_copy_warnings(survey: VolumeSurvey, name: str, backup_age: float) -> list[str]:
+    """Return a warning if the volume's host is lost, and its standby has newer data than a backup of this age in seconds."""
+    standby = survey.standby_of(name)
+    if standby is None or standby.age is None or standby.age >= backup_age:
+        return []
+    active, host = standby.record.active, standby.record.standby
+    if active not in survey.unavailable or host in survey.unavailable:
+        return []
+    return [f"the standby on {host} has newer data than this backup; to use it instead: inv volume.move {name} {host}"]
+
+
 def describe_loss(survey: VolumeSurvey, placement: Placement, source: Source | None) -> str:
     """Describe what happens to the data that is newer than the source, which is None for a file."""
     since = format_second(source.at) if source else "the backup"

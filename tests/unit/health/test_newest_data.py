@@ -6,11 +6,13 @@ from dataclasses import replace
 
 import pytest
 
+from fabfile.backups.restore_plan import newer_copy_warnings
 from fabfile.common.errors import RefusedError
 from fabfile.config.model.cluster import BackupDestination
 from fabfile.health.newest_data import find_newer_backups, recovery_commands
 from fabfile.health.standbys import standby_problems
 from fabfile.hosts.checks import check_removal
+from fabfile.volumes.model import VolumeSurvey
 from fabfile.volumes.standby.move import copy_times, plan_standby_move
 from nexus_agents.protocol.backup_health import BackupHealth, DrillHealth, RepositoryHealth, VolumeBackups
 from nexus_agents.protocol.backups import SnapshotInfo
@@ -51,6 +53,12 @@ def test_risk_of_a_move_names_a_newer_backup() -> None:
     move = plan_standby_move(make_state(dead="w1", w2=STANDBY), "w2")
     [risk] = move.risks(1000, find_newer_backups(CLUSTER, backups(far=700), "w1", copy_times(STANDBY, ["data"])))
     assert ("newer backup of data from 5 min ago" in risk.message, risk.hint.endswith(RESTORE)) == (True, True)
+
+
+@pytest.mark.parametrize(("dead", "backup_age", "count"), [("w1", 600, 1), ("w1", 30, 0), ("", 600, 0), ("w1 w2", 600, 0)])
+def test_restore_of_a_lost_volume_names_a_newer_copy(dead: str, backup_age: float, count: int) -> None:
+    survey = VolumeSurvey(dead=frozenset(dead.split()), standbys=(StandbyHealth(app="default", record=RECORD, age=60),))
+    assert [warning.endswith(MOVE) for warning in newer_copy_warnings(survey, "data", backup_age)] == [True] * count
 
 
 def test_restores_come_before_one_move() -> None:
