@@ -114,6 +114,7 @@ class Service(ServiceSpec):
     restore: tuple[str, ...] = ()  # the counterpart for `volume.restore`
     volume_backups: Mapping[str, VolumeBackup | None] = field(default_factory=dict)  # None for `backup: false`
     standby_volumes: tuple[str, ...] = ()  # the names of the volumes that it mounts with `standby: true`
+    min_free: int = 0  # bytes; the largest `min_free` of those volumes
     volume_writers: Mapping[str, tuple[str, ...]] = field(default_factory=dict)  # `writers`, by target
     postgres: PostgresSettings | None = None  # of a single server, or of a database that has no layout yet
     database: str = ""  # as in services.yml; `secret_env` and `depends_on` have its effects
@@ -325,6 +326,11 @@ class Services:
     def standby_volumes(self) -> frozenset[str]:
         """The volumes for which any service sets `standby: true`."""
         return frozenset(name for service in self.entries for name in service.standby_volumes)
+
+    @property
+    def min_free(self) -> int:
+        """The largest `min_free` of the standby volumes, in bytes. They share the free space of one image."""
+        return max((service.min_free for service in self.entries if service.standby_volumes), default=0)
 
     def declared_writers(self) -> dict[str, set[str]]:
         """Return the services that any `writers` setting allows to write to the same data, by host path."""

@@ -348,6 +348,7 @@ def _build_service(name: str, service: Mapping[str, Any], networks: Mapping[str,
     if "volumes" in values:
         values["volume_backups"] = volumes.declared_backups(tree.value["services"][name]["volumes"])
         values["standby_volumes"] = volumes.declared_standbys(tree.value["services"][name]["volumes"])
+        values["min_free"] = volumes.declared_min_free(tree.value["services"][name]["volumes"])
         values["volume_writers"] = volumes.declared_writers(tree.value["services"][name]["volumes"])
     if "check" in values:
         values["check"] = health.restore_exec_spelling(values["check"], (*path, "check", "exec"), tree)

@@ -15,6 +15,7 @@ from nexus_agents.protocol.standby import (
     Progress,
     Snapshot,
     StandbyRecord,
+    image_space,
     usable_space,
 )
 
@@ -48,6 +49,7 @@ class Requirement(Enum):
     LOOP = "loop"
     PACKAGE = PACKAGE
     AGENTS = "agents"
+    FILESYSTEM = "filesystem"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,6 +58,7 @@ class HostImage:
 
     Attributes:
         usable: The disk space that the host can use for standby volumes.
+        reserved: The further space that the host keeps from images, and can use for plain copies.
         lacks: The requirements that the host does not meet.
         exists: Whether the host has an image for the application.
         state: The state of the image. None unless the image is mounted.
@@ -67,6 +70,7 @@ class HostImage:
     """
 
     usable: int = 0
+    reserved: int = 0
     lacks: frozenset[Requirement] = frozenset()
     exists: bool = False
     state: ImageState | None = None
@@ -93,7 +97,8 @@ def parse_image(lines: Iterable[str]) -> HostImage:
     for kind, _, rest in (line.partition(" ") for line in lines):
         if kind == "space":
             total, free = map(int, rest.split())
-            image = replace(image, usable=usable_space(total, free))
+            usable = image_space(total, free)
+            image = replace(image, usable=usable, reserved=usable_space(total, free) - usable)
         elif kind == "lacks":
             image = replace(image, lacks=image.lacks | {Requirement(rest)})
         elif kind == "image":

@@ -20,6 +20,7 @@ DEPLOY_HOLD = "deploy"  # the reason of the holds that a deploy sets
 _OBSTACLES = {
     Requirement.BTRFS: "its kernel has no btrfs",
     Requirement.LOOP: "it has no loop devices",
+    Requirement.FILESYSTEM: "/var/lib/nexus-volumes is not on ext4, XFS or btrfs",
     Requirement.AGENTS: "its agents are too old; run inv deploy --hosts all",
 }
 
@@ -103,6 +104,7 @@ class StandbyPlan:
         released: The volumes that an interrupted deploy has left held.
         repaired: The hosts that keep their role, but whose image or agent is missing.
         installs: The hosts that get btrfs-progs.
+        min_free: The record's new `min_free`, or None if it stays.
     """
 
     app: str
@@ -118,6 +120,7 @@ class StandbyPlan:
     released: tuple[str, ...] = ()
     repaired: tuple[str, ...] = ()
     installs: tuple[str, ...] = ()
+    min_free: int | None = None
     warnings: tuple[str, ...] = ()
 
     @property
@@ -134,6 +137,15 @@ class StandbyPlan:
     @property
     def has_changes(self) -> bool:
         return any(self.lines())
+
+    @property
+    def needs_generation(self) -> bool:
+        """Whether the plan changes more than `min_free`. A new generation suspends the failover for some seconds."""
+        return replace(self, min_free=None).has_changes
+
+    def with_min_free(self, min_free: int) -> StandbyPlan:
+        """Return the plan with the change, if any, that gives the volumes this `min_free` in bytes."""
+        return replace(self, min_free=min_free if self.volumes and min_free != self.before.min_free else None)
 
     def lines(self) -> Iterator[str]:
         """Yield a line for each change."""
@@ -155,6 +167,8 @@ class StandbyPlan:
                 yield f"~ {names} {hosts}" if self.standby else f"~ {names} on {self.active}, without a standby"
             else:
                 yield from (f"~ {names}: set up {host} again" for host in self.repaired)
+        if self.min_free is not None:
+            yield f"~ {', '.join(self.volumes)}: min_free {format_bytes(self.min_free) if self.min_free else 'is removed'}"
 
     @property
     def risks(self) -> tuple[DataRisk, ...]:
@@ -217,7 +231,8 @@ def plan_standby(state: StandbyState, wanted: Collection[str], unwanted: Collect
     if plan.created or plan.converted:
         _require_room(state, plan.active, sum(plan.converted.values()))
     is_copied = all(state.storage(name, plan.active) is Storage.IMAGE for name in plan.exported)
-    if is_copied and not plan.volumes and state.images[plan.active].usable < state.images[plan.active].used:
+    image = state.images[plan.active]
+    if is_copied and not plan.volumes and image.usable + image.reserved < image.used:
         problem = f"{plan.active} has too little free space for a plain copy of {', '.join(plan.exported)}"
         raise RefusedError(Refusal.STANDBY_UNSUPPORTED, problem, "free up space; nothing was changed")
     return _with_standby(state, plan)

@@ -5,7 +5,7 @@
 #
 # It reports on the named volumes and on those in the image, with these lines:
 #   space TOTAL FREE        the bytes of the volumes' disk
-#   lacks WHAT              btrfs, loop, btrfs-progs or agents
+#   lacks WHAT              btrfs, loop, btrfs-progs, agents, or filesystem if a new image would be unsafe on this disk
 #   image                   the application has an image here
 #   state JSON              that image is mounted, and has this `ImageState`
 #   used BYTES              the size of the data in it
@@ -22,6 +22,11 @@ requirements() {
   (: <"$root/dev/loop-control") 2>/dev/null || echo lacks loop
   command -v mkfs.btrfs >/dev/null || echo lacks btrfs-progs
   [ -f "$root/etc/systemd/system/nexus-standby@.service" ] || echo lacks agents
+  # An image needs blocks that stay reserved and survive a reboot. A container's overlay passes both on to its disk.
+  case $(df --output=fstype "$disk" | tail -n 1) in
+    ext4 | xfs | btrfs | overlay) ;;
+    *) [ -f "$volumes/.standby/$app/image" ] || echo lacks filesystem ;;
+  esac
 }
 
 volume() {

@@ -35,6 +35,7 @@ MAX_VOLUMES = 16  # per service, so that they fit in one Consul transaction of t
 _validate_volume_name = validators.pattern_validator(
     r"[A-Za-z0-9][A-Za-z0-9._-]*", "a valid volume name (letters, digits, . _ and -)", 63
 )
+_validate_min_free = validators.size_validator("1M", "20G")
 _READ_ONLY_BY_MODE = {"ro": True, "rw": False}
 _DOCKER_MOUNT_OPTIONS = ("cached", "consistent", "delegated", "nocopy", "rprivate", "rshared", "rslave", "z", "Z")
 
@@ -144,6 +145,7 @@ _LONG_FORM_JSON_SCHEMA = {
         "read_only": {"type": "boolean"},
         "shared": {"type": "boolean"},
         "standby": {"type": "boolean"},
+        "min_free": _validate_min_free.schema,
         "writers": _validate_writers.schema,
         "backup": _validate_backup.schema,
     },
@@ -199,6 +201,7 @@ _VOLUME_SCHEMA = Schema(
             Optional("read_only"): validators.validate_boolean,
             Optional("shared"): validators.validate_boolean,
             Optional("standby"): validators.validate_boolean,
+            Optional("min_free"): _validate_min_free,
             Optional("writers"): _validate_writers,
             Optional("backup"): _validate_backup,
         }
@@ -211,6 +214,9 @@ def validate_volume(value: object) -> VolumeMount:
     if isinstance(value, dict):
         fields = _VOLUME_SCHEMA(value)
         fields.pop("writers", None)
+        if fields.pop("min_free", None) and not fields.get("standby"):
+            problem = "requires `standby: true`; any other volume can use all free space of its disk"
+            raise schema.MessageOnlyError(problem, ["min_free"])
         settings = {key: fields.pop(key, None) for key in ("backup", "standby")}
         volume = VolumeMount(**fields)
         for key, setting in settings.items():
@@ -243,7 +249,7 @@ def validate_volume(value: object) -> VolumeMount:
 @validator(
     {"type": "array", "items": {"anyOf": [_SHORT_FORM_JSON_SCHEMA, _LONG_FORM_JSON_SCHEMA]}, "maxItems": MAX_VOLUMES},
     "`NAME:PATH` or `PATH:PATH`, with `:ro` for read-only, or "
-    "`{source, target, read_only, shared, standby, writers, backup}`, "
+    "`{source, target, read_only, shared, standby, min_free, writers, backup}`, "
     f"where `shared` marks a volume that all workers mount (NFS); at most {MAX_VOLUMES}",
 )
 def validate_volumes(value: object) -> tuple[VolumeMount, ...]:
@@ -286,6 +292,11 @@ def declared_standbys(entries: Sequence[Any]) -> tuple[str, ...]:
     return tuple(
         e["source"] for e in entries if isinstance(e, dict) and validators.validate_boolean(e.get("standby", False))
     )
+
+
+def declared_min_free(entries: Sequence[Any]) -> int:
+    """Return the largest `min_free` in the valid entries of `volumes`, in bytes, or 0. It is not part of the spec."""
+    return max((_validate_min_free(e["min_free"]) for e in entries if isinstance(e, dict) and "min_free" in e), default=0)
 
 
 def find_standby_errors(services: Services) -> Iterator[ValidationError]:
@@ -543,6 +554,12 @@ VOLUMES_KEY = Key(
             "keeps a [copy of a named volume on a second worker](../guides/standby-volumes.md), seconds behind; "
             "environments do not inherit it",
             "`false`",
+        ),
+        Key(
+            "min_free",
+            _validate_min_free,
+            "with `standby`, the free space that programs see in the volume, as far as its host can spare it",
+            "20 % of the image file, or a tenth of the host's free space up to `5G` if that is more",
         ),
         Key(
             "writers",

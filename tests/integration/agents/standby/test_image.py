@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from fabfile.common.scripts import load_shell_script
+from fabfile.volumes.standby.hosts import Requirement, parse_image
 from nexus_agents.protocol.standby import ImageState, StandbyRecord
 from nexus_agents.standby import btrfs, contents
 from nexus_agents.standby.image import Image
@@ -127,3 +129,20 @@ def test_full_host_fails_no_write(image: Image) -> None:
     flags = btrfs.run("lsattr", image.file).split()[0]
     assert ("C" in flags) == (btrfs.run("stat", "-f", "-c", "%T", image.file).strip() == "btrfs")
     assert file.stat().st_size == 16 << 20
+
+
+def test_only_a_new_image_on_an_unsuitable_file_system_is_refused(image: Image, tmp_path: Path) -> None:
+    def lacks(root: Path) -> frozenset[Requirement]:
+        return parse_image(btrfs.run("sh", "-c", load_shell_script("standby"), "sh", root, "shop").splitlines()).lacks
+
+    (image.volumes_dir / "var/lib").mkdir(parents=True)
+    assert Requirement.FILESYSTEM not in lacks(image.volumes_dir)
+    (volumes := tmp_path / "var/lib/nexus-volumes").mkdir(parents=True)
+    btrfs.run("mount", "-t", "tmpfs", "-o", "size=1m", "disk", volumes)
+    try:
+        assert Requirement.FILESYSTEM in lacks(tmp_path)
+        (existing := Image("shop", volumes)).directory.mkdir(parents=True)
+        existing.file.touch()
+        assert Requirement.FILESYSTEM not in lacks(tmp_path)
+    finally:
+        btrfs.run("umount", volumes)

@@ -55,6 +55,8 @@ def make_state(record: StandbyRecord = RECORD, *, dead: str = "", **images: Host
         (f"image: web, volumes: [{DATA}, '/srv/media:/media']", "/srv/media has no copy"),
         ("image: web, volumes: [{source: data, target: /data, shared: true, standby: true}]", "not shared"),
         ("image: web, volumes: [{source: /srv, target: /data, standby: true}]", "named volume"),
+        ("image: web, volumes: [{source: data, target: /data, min_free: 9G}]", "requires `standby: true`"),
+        ("image: web, volumes: [{source: data, target: /data, standby: true, min_free: 9}]", "with a unit"),
     ],
 )
 def test_invalid_combinations_are_refused(service: str, error: str) -> None:
@@ -223,3 +225,25 @@ def test_drain_needs_no_downtime_unless_the_standby_is_down() -> None:
 def test_age_grows_once_the_active_host_stops_reporting() -> None:
     report = StandbyReport(standby="w2", at=1000, equal_at=997)
     assert [evaluate_standby("shop", RECORD, report, now).age for now in (1020, 1200)] == [3, 203]
+
+
+def test_min_free_changes_neither_the_spec_nor_the_generation() -> None:
+    plain = f"image: web, volumes: [{DATA}]"
+    services = parse(roomy := plain.replace("true", "true, min_free: 20G"))
+    assert services.service("web").spec() == parse(plain).service("web").spec()
+    plan = plan_standby(make_state(w1=ACTIVE, w2=STANDBY), ["data"]).with_min_free(services.min_free)
+    assert (plan.min_free, plan.has_changes, plan.needs_generation) == (20 << 30, True, False)
+    state = make_state(replace(RECORD, min_free=20 << 30), w1=ACTIVE, w2=STANDBY)  # the hosts have not stored it yet
+    assert [plan_standby(state, ["data"]).with_min_free(size).min_free for size in (20 << 30, 0)] == [None, 0]
+    assert parse(roomy, "environments:\n  staging: {}\n", "staging").min_free == 0
+
+
+def test_unsafe_file_system_is_refused_for_a_new_standby() -> None:
+    zfs = replace(EMPTY, lacks=frozenset({Requirement.FILESYSTEM}))
+    with pytest.raises(RefusedError, match="not on ext4, XFS or btrfs"):
+        plan_standby(make_state(StandbyRecord(), w1=PLAIN, w2=zfs, w3=zfs), ["data"])
+
+
+def test_key_can_be_removed_with_the_space_that_the_image_leaves_to_its_host() -> None:
+    active = replace(ACTIVE, usable=0, reserved=9 << 30, used=5 << 30)
+    assert plan_standby(make_state(w1=active, w2=STANDBY), [], ["data"]).exported == ("data",)
