@@ -15,12 +15,13 @@ from threading import Thread
 
 import pytest
 
+from nexus_agents.protocol.codec import encode
 from nexus_agents.protocol.standby import Snapshot, StandbyRecord
-from nexus_agents.standby import btrfs, contents, receiver, scrub
+from nexus_agents.standby import btrfs, contents, main, receiver, scrub
 from nexus_agents.standby.channel import Channel, Reply, Request
 from nexus_agents.standby.image import Image
 from nexus_agents.standby.roles import apply_record, dissolve
-from nexus_agents.standby.sender import Sender
+from nexus_agents.standby.sender import Sender, SenderStatus
 
 ADDRESSES = {"a": "127.0.8.1", "b": "127.0.8.2"}
 RECORD = StandbyRecord(generation=2, active="a", standby="b", addresses=ADDRESSES, volumes=("data",))
@@ -289,3 +290,25 @@ def test_transfers_do_not_queue_behind_a_slow_one(pair: Pair) -> None:
         reply = pair.request(ADDRESSES["a"], request, b"stream")
     assert "still writing an earlier copy" in reply.error
     assert pair.send().status.problem == ""
+
+
+def test_shutdown_extends_its_stop_timeout_while_transfers_make_progress(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A transfer takes 600 s, the next one is smaller, and that one stalls after another 600 s."""
+    clock, extended_at, image = [1.0], [], pair.images["a"]
+
+    def sleep(_: float) -> None:
+        clock[0] += 1
+        sent = int(clock[0]) * 1000 if clock[0] < 600 else int(min(clock[0], 1200))
+        copy = Snapshot(sequence=1 + (clock[0] >= 600), token="0" * 16, at=1)
+        image.write_runtime_file("json", encode(SenderStatus(sent=sent, copy=copy)))
+
+    monkeypatch.setattr(main, "now", lambda: clock[0])
+    monkeypatch.setattr(main, "sleep", sleep)
+    monkeypatch.setattr(main, "notify", lambda text: extended_at.append((clock[0], text)))
+    monkeypatch.setattr(main, "_own_name", lambda: "a")
+    monkeypatch.setattr(main, "_has_last_changes", lambda _: True)
+    monkeypatch.setattr(main, "Image", lambda _: image)
+    assert main.main(["shutdown", "shop"]) == 1
+    assert extended_at == [(at, "EXTEND_TIMEOUT_USEC=20000000") for at in range(6, 1321, 5)]

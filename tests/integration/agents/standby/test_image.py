@@ -101,6 +101,18 @@ def test_emptied_image_shrinks_and_keeps_its_data(image: Image) -> None:
     assert (data / "last").read_bytes() == content
 
 
+def test_image_with_scattered_remains_shrinks(image: Image) -> None:
+    data = image.live / "data"
+    for number in range(100):
+        image.grow()
+        allocate(data / f"upload-{number}", 100 << 20)
+        allocate(data / f"thumbnail-{number}", 1 << 20)
+    for path in data.glob("upload-*"):
+        path.unlink()
+    shrink(image)
+    assert image.space().size < 6 * GIB
+
+
 def test_free_space_goes_back_to_a_host_that_needs_it(image: Image) -> None:
     image.write_state(ImageState(record=StandbyRecord(min_free=10 * GIB)))
     image.grow()
