@@ -232,7 +232,7 @@ def _supports_standbys(cluster: Cluster, hosts: Sequence[Host]) -> bool:
         return False
     with Fleet(cluster, workers) as fleet:
         images = fetch_images(fleet, DEFAULT_APP, ()).values()
-    lacking = {Requirement.BTRFS, Requirement.LOOP}  # a deploy installs the other requirements
+    lacking = {Requirement.BTRFS, Requirement.LOOP, Requirement.FILESYSTEM}  # a deploy installs the other requirements
     return sum(lacking.isdisjoint(image.lacks) and image.usable >= MIN_IMAGE_SIZE for image in images) >= MIN_SERVERS
 
 

@@ -171,6 +171,8 @@ class LeaseAgent:
             return None
         if not (state.copy and contents.list_volumes(image.path_of(state.copy)).issuperset(state.record.volumes)):
             return LeaseReport(generation=generation, round=decision.round, obstacle="it has no complete copy")
+        if state.damage:
+            return LeaseReport(generation=generation, round=decision.round, obstacle="its copy is damaged")
         with image.locked("lease"):
             stored, contact = promises.read_promise(image, generation), promises.read_contact(image, generation)
             promise, report = answer_promotion(stored, contact, decision, now(), self._started_at)

@@ -9,7 +9,12 @@ from tests.e2e.support.lab import Lab, eventually, service_hosts
 from tests.e2e.support.standby import DIRECTORY, SECONDS, SERVERS, VOLUMES, Site, uploading
 
 BOXED = {"image": DEMO_IMAGE, "port": 8081, "volumes": [{"source": "queue", "target": "/queue", "standby": True}]}
-_FILL = f"fallocate -l $(df --output=avail -B1 {DIRECTORY} | tail -n 1) {DIRECTORY}/.ballast"
+_FILL = f"fallocate -l $(df --output=avail -B1 {DIRECTORY} | tail -n 1) {DIRECTORY}/.ballast || :"
+_SMALL_DISK = (
+    "{ command -v mkfs.ext4 || { apt-get update && apt-get install -y e2fsprogs; }; } && truncate -s 1200M /var/lib/disk"
+    f" && mkfs.ext4 -q -m 0 -T largefile /var/lib/disk && mkdir {DIRECTORY} && mount -o loop /var/lib/disk {DIRECTORY}"
+    f" && chmod 700 {DIRECTORY} && rmdir {DIRECTORY}/lost+found"
+)
 
 
 @pytest.fixture(scope="module")
@@ -20,7 +25,7 @@ def site(fresh_lab: Lab) -> Site:
     site.configure(boxed=BOXED)
     for host in SERVERS:
         fresh_lab.run(host, "sh -s", stdin=BUILD_SCRIPT)
-        fresh_lab.run(host, f"mkdir {DIRECTORY} && mount -t tmpfs -o size=1100m,mode=700 disk {DIRECTORY}")
+        fresh_lab.run(host, _SMALL_DISK)
     fresh_lab.inv_ok("deploy", "--hosts", "all", "--yes", timeout=SECONDS)
     return site
 
