@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections import Counter
-from socketserver import BaseRequestHandler, ThreadingTCPServer
+from socketserver import BaseRequestHandler, BaseServer, ThreadingTCPServer
 from typing import Any
 
 from .runtime import Lock
@@ -23,8 +23,7 @@ class LimitedServer(ThreadingTCPServer):
         self._clients: dict[object, str] = {}  # open socket -> its client's address
         self._lock, self._limit = Lock(), limit
         if isinstance(address, socket.socket):
-            super().__init__(address.getsockname(), handler, bind_and_activate=False)
-            self.socket.close()
+            BaseServer.__init__(self, address.getsockname(), handler)  # a sandbox may forbid TCPServer's own socket
             self.socket = address
         else:
             super().__init__(address, handler)
