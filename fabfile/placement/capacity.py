@@ -252,7 +252,9 @@ def check_change_fits(before: Workload, after: Workload) -> None:
         reasons = {name: s.describe() + describe_memory_owners(after.recovered(), s) for name, s in added.items()}
         lines = (sanitize_line(f"{name} would not fit: {reason}") for name, reason in reasons.items())
         raise RefusedError(Refusal.NO_CAPACITY, "\n".join(lines), shortage_hint(added))
-    check_reservations(before.recovered(), after.recovered())
+    sources = {host for name, host in before.volume_hosts.items() if after.volume_hosts.get(name) != host}
+    if sources <= before.live_hosts:  # a service whose host is lost needs the memory more than a standby does
+        check_reservations(before.recovered(), after.recovered())
 
 
 def check_reservations(before: Workload, after: Workload) -> None:

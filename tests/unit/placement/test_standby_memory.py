@@ -52,3 +52,13 @@ def test_replicas_of_the_failed_host_leave_the_reserved_memory_alone() -> None:
     failed = replace(workload.with_spec(sized("aaa", 150)), dead=frozenset({"s1"}))
     assert "aaa" in failed.forecast().shortages
     assert failed.takeover_obstacle("shop") is None
+
+
+def test_volume_of_a_lost_host_may_take_the_reserved_memory() -> None:
+    database = sized("db", 300, volumes=(VolumeMount(source="rows", target="/rows"),))
+    hosts, volume_hosts = SMALL | {"s3": HOSTS["s1"]}, {"data": "s1", "rows": "s3"}
+    healthy = running(APP, database, hosts=hosts, volume_hosts=volume_hosts, standbys={"shop": RECORD})
+    with refused(Refusal.NO_CAPACITY):
+        check_change_fits(healthy, healthy.with_volumes_on("s2", ["rows"]))
+    for lost in (replace(healthy, dead=frozenset({"s3"})), replace(healthy, hosts=SMALL)):
+        check_change_fits(lost, lost.with_volumes_on("s2", ["rows"]))
