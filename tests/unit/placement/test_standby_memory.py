@@ -62,3 +62,10 @@ def test_volume_of_a_lost_host_may_take_the_reserved_memory() -> None:
         check_change_fits(healthy, healthy.with_volumes_on("s2", ["rows"]))
     for lost in (replace(healthy, dead=frozenset({"s3"})), replace(healthy, hosts=SMALL)):
         check_change_fits(lost, lost.with_volumes_on("s2", ["rows"]))
+
+
+def test_standby_that_cannot_run_the_services_reserves_nothing() -> None:
+    workload = pair().with_spec(replace(APP, labels={"host": "s1"}))
+    check_change_fits(workload, workload.with_spec(NEIGHBOR))
+    assert not replace(workload.with_spec(NEIGHBOR), dead=frozenset({"s1"})).forecast().shortages
+    assert workload.takeover_obstacle("shop") is Obstacle.UNSUITABLE

@@ -65,7 +65,8 @@ class MemoryBudget:
             services = [s for s in desired.values() if s.count and not set(record.volumes).isdisjoint(s.volumes)]
             has_failed = not (record.active in workers and workers[record.active].reachable and workers[record.active].alive)
             for host in (host for host in record.hosts if host in workers and workers[host].alive):
-                requests.append((not (has_failed or host == record.active), app, host, services))
+                if host == record.active or all(service.matches(workers[host]) for service in services):
+                    requests.append((not (has_failed or host == record.active), app, host, services))
         for is_loose, app, host, services in sorted(requests, key=lambda request: request[:3]):
             sizes = {service.name: self.unreserved([service], host) for service in services}
             if sum(sizes.values()) <= max(0, self.spare(host)):
