@@ -169,7 +169,10 @@ def _is_sandbox_current() -> bool:
 
 def main() -> int:
     """Serve the listening socket on stdin until the agents or the images change. The next connection starts it again."""
-    server = LimitedServer(socket.socket(fileno=0), _Handler, _MAX_CONNECTIONS)
+    listener = socket.socket(fileno=0)
+    if not listener.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
+        return 0  # a deploy has yet to restart the socket; the sender tries again
+    server = LimitedServer(listener, _Handler, _MAX_CONNECTIONS)
     server.timeout, program = _CHECK_INTERVAL, os.stat(sys.argv[0])
     while True:
         server.handle_request()
