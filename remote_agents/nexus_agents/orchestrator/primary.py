@@ -54,7 +54,7 @@ from .rollouts.store import RolloutStore
 from .rollouts.tracker import Instances, RolloutInputs, RolloutTracker, assigned_instances
 from .rollouts.versions import network_specs, reverted_specs, route_check_specs
 from .stale_reports import ReportAges, avoid_stale_hosts
-from .volume_failover import FailoverInputs, plan_failovers
+from .volume_failover import FailoverInputs, plan_failovers, reserving_standbys
 from .volume_holds import release_abandoned_holds
 from .volume_store import (
     backfill_operations,
@@ -467,7 +467,7 @@ class PrimaryLoop:
             volume_copies=copies,
             unreadable=unreadable,
             environments=self._view.environments(),
-            standbys=self._view.standbys(),
+            standbys=reserving_standbys(self._view.standbys(), self._view.standby_values()),
             lacking=frozenset(self.artifact_waits.lacking),
             lagging=frozenset(host for host, seen in inputs.reported_versions.items() if seen < stored.get(host, seen)),
             recently_ready=self._readiness.update(self._assignments or {}, inputs.reports, now()),

@@ -72,6 +72,13 @@ def plan_failovers(inputs: FailoverInputs) -> Iterator[FailoverStep]:
             yield _promotion(app, record, answer, inputs)
 
 
+def reserving_standbys(records: Mapping[str, StandbyRecord], values: KvSnapshot) -> dict[str, StandbyRecord]:
+    """Return the records for which placement reserves memory: all but those whose failed host has left an old copy."""
+    states = {app: values.get(FailoverState, keys.failover_key(app)) or FailoverState() for app in records}
+    lost = {app for app, s in states.items() if s.generation == records[app].generation and s.obstacle and not s.in_sync}
+    return {app: record for app, record in records.items() if app not in lost}
+
+
 def _generation(record: StandbyRecord, state: FailoverState, request: LeaseReport | None) -> int:
     """Return the generation for which the primary decides.
 

@@ -8,7 +8,7 @@ import pytest
 
 from nexus_agents.common.consul import KvSnapshot, encode_value
 from nexus_agents.orchestrator.placement.model import VolumePlacement, Worker
-from nexus_agents.orchestrator.volume_failover import FailoverInputs, plan_failovers
+from nexus_agents.orchestrator.volume_failover import FailoverInputs, plan_failovers, reserving_standbys
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.failover import FailoverState, LeaseReport
@@ -106,3 +106,10 @@ def test_standby_of_a_rolled_back_host_is_never_asked_to_take_over() -> None:
 
     assert decide() == FailoverState(generation=1, round=1, in_sync=True, promoting=True)
     assert decide("w1") == FailoverState(generation=1, round=1, obstacle="its copy was not in sync")
+
+
+@pytest.mark.parametrize(("in_sync", "obstacle", "reserves"), [(True, "x", True), (False, "", True), (False, "x", False)])
+def test_no_memory_is_reserved_for_a_copy_that_will_not_take_over(in_sync: bool, obstacle: str, reserves: bool) -> None:
+    state = FailoverState(generation=1, in_sync=in_sync, obstacle=obstacle)
+    values = snapshot({keys.failover_key("shop"): encode_value(to_data(state))})
+    assert bool(reserving_standbys({"shop": RECORD}, values)) == reserves
