@@ -28,7 +28,7 @@ while :; do dd if=/dev/zero of=/var/tmp/load bs=1M count=256 conv=fsync status=n
 """
 _ROTATION_TIMEOUT = 900  # seconds, under load
 _SEVERAL_STARTS = 15  # seconds in which systemd tries to restart an instance more than once
-_HAS_LEASE = "test -s /run/nexus-standby/default.deadline"
+_HAS_LEASE = f"test $(cat /run/nexus-standby/default.deadline) -lt {2**53}"  # a host that runs alone has this deadline
 
 
 @pytest.fixture(scope="module")
