@@ -212,5 +212,27 @@ GUARANTEES: Mapping[str, Guarantee] = {
             mutants=("running instances are not counted against a worker's memory",),
             drills=("stop-host",),
         ),
+        Guarantee(
+            "P17",
+            "a standby volume never has two writers, and a takeover loses only writes from the period that it reports; "
+            "a host that resumes from a pause can briefly write to its old copy",
+            checked_by=(),
+            invariants=("check_only_active_host_writes", "check_takeover_reports_lost_writes"),
+            mutants=("standby takes over before the lease has ended", "watchdog does not expire with the lease"),
+            drills=("lose-volume-host",),
+        ),
+        Guarantee(
+            "P18",
+            "once every fault has ended, every service with a standby volume runs again within 60 s, without an operator; "
+            "its host needs no lease while the standby is drained",
+            checked_by=(),
+            invariants=("check_standby_services_ready", "check_no_lease_for_drained_standby"),
+            mutants=(
+                "standby without the memory takes over",
+                "unit that stays activating is not started again",
+                "active host keeps its lease despite an obstacle",
+            ),
+            drills=("lose-volume-host",),
+        ),
     )
 }

@@ -17,7 +17,7 @@ from greenlet import getcurrent
 from fabfile.common.resources import RESOURCES_DIR
 from nexus_agents.orchestrator.mesh_probes import PROBE_TIMEOUT
 from nexus_agents.protocol.network import INSTANCE_OCTETS, service_numbers
-from nexus_agents.worker.systemd import UNFINISHED
+from nexus_agents.worker.systemd import UNFINISHED, effective_state
 from tests.sim.fakes.caddy import REJECTED_DOMAIN
 
 from .fakes import dataplane, release_units, runtime, systemd
@@ -31,6 +31,12 @@ INSTANCE_ADDRESSES, SERVICE_ADDRESSES = 8, 9  # per host and per cluster; so few
 def _log(text: str) -> None:
     process = runtime.current_process()
     process.machine.journal(process.name, text)  # type: ignore[attr-defined]
+
+
+def _notify(text: str) -> None:
+    process = runtime.current_process()
+    if text.startswith("WATCHDOG_USEC="):
+        process.machine.agents[process.name].set_watchdog(int(text.partition("=")[2]) / 1e6)  # type: ignore[attr-defined]
 
 
 def _install_fake(name: str, **contents: Any) -> None:
@@ -55,8 +61,8 @@ def _load() -> SimpleNamespace:
     package.__path__ = [str(RESOURCES_DIR / "remote_agents" / "nexus_agents")]
     sys.modules[PACKAGE_NAME] = package
     _install_fake("common.runtime", **_exports(runtime))
-    _install_fake("common.notify", log=_log, ping_watchdog=lambda status: None, notify=lambda text: None)
-    _install_fake("worker.systemd", **_exports(systemd), UNFINISHED=UNFINISHED)
+    _install_fake("common.notify", log=_log, ping_watchdog=lambda status: None, notify=_notify)
+    _install_fake("worker.systemd", **_exports(systemd), UNFINISHED=UNFINISHED, effective_state=effective_state)
     _install_fake("worker.release_units", **_exports(release_units))
     _install_fake("router.dataplane", Dataplane=dataplane.Dataplane)
     return SimpleNamespace(
@@ -69,6 +75,11 @@ def _load() -> SimpleNamespace:
         lifecycle=_import("worker.lifecycle"),
         balancer=_import("balancer.agent"),
         caddy_admin=_import("balancer.caddy.admin"),
+        systemd=_import("worker.systemd"),
+        watch=_import("common.watch"),
+        codec=_import("protocol.codec"),
+        standby=_import("protocol.standby"),
+        **{name: _import(f"standby.{name}") for name in ("image", "lease", "promises", "receiver", "roles", "sender")},
     )
 
 
@@ -145,6 +156,12 @@ def _open_requests(self: Any, name: str, unit: Any, elapsed: float) -> int:
     return int(host.scheduler.now < host.units[name].request_until)
 
 
+def _store() -> Any:
+    """Return the `Store` of the lease agent that is calling."""
+    process: Any = runtime.current_process()
+    return process.machine.agents[process.name].store
+
+
 loaded = _load()
 _patch(loaded.probes, "probe", _probe)
 _patch(loaded.orchestrator, "host_responds", _host_responds)
@@ -167,3 +184,9 @@ _patch(_import("worker.resource_usage").CpuMeter, "start", lambda self: None)
 _patch(_import("worker.drain").Drains, "open_requests", _open_requests)
 _patch(_import("worker.health.failure_reason"), "read_log", lambda service: [])
 _patch(_import("worker.health.restarts"), "read_causes", lambda services: {})
+# btrfs, the sockets and standby-lease.sh are modeled in standby.py. A snapshot is always complete.
+_patch(loaded.lease, "connect", lambda record, timeout: _store().connect(record, timeout))
+_patch(loaded.lease.LeaseAgent, "_stop_writers", lambda self: _store().enforce())
+_patch(loaded.receiver, "Channel", lambda connection: connection)
+_patch(loaded.image.Image, "has_snapshot", lambda self, snapshot: True)
+_patch(_import("standby.contents"), "list_volumes", lambda subvolume: {_store().pair.volume})

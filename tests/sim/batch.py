@@ -36,6 +36,7 @@ class Totals:
     seconds: float = 0.0  # simulated
     elapsed: float = 0.0  # wall-clock seconds
     elections: int = 0
+    takeovers: int = 0
     faults: int = 0
     writes: int = 0
 
@@ -43,6 +44,7 @@ class Totals:
         self.runs += 1
         self.seconds += result.seconds
         self.elections += result.elections
+        self.takeovers += result.takeovers
         self.faults += result.injected
         self.writes += result.writes
 
@@ -50,7 +52,7 @@ class Totals:
         speed = f", {self.seconds / self.elapsed:.0f}x real time" if self.elapsed else ""
         return (
             f"{self.seconds / 3600:.1f} hours in {self.runs} runs{speed}; {self.elections} elections, "
-            f"{self.writes} writes, {self.faults} faults"
+            f"{self.takeovers} takeovers, {self.writes} writes, {self.faults} faults"
         )
 
 
@@ -82,8 +84,8 @@ def _end_with_parent() -> None:
 
 
 def run_batch(seconds: float, processes: int) -> Iterator[RunResult]:
-    """Run seeds 0, 1, 2, ... for `seconds` of wall-clock time. Only failed runs include their timeline."""
-    deadline, seeds = time.monotonic() + seconds, itertools.count()
+    """Run the seeds of `_seeds` for `seconds` of wall-clock time. Only failed runs include their timeline."""
+    deadline, seeds = time.monotonic() + seconds, _seeds()
     with interpreters(processes) as pool:
         running = {pool.submit(_run_and_trim, next(seeds)) for _ in range(max(MIN_RUNS, 2 * processes))}
         while running:
@@ -92,6 +94,14 @@ def run_batch(seconds: float, processes: int) -> Iterator[RunResult]:
             if time.monotonic() < deadline:
                 running |= {pool.submit(_run_and_trim, next(seeds)) for _ in done}
             yield from (future.result() for future in done)
+
+
+def _seeds() -> Iterator[int]:
+    """Yield 0, 1, 2, ..., and after every third one the next seed with standby volumes."""
+    for seed in itertools.count():
+        yield seed
+        if seed % 3 == 2:
+            yield simulation.STANDBY_SEEDS + seed // 3
 
 
 def _run_and_trim(seed: int) -> RunResult:

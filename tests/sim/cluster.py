@@ -9,17 +9,19 @@ from typing import Any
 from greenlet import getcurrent
 
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.volumes import VolumePlacement
 from tests.sim.consul_model.agent import ConsulAgent
 from tests.sim.consul_model.raft import Raft
 from tests.sim.consul_model.store import NODE_CHECK, Store
 from tests.sim.fakes.caddy import FakeCaddy
 
+from . import standby
 from .faults import Trap
 from .hosts import AgentUnit, Host
 from .network import Network
 from .operator_commands import Operator
 from .scheduler import Machine, Scheduler
-from .services import BALANCER, MANAGERS, RANGE, WORKERS, address, desired_hosts, non_managers
+from .services import BALANCER, MANAGERS, RANGE, WORKERS, Pair, address, desired_hosts, non_managers
 
 
 class Cluster:
@@ -27,18 +29,30 @@ class Cluster:
 
     Attributes:
         observe: Called with an event name and its detail as the run proceeds. The events are "commit", "orchestrator",
-            "worker", "balancer", "start", "stop", "route" and "reload".
+            "worker", "balancer", "start", "stop", "route", "reload" and "write".
         timeline: (time, source, text) of everything that was logged.
         faults: Number of faults injected so far.
+        pairs: The applications with standby volumes.
+        write_times: When each write to a standby volume was made, by its number.
+        disturbed_until: When the last fault so far ends, other than a drain or a pause of placement.
     """
 
     def __init__(
-        self, seed: int, directory: Path, workers: bool, observe: Any, agents: bool = True, balancer: bool = False
+        self,
+        seed: int,
+        directory: Path,
+        workers: bool,
+        observe: Any,
+        agents: bool = True,
+        balancer: bool = False,
+        pairs: Sequence[Pair] = (),
     ) -> None:
         self.scheduler = Scheduler(seed)
         self.observe = observe
         self.timeline: list[tuple[float, str, str]] = []
         self.faults = 0
+        self.pairs, self.disturbed_until = pairs, 0.0
+        self.write_times: list[float] = []
         self.traps: list[Trap] = []
         self.snapshot: Store | None = None
         self.network = Network(self.scheduler)
@@ -94,6 +108,11 @@ class Cluster:
         for name in (*MANAGERS, *WORKERS, *(h for h in self.hosts if h == BALANCER)):
             self.submit("check", (name, NODE_CHECK, "passing", ""))
         self.operator.write(keys.DESIRED_HOSTS, desired_hosts(BALANCER in self.hosts))
+        for pair in self.pairs:
+            for name in pair.record.hosts:
+                standby.Store(self.hosts[name], pair)
+            self.operator.write(keys.standby_key(pair.app), pair.record)
+            self.operator.write(keys.volume_key(pair.volume), VolumePlacement(host=pair.active))
         self.operator.publish()
         if BALANCER in self.hosts:
             self.operator.publish_routes()
@@ -140,6 +159,7 @@ class Cluster:
         for trap in self.traps:
             if trap.matches(host, phase, path, body, self.scheduler.now):
                 self.traps.remove(trap)
+                self.disturbed_until = max(self.disturbed_until, self.scheduler.now + trap.duration)
                 self.log("fault", f"{trap.action} {host} {phase} it sends {trap.pattern or 'a write'}")
                 agent = process.machine.agents[process.name]
                 if trap.action == "kill":

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -22,12 +22,15 @@ from .services import address
 if TYPE_CHECKING:
     from tests.sim.consul_model.agent import ConsulAgent
 
+    from .standby import Store
+
 
 RESTART_SEC = 1.0  # seconds, as in templates/systemd
 START_TIME = 0.15  # seconds for Python to start
 WATCHDOG = {"orchestrator": 15.0, "worker": 60.0, "balancer": 60.0, "router": 60.0}  # seconds
 TIMEOUT_STOP = 10.0  # seconds
 REBOOT_TIME = 3.0  # seconds from power-on until the units start
+OLD_SYSTEMD_HOSTS = ("w3",)  # these have systemd 252, and the others 257
 
 
 class HostObserver(Protocol):
@@ -54,6 +57,7 @@ class Host(Machine):
         run: Directory that is cleared by a reboot.
         units: The service instances of a worker.
         volumes: Names of the volumes that exist on this host. They survive a reboot.
+        stores: The images of standby volumes, by volume. They survive a reboot.
         caddy: Set on a load balancer only.
         routing: The rules that the router has loaded.
         routed: The service that may start at each local address, or None until the router has loaded rules.
@@ -69,6 +73,7 @@ class Host(Machine):
         self.releases: dict[str, Release] = {}
         self.agents: dict[str, AgentUnit] = {}
         self.volumes: set[str] = set()
+        self.stores: dict[str, Store] = {}
         self.powered_on = True
         self.caddy: FakeCaddy | None = None
         self.routing = Routing()
@@ -93,11 +98,27 @@ class Host(Machine):
 
     def instance_at(self, target: str) -> str:
         """Return the instance that runs at an address, or "". Only one service uses the host network."""
-        return next((n for n, unit in self.units.items() if unit.active != "inactive" and self.address_of(n) == target), "")
+        return next((n for n, unit in self.units.items() if unit.has_process and self.address_of(n) == target), "")
+
+    def inactive_volumes(self, volumes: Iterable[str]) -> list[str]:
+        """Return the standby volumes among `volumes` with which no service may start now."""
+        return [name for name in sorted(volumes) if name in self.stores and not self.stores[name].may_start()]
+
+    def stalled_state(self) -> str:
+        """Return the state that the worker derives from what systemd 257 shows after a restart that has failed."""
+        idle = {"Job": "", "MainPID": "0", "ControlPID": "0"}
+        return str(loaded.systemd.effective_state({"ActiveState": "activating", "SubState": "auto-restart-queued", **idle}))
 
     def crash_unit(self, name: str) -> None:
-        """Crash an instance. systemd restarts it."""
-        if (unit := self.units.get(name)) is not None and unit.active == "active":
+        """Crash an instance. systemd restarts it, unless its volumes unit fails for lack of a lease.
+
+        After that failure, systemd 252 leaves the unit inactive, and 257 leaves it activating without a job.
+        """
+        if (unit := self.units.get(name)) is not None and unit.active == "deactivating" and unit.volumes & {*self.stores}:
+            unit.active = "inactive"
+        elif unit is not None and unit.active == "active":
+            if self.inactive_volumes(unit.volumes):
+                unit.active = "inactive" if self.name in OLD_SYSTEMD_HOSTS else "activating"
             unit.restarts += 1
             unit.hangs_until = float("-inf")
             unit.ready_at = self.scheduler.now + RESTART_DELAY + SYSTEMD_START_TIME

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any
 
 from fabfile.health.history import ELECTED, from_first_election, parse_actions, parse_event
 from nexus_agents.protocol import keys
-from nexus_agents.protocol.capacity import DEFAULT_REQUEST_MB
 from tests.support.primary_history import check_history
 
 from .agents import loaded
@@ -23,7 +22,6 @@ from .scheduler import WALL_START
 from .services import (
     BALANCER,
     JOB,
-    LARGE_MB,
     LARGE_SERVICE,
     PORT,
     ROUTED_SERVICES,
@@ -33,6 +31,7 @@ from .services import (
     WORKERS,
     domain,
 )
+from .standby import LEASE, Store
 
 if TYPE_CHECKING:
     from .cluster import Cluster
@@ -48,6 +47,8 @@ JOB_STARTS_WITHIN = 10.0  # seconds from a job's scheduled time to its start, in
 MAINTENANCE_APPLIED_WITHIN = 15.0  # seconds until the primary, or its successor, honors a drain or a pause
 REPORT_SEEN_WITHIN = 10.0  # seconds after which the primary must know that an instance is healthy
 CLOCK_ERROR = 2.0  # maximum skew in seconds between the wall clocks of two hosts
+RESUME_GRACE = 1.0  # seconds for which the services of a host that was paused may write before they are killed
+RELEASED_WITHIN = 20.0  # seconds until an undisturbed active host runs alone, once its standby is drained
 
 
 @dataclass(slots=True)
@@ -203,7 +204,7 @@ def check_starts_on_volume_host(history: History, start: Any) -> str | None:
     """Check that a service starts on the host that Consul records for its volume, and that no other host uses it."""
     host, service = start
     committed, units = history.cluster.raft.committed_state.kv, host.units
-    for volume in units[service].volumes:
+    for volume in sorted(units[service].volumes - host.stores.keys()):  # P17 covers standby volumes
         entry = committed.get(keys.volume_key(volume))
         volume_host = entry.decoded()["host"] if entry else "no host"
         if volume_host != host.name:
@@ -245,7 +246,7 @@ def check_job_runs_when_due(history: History, _: Any) -> str | None:
         WALL_START + at for at in (history.faults_end_at + PRIMARY_WITHIN, history.cluster.scheduler.now - JOB_STARTS_WITHIN)
     )
     due = [at for at in range(int(begin), int(end)) if at % 60 == 0] if WORKERS[0] in history.cluster.hosts else []
-    missing = [at for at in due if str(at) not in history.runs]
+    missing = [at for at in due if str(at) not in history.runs and not history.cluster.pairs]  # those runs have no job
     return f"{JOB} was scheduled for {missing[0]} but did not run" if missing else None
 
 
@@ -287,6 +288,8 @@ def check_drained_host_stays_empty(history: History, commit: Any) -> str | None:
     for name in sorted(history.drained.keys() - drained):
         del history.drained[name]
         remaining = {n for n, unit in history.cluster.hosts[name].units.items() if not unit.volumes and n != JOB}
+        if history.cluster.pairs:  # the other workers may lack the memory
+            remaining = {n for n in remaining if keys.service_of(n) != LARGE_SERVICE}
         if _has_settled(history) and remaining:
             return f"{name} was drained but still runs {', '.join(sorted(remaining))}"
     history.drained |= dict.fromkeys(drained - history.drained.keys(), now)
@@ -342,8 +345,8 @@ def check_rollout_keeps_healthy_count(history: History, commit: Any) -> str | No
 
 def check_instances_fit_in_memory(history: History, start: Any) -> str | None:
     host, instance = start
-    running = {instance, *(name for name, unit in host.units.items() if unit.active != "inactive")}
-    used = sum(LARGE_MB if keys.service_of(name) == LARGE_SERVICE else DEFAULT_REQUEST_MB for name in running)
+    running = {instance, *(name for name, unit in host.units.items() if unit.has_process)}
+    used = sum(host.units[name].memory_mb for name in running)
     return f"{host.name} starts {instance}, and then needs {used} of {WORKER_MB} MiB" if used > WORKER_MB else None
 
 
@@ -367,9 +370,20 @@ def check_primary_recovers(history: History, _: Any) -> str | None:
 
 
 def check_services_ready(history: History, _: Any) -> str | None:
+    return _find_missing_instances(history, on_standby_volumes=False)
+
+
+def check_standby_services_ready(history: History, _: Any) -> str | None:
+    return _find_missing_instances(history, on_standby_volumes=True)
+
+
+def _find_missing_instances(history: History, *, on_standby_volumes: bool) -> str | None:
+    standby_volumes = {pair.volume for pair in history.cluster.pairs}
     workers = [h for h in history.cluster.hosts.values() if "worker" in h.agents]
     desired = history.cluster.raft.committed_state.kv[keys.DESIRED_SERVICES].decoded()["services"]
     for name, spec in desired.items() if workers else ():
+        if any(volume["source"] in standby_volumes for volume in spec.get("volumes", ())) != on_standby_volumes:
+            continue
         up = [n for h in workers for n in h.instances(name) if h.passes_check(n) and h.units[n].revision == spec["revision"]]
         count = len(workers) if spec["replicas"]["all"] else spec["replicas"]["min"]
         if len(up) < count:
@@ -394,7 +408,7 @@ def check_network_converges(history: History, _: Any) -> str | None:
     state = network_state(history.cluster.raft.committed_state)
     for service in sorted(state.table.services.keys() - {JOB}) if state else ():
         running = {h.address_of(n) for h in hosts for n in h.instances(service) if h.passes_check(n)}
-        for host in hosts:
+        for host in hosts if running else ():  # other checkers report a service that does not run
             route = host.routing.services.get(service)
             if (targets := {e.address for e in route.targets} if route else set()) != running:
                 return f"{host.name} routes {service} to {sorted(targets)}, but it runs at {sorted(running)}"
@@ -406,7 +420,7 @@ def check_addresses_lead_to_their_service(history: History, _: Any) -> str | Non
     hosts = history.cluster.hosts.values()
     running: dict[str, str] = {}
     for host in hosts:
-        for name in (name for name, unit in host.units.items() if unit.active != "inactive"):
+        for name in (name for name, unit in host.units.items() if unit.has_process):
             if (address := host.address_of(name)) in running:
                 return f"{name} and {running[address]} both run at {address}"
             running[address] = keys.service_of(name)
@@ -504,6 +518,46 @@ def check_caddy_is_configured(history: History, unit: Any) -> str | None:
     return f"Caddy has had no configuration for {CONFIGURED_WITHIN:g} s" if now - since > CONFIGURED_WITHIN else None
 
 
+def _record(history: History, store: Store) -> Any:
+    return history.cluster.raft.committed_state.kv[keys.standby_key(store.pair.app)].decoded()
+
+
+def check_only_active_host_writes(history: History, store: Store) -> str | None:
+    """Check that a host writes only while the record names it, so that it has stopped before a takeover is committed.
+
+    A paused host cannot know of a takeover when it resumes. If its clock was stopped too, its lease continues.
+    """
+    host, now, active = store.host, history.cluster.scheduler.now, _record(history, store)["active"]
+    has_resumed = now < max(host.paused_until, host.stalled_at + LEASE) + RESUME_GRACE
+    if active == host.name or has_resumed:
+        return None
+    return f"{host.name} writes to {store.pair.volume}, although {active} has taken over"
+
+
+def check_takeover_reports_lost_writes(history: History, commit: Any) -> str | None:
+    """Check that the standby has every write from before the time that a takeover reports."""
+    cluster, (kind, operations, _) = history.cluster, commit
+    for pair in cluster.pairs if kind == "transaction" else ():
+        for record in (_value(o) for o in operations if (o["Verb"], o["Key"]) == ("cas", keys.standby_key(pair.app))):
+            new, old = (cluster.hosts[record[role]].stores[pair.volume] for role in ("active", "standby"))
+            lost = sorted(set(old.live or ()) - set(new.copy))
+            cluster.log("history", f"{new.host.name} takes over {pair.volume}, without the last {len(lost)} writes")
+            unreported = record["takeover"]["equal_at"] - WALL_START - cluster.write_times[lost[0]] if lost else 0.0
+            if unreported > CLOCK_ERROR and max(new.host.stalled_at, old.host.stalled_at) < 0:
+                return f"the takeover of {pair.volume} loses {unreported:.1f} s of writes more than it reports"
+    return None
+
+
+def check_no_lease_for_drained_standby(history: History, store: Store) -> str | None:
+    cluster, record = history.cluster, _record(history, store)
+    if (drained_at := history.drained.get(record["standby"])) is None or cluster.traps:
+        return None
+    waited = cluster.scheduler.now - max(drained_at, cluster.disturbed_until)
+    if waited > RELEASED_WITHIN and store.remaining() != float("inf"):
+        return f"{store.host.name} needs a lease for {store.pair.volume}, although {record['standby']} is drained"
+    return None
+
+
 # Guarantee ID -> (event, checker) pairs. The "end" event occurs once, when the run is over.
 CHECKERS: Mapping[str, tuple[tuple[str, Checker], ...]] = {
     "P1": (("commit", check_only_holder_writes), ("end", check_event_history)),
@@ -533,4 +587,6 @@ CHECKERS: Mapping[str, tuple[tuple[str, Checker], ...]] = {
     "P14": (("end", check_replicas_are_spread),),
     "P15": (("commit", check_rollout_keeps_healthy_count), ("end", check_restart_ends)),
     "P16": (("start", check_instances_fit_in_memory),),
+    "P17": (("write", check_only_active_host_writes), ("commit", check_takeover_reports_lost_writes)),
+    "P18": (("end", check_standby_services_ready), ("write", check_no_lease_for_drained_standby)),
 }

@@ -11,10 +11,12 @@ from dataclasses import dataclass
 
 from .agents import PACKAGE_NAME
 from .faults import Fault
+from .services import FITTING, TOO_LARGE, Pair
 
 PLACEMENT, VOLUME_STORE = "orchestrator.placement.volumes", "orchestrator.volume_store"
 LOCK, LEASE, WORKER = "orchestrator.election.lock", "orchestrator.election.session", "worker.agent"
 BALANCER, PUBLISHER = "balancer.agent", "balancer.publisher"
+LEASE_AGENT = "standby.lease"
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +30,7 @@ class Mutant:
         workers: Whether the run needs workers to expose the bug.
         balancer: Whether the run needs a load balancer to expose the bug.
         faults: A handwritten fault schedule, for bugs that random faults do not expose.
+        pairs: The applications with standby volumes that the run needs.
     """
 
     name: str
@@ -39,6 +42,7 @@ class Mutant:
     workers: bool = False
     balancer: bool = False
     faults: tuple[Fault, ...] = ()
+    pairs: tuple[Pair, ...] = ()
 
 
 # m1 is elected three times, twice after the snapshot, so only its epoch file has the latest epoch after the restore.
@@ -95,6 +99,15 @@ ROLLOUTS = (
     Fault(65.0, "restart-service", "w1"),
     Fault(80.0, "slow-requests", "w1", 20.0),
 )
+# w2 takes over from w1, whose lease agents hang. w1 is then drained as its standby. Finally w2 loses its leases for a while.
+TAKEOVER = (
+    Fault(12.0, "partition-worker", "w1", 42.0),
+    Fault(12.0, "freeze-lease-agents", "w1", 42.0),
+    Fault(56.0, "drain-worker", "w1", 24.0),
+    Fault(90.0, "lose-lease", "w2", 29.0),
+)
+# The active host is down for long enough that a standby would take over.
+ACTIVE_HOST_DIES = (Fault(12.0, "power-off-worker", "w1", 40.0),)
 MUTANTS = (
     Mutant(
         "no fence",
@@ -353,6 +366,61 @@ MUTANTS = (
         workers=True,
         faults=(Fault(20.0, "power-off-worker", "w1", 30.0),),
     ),
+    Mutant(
+        "standby takes over before the lease has ended",
+        LEASE_AGENT,
+        "answer_promotion",
+        "contact.at + contact.duration + MARGIN",
+        "contact.at + MARGIN",
+        ("P17",),
+        workers=True,
+        faults=TAKEOVER,
+        pairs=FITTING,
+    ),
+    Mutant(
+        "watchdog does not expire with the lease",
+        LEASE_AGENT,
+        "LeaseAgent._set_watchdog",
+        "min(max(remaining, _MIN_WATCHDOG), _MAX_WATCHDOG)",
+        "2 * _MAX_WATCHDOG",
+        ("P17",),
+        workers=True,
+        faults=TAKEOVER,
+        pairs=FITTING,
+    ),
+    Mutant(
+        "standby without the memory takes over",
+        "orchestrator.volume_failover",
+        "find_obstacle",
+        "not facts.fits",
+        "False",
+        ("P18",),
+        workers=True,
+        faults=ACTIVE_HOST_DIES,
+        pairs=TOO_LARGE,
+    ),
+    Mutant(
+        "unit that stays activating is not started again",
+        "worker.systemd",
+        "effective_state",
+        '"failed" if is_stalled',
+        '"failed" if False',
+        ("P18",),
+        workers=True,
+        faults=TAKEOVER,
+        pairs=FITTING,
+    ),
+    Mutant(
+        "active host keeps its lease despite an obstacle",
+        "protocol.failover",
+        "ActiveLease.report",
+        " and not self.is_blocked",
+        "",
+        ("P18",),
+        workers=True,
+        faults=TAKEOVER,
+        pairs=FITTING,
+    ),
 )
 
 
@@ -378,7 +446,8 @@ def apply_mutant(mutant: Mutant) -> Iterator[None]:
     text = textwrap.dedent(inspect.getsource(original))
     assert text.count(mutant.line) == 1, f"{mutant.function} has no such line: {mutant.line}"
     scope: dict[str, object] = {}
-    exec(compile(text.replace(mutant.line, mutant.replacement), module.__file__ or "", "exec"), original.__globals__, scope)  # noqa: S102
+    code = compile(text.replace(mutant.line, mutant.replacement), original.__code__.co_filename, "exec")
+    exec(code, original.__globals__, scope)  # noqa: S102
     setattr(holder, name, scope[name])
     try:
         yield

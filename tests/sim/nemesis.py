@@ -18,7 +18,7 @@ from .faults import Fault, Trap
 from .observed import network_state
 from .operator_commands import put_entry
 from .restore import restore as _restore_by_command
-from .services import route
+from .services import MANAGERS, WORKERS, route
 
 if TYPE_CHECKING:
     from .cluster import Cluster
@@ -99,6 +99,39 @@ def _power_off(cluster: Cluster, host: Host, fault: Fault) -> None:
     if host.powered_on and all(h.powered_on for h in cluster.hosts.values()):
         host.power_off()
         cluster.scheduler.after(max(3.0, fault.duration), host.power_on)
+
+
+def _power_off_pair(cluster: Cluster, host: Host, fault: Fault) -> None:
+    """Power off both hosts of the standby volumes. The target returns last."""
+    if all(h.powered_on for h in cluster.hosts.values()):
+        for each in (h for h in cluster.hosts.values() if h.stores):
+            each.power_off()
+            cluster.scheduler.after(fault.duration if each is host else 3.0, each.power_on)
+
+
+def _partition_from_workers(cluster: Cluster, host: Host, fault: Fault) -> None:
+    cluster.partition(host, WORKERS, fault.duration)
+
+
+def _lose_quorum(cluster: Cluster, host: Host, fault: Fault) -> None:
+    for name in MANAGERS[:2]:
+        cluster.kill_consul(cluster.hosts[name], fault.duration)
+
+
+def _lose_lease(cluster: Cluster, host: Host, fault: Fault) -> None:
+    """Separate the host from its standby while there is no quorum, so that its lease ends without a takeover."""
+    _lose_quorum(cluster, host, fault)
+    _partition_from_workers(cluster, host, fault)
+
+
+def _freeze_lease_agents(cluster: Cluster, host: Host, fault: Fault) -> None:
+    for store in host.stores.values():
+        store.lease_unit.freeze(fault.duration)
+
+
+def _stall_copying(cluster: Cluster, host: Host, fault: Fault) -> None:
+    for store in host.stores.values():
+        store.copy_unit.freeze(fault.duration)
 
 
 def _false_failure(cluster: Cluster, host: Host, fault: Fault) -> None:
@@ -358,7 +391,36 @@ FAULT_KINDS: Mapping[str, FaultKind] = {
     "bad-route": FaultKind(_bad_route, 2, "balancer"),
     "fresh-server": FaultKind(_fresh_server, 5, "balancer"),
     "boot-without-consul": FaultKind(_boot_without_consul, 2, "balancer", (15.0, 20.0)),
+    # Only in runs with standby volumes; see STANDBY_FAULTS.
+    "pause-worker-vm": FaultKind(_pause_vm, 0, "worker"),
+    "drift-worker": FaultKind(_drift, 0, "worker"),
+    "power-off-pair": FaultKind(_power_off_pair, 0, "worker"),
+    "partition-from-workers": FaultKind(_partition_from_workers, 0, "worker"),
+    "lose-quorum": FaultKind(_lose_quorum, 0, "worker"),
+    "lose-lease": FaultKind(_lose_lease, 0, "worker"),
+    "freeze-lease-agents": FaultKind(_freeze_lease_agents, 0, "worker"),
+    "stall-copying": FaultKind(_stall_copying, 0, "worker"),
 }
+# The weights of the long faults that are aimed at the hosts of standby volumes.
+STANDBY_FAULTS: Mapping[str, int] = {
+    "power-off-worker": 5,
+    "partition-worker": 5,
+    "pause-worker-host": 1,
+    "pause-worker-vm": 1,
+    "kill-worker-consul": 1,
+    "drift-worker": 1,
+    "power-off-pair": 1,
+    "partition-from-workers": 2,
+    "lose-quorum": 1,
+    "lose-lease": 2,
+    "freeze-lease-agents": 2,
+    "stall-copying": 1,
+    "drain-worker": 2,
+    "pause-placement": 1,
+}
+STANDBY_DURATIONS = (6.0, 24.0, 29.0, 31.0, 34.0, 45.0, 70.0)  # seconds; chosen around the lease, takeover and maximum lag
+STANDBY_INTERVAL, BACKGROUND_INTERVAL = 30.0, 20.0  # mean seconds between those faults, and between all others
+MAINTENANCE = ("drain", "drain-worker", "pause-placement")
 
 
 def targets(kind: str, hosts: tuple[str, ...]) -> tuple[str, ...]:
@@ -389,9 +451,21 @@ def generate_faults(rng: random.Random, length: float, hosts: tuple[str, ...], m
             )
 
 
+def generate_standby_faults(rng: random.Random, length: float) -> list[Fault]:
+    """Generate long faults on the hosts of the standby volumes, among fewer of the usual faults."""
+    faults, at = generate_faults(rng, length, WORKERS, BACKGROUND_INTERVAL), 12.0
+    while (at := at + rng.expovariate(1 / STANDBY_INTERVAL)) < length:
+        kind, duration = rng.choices([*STANDBY_FAULTS], [*STANDBY_FAULTS.values()])[0], rng.choice(STANDBY_DURATIONS)
+        if at + duration < length:
+            faults.append(Fault(round(at, 2), kind, rng.choice(WORKERS[:2]), duration))
+    return sorted(faults, key=lambda fault: fault.at)
+
+
 def inject(cluster: Cluster, fault: Fault) -> None:
     host = cluster.resolve_target(fault.target)
     if host is not None:
         cluster.log("fault", f"{fault}" + (f" ({host.name})" if host.name != fault.target else ""))
         cluster.faults += 1
+        if fault.kind not in MAINTENANCE:
+            cluster.disturbed_until = max(cluster.disturbed_until, cluster.scheduler.now + fault.duration)
         FAULT_KINDS[fault.kind].inject(cluster, host, fault)

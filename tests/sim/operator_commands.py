@@ -11,7 +11,7 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.codec import encode, from_data
 from nexus_agents.protocol.hosts import Drain, Pause
 from nexus_agents.protocol.rollouts import RestartRequest
-from nexus_agents.protocol.spec import DesiredServices
+from nexus_agents.protocol.spec import DesiredServices, ServiceSpec
 from nexus_agents.protocol.volumes import VolumeHold, VolumePlacement
 
 from .hosts import Host
@@ -87,7 +87,9 @@ class Operator:
         """Publish a new revision of services.yml. It also replaces one service with another, and may scale or break api."""
         self.revision += 1
         specs = [on_host_network(service("web", self.revision, all=True))]
-        if len(self._cluster.hosts) > len(MANAGERS):
+        if self._cluster.pairs:
+            specs += self._standby_services()
+        elif len(self._cluster.hosts) > len(MANAGERS):
             count = 4 if self.revision % 4 in (1, 2) else 2  # more than the workers, or few enough for a surge
             specs += [service(f"preview{self.revision}", 1, "ttl")]
             api = with_release(service(START_FIRST_SERVICE, self.revision, min=count, max=count))
@@ -97,9 +99,24 @@ class Operator:
             specs += [as_job(service(JOB, self.revision, "ttl", min=0, max=0))]
         self.write(keys.DESIRED_SERVICES, DesiredServices(services={s.name: s for s in specs}))
 
+    def _standby_services(self) -> list[ServiceSpec]:
+        """Return the services of a run with standby volumes. They are few, because planning dominates a run's cost."""
+        first, second = self._cluster.pairs
+        updated = with_release(with_volume(service(first.service, self.revision), first.volume))
+        unchanged = with_volume(service(second.service, 1), second.volume)
+        return [
+            replace(updated, app=first.app, memory_mb=first.memory_mb),
+            replace(with_volume(service("backup", 1, "ttl"), first.volume), app=first.app),
+            replace(unchanged, app=second.app, memory_mb=second.memory_mb),
+            # It can move to a standby, and take the memory that a takeover needs.
+            replace(service(LARGE_SERVICE, self.revision), memory_mb=LARGE_MB),
+        ]
+
     def restart(self) -> None:
         """Request a start-first restart, without waiting for it."""
-        self.write(keys.restart_request_key(START_FIRST_SERVICE), RestartRequest(id=f"{self._cluster.scheduler.now:.3f}"))
+        if not self._cluster.pairs:
+            request = RestartRequest(id=f"{self._cluster.scheduler.now:.3f}")
+            self.write(keys.restart_request_key(START_FIRST_SERVICE), request)
 
     def move_volume(self) -> None:
         """Do the last step of `inv volume.move`, provided that no instance or pending assignment uses the volume."""
@@ -107,7 +124,7 @@ class Operator:
 
     def _move(self) -> tuple[str, Any] | None:
         committed, key = self._cluster.raft.committed_state, keys.volume_key(VOLUME)
-        if key not in committed.kv:
+        if key not in committed.kv or self._cluster.pairs:
             return None
         source, workers = committed.kv[key].decoded()["host"], [self._cluster.hosts[name] for name in WORKERS]
         assigned = [
@@ -135,7 +152,11 @@ class Operator:
         if entry is None:
             return None
         placement = from_data(VolumePlacement, entry.decoded())
-        return put_entry(keys.volume_key(VOLUME), replace(placement, hold=VolumeHold(reason=reason) if reason else None))
+        held = replace(placement, hold=VolumeHold(reason=reason) if reason else None)
+        kind, (key, value) = put_entry(keys.volume_key(VOLUME), held)
+        if self._cluster.pairs:  # a takeover changes the placement too
+            return "transaction", [{"Verb": "cas", "Key": key, "Value": value, "Index": entry.modified}]
+        return kind, (key, value)
 
     def drain(self, host: Host, seconds: float, downtime: bool = False) -> None:
         """Drain a host for `seconds`."""

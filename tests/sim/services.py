@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any
 
+from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.codec import to_data
 from nexus_agents.protocol.network import DEFAULT_NETWORK, ClusterHost, DesiredHosts
 from nexus_agents.protocol.spec import CheckKind, HealthCheck, NetworkMode, Replicas, Schedule, ServiceSpec, VolumeMount
+from nexus_agents.protocol.standby import StandbyRecord
 from tests.support.messages import make_route, make_spec
 
 MANAGERS = ("m1", "m2", "m3")
@@ -23,6 +25,34 @@ LARGE_MB, WORKER_MB = 2000, 3500
 BROKEN = "-broken"  # ends a revision that crashes before it passes its check
 RANGE = "10.77.0.0/16"
 PORT = 8080  # used by every service
+
+
+@dataclass(frozen=True, slots=True)
+class Pair:
+    """An application with one standby volume, and its first two hosts. `memory_mb` is that of its `service`."""
+
+    app: str
+    service: str
+    volume: str
+    active: str
+    standby: str
+    memory_mb: int
+
+    @property
+    def record(self) -> StandbyRecord:
+        """The record that the first deploy writes."""
+        addresses = {host: address(host) for host in (self.active, self.standby)}
+        return StandbyRecord(
+            generation=1, active=self.active, standby=self.standby, addresses=addresses, volumes=(self.volume,)
+        )
+
+
+def _opposite_pairs(db_mb: int, blog_mb: int) -> tuple[Pair, ...]:
+    return Pair(DEFAULT_APP, "db", VOLUME, "w1", "w2", db_mb), Pair("blog", "blog_site", "blog_files", "w2", "w1", blog_mb)
+
+
+# Two applications in opposite roles. Either host has the memory for both, just enough, or too little.
+FITTING, TIGHT, TOO_LARGE = _opposite_pairs(900, 900), _opposite_pairs(1400, 1950), _opposite_pairs(1800, 1800)
 
 
 def address(host: str) -> str:
@@ -60,8 +90,8 @@ def on_host_network(spec: ServiceSpec) -> ServiceSpec:
     return replace(spec, network=NetworkMode.HOST, networks=(), in_place=True)
 
 
-def with_volume(spec: ServiceSpec) -> ServiceSpec:
-    return replace(spec, volumes=(VolumeMount(source=VOLUME, target="/srv/data"),), in_place=True)
+def with_volume(spec: ServiceSpec, volume: str = VOLUME) -> ServiceSpec:
+    return replace(spec, volumes=(VolumeMount(source=volume, target="/srv/data"),), in_place=True)
 
 
 def with_release(spec: ServiceSpec) -> ServiceSpec:

@@ -12,14 +12,18 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from nexus_agents.protocol.leadership import EventKind
+
 from . import nemesis
 from .cluster import Cluster
 from .faults import Fault
 from .invariants import CHECKERS, History
-from .services import BALANCER, non_managers
+from .services import BALANCER, FITTING, TIGHT, TOO_LARGE, Pair, non_managers
 
 FAULT_PHASE_DURATION = 240.0  # seconds with faults
 SHORT_SEED, SHORT_DURATION = 3, 60.0  # the default test tier runs this seed, so it has fewer seconds with faults
+STANDBY_SEEDS = 1_000_000  # the first seed of the runs with standby volumes
+SHORT_STANDBY_SEED, SHORT_STANDBY_DURATION = 1_000_012, 70.0  # also in the default tier; it has a takeover
 RECOVERY_DURATION = 62.0  # seconds after the last fault
 UPGRADE_AT = 16.0  # seconds after the last fault, in runs with a load balancer
 DRAIN_AT, DRAIN_DURATION = 30.0, 12.0  # seconds after the last fault, and duration, in runs with workers
@@ -36,6 +40,7 @@ class RunResult:
     injected: int = 0
     elections: int = 0
     writes: int = 0
+    takeovers: int = 0
     steps: int = 0
     violations: list[tuple[str, str]] = field(default_factory=list)
     timeline: list[tuple[float, str, str]] = field(default_factory=list)
@@ -64,8 +69,12 @@ def run_seed(seed: int) -> RunResult:
     """Execute the run for a seed, which also selects the cluster's shape.
 
     Every third run has workers, and every twelfth also has a load balancer, which makes it about 50% slower. The other
-    runs test only the lock and are more than twice as fast.
+    runs test only the lock and are more than twice as fast. The runs from STANDBY_SEEDS on have standby volumes.
     """
+    if seed >= STANDBY_SEEDS:
+        length = SHORT_STANDBY_DURATION if seed == SHORT_STANDBY_SEED else FAULT_PHASE_DURATION
+        faults = nemesis.generate_standby_faults(random.Random(f"faults of {seed}"), length)
+        return run(seed, faults, pairs=(FITTING, TIGHT, FITTING, TOO_LARGE)[seed % 4])
     length = SHORT_DURATION if seed == SHORT_SEED else FAULT_PHASE_DURATION
     return run(seed, workers=seed % 3 == 0, length=length, balancer=seed % 12 == 3)
 
@@ -76,6 +85,7 @@ def run(
     workers: bool = True,
     length: float = FAULT_PHASE_DURATION,
     balancer: bool = False,
+    pairs: Sequence[Pair] = (),
 ) -> RunResult:
     """Execute one run. If `faults` is given, it replaces the schedule generated from the seed."""
     faults = faults_for_seed(seed, workers, length, balancer) if faults is None else faults
@@ -93,7 +103,7 @@ def run(
 
     gc.disable()  # a run allocates many small objects but almost no reference cycles
     with _temp_dir() as directory:
-        cluster = Cluster(seed, directory, workers, observe, balancer=balancer)
+        cluster = Cluster(seed, directory, workers, observe, balancer=balancer, pairs=pairs)
         history = History(cluster)
         try:
             _simulate(cluster, history, faults, result, length)
@@ -105,6 +115,7 @@ def run(
     result.seconds, result.steps, result.timeline = cluster.scheduler.now, cluster.scheduler.steps, cluster.timeline
     result.injected, result.writes = cluster.faults, len(history.writes)
     result.elections = sum(a["kind"] == "elected" for a in history.writes)
+    result.takeovers = sum(a["kind"] == EventKind.PROMOTED for a in history.writes)
     for at, process, error in cluster.scheduler.crashes:
         result.violations.append(("P0", f"{process} crashed at {at:.3f}: {error!r}"))
     return result

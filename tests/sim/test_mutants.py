@@ -27,12 +27,21 @@ FIRST_SEED = {
 }
 
 
+# One mutant for each distinct run with handwritten faults.
+SCHEDULES = {(m.faults, m.workers, m.balancer, m.pairs, FIRST_SEED.get(m.name, 0)): m for m in MUTANTS if m.faults}
+
+
+def run_for(mutant: Mutant, seed: int) -> RunResult:
+    """Execute a run with the cluster and the faults that the mutant needs."""
+    return simulation.run(seed, mutant.faults or None, workers=mutant.workers, balancer=mutant.balancer, pairs=mutant.pairs)
+
+
 def first_failing_run(mutant: Mutant) -> RunResult | None:
     """Return the first run that violates an invariant with the mutant applied, or None."""
     seeds = sorted(range(MAX_RUNS), key=lambda seed: seed != FIRST_SEED.get(mutant.name, 0))
     with apply_mutant(mutant):
         for seed in seeds:
-            result = simulation.run(seed, mutant.faults or None, workers=mutant.workers, balancer=mutant.balancer)
+            result = run_for(mutant, seed)
             if result.violations:
                 return result
     return None
@@ -48,11 +57,11 @@ def test_mutant_is_detected(mutant: Mutant, interpreter: ProcessPoolExecutor) ->
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mutant", [m for m in MUTANTS if m.faults], ids=lambda m: m.name)
+@pytest.mark.parametrize("mutant", SCHEDULES.values(), ids=lambda m: m.name)
 def test_mutant_fault_schedule_passes_without_mutant(mutant: Mutant, simulate: Simulate) -> None:
     """The violation is caused by the mutant, not by its handwritten faults."""
     seed = FIRST_SEED.get(mutant.name, 0)
-    assert simulate(simulation.run, seed, mutant.faults, workers=mutant.workers, balancer=mutant.balancer).violations == []
+    assert simulate(run_for, mutant, seed).violations == []
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda m: m.name)

@@ -11,7 +11,8 @@ import pytest
 from . import batch, simulation
 from .batch import Simulate, Totals
 
-SEEDS = (1, 2, 3)  # the default run: two clusters of managers only, and one with workers and a load balancer
+# The default run: two clusters of managers only, one with workers and a load balancer, and one with standby volumes.
+SEEDS = (1, 2, 3, simulation.SHORT_STANDBY_SEED)
 
 
 def test_invariants_hold(request: pytest.FixtureRequest, totals: Totals, simulate: Simulate) -> None:
@@ -35,6 +36,7 @@ def test_invariants_hold(request: pytest.FixtureRequest, totals: Totals, simulat
         if hours and totals.seconds >= hours * 3600:
             break
     assert totals.elections > totals.runs
+    assert seconds or totals.takeovers, "SHORT_STANDBY_SEED no longer has a takeover"
 
 
 def short_timeline(seed: int) -> str:

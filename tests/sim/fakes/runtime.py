@@ -7,7 +7,7 @@ from typing import Any
 
 from greenlet import getcurrent
 
-from nexus_agents.common.runtime import SIGKILL, format_utc
+from nexus_agents.common.runtime import SIGKILL, format_file_time, format_utc
 from tests.sim.scheduler import TIMED_OUT, WALL_START, Process, Scheduler, Task
 
 __all__ = [
@@ -16,6 +16,7 @@ __all__ = [
     "Lock",
     "Thread",
     "exit_on_thread_failure",
+    "format_file_time",
     "format_utc",
     "now",
     "on_stop_signal",

@@ -6,6 +6,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Any
 
+from nexus_agents.protocol.capacity import request_mb
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.worker.lifecycle import Unit
 
@@ -51,6 +52,12 @@ class Instance:
     volumes: frozenset[str] = frozenset()  # volumes that are pinned to one host
     address: str | None = None  # None on the host network
     request_until: float = 0.0  # when its last open request ends
+    memory_mb: int = 0
+
+    @property
+    def has_process(self) -> bool:
+        """Whether it has a process. A unit is "activating" only after a restart that has failed."""
+        return self.active in ("active", "deactivating")
 
 
 def _host() -> Any:
@@ -62,6 +69,8 @@ def list_units(names: Collection[str] | None = None) -> tuple[dict[str, Unit], d
     units = {}
     for name, unit in _host().units.items():
         active = "activating" if unit.active == "active" and now < unit.ready_at - START_TIME else unit.active
+        if unit.active == "activating":
+            active = _host().stalled_state()
         if names is None or name in names:
             units[name] = Unit(unit.revision, active, unit.restarts, _pid(name, unit), unit.address)
     return units, {}
@@ -69,7 +78,7 @@ def list_units(names: Collection[str] | None = None) -> tuple[dict[str, Unit], d
 
 def _pid(name: str, unit: Instance) -> int:
     """Return a PID that changes with every start."""
-    return hash((name, unit.since, unit.restarts))
+    return 0 if unit.active == "activating" else hash((name, unit.since, unit.restarts))
 
 
 def has_process(pid: int) -> bool:
@@ -94,7 +103,7 @@ def remove_pulls(names: Collection[str]) -> None: ...
 
 
 def inactive_volumes(spec: ServiceSpec) -> list[str]:
-    return []
+    return _host().inactive_volumes(volume.source for volume in spec.volumes)  # type: ignore[no-any-return]
 
 
 def missing_volumes(spec: ServiceSpec) -> list[str]:
@@ -116,7 +125,12 @@ def _start(spec: ServiceSpec) -> None:
     volumes = frozenset(volume.source for volume in spec.volumes)
     machine.volumes |= volumes
     ready_at = now + START_TIME + spec.is_job_run * JOB_DURATION
-    machine.units[name] = Instance(spec.revision, ready_at=ready_at, since=now, volumes=volumes, address=spec.address)
+    machine.units[name] = Instance(
+        spec.revision, ready_at=ready_at, since=now, volumes=volumes, address=spec.address, memory_mb=request_mb(spec)
+    )
+    if machine.inactive_volumes(volumes):  # the volumes unit checks the lease again
+        machine.units[name].active = "inactive"
+        return
     machine.cluster.on_start(machine, name)
     if spec.revision.endswith(BROKEN):
         _crash_repeatedly(machine, name, machine.units[name])
@@ -140,12 +154,14 @@ def stop(names: Collection[str]) -> None:
             machine.cluster.on_stop(machine, name, "pause" if is_assigned else "stop")
             unit.active = "deactivating"
             machine.scheduler.after(STOP_TIME, lambda stopped=unit: setattr(stopped, "active", "inactive"))
+        elif unit is not None and unit.active == "activating":
+            unit.active = "inactive"
 
 
 def remove(names: Collection[str]) -> None:
     for name in names:
         unit = _host().units.pop(name, None)
-        assert unit is None or unit.active == "inactive", f"{name} is removed while it runs"
+        assert unit is None or not unit.has_process, f"{name} is removed while it runs"
 
 
 def restart(names: Collection[str]) -> None:

@@ -9,7 +9,7 @@ from tests.commands.guarantee_docs import render_guarantees
 
 
 def test_every_guarantee_cites_existing_files_and_drills() -> None:
-    assert [entry.id for entry in GUARANTEES.values()] == list(GUARANTEES) == [f"P{n}" for n in range(1, 17)]
+    assert [entry.id for entry in GUARANTEES.values()] == list(GUARANTEES) == [f"P{n}" for n in range(1, 19)]
     for guarantee in GUARANTEES.values():
         assert all((RESOURCES_DIR / path).is_file() for path in guarantee.checked_by), guarantee
         assert guarantee.drills != ()
