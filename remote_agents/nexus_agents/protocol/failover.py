@@ -226,10 +226,8 @@ def next_state(
         state = FailoverState(generation=generation)
     if request and request.generation == generation and _supersedes(request, state):
         state = FailoverState(generation=generation, round=request.round, in_sync=request.wants_sync)
-    if not is_down:
-        return replace(state, promoting=False, obstacle="", blocker=obstacle)
-    reason = "its copy was not in sync" if not state.in_sync else obstacle.reason if obstacle else ""
-    return replace(state, promoting=not reason, obstacle=reason, blocker=None)
+    reason = obstacle.reason if obstacle else "" if state.in_sync else "its copy was not in sync"
+    return replace(state, promoting=is_down and not reason, obstacle=reason if is_down else "", blocker=obstacle)
 
 
 def _supersedes(request: LeaseReport, state: FailoverState) -> bool:

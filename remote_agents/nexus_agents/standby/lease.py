@@ -183,7 +183,8 @@ class LeaseAgent:
             return report
         if self._report and self._report.is_ready and self._report.round == report.round:
             return self._report
-        equal_at = wall_time() - (now() - contact.at) - contact.lag if contact else 0
+        # The lag was measured when the request was sent, and the request may have been delayed.
+        equal_at = wall_time() - (now() - contact.at) - contact.lag - _CONFIRMATION_TIMEOUT if contact else 0
         return replace(report, sequence=state.copy.sequence, equal_at=max(equal_at, state.copy.at))
 
     def _renew_forever(self) -> None:
