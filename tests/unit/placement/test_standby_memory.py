@@ -3,10 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from random import Random
+from unittest.mock import patch
+
+import pytest
 
 from fabfile.common.refusals import Refusal
 from fabfile.placement.capacity import check_change_fits
 from fabfile.placement.outages import Cause, predict_outage
+from nexus_agents.orchestrator.placement import forecast
+from nexus_agents.orchestrator.placement.planner import plan_placement
 from nexus_agents.protocol.spec import VolumeMount
 from nexus_agents.protocol.standby import StandbyRecord
 from nexus_agents.protocol.takeover import Obstacle
@@ -69,3 +75,36 @@ def test_standby_that_cannot_run_the_services_reserves_nothing() -> None:
     check_change_fits(workload, workload.with_spec(NEIGHBOR))
     assert not replace(workload.with_spec(NEIGHBOR), dead=frozenset({"s1"})).forecast().shortages
     assert workload.takeover_obstacle("shop") is Obstacle.UNSUITABLE
+
+
+def settle(workload, **changes):
+    """Return the workload once placement has come to rest."""
+    workload = replace(workload, **changes)
+    with patch.object(forecast, "MAX_STEPS", 40), patch.object(forecast, "plan_placement", wraps=plan_placement) as plans:
+        assignments = workload.forecast().assignments
+    assert plans.call_count < 40, "replicas move back and forth"
+    return replace(workload, assignments=assignments)
+
+
+@pytest.mark.parametrize("outage", ["dead", "drained"])
+@pytest.mark.parametrize("sizes", [(300,), (210, 220)])
+def test_services_leave_the_reserved_memory_when_their_host_is_back(outage: str, sizes: tuple[int, ...]) -> None:
+    workload = pair(*(sized(f"web{size}", size) for size in sizes), hosts=SMALL | {"s3": HOSTS["s1"]})
+    during = settle(workload, **{outage: frozenset({"s3"})})
+    assert (during.forecast().shortages, during.takeover_obstacle("shop")) == ({}, Obstacle.MEMORY)
+    after = settle(during.recovered())
+    assert (after.assignments, after.takeover_obstacle("shop")) == (workload.assignments, None)
+
+
+def test_placement_comes_to_rest_after_any_outage() -> None:
+    """Two applications have opposite roles, so a service could move between their reservations for ever."""
+    hosts, opposite = SMALL | {"s3": HOSTS["s1"]}, replace(RECORD, active="s2", standby="s1", volumes=("log",))
+    for seed in range(40):
+        random = Random(seed)  # noqa: S311
+        specs = [sized(f"web{n}", random.choice((50, 100, 200)), random.randint(1, 3)) for n in range(random.randint(1, 3))]
+        for name in ("data", "log"):
+            specs.append(sized(name, random.choice((100, 200, 300)), volumes=(VolumeMount(source=name, target="/d"),)))
+        standbys = {"shop": RECORD, "blog": opposite}
+        workload = running(*specs, hosts=hosts, volume_hosts={"data": "s1", "log": "s2"}, standbys=standbys)
+        for outage in ("drained", "dead"):
+            settle(settle(workload, **{outage: frozenset({"s3"})}).recovered())

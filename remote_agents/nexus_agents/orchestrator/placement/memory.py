@@ -5,8 +5,8 @@ are being replaced have ended. A step is then taken only when it also fits *now*
 update, but does not make it stop-first. Nothing is ever removed to free memory.
 
 The services of standby volumes have memory *reserved* on their standby, if it fits. While their host is up, other services
-avoid that memory, but take it rather than not run; a deploy that would need it is refused. Once their host fails, the
-reservation is *firm*, and only they can use it.
+avoid that memory, but take it rather than not run, and leave it when another worker has room; a deploy that would need it
+is refused. Once their host fails, the reservation is *firm*, and only they can use it.
 """
 
 from __future__ import annotations
@@ -53,6 +53,7 @@ class MemoryBudget:
         for name in self._claims.keys() & desired.keys():
             self._settle(desired[name], ())
         self._reserved: dict[str, dict[str, _Reservation]] = {host: {} for host in observed.workers}  # by host and service
+        self._wanted = Counter[str]()  # by host: reservations that fit once movable services have left
         self.unreserved_apps = self._reserve_for_standbys(desired) if self.is_limited else frozenset[str]()
 
     def _reserve_for_standbys(self, desired: Mapping[str, DesiredService]) -> frozenset[str]:
@@ -60,7 +61,8 @@ class MemoryBudget:
 
         The active host needs it after a takeover or a move, until the services have started there.
         """
-        workers, requests, unreserved = self._observed.workers, [], set[str]()
+        workers, requests, unreserved, wanted = self._observed.workers, [], set[str](), Counter[str]()
+        movable = sum((self._staying.get(s.name, Counter()) for s in desired.values() if s.moves_freely), Counter[str]())
         for app, record in self._observed.standbys.items():
             services = [s for s in desired.values() if s.count and not set(record.volumes).isdisjoint(s.volumes)]
             has_failed = not (record.active in workers and workers[record.active].reachable and workers[record.active].alive)
@@ -73,6 +75,9 @@ class MemoryBudget:
                 self._reserved[host] |= {name: _Reservation(size, not is_loose) for name, size in sizes.items() if size}
             elif host == self._observed.standbys[app].standby:
                 unreserved.add(app)
+                if wanted[host] + sum(sizes.values()) <= self.spare(host) + movable[host]:
+                    wanted[host] += sum(sizes.values())
+        self._wanted = wanted
         return frozenset(unreserved)
 
     def free(self, host: str, service: str = "") -> int:
@@ -82,7 +87,17 @@ class MemoryBudget:
 
     def spare(self, host: str) -> int:
         """Return the settled free memory that is not reserved at all."""
-        return self.free(host) - sum(each.size for each in self._reserved.get(host, {}).values() if not each.is_firm)
+        return self.free(host) - self._loosely_reserved(host)
+
+    def _loosely_reserved(self, host: str) -> int:
+        return self._wanted[host] + sum(each.size for each in self._reserved.get(host, {}).values() if not each.is_firm)
+
+    def uses_reserved(self, service: DesiredService, host: str) -> bool:
+        """Return whether the service's instances on a worker are in reserved memory, even if they are about to leave."""
+        if not self._loosely_reserved(host):
+            return False
+        used = sum(claim.lasting_mb for claim in self.claims(service, host).values())
+        return used > max(0, self.spare(host) + self._staying.get(service.name, Counter())[host])
 
     def free_now(self, host: str) -> int:
         """Return the memory that is free at this moment."""

@@ -216,6 +216,12 @@ class DesiredService:
     replicated_volumes: tuple[str, ...] = ()
     host_paths: tuple[str, ...] = ()
 
+    @property
+    def moves_freely(self) -> bool:
+        """Whether a replica can move to another worker without an interruption, and without leaving data behind."""
+        is_tied = self.volumes or self.host_paths or self.group or self.host_bound or self.in_place
+        return self.count is not None and not is_tied
+
     def matches(self, worker: Worker) -> bool:
         """Return whether the worker has the service's labels and one of its architectures."""
         return worker.has_labels(self.labels) and can_run_on(self.architectures, worker.architecture)

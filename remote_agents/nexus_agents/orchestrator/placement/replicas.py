@@ -16,6 +16,7 @@ from .model import DesiredService, Instance, ObservedState, Worker
 # An instance in one of these states is not up, even if its check passes.
 DOWN_STATES = (InstanceState.CRASH_LOOP, InstanceState.FAILED, InstanceState.STOPPING)
 _PREPARING = (InstanceState.PULLING, InstanceState.PULL_FAILED, InstanceState.WAITING)
+_RESERVED = "needs the memory as a standby"
 _BROKEN = (InstanceState.CRASH_LOOP, InstanceState.FAILED, *_PREPARING)
 
 
@@ -87,6 +88,7 @@ class ServicePlacement:
         overlap_hosts: The eligible hosts on which a surge replica can start beside an old one.
         draining: The result of `draining_slots`.
         full: The matching hosts that lack the memory for another replica.
+        reserved: The eligible hosts that lack it unless it takes a standby's memory.
         full_now: The matching hosts that lack it at this moment.
         room_now: How many more replicas each reachable, eligible host can start at this moment.
         weights: See `MemoryBudget.weights`.
@@ -109,6 +111,7 @@ class ServicePlacement:
     overlap_hosts: frozenset[str] = frozenset()
     draining: frozenset[tuple[str, int]] = frozenset()
     full: frozenset[str] = frozenset()
+    reserved: frozenset[str] = frozenset()
     full_now: frozenset[str] = frozenset()
     room_now: Mapping[str, int] = field(default_factory=dict)
     weights: Mapping[str, int] = field(default_factory=dict)
@@ -138,6 +141,7 @@ def current_placement(
     matching = {n for n, w in workers.items() if w.is_usable and desired.matches(w)}
     full = frozenset(host for host in matching if not memory.capacity(desired, host))
     backoffs = _applicable_backoffs(desired, observed, matching, replicas)
+    backoffs |= dict.fromkeys(_hosts_to_leave(desired, observed, memory, matching - backoffs.keys(), replicas), _RESERVED)
     eligible = matching - backoffs.keys()
     duplicates = tuple(r for r in replicas if r.rank > 1 and r.host in eligible and not desired.stackable)
     replicas = [r for r in replicas if not workers[r.host].paused and r not in duplicates]
@@ -156,7 +160,7 @@ def current_placement(
     well_placed = tuple(filter(is_well_placed, replicas))
     candidates = _Candidates(desired, observed, load, memory, Counter(r.host for r in replicas))
     needed = max(1, count - len(well_placed))
-    unreserved = (h for h in eligible if memory.spare(h) >= desired.request_mb)
+    reserved = frozenset(h for h in eligible if memory.spare(h) < desired.request_mb)
     return ServicePlacement(
         desired=desired,
         count=count,
@@ -164,7 +168,7 @@ def current_placement(
         misplaced=tuple(r for r in replicas if not is_well_placed(r) and workers[r.host].alive),
         lost=tuple(r for r in replicas if not workers[r.host].alive and desired.count is not None),
         free=candidates.spread(eligible, needed),
-        stable=candidates.spread([h for h in unreserved if not workers[h].flapping], len(eligible), per_host=1),
+        stable=candidates.spread([h for h in eligible - reserved if not workers[h].flapping], len(eligible), per_host=1),
         eligible=len(matching),
         last_resort=candidates.spread(matching - eligible, max(needed, len(backoffs))),
         duplicates=duplicates,
@@ -176,6 +180,7 @@ def current_placement(
         ),
         draining=draining_slots(desired, observed),
         full=full,
+        reserved=reserved,
         full_now=frozenset(host for host in matching if memory.free_now(host) < desired.request_mb),
         room_now={host: _room_now(desired, observed, memory, host) for host in eligible if workers[host].reachable},
         weights=memory.weights,
@@ -197,6 +202,27 @@ def _applicable_backoffs(
     if desired.count is None or (updating and matching <= backoffs.keys()):
         return {}
     return {host: reason for host, reason in backoffs.items() if not (desired.host_bound and host in updating)}
+
+
+def _hosts_to_leave(
+    desired: DesiredService, observed: ObservedState, memory: MemoryBudget, eligible: set[str], replicas: Collection[Replica]
+) -> list[str]:
+    """Return a host whose reserved memory the service took during an outage, if it can move or is already moving."""
+    if not desired.moves_freely or any(r.outdated for r in replicas):
+        return []
+    per_host = Counter(r.host for r in replicas)
+    hosts = sorted({r.host for r in replicas if r.up and r.host in eligible and memory.uses_reserved(desired, r.host)})
+    surplus = len(replicas) - (desired.count or 0)
+    if not hosts or surplus < 0 or not all(r.host in eligible and (r.up or surplus) for r in replicas):
+        return []
+    # Only a host without a replica counts, so that spreading has no reason to undo the move.
+    targets = (h for h in eligible - per_host.keys() if observed.workers[h].reachable and not observed.workers[h].flapping)
+    room = sum(
+        min(max(0, memory.spare(h)) // desired.request_mb, _room_now(desired, observed, memory, h))
+        for h in targets
+        if (desired.name, h) not in observed.lacking
+    )
+    return [host for host in hosts if per_host[host] <= surplus + room][:1]
 
 
 def max_surge(count: int) -> int:

@@ -297,7 +297,7 @@ def _spreading_step(placement: ServicePlacement) -> tuple[Action, ...]:
     most, crowding = max(per_host.values(), default=0), max((r.crowding for r in replicas), default=0)
     # Even a flapping host is better than a single one.
     candidates = (*placement.stable, *placement.free) if len(per_host) == 1 else placement.stable
-    hosts = [host for host in candidates if per_host[host] + 1 < most and host not in placement.unreachable]
+    hosts = [h for h in candidates if per_host[h] + 1 < most and h not in placement.unreachable | placement.reserved]
     hosts = [host for host in hosts if per_host[host] / placement.weights[host] < crowding]
     return _place(placement, hosts[:1], ["to spread the replicas over the workers"]) if is_steady else ()
 
