@@ -19,6 +19,7 @@ from tests.e2e.support.standby import (
     OUTLASTS_A_LEASE,
     SECONDS,
     SERVERS,
+    VOLUMES,
     Site,
     Uploads,
     dropping,
@@ -60,6 +61,13 @@ def report(site: Site, uploads: Uploads, fault_at: float) -> set[int]:
     return missing
 
 
+def wait_healthy(lab: Lab) -> None:
+    """A backup that failed while an earlier test had its repository's host down would be retried only minutes later."""
+    for volume in VOLUMES:
+        eventually(lambda volume=volume: lab.inv("volume.backup", volume).returncode == 0, SECONDS)
+    lab.wait_healthy()
+
+
 def test_standby_takes_over_after_a_power_off_and_nothing_is_deleted(site: Site) -> None:
     lab, (active, standby, third) = site.lab, site.hosts_in_sync()
     lab.inv("host.promote", active, "--yes")
@@ -94,7 +102,7 @@ def test_single_faults_stop_and_move_nothing(site: Site) -> None:
     lab.run(active, f"systemctl restart nexus-worker && systemctl kill --signal KILL {_LEASE} && systemctl stop consul")
     time.sleep(OUTLASTS_A_LEASE)
     lab.run(active, "systemctl start consul")
-    lab.wait_healthy()
+    wait_healthy(lab)
     site.hosts_in_sync()
     lab.inv("host.promote", standby, "--yes")
     with Postgres(lab).powered_off(standby):
@@ -105,7 +113,7 @@ def test_single_faults_stop_and_move_nothing(site: Site) -> None:
 
 def test_clean_shutdown_loses_nothing(site: Site) -> None:
     lab, (active, standby, _) = site.lab, site.hosts_in_sync()
-    lab.wait_healthy()
+    wait_healthy(lab)
     with uploading() as uploads:
         fault_at = time.monotonic()
         lab.run(active, "systemctl poweroff --no-block", check=False)
@@ -119,7 +127,7 @@ def test_clean_shutdown_loses_nothing(site: Site) -> None:
 def test_drill_needs_consent_and_reports_the_takeover(site: Site) -> None:
     # The earlier tests can leave the standby flapping.
     lab, (_, standby, _) = site.lab, site.hosts_in_sync(FLAP_COOLDOWN + SECONDS)
-    lab.wait_healthy()
+    wait_healthy(lab)
     drill = ("chaos.lose-volume-host", "--target", "service:web", "--mode", "power-off", "--yes")
     assert "can lose the last writes" in lab.inv(*drill).stderr
     output = lab.inv_ok(*drill, "--force", "a test", timeout=2 * SECONDS)
