@@ -66,8 +66,8 @@ def consul_paused(lab: Lab, *hosts: str) -> Iterator[None]:
 
 
 def count_receivers(lab: Lab, host: str) -> int:
-    """Count twice, because a receiver's child looks like a receiver until it has executed its program."""
-    return min(int(lab.run(host, "pgrep -fc 'python3.* [r]eceive-standby'", check=False)) for _ in range(2))
+    """Count only systemd's children, because a receiver's child looks like a receiver until it has executed its program."""
+    return int(lab.run(host, "pgrep --parent 1 -fc 'python3.* [r]eceive-standby'", check=False))
 
 
 def test_load_and_a_key_rotation_stop_nothing(site: Site) -> None:
