@@ -57,6 +57,7 @@ class LeaseReport:
     Attributes:
         wants_sync: From the active host: True requests to be recorded as in sync, and False requests to run alone.
         is_expired: From the active host: its lease has ended, so its services are stopped.
+        slow_since: From the active host: the Unix time since which it runs alone because writes waited too long, or 0.
         is_ready: From the standby: it has refused the round, and the lease has ended.
         obstacle: From the standby: why it is not ready.
         sequence: From the standby: the sequence number of its copy.
@@ -67,6 +68,7 @@ class LeaseReport:
     round: int = field(metadata=_COUNTER)
     wants_sync: bool = False
     is_expired: bool = field(default=False, metadata=OPTIONAL)
+    slow_since: float = field(default=0, metadata=OPTIONAL)
     is_ready: bool = False
     obstacle: str = field(default="", metadata=_TEXT)
     sequence: int = field(default=0, metadata=_COUNTER)

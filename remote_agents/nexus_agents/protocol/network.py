@@ -147,6 +147,21 @@ class ServiceEntry:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Barrier:
+    """Where to confirm that the writes to an application's standby volumes would survive a failover.
+
+    Attributes:
+        host: The active host.
+        holds_responses: Whether load balancers ask too. With `standby: async`, only commands do.
+        is_suspended: Whether that host is down and no takeover is possible. Nothing can then write to the volumes.
+    """
+
+    host: str
+    holds_responses: bool = True
+    is_suspended: bool = field(default=False, metadata=OPTIONAL)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class NetworkTable:
     """Every address that is in use. The primary writes it to `keys.NETWORK_TABLE`, no later than the assignments."""
 
@@ -155,6 +170,8 @@ class NetworkTable:
     services: Mapping[str, ServiceEntry]
     # The workers that fail Consul's gossip check and do not respond in the mesh either, sorted.
     offline_hosts: tuple[str, ...] = field(default=(), metadata=OPTIONAL)
+    # By application. An application is listed once the agents of its active host can answer.
+    barriers: Mapping[str, Barrier] = field(default_factory=dict, metadata=OPTIONAL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -81,7 +81,7 @@ class StandbyRecord:
     record with a lower generation.
 
     Attributes:
-        generation: Increases with every change, except one of `min_free`.
+        generation: Increases with every change, except one of `min_free` or `is_async`.
         active: The host that runs the services, which the volumes' placements also name. Empty if the application no longer
             has standby volumes.
         standby: The host that receives the copy. Empty while no worker can be the standby.
@@ -92,6 +92,7 @@ class StandbyRecord:
             then become old copies. Otherwise they are deleted.
         takeover: The last automatic failover, if any.
         min_free: The bytes that the services should see as free. Records that differ only in it are equal.
+        is_async: Whether responses do not wait for the standby. Records that differ only in it are equal too.
     """
 
     generation: int = field(default=0, metadata=_COUNTER)
@@ -103,6 +104,7 @@ class StandbyRecord:
     retains_copies: bool = False
     takeover: Takeover | None = field(default=None, metadata=OPTIONAL)
     min_free: int = field(default=0, compare=False, metadata=OPTIONAL)
+    is_async: bool = field(default=False, compare=False, metadata=OPTIONAL)
 
     @property
     def hosts(self) -> tuple[str, ...]:

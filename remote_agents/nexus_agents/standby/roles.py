@@ -68,7 +68,7 @@ def apply_record(image: Image, record: StandbyRecord, host: str) -> list[str]:
     """
     state, retained = image.read_state(), []
     if not (steps := plan_transition(state, record, host, has_live=image.live.exists())):
-        if record == state.record and record.min_free != state.record.min_free:
+        if record == state.record and (record.min_free, record.is_async) != (state.record.min_free, state.record.is_async):
             image.write_state(replace(state, record=record))
         return []
     copy = state.copy if state.copy and image.has_snapshot(state.copy) else None
