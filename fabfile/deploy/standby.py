@@ -11,14 +11,14 @@ from nexus_agents.protocol.codec import try_decode
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.protocol.standby import StandbyRecord
 
-from ..common.errors import OutdatedPlanError, RefusedError
+from ..common.errors import RefusedError
 from ..common.formatting import Reporter
 from ..common.refusals import Refusal
 from ..config.model.application import with_application
 from ..config.model.backups import describe_backup_stops
 from ..config.model.service import Published
 from ..console.output import print_message, print_warnings
-from ..consul_client.kv import KvConflictError, KvStore, Put
+from ..consul_client.kv import KvStore
 from ..facts.managers import reachable_managers, running_managers
 from ..network.packages import require_available
 from ..placement.capacity import Workload
@@ -66,7 +66,7 @@ def with_standbys(fleet: Fleet, plan: DeployPlan) -> DeployPlan:
     if application and has_own:
         mounted = {mount.source for service in application.services for mount in service.volumes if mount.is_named}
         state = _fetch_state(fleet, plan, workload, app, records.get(app, StandbyRecord()), wanted)
-        plans.append(plan_standby(state, wanted, mounted - wanted).with_min_free(application.services.min_free))
+        plans.append(plan_standby(state, wanted, mounted - wanted).with_settings(application.services))
         print_warnings(describe_backup_stops(application.services, plans[-1].exported))
         application = replace(application, standby=plans[-1] if plans[-1].has_changes else None)
     survey = VolumeSurvey(specs=tuple(workload.specs.values()))
@@ -166,20 +166,8 @@ def apply_standby(
     volumes = _open(fleet, servers, plan, specs, partial(progress.notice, "standby"))
     if plan.needs_generation:
         apply_plan(volumes, plan, _find_marked(servers, plan.created))
-    if plan.min_free is not None:
-        _store_min_free(volumes, plan.min_free)
-
-
-def _store_min_free(volumes: StandbyVolumes, min_free: int) -> None:
-    """Change the record's `min_free` within its generation. The agents watch the record. Raises OutdatedPlanError."""
-    store = KvStore(volumes.servers)
-    with volumes.locked() as lock:
-        entry = store.get(keys.standby_key(volumes.app))
-        if record := entry.try_decode(StandbyRecord):
-            try:
-                store.transact((lock.fence, Put(entry.key, replace(record, min_free=min_free), index=entry.index)))
-            except KvConflictError as error:
-                raise OutdatedPlanError(f"the standby volumes of {volumes.app}") from error
+    if plan.settings:
+        volumes.change_settings(plan.settings)
 
 
 def apply_other_standbys(fleet: Fleet, plan: DeployPlan, progress: ConsoleProgress) -> None:

@@ -113,7 +113,8 @@ class Service(ServiceSpec):
     backup: tuple[str, ...] = ()  # a backup runs it in the instance instead of copying files
     restore: tuple[str, ...] = ()  # the counterpart for `volume.restore`
     volume_backups: Mapping[str, VolumeBackup | None] = field(default_factory=dict)  # None for `backup: false`
-    standby_volumes: tuple[str, ...] = ()  # the names of the volumes that it mounts with `standby: true`
+    standby_volumes: tuple[str, ...] = ()  # the names of the volumes that it mounts with a standby
+    is_standby_async: bool = False  # whether those volumes have `standby: async`
     min_free: int = 0  # bytes; the largest `min_free` of those volumes
     volume_writers: Mapping[str, tuple[str, ...]] = field(default_factory=dict)  # `writers`, by target
     postgres: PostgresSettings | None = None  # of a single server, or of a database that has no layout yet
@@ -324,8 +325,13 @@ class Services:
 
     @property
     def standby_volumes(self) -> frozenset[str]:
-        """The volumes for which any service sets `standby: true`."""
+        """The volumes for which any service sets `standby` to `true` or `async`."""
         return frozenset(name for service in self.entries for name in service.standby_volumes)
+
+    @property
+    def is_standby_async(self) -> bool:
+        """Whether the standby volumes have `standby: async`. They all have the same value."""
+        return any(service.is_standby_async for service in self.entries if service.standby_volumes)
 
     @property
     def min_free(self) -> int:

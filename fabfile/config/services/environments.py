@@ -293,7 +293,7 @@ def isolate(
 ) -> list[Service]:
     """Return an environment's unqualified services, with a private network in place of each inherited shared one.
 
-    `standby: true` is not inherited: a service keeps it only if the environment overrides the service's `volumes`.
+    `standby` is not inherited: a service keeps it only if the environment overrides the service's `volumes`.
 
     Args:
         tree: The normalized document that the services were built from.

@@ -179,7 +179,7 @@ def parse_services(
         volumes.NESTED_MOUNT_HINT,
     )
     schema.raise_if_errors(volumes.find_backup_errors(services, tree), source.name, volumes.BACKUP_HINT)
-    schema.raise_if_errors(volumes.find_standby_errors(services), source.name, volumes.STANDBY_HINT)
+    schema.raise_if_errors(volumes.find_standby_errors(services, tree), source.name, volumes.STANDBY_HINT)
     schema.raise_if_errors(
         health.find_route_check_errors(services), source.name, "see docs/reference/rollouts.md#route-check"
     )
@@ -348,6 +348,7 @@ def _build_service(name: str, service: Mapping[str, Any], networks: Mapping[str,
     if "volumes" in values:
         values["volume_backups"] = volumes.declared_backups(tree.value["services"][name]["volumes"])
         values["standby_volumes"] = volumes.declared_standbys(tree.value["services"][name]["volumes"])
+        values["is_standby_async"] = volumes.declares_async_standby(tree.value["services"][name]["volumes"])
         values["min_free"] = volumes.declared_min_free(tree.value["services"][name]["volumes"])
         values["volume_writers"] = volumes.declared_writers(tree.value["services"][name]["volumes"])
     if "check" in values:

@@ -26,7 +26,7 @@ from ..model import PERSISTENT_HOLDS, Placement, VolumeSurvey
 from ..store import PlacementStore
 from ..users import VolumeUsers, wait_until_unused
 from .hosts import Storage, apply_on_host, fetch_images, flush, run_standby
-from .plan import StandbyPlan, StandbyState, require_current_record
+from .plan import StandbyPlan, StandbySettings, StandbyState, require_current_record
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,11 +81,18 @@ class StandbyVolumes:
             RefusedError: The record or a placement has changed since it was read.
         """
         entry = KvStore(self.servers).get(keys.standby_key(self.app))
-        if (entry.try_decode(StandbyRecord) or StandbyRecord()).generation != before.generation:
+        stored = entry.try_decode(StandbyRecord) or StandbyRecord()
+        if (stored.generation, StandbySettings.of(stored)) != (before.generation, StandbySettings.of(before)):
             raise self._conflict()
         after = replace(after, generation=max(before.generation, generation) + 1)
         self._transact([Put(entry.key, after, index=entry.index), *map(_put, placements)])
         return after
+
+    def change_settings(self, settings: StandbySettings) -> None:
+        """Store the settings within the record's generation. The agents watch the record. Raises RefusedError."""
+        entry = KvStore(self.servers).get(keys.standby_key(self.app))
+        if (record := entry.try_decode(StandbyRecord)) and StandbySettings.of(record) != settings:
+            self._transact([Put(entry.key, settings.applied_to(record), index=entry.index)])
 
     def apply(self, record: StandbyRecord, hosts: Iterable[str]) -> None:
         """Apply the record on these hosts immediately. The agents on other hosts apply it when they read it from Consul."""
@@ -242,6 +249,8 @@ def apply_plan(volumes: StandbyVolumes, plan: StandbyPlan, blocked: Collection[s
             return
         images = fetch_images((volumes.fleet[host] for host in plan.addresses), plan.app, ())
         hosts = replace(record, active=plan.active, standby=plan.standby, addresses=plan.addresses, retains_copies=False)
+        if plan.settings:  # before any volume joins, so that `standby: async` never holds a response
+            hosts = plan.settings.applied_to(hosts)
         newest = max((image.record.generation for image in images.values()), default=0)
         record = volumes.change(record, hosts, generation=newest)
         volumes.apply(record, (*(host for host in images if host != plan.active), plan.active))

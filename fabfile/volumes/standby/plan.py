@@ -11,6 +11,7 @@ from nexus_agents.protocol.standby import MIN_IMAGE_SIZE, StandbyRecord
 from ...common.errors import RefusedError
 from ...common.formatting import format_bytes
 from ...common.refusals import Refusal
+from ...config.model.service import Services
 from ...placement.capacity import Workload
 from ..model import PERSISTENT_HOLDS, Placement
 from ..risks import DataRisk, RiskKind
@@ -90,6 +91,30 @@ class StandbyState:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class StandbySettings:
+    """The fields of a `StandbyRecord` that come from services.yml, and that change without a new generation."""
+
+    min_free: int = 0
+    is_async: bool = False
+
+    @classmethod
+    def of(cls, record: StandbyRecord) -> StandbySettings:
+        return cls(min_free=record.min_free, is_async=record.is_async)
+
+    def applied_to(self, record: StandbyRecord) -> StandbyRecord:
+        return replace(record, min_free=self.min_free, is_async=self.is_async)
+
+    def changes_from(self, record: StandbyRecord) -> Iterator[str]:
+        """Yield a description of each setting that differs from the record's."""
+        if self.is_async and not record.is_async:
+            yield "standby: async (a failover can lose the last writes)"
+        if record.is_async and not self.is_async:
+            yield "standby: true (responses to writes wait for the copy)"
+        if self.min_free != record.min_free:
+            yield f"min_free {format_bytes(self.min_free) if self.min_free else 'is removed'}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class StandbyPlan:
     """The changes to an application's standby volumes.
 
@@ -104,7 +129,7 @@ class StandbyPlan:
         released: The volumes that an interrupted deploy has left held.
         repaired: The hosts that keep their role, but whose image or agent is missing.
         installs: The hosts that get btrfs-progs.
-        min_free: The record's new `min_free`, or None if it stays.
+        settings: The record's new settings, or None if they stay.
     """
 
     app: str
@@ -120,7 +145,7 @@ class StandbyPlan:
     released: tuple[str, ...] = ()
     repaired: tuple[str, ...] = ()
     installs: tuple[str, ...] = ()
-    min_free: int | None = None
+    settings: StandbySettings | None = None
     warnings: tuple[str, ...] = ()
 
     @property
@@ -140,12 +165,15 @@ class StandbyPlan:
 
     @property
     def needs_generation(self) -> bool:
-        """Whether the plan changes more than `min_free`. A new generation suspends the failover for some seconds."""
-        return replace(self, min_free=None).has_changes
+        """Whether the plan changes more than the settings. A new generation suspends the failover for some seconds."""
+        return replace(self, settings=None).has_changes
 
-    def with_min_free(self, min_free: int) -> StandbyPlan:
-        """Return the plan with the change, if any, that gives the volumes this `min_free` in bytes."""
-        return replace(self, min_free=min_free if self.volumes and min_free != self.before.min_free else None)
+    def with_settings(self, services: Services) -> StandbyPlan:
+        """Return the plan with the change, if any, that gives the volumes the settings of the application's services."""
+        # A volume keeps its standby when its services are removed, and then keeps its mode too.
+        is_async = services.is_standby_async if services.standby_volumes else self.before.is_async
+        settings = StandbySettings(min_free=services.min_free, is_async=is_async)
+        return replace(self, settings=settings if self.volumes and settings != StandbySettings.of(self.before) else None)
 
     def lines(self) -> Iterator[str]:
         """Yield a line for each change."""
@@ -167,13 +195,13 @@ class StandbyPlan:
                 yield f"~ {names} {hosts}" if self.standby else f"~ {names} on {self.active}, without a standby"
             else:
                 yield from (f"~ {names}: set up {host} again" for host in self.repaired)
-        if self.min_free is not None:
-            yield f"~ {', '.join(self.volumes)}: min_free {format_bytes(self.min_free) if self.min_free else 'is removed'}"
+        if self.settings:
+            yield from (f"~ {', '.join(self.volumes)}: {change}" for change in self.settings.changes_from(self.before))
 
     @property
     def risks(self) -> tuple[DataRisk, ...]:
         """A data risk for each volume that the plan turns into a plain directory without a standby."""
-        hint = "to keep it, set this in the volume's entry: standby: true"
+        hint = f"to keep it, set this in the volume's entry: standby: {'async' if self.before.is_async else 'true'}"
         return tuple(
             DataRisk(RiskKind.STANDBY_OFF, (name,), f"{name} loses its standby, and is then only on {self.active}", hint)
             for name in self.exported
@@ -184,8 +212,8 @@ def plan_standby(state: StandbyState, wanted: Collection[str], unwanted: Collect
     """Plan the changes to the standby volumes. A volume in neither `wanted` nor `unwanted` keeps any standby that it has.
 
     Args:
-        wanted: The volumes with `standby: true`.
-        unwanted: The volumes that services use without `standby: true`.
+        wanted: The volumes with `standby`.
+        unwanted: The volumes that services use without `standby`.
 
     Raises:
         RefusedError: The volumes cannot get a standby, or an operator must first specify which host has their data.

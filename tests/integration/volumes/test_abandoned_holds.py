@@ -22,6 +22,7 @@ from fabfile.ssh import remote
 from fabfile.ssh.fleet import Fleet
 from fabfile.volumes import operations, rename, store
 from fabfile.volumes.operations import VolumeContext
+from fabfile.volumes.standby.plan import StandbySettings
 from nexus_agents.protocol import keys
 from nexus_agents.protocol.backup_runs import ExportRequest
 from nexus_agents.protocol.backups import SnapshotKind
@@ -198,6 +199,15 @@ def test_standby_hold_ends_and_its_command_cannot_switch(cluster: Cluster, monke
         with pytest.raises(RefusedError):
             volumes.change(StandbyRecord(), StandbyRecord(active="w2"), held.values())
         assert cluster.primary.get(KEY) == FREE
+
+
+def test_settings_keep_the_generation_and_no_earlier_plan_undoes_them(cluster: Cluster) -> None:
+    volumes = cluster.context().standby_volumes("default")
+    planned = volumes.change(StandbyRecord(), StandbyRecord(active="w1", standby="w2", volumes=("data",)))
+    volumes.change_settings(StandbySettings(is_async=True))
+    with pytest.raises(RefusedError):
+        volumes.change(planned, replace(planned, active="w2", standby="w1"))
+    assert (volumes.read_record(), volumes.read_record().is_async) == (planned, True)
 
 
 @pytest.mark.parametrize("is_serving", [True, False], ids=["switching", "not serving"])

@@ -36,6 +36,7 @@ _validate_volume_name = validators.pattern_validator(
     r"[A-Za-z0-9][A-Za-z0-9._-]*", "a valid volume name (letters, digits, . _ and -)", 63
 )
 _validate_min_free = validators.size_validator("1M", "20G")
+_ASYNC = "async"
 _READ_ONLY_BY_MODE = {"ro": True, "rw": False}
 _DOCKER_MOUNT_OPTIONS = ("cached", "consistent", "delegated", "nocopy", "rprivate", "rshared", "rslave", "z", "Z")
 
@@ -131,6 +132,15 @@ def _validate_writers(value: object) -> tuple[str, ...]:
     return tuple(value)
 
 
+@validator({"enum": [True, False, _ASYNC]}, "`true`, `async` or `false`")
+def _validate_standby(value: object) -> bool | str:
+    if isinstance(value, bool):
+        return value
+    if value != _ASYNC:
+        raise Invalid("is not true, async or false (true and false without quotes)")
+    return _ASYNC
+
+
 _SHORT_FORM_JSON_SCHEMA = {
     "type": "string",
     "pattern": r"^([A-Za-z0-9][A-Za-z0-9._-]*:)?/[^:,\"'\s]*(:/[^:,\"'\s]*)?(:r[ow])?$",
@@ -144,7 +154,7 @@ _LONG_FORM_JSON_SCHEMA = {
         "target": validators.STRING_JSON_SCHEMA,
         "read_only": {"type": "boolean"},
         "shared": {"type": "boolean"},
-        "standby": {"type": "boolean"},
+        "standby": _validate_standby.schema,
         "min_free": _validate_min_free.schema,
         "writers": _validate_writers.schema,
         "backup": _validate_backup.schema,
@@ -200,7 +210,7 @@ _VOLUME_SCHEMA = Schema(
             Required("target", "is required: the path at which it is mounted"): _validate_volume_target,
             Optional("read_only"): validators.validate_boolean,
             Optional("shared"): validators.validate_boolean,
-            Optional("standby"): validators.validate_boolean,
+            Optional("standby"): _validate_standby,
             Optional("min_free"): _validate_min_free,
             Optional("writers"): _validate_writers,
             Optional("backup"): _validate_backup,
@@ -215,7 +225,7 @@ def validate_volume(value: object) -> VolumeMount:
         fields = _VOLUME_SCHEMA(value)
         fields.pop("writers", None)
         if fields.pop("min_free", None) and not fields.get("standby"):
-            problem = "requires `standby: true`; any other volume can use all free space of its disk"
+            problem = "requires `standby: true` or `async`; any other volume can use all free space of its disk"
             raise schema.MessageOnlyError(problem, ["min_free"])
         settings = {key: fields.pop(key, None) for key in ("backup", "standby")}
         volume = VolumeMount(**fields)
@@ -288,10 +298,13 @@ def declared_writers(entries: Sequence[Any]) -> dict[str, tuple[str, ...]]:
 
 
 def declared_standbys(entries: Sequence[Any]) -> tuple[str, ...]:
-    """Return the volumes with `standby: true` in the valid entries of `volumes`. The setting is not part of the spec."""
-    return tuple(
-        e["source"] for e in entries if isinstance(e, dict) and validators.validate_boolean(e.get("standby", False))
-    )
+    """Return the volumes with a standby in the valid entries of `volumes`. The setting is not part of the spec."""
+    return tuple(e["source"] for e in entries if isinstance(e, dict) and e.get("standby"))
+
+
+def declares_async_standby(entries: Sequence[Any]) -> bool:
+    """Return whether any of the valid entries of `volumes` has `standby: async`."""
+    return any(isinstance(e, dict) and e.get("standby") == _ASYNC for e in entries)
 
 
 def declared_min_free(entries: Sequence[Any]) -> int:
@@ -299,9 +312,10 @@ def declared_min_free(entries: Sequence[Any]) -> int:
     return max((_validate_min_free(e["min_free"]) for e in entries if isinstance(e, dict) and "min_free" in e), default=0)
 
 
-def find_standby_errors(services: Services) -> Iterator[ValidationError]:
+def find_standby_errors(services: Services, tree: YamlDocument) -> Iterator[ValidationError]:
     """Yield an error for each conflict between a volume's `standby` setting and other keys or services."""
-    with_standby = services.standby_volumes
+    yield from _find_mixed_standbys(services, tree)
+    with_standby, value = services.standby_volumes, _ASYNC if services.is_standby_async else "true"
     for service in services:
         if not (own := [name for name in service.pinned_volumes if name in with_standby]):
             continue
@@ -317,8 +331,24 @@ def find_standby_errors(services: Services) -> Iterator[ValidationError]:
                 problem = f"{path} has no copy on the standby of {own[0]}; use a named volume, :ro, or `shared: true`"
                 yield service.error_at(service.volume_key(path), problem)
             for name in (name for name in service.pinned_volumes if name not in with_standby):
-                problem = f"{name} needs `standby: true` too, or the service could not follow {own[0]} to its standby"
+                problem = f"{name} needs `standby: {value}` too, or the service could not follow {own[0]} to its standby"
                 yield service.error_at(service.volume_key(name), problem)
+
+
+def _find_mixed_standbys(services: Services, tree: YamlDocument) -> Iterator[ValidationError]:
+    """Yield an error for each `standby` whose mode differs from the first one's."""
+    modes: dict[KeyPath, str] = {
+        ("services", service.name, "volumes", n, "standby"): _ASYNC if declares_async_standby([entry]) else "true"
+        for service in services
+        if service.standby_volumes
+        for n, entry in enumerate(tree.value["services"][service.name]["volumes"])
+        if declared_standbys([entry])
+    }
+    first = next(iter(modes), ())
+    for path in (path for path, mode in modes.items() if mode != modes[first]):
+        place = f"services.{first[1]}.volumes[{first[3]}]" + (f" (line {line})" if (line := tree.line(first)) else "")
+        problem = f"is {modes[path]}, but {modes[first]} in {place}; an application's volumes must have the same value"
+        yield ValidationError(path, problem, tree.line(path))
 
 
 def find_backup_errors(services: Services, tree: YamlDocument) -> Iterator[ValidationError]:
@@ -550,9 +580,10 @@ VOLUMES_KEY = Key(
     entry_keys=(
         Key(
             "standby",
-            validators.validate_boolean,
-            "keeps a [copy of a named volume on a second worker](../guides/standby-volumes.md), seconds behind; "
-            "environments do not inherit it",
+            _validate_standby,
+            "keeps a [copy of a named volume on a second worker](../guides/standby-volumes.md). With `true`, the response "
+            "to a write waits for the copy; with `async`, a failover can lose the last seconds. An application's volumes "
+            "must agree, and environments do not inherit it",
             "`false`",
         ),
         Key(

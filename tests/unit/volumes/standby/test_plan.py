@@ -17,12 +17,13 @@ from fabfile.placement.outages import unmovable_services
 from fabfile.volumes.model import Placement
 from fabfile.volumes.standby.hosts import HostImage, Requirement, Storage
 from fabfile.volumes.standby.move import MoveKind, plan_standby_move
-from fabfile.volumes.standby.plan import StandbyState, plan_standby
+from fabfile.volumes.standby.plan import StandbySettings, StandbyState, plan_standby
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.standby import ImageState, Snapshot, StandbyRecord, StandbyReport, evaluate_standby
 from tests.unit.deploy.desired.test_backups import CLUSTER
 
 DATA = "{source: data, target: /data, standby: true}"
+ASYNC = DATA.replace("true", "async")
 HOSTS = {f"w{n}": ClusterHost(address=f"10.9.{n}.1", roles=("worker",)) for n in (1, 2, 3)}
 RECORD = StandbyRecord(
     generation=4, active="w1", standby="w2", addresses={"w1": "10.9.1.1", "w2": "10.9.2.1"}, volumes=("data",)
@@ -52,6 +53,10 @@ def make_state(record: StandbyRecord = RECORD, *, dead: str = "", **images: Host
         (f"postgres: 17, volumes: [{DATA}]", "with `postgres`"),
         (f"image: web, replicas: all, volumes: [{DATA}]", "with `replicas: all`"),
         (f"image: web, volumes: [{DATA}, 'cache:/cache']", "cache needs `standby: true` too"),
+        (f"image: web, volumes: [{ASYNC}, 'cache:/cache']", "cache needs `standby: async` too"),
+        ("image: web, volumes: [{source: data, target: /data, standby: sync}]", "is not true, async or false"),
+        ("image: web, volumes: [{source: data, target: /data, standby: 1}]", "is not true, async or false"),
+        ("image: web, volumes: [{source: /srv, target: /data, standby: async}]", "named volume"),
         (f"image: web, volumes: [{DATA}, '/srv/media:/media']", "/srv/media has no copy"),
         ("image: web, volumes: [{source: data, target: /data, shared: true, standby: true}]", "not shared"),
         ("image: web, volumes: [{source: /srv, target: /data, standby: true}]", "named volume"),
@@ -231,11 +236,49 @@ def test_min_free_changes_neither_the_spec_nor_the_generation() -> None:
     plain = f"image: web, volumes: [{DATA}]"
     services = parse(roomy := plain.replace("true", "true, min_free: 20G"))
     assert services.service("web").spec() == parse(plain).service("web").spec()
-    plan = plan_standby(make_state(w1=ACTIVE, w2=STANDBY), ["data"]).with_min_free(services.min_free)
-    assert (plan.min_free, plan.has_changes, plan.needs_generation) == (20 << 30, True, False)
+    plan = plan_standby(make_state(w1=ACTIVE, w2=STANDBY), ["data"]).with_settings(services)
+    assert (plan.settings, plan.has_changes, plan.needs_generation) == (StandbySettings(min_free=20 << 30), True, False)
     state = make_state(replace(RECORD, min_free=20 << 30), w1=ACTIVE, w2=STANDBY)  # the hosts have not stored it yet
-    assert [plan_standby(state, ["data"]).with_min_free(size).min_free for size in (20 << 30, 0)] == [None, 0]
+    plans = (plan_standby(state, ["data"]).with_settings(each) for each in (services, parse(plain)))
+    assert [plan.settings for plan in plans] == [None, StandbySettings()]
     assert parse(roomy, "environments:\n  staging: {}\n", "staging").min_free == 0
+
+
+@pytest.mark.parametrize(("was_async", "volume", "value"), [(False, ASYNC, "async"), (True, DATA, "true")])
+def test_mode_changes_neither_the_spec_nor_the_generation(was_async: bool, volume: str, value: str) -> None:
+    services = parse(f"image: web, volumes: [{volume}]")
+    state = make_state(replace(RECORD, is_async=was_async), w1=ACTIVE, w2=STANDBY)
+    assert services.service("web").spec() == state.workload.specs["web"]
+    plan = plan_standby(state, services.standby_volumes).with_settings(services)
+    assert (plan.settings, plan.needs_generation) == (StandbySettings(is_async=not was_async), False)
+    assert [line.partition(" (")[0] for line in plan.lines()] == [f"~ data: standby: {value}"]
+
+
+def test_async_volume_accepts_min_free() -> None:
+    services = parse("image: web, volumes: [{source: data, target: /data, standby: async, min_free: 1G}]")
+    plan = plan_standby(make_state(w1=ACTIVE, w2=STANDBY), ["data"]).with_settings(services)
+    assert plan.settings == StandbySettings(min_free=1 << 30, is_async=True)
+
+
+def test_volume_without_services_keeps_its_mode() -> None:
+    state = make_state(replace(RECORD, is_async=True), w1=ACTIVE, w2=STANDBY)
+    assert not plan_standby(state, ()).with_settings(parse("image: web")).has_changes
+
+
+@pytest.mark.parametrize("source", ["data", "other"])
+def test_mixed_modes_are_refused_with_both_places(source: str) -> None:
+    other = f"  jobs: {{image: web, volumes: [{ASYNC.replace('data', source)}]}}\n"
+    with pytest.raises(InputError, match=r"jobs.volumes\[0\].standby: is async, but true in services.web.volumes\[0\] "):
+        parse(f"image: web, volumes: [{DATA}]", other)
+
+
+def test_environment_can_have_another_mode() -> None:
+    other = f"  jobs: {{image: web, volumes: [{DATA.replace('data', 'other')}]}}\n"
+    more = f"{other}environments:\n  staging: {{web: {{volumes: [{ASYNC}]}}}}\n"
+    assert [parse(f"image: web, volumes: [{DATA}]", more, name).is_standby_async for name in ("", "staging")] == [
+        False,
+        True,
+    ]
 
 
 def test_unsafe_file_system_is_refused_for_a_new_standby() -> None:
