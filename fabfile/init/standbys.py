@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from nexus_agents.protocol.spec import writes_data
 
 from ..config.model.service import Service, Services
+from ..config.services.redis import DURABLE_SETTINGS, OFFICIAL_IMAGE, format_options, parse_options
 from ..importers.model import ProjectDraft, ServiceDraft
 from ..importers.mounts import set_mount_keys
 from ..importers.safety import is_console
@@ -19,16 +20,13 @@ from .repository import Repository
 
 MIN_MANAGERS = 3  # with fewer, losing one host can lose the quorum, without which no standby takes over
 MIN_SERVERS = 3  # workers that support standbys, so that a new standby can replace a lost host
-# Another image may name its own configuration file in its command, which `args` would replace.
-_OFFICIAL_REDIS = re.compile(r"(docker\.io/)?((library/)?redis|valkey/valkey)([:@].*)?")
 _SERVER = r"(\S*/)?(redis|valkey)-server"
 _SERVER_IN_SCRIPT = re.compile(rf"(?<!\S){_SERVER}( +\S+\.conf)?(?=\s+--|\s*$)")  # up to where its options begin
-_APPEND = ("--appendonly", "yes")
 _NAMED_BY_HOSTNAME = ("rabbitmq",)  # these images store their data in a directory named after the host
 
 
 def add_standbys(repository: Repository, project: ProjectDraft, app: Application, existing: Collection[str]) -> None:
-    """Set `standby` on every new volume for which it is valid, and note what a failover can lose.
+    """Set `standby` on every new volume for which it is valid, and configure Redis for it.
 
     Args:
         existing: The volumes that the workers already have without a standby. They get none, because the settings that come
@@ -47,8 +45,8 @@ def add_standbys(repository: Repository, project: ProjectDraft, app: Application
             if mount.source in volumes:
                 set_mount_keys(draft, n, standby=True)
         if not set(volumes).isdisjoint(service.pinned_volumes) and _is_redis(service, draft):
-            _make_redis_append(service, draft, app)
-    app.notes.append(f"a second server has a copy of {', '.join(volumes)}; a failover to it can lose the last seconds")
+            _make_redis_durable(service, draft, app)
+    app.notes.append(f"a second server has a copy of {', '.join(volumes)}; responses to writes wait for that copy")
 
 
 def _eligible_volumes(services: Services, existing: Collection[str]) -> list[str]:
@@ -78,23 +76,27 @@ def _ask_for_earlier_settings(service: Service, draft: ServiceDraft, volume: str
     start = f"{volume} already has data. If {service.name} wrote it"
     if _is_redis(service, draft) and not service.command:
         app.steps.append(f'{start} with the append-only file, set this again: args: [--appendonly, "yes"]')
-    elif _is_redis(service, draft) and _with_append_only_file(draft):
+    elif _is_redis(service, draft) and "appendonly" not in _options(draft) and _with_options(draft, DURABLE_SETTINGS):
         app.steps.append(f"{start} with the append-only file, add this option to its `args` again: --appendonly yes")
     if draft.image_name in _NAMED_BY_HOSTNAME and "hostname" not in draft.keys:
         app.steps.append(f"{start} with a `hostname`, set the same one again, or {service.name} starts without its queues")
 
 
-def _with_append_only_file(draft: ServiceDraft) -> list[str] | None:
-    """Return the `args` that also enable the append-only file. None if they set that option, or do not start the server."""
-    args = _words(draft.keys.get("args"))
+def _options(draft: ServiceDraft) -> dict[str, str]:
+    return parse_options(" ".join((*_words(draft.keys.get("entrypoint")), *_words(draft.keys.get("args")))))
+
+
+def _with_options(draft: ServiceDraft, settings: Mapping[str, str]) -> list[str] | None:
+    """Return the `args` that also pass these settings to the server, or None if they do not start the server."""
+    args, options = _words(draft.keys.get("args")), format_options(settings)
     command = [*_words(draft.keys.get("entrypoint")), *args]
-    if re.search(r"--(appendonly|sentinel)\b", " ".join(command), re.IGNORECASE):
+    if re.search(r"--sentinel\b", " ".join(command), re.IGNORECASE):
         return None
     # The image's entrypoint puts the server's name before options or a configuration file.
     if not command or re.fullmatch(rf"{_SERVER}|-.*|.*\.conf", command[0]):
-        return [*args, *_APPEND]
+        return [*args, *options.split()]
     if args and command[-2:-1] == ["-c"] and _SERVER_IN_SCRIPT.search(args[-1]):
-        return [*args[:-1], _SERVER_IN_SCRIPT.sub(rf"\g<0> {' '.join(_APPEND)}", args[-1])]
+        return [*args[:-1], _SERVER_IN_SCRIPT.sub(rf"\g<0> {options}", args[-1])]
     return None
 
 
@@ -102,18 +104,22 @@ def _words(command: str | Sequence[str] | None) -> list[str]:
     return shlex.split(command) if isinstance(command, str) else list(command or ())
 
 
-def _make_redis_append(service: Service, draft: ServiceDraft, app: Application) -> None:
-    """Enable the append-only file if the service runs the official image, and its command does not decide that.
+def _make_redis_durable(service: Service, draft: ServiceDraft, app: Application) -> None:
+    """Make the official image write each change before it replies, as far as its command does not decide that.
 
     Otherwise, warn the operator about the data that a failover can lose.
     """
-    is_official = _OFFICIAL_REDIS.fullmatch(service.image or "")
+    is_official = OFFICIAL_IMAGE.fullmatch(service.image or "")
     if is_official and not any(mount.target == "/data" and not mount.read_only for mount in service.volumes):
         app.steps.append(f"Check where {service.name} stores its data: by default that is /data, which has no volume")
-    elif is_official and (args := _with_append_only_file(draft)):
-        draft.keys["args"] = args
-        app.notes.append(
-            f"{service.name} writes each change to its volume (--appendonly yes), and ignores a copied dump.rdb"
-        )
-    elif "appendonly yes" not in " ".join(service.command or ()):
+        return
+    options = _options(draft)
+    added = {name: value for name, value in DURABLE_SETTINGS.items() if name not in options}
+    if is_official and added and options.get("appendonly", "yes") == "yes" and (args := _with_options(draft, added)):
+        draft.keys["args"], options = args, options | added
+        effect = ", and ignores a copied dump.rdb" if "appendonly" in added else ""
+        app.notes.append(f"{service.name} writes each change to its volume ({format_options(added)}){effect}")
+    if options.get("appendonly") != "yes":
         app.notes.append(f"unless {service.name} has appendonly turned on, a failover loses all changes since its last save")
+    elif options.get("appendfsync") != "always":
+        app.notes.append(f"unless {service.name} has appendfsync always, a failover can lose its last changes")

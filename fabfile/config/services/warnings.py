@@ -21,6 +21,7 @@ from .keys.image import database_data_directory
 from .keys.process import find_hidden_home_path, find_shell_only_argument
 from .network_warnings import find_network_warnings
 from .private_names import find_open_private_names
+from .redis import find_redis_warnings
 from .root_access import find_root_access
 
 _BIND_OPTION = re.compile(r"(?:^| )(?:-b|--bind|--listen)[ =](\S+)")
@@ -43,6 +44,7 @@ def find_service_warnings(services: Services, cluster: Cluster) -> tuple[str, ..
             *_service_warnings(service, cluster),
             *find_network_warnings(service, services, cluster),
             *_private_name_warnings(service),
+            *find_redis_warnings(service, services),
         )
     )
     return tuple(dict.fromkeys(warnings))  # the members of a database share an entry

@@ -58,7 +58,10 @@ def test_redis_whose_data_a_destroyed_cluster_has_left_keeps_its_settings(fresh_
             services = yaml.safe_load((user.directory / "services.yml").read_text())["services"]
     finally:
         fresh_lab.run("m2", "rm -r /var/lib/nexus-volumes")
-    assert (services["old"].get("args"), services["new"].get("args")) == (None, ["--appendonly", "yes"])
+    assert (services["old"].get("args"), services["new"].get("args")) == (
+        None,
+        ["--appendonly", "yes", "--appendfsync", "always"],
+    )
 
 
 def test_upload_survives_the_loss_of_its_host(fresh_lab: Lab, tmp_path: Path) -> None:
@@ -67,7 +70,7 @@ def test_upload_survives_the_loss_of_its_host(fresh_lab: Lab, tmp_path: Path) ->
         for name, text in FILES.items():
             (user.directory / name).write_text(text)
         servers = " ".join(f"root@{address}" for address in ADDRESSES.values())
-        assert "can lose the last seconds" in " ".join(user.run(f"nexus init {servers} && cat services.yml").split())
+        assert "responses to writes wait" in " ".join(user.run(f"nexus init {servers} && cat services.yml").split())
         user.run("nexus deploy")
         assert get("lb1", "picture") == "picture"
         user.run("nexus status --json >$HOME/status.json || :")

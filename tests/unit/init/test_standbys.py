@@ -11,6 +11,7 @@ import pytest
 
 from fabfile.config.model.backups import backup_policies
 from fabfile.config.services.parser import parse_services
+from fabfile.config.services.warnings import find_service_warnings
 from fabfile.init import operations
 from fabfile.init.model import Application, Questions
 from fabfile.volumes.standby.hosts import HostImage
@@ -20,6 +21,7 @@ from tests.unit.deploy.desired.test_backups import CLUSTER
 from tests.unit.init.test_application import describe
 
 WEB = "web: {build: ., ports: ['8000:8000']}"
+DURABLE = ["--appendonly", "yes", "--appendfsync", "always"]
 CODE = {
     "Dockerfile": 'FROM python:3\nWORKDIR /app\nCOPY . .\nEXPOSE 8000\nCMD ["gunicorn", "app:app"]\n',
     "app.py": 'UPLOAD_FOLDER = "uploads"\n',
@@ -41,24 +43,25 @@ def test_every_valid_volume_gets_a_standby_and_frequent_backups(tmp_path: Path) 
     for name in ("web", "queue", "mq"):
         [volume] = services[name]["volumes"]
         assert (volume["standby"], volume["backup"]) == (True, {"every": "10m", "keep": "14d"})
-    assert services["queue"]["args"] == ["--appendonly", "yes"]
+    assert services["queue"]["args"] == DURABLE
     parsed = parse_services(app.files["services.yml"], Path("services.yml"))
     assert "own" not in parsed.standby_volumes
     assert not {"queue", "mq"} & {point.subject for point in app.single_points}
-    assert sum("can lose the last seconds" in note for note in app.notes) == 1
+    assert sum("responses to writes wait" in note for note in app.notes) == 1
     assert {name for name, policy in backup_policies(CLUSTER, parsed).items() if policy.is_volatile} == {"jobs", "mq"}
 
 
 @pytest.mark.parametrize(
     ("settings", "expected"),
     [
-        ("command: [--save, '1 1']", ["--save", "1 1", "--appendonly", "yes"]),
-        ("command: redis-server --maxmemory 1g", ["redis-server", "--maxmemory", "1g", "--appendonly", "yes"]),
-        ("command: redis-server /etc/redis.conf", ["redis-server", "/etc/redis.conf", "--appendonly", "yes"]),
-        ("entrypoint: [redis-server, --maxmemory, 1g]", ["--appendonly", "yes"]),
-        ("command: [sh, -c, 'exec redis-server --hz 5']", ["sh", "-c", "exec redis-server --appendonly yes --hz 5"]),
+        ("command: [--save, '1 1']", ["--save", "1 1", *DURABLE]),
+        ("command: redis-server --maxmemory 1g", ["redis-server", "--maxmemory", "1g", *DURABLE]),
+        ("command: redis-server /etc/redis.conf", ["redis-server", "/etc/redis.conf", *DURABLE]),
+        ("entrypoint: [redis-server, --maxmemory, 1g]", DURABLE),
+        ("command: [sh, -c, 'exec redis-server --hz 5']", ["sh", "-c", f"exec redis-server {' '.join(DURABLE)} --hz 5"]),
         ("command: [--appendonly, 'no']", ["--appendonly", "no"]),
-        ("command: [--appendonly, 'yes']", ["--appendonly", "yes"]),
+        ("command: [--appendonly, 'yes']", DURABLE),
+        ("command: [--appendfsync, everysec]", ["--appendfsync", "everysec", "--appendonly", "yes"]),
         ("command: [/start.sh, --fast]", ["/start.sh", "--fast"]),
     ],
 )
@@ -67,6 +70,15 @@ def test_redis_keeps_its_options_and_gets_an_append_only_file(tmp_path: Path, se
     [queue] = (s for s in parse_services(app.files["services.yml"], Path("services.yml")) if s.name == "queue")
     assert list(queue.command or ()) == expected
     assert any("since its last save" in note for note in app.notes) == ("appendonly yes" not in " ".join(expected))
+    assert any("can lose its last changes" in note for note in app.notes) == ("everysec" in expected)
+
+
+def test_redis_that_init_adds_writes_before_it_replies(tmp_path: Path) -> None:
+    files = {**CODE, "requirements.txt": "redis\n", "app.py": 'import os\nos.environ["REDIS_URL"]\n'}
+    app, _ = describe(tmp_path, files, workers=3, has_standbys=True)
+    services = parse_services(app.files["services.yml"], Path("services.yml"))
+    assert "redis-server --appendfsync always --appendonly yes " in (services.service("redis").command or ())[-1]
+    assert not [warning for warning in find_service_warnings(services, CLUSTER) if "failover" in warning]
 
 
 @pytest.mark.parametrize(("managers", "expected"), [(1, False), (2, False), (3, True)])
