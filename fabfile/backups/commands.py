@@ -28,6 +28,7 @@ from ..volumes.checks import find_only_copy, plan_backup, refuse_replicated
 from ..volumes.commands import NAME_HELP, affected_services, downtime_note, load_volume, open_context, wait_for_services
 from ..volumes.model import AWAITING_RESTORE, Placement
 from ..volumes.operations import VolumeContext
+from ..volumes.releases import describe_undone_releases, list_undone_releases
 from ..volumes.rename import prepare_rename, renaming
 from ..volumes.rename_plan import check_names
 from ..volumes.risk_review import review_risks
@@ -39,7 +40,6 @@ from .download import download_backup, plan_download, restic_environment
 from .host_runs import HostRunError
 from .model import Backup
 from .recovery_points import describe_gaps, list_periods
-from .releases import describe_undone_releases, list_undone_releases
 from .rename import copy_backups, prepare_copies
 from .repositories import fetch_policy, list_backups, load_keyring
 from .restore import Restore, finish_restore, plan_restore, prepare_plan, prepare_restore, restore_volume

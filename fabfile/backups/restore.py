@@ -25,13 +25,13 @@ from ..volumes.fence import fence_volume, fence_warning, needs_fence, stop_stale
 from ..volumes.model import COMMITTING_RESTORE, PERSISTENT_HOLDS, Placement
 from ..volumes.operations import VolumeContext
 from ..volumes.postgres import fetch_unchanged_database, load_command, start_generation, write_seed
+from ..volumes.releases import list_undone_releases, record_undone_releases
 from ..volumes.transfer import check_matching_uids, pull_missing_images, run_volume_script
 from ..volumes.users import wait_until_unused
 from .backup_file import BackupReader
 from .host_runs import HostRunError, run_on_host
 from .integrity import report_restore
 from .model import RecoveryPoint, source_from_message
-from .releases import list_undone_releases, record_undone_releases
 from .repositories import fetch_policy, list_backups, live_destinations, load_keyring, stored_backup, upload_wal
 from .restore_plan import (
     RestoreOptions,

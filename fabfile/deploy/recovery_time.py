@@ -19,7 +19,6 @@ from nexus_agents.protocol.volumes import VolumePlacement
 
 from ..backups.model import Archives, Unreadable
 from ..backups.recovery_points import last_restore_between, nearest_times
-from ..backups.releases import dependent_services
 from ..backups.repositories import load_keyring, read_archives, upload_wal
 from ..common.concurrency import collect_within
 from ..common.errors import NexusError
@@ -30,6 +29,7 @@ from ..consul_client.kv import KvStore, values_by_key
 from ..health.queries import manager_remotes
 from ..ssh.fleet import Fleet
 from ..ssh.remote import Remote
+from ..volumes.releases import dependent_services
 from .plan.model import ApplicationPlan
 
 UPLOAD_TIMEOUT = 30.0  # seconds; a destination that is down must not block a deploy

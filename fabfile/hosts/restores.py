@@ -9,7 +9,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from ..backups.commands import apply_restore
-from ..backups.releases import describe_undone_releases
 from ..backups.restore import plan_restore, prepare_plan
 from ..backups.restore_plan import RestoreOptions, RestorePlan, is_usable
 from ..common.errors import RefusedError
@@ -17,6 +16,7 @@ from ..common.refusals import Refusal
 from ..config.model.cluster import Cluster
 from ..console.output import print_message, print_warnings
 from ..volumes.commands import open_context
+from ..volumes.releases import describe_undone_releases
 
 
 def plan_host_restores(cluster: Cluster, restores: Mapping[str, str], lost_host: str = "") -> list[RestorePlan]:

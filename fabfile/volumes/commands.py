@@ -18,7 +18,7 @@ from ..config.model.service import Services
 from ..console.command import command
 from ..console.inputs import load_inventory
 from ..console.names import resolve_volume
-from ..console.output import confirm, confirm_by_name, print_json, print_message, print_table
+from ..console.output import confirm, confirm_by_name, print_json, print_message, print_table, print_warnings
 from ..consul_client.published_services import read_deployed_services
 from ..health.backups import BACKUP_COLUMNS, backup_notes, backup_problems, backup_rows, volume_backups_json
 from ..health.newest_data import find_newer_backups
@@ -34,7 +34,7 @@ from .checks import check_volume_name, lacks_quorum, plan_move, plan_removal, re
 from .model import AWAITING_RESTORE, Placement, VolumeSurvey, list_volume_states
 from .operations import VolumeContext
 from .risk_review import review_risks
-from .standby.move import MoveKind, apply_standby_move, copy_times, plan_standby_move
+from .standby.move import MoveKind, apply_standby_move, copy_times, describe_missing_releases, plan_standby_move
 from .store import survey_volumes
 from .transfer import check_matching_uids, pull_missing_images
 
@@ -199,6 +199,7 @@ def _move_standby_volumes(context: VolumeContext, app: str, name: str, host: str
     backups = fetch_backup_health(context.servers) if planned.kind is MoveKind.PROMOTE else None
     copied_at = copy_times(planned.state.images.get(host), names)
     newer = find_newer_backups(context.fleet.cluster, backups, planned.record.active, copied_at)
+    print_warnings(describe_missing_releases(volumes, planned))
     accepted = review_risks(planned.risks(time.time(), newer), accept_risk, yes=yes)
     if planned.kind is not MoveKind.STAY:
         check_change_fits(workload, workload.with_volumes_on(host, names))

@@ -243,7 +243,7 @@ class ApplicationPlan:
 
     def with_undone_releases(self, names: tuple[str, ...]) -> ApplicationPlan:
         """Return the plan that also repeats the release commands of these services."""
-        lines = (f"~ {name} (its release command runs again, because of a restore)" for name in names)
+        lines = (f"~ {name} (its release command runs again, because of a restore or a promotion)" for name in names)
         return replace(self, undone_releases=names, changes=(*self.changes, *lines))
 
     def with_members(self, names: Collection[str]) -> set[str]:

@@ -16,6 +16,7 @@ from ...health.newest_data import recovery_commands
 from ...network.packages import install_on_host
 from ..fence import fence_volume
 from ..model import Placement
+from ..releases import describe_undone_releases, list_undone_releases, record_undone_releases
 from ..risks import DataRisk, RiskKind
 from ..store import PlacementStore
 from ..transfer import check_matching_uids, pull_missing_images
@@ -74,6 +75,15 @@ class StandbyMove:
 def copy_times(image: HostImage | None, names: Iterable[str]) -> dict[str, float]:
     """Return the Unix time of a standby's copy of each volume, or 0 if it has none. `image` is None if it is unreachable."""
     return {name: image.copy.at if image and image.copy and name in image.copied else 0 for name in names}
+
+
+def describe_missing_releases(volumes: StandbyVolumes, move: StandbyMove) -> list[str]:
+    """Return the warning, if any, about the release commands that a promoted copy may lack. Raises HostError."""
+    if move.kind is not MoveKind.PROMOTE:
+        return []
+    times = copy_times(move.state.images[move.target], move.record.volumes)
+    services = {service for name, at in times.items() for service in list_undone_releases(volumes, name, at)}
+    return describe_undone_releases(sorted(services), "the copy")
 
 
 def plan_standby_move(state: StandbyState, target: str) -> StandbyMove:
@@ -178,6 +188,8 @@ def _promote(volumes: StandbyVolumes, move: StandbyMove) -> None:
             for name in record.volumes:
                 if volumes.survey.services(name):
                     held[name] = fence_volume(volumes.servers, volumes.survey, held[name], volumes.report)
+        for name, at in copy_times(state.images[move.target], record.volumes).items():
+            record_undone_releases(volumes, name, at)
         standby = record.active if record.active in state.workload.hosts else ""
         promoted = replace(
             record,

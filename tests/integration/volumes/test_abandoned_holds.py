@@ -17,16 +17,25 @@ import pytest
 from fabfile.backups import restore
 from fabfile.backups.backup import back_up_to_file
 from fabfile.common.errors import LockLostError, NexusError, RefusedError
-from fabfile.config.model.service import Services
+from fabfile.config.model.service import Published, Service, Services
+from fabfile.deploy.release_commands import fetch_undone_releases
+from fabfile.placement.capacity import Workload
 from fabfile.ssh import remote
 from fabfile.ssh.fleet import Fleet
 from fabfile.volumes import operations, rename, store
+from fabfile.volumes.model import VolumeSurvey
 from fabfile.volumes.operations import VolumeContext
-from fabfile.volumes.standby.plan import StandbySettings
+from fabfile.volumes.standby import move
+from fabfile.volumes.standby.hosts import HostImage
+from fabfile.volumes.standby.operations import StandbyVolumes
+from fabfile.volumes.standby.plan import StandbySettings, StandbyState
 from nexus_agents.protocol import keys
+from nexus_agents.protocol.assignments import ReleaseRecord, ReleaseState
 from nexus_agents.protocol.backup_runs import ExportRequest
 from nexus_agents.protocol.backups import SnapshotKind
-from nexus_agents.protocol.standby import StandbyRecord
+from nexus_agents.protocol.network import ClusterHost
+from nexus_agents.protocol.spec import ServiceSpec, VolumeMount
+from nexus_agents.protocol.standby import ImageState, Snapshot, StandbyRecord
 from nexus_agents.protocol.volumes import VolumeHold, VolumePlacement
 from tests.integration.agents.orchestrator import test_network
 from tests.integration.agents.orchestrator.test_network import Primary
@@ -208,6 +217,29 @@ def test_settings_keep_the_generation_and_no_earlier_plan_undoes_them(cluster: C
     with pytest.raises(RefusedError):
         volumes.change(planned, replace(planned, active="w2", standby="w1"))
     assert (volumes.read_record(), volumes.read_record().is_async) == (planned, True)
+
+
+@pytest.mark.parametrize(("copied_at", "is_repeated"), [(900, True), (1200, False)])
+def test_promotion_marks_the_release_command_that_the_copy_lacks(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, copied_at: float, is_repeated: bool
+) -> None:
+    mount = VolumeMount(source="data", target="/data")
+    web = ServiceSpec(name="web", revision="r", command=("web",), release=("migrate",), volumes=(mount,))
+    volumes = replace(cluster.context().standby_volumes("default"), survey=VolumeSurvey(specs=(web,)))
+    record = volumes.change(StandbyRecord(), StandbyRecord(active="w1", standby="w2", volumes=("data",)))
+    cluster.primary.put(
+        keys.release_key("web"), ReleaseRecord(revision="r", state=ReleaseState.DONE, at=1000, ended_at=1100)
+    )
+    copy = ImageState(record=record, copy=Snapshot(sequence=1, token="0" * 16, at=copied_at))
+    images = {"w1": HostImage(), "w2": HostImage(exists=True, state=copy, copied=frozenset({"data"}))}
+    workload = Workload(hosts={name: ClusterHost(address="10.9.0.1", roles=("worker",)) for name in images})
+    promotion = move.plan_standby_move(StandbyState(app="default", record=record, images=images, workload=workload), "w2")
+    monkeypatch.setattr(StandbyVolumes, "apply", lambda *_: None)  # these hosts have no images
+
+    assert len(move.describe_missing_releases(volumes, promotion)) == is_repeated
+    move.apply_standby_move(volumes, promotion)
+    repeated = fetch_undone_releases(volumes.servers, [Service(name="web", release=web.release)], Published())
+    assert (volumes.read_record().active, repeated) == ("w2", ("web",) if is_repeated else ())
 
 
 @pytest.mark.parametrize("is_serving", [True, False], ids=["switching", "not serving"])

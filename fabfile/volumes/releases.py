@@ -1,5 +1,7 @@
 """Find and record the release commands that a restore undoes, so that the next deploy runs them again.
 
+The promotion of a standby's copy counts as a restore of that copy.
+
 The restore only writes an `UndoneRelease`, which no agent reads. Deleting the release's record instead would let the primary
 start the command at once, on a database whose operator may first want to fix the cause.
 """
@@ -15,7 +17,11 @@ from nexus_agents.protocol.assignments import ReleaseRecord, ReleaseState
 from nexus_agents.protocol.restores import UndoneRelease
 from nexus_agents.protocol.spec import ServiceSpec
 
-from ..volumes.operations import VolumeContext
+from ..consul_client.kv import KvStore
+from .operations import VolumeContext
+from .standby.operations import StandbyVolumes
+
+_Context = VolumeContext | StandbyVolumes
 
 
 def dependent_services(volume: str, specs: Collection[ServiceSpec]) -> set[str]:
@@ -69,14 +75,14 @@ def find_undone_releases(
     return undone
 
 
-def fetch_undone_releases(context: VolumeContext, volume: str, at: float | None) -> dict[str, UndoneRelease]:
+def fetch_undone_releases(context: _Context, volume: str, at: float | None) -> dict[str, UndoneRelease]:
     """Call `find_undone_releases` with the cluster's records. Raises HostError."""
-    entries = context.kv_store.get_prefix(keys.RELEASES)
+    entries = KvStore(context.servers).get_prefix(keys.RELEASES)
     records = {e.key.removeprefix(keys.RELEASES): record for e in entries if (record := e.try_decode(ReleaseRecord))}
     return find_undone_releases(volume, context.survey.specs, records, at)
 
 
-def list_undone_releases(context: VolumeContext, volume: str, at: float | None) -> tuple[str, ...]:
+def list_undone_releases(context: _Context, volume: str, at: float | None) -> tuple[str, ...]:
     """Return the sorted names of the services whose release command has run and may be undone by the restore.
 
     The confirmation prompt lists these services.
@@ -84,14 +90,14 @@ def list_undone_releases(context: VolumeContext, volume: str, at: float | None) 
     return tuple(sorted(name for name, undone in fetch_undone_releases(context, volume, at).items() if undone.started_at))
 
 
-def record_undone_releases(context: VolumeContext, volume: str, at: float | None) -> None:
+def record_undone_releases(context: _Context, volume: str, at: float | None) -> None:
     """Store the result of `fetch_undone_releases`. Call it while the volume is held, before the switch. Raises HostError."""
     for name, undone in fetch_undone_releases(context, volume, at).items():
-        context.kv_store.put(keys.UNDONE_RELEASES + name, undone)
+        KvStore(context.servers).put(keys.UNDONE_RELEASES + name, undone)
 
 
-def describe_undone_releases(services: Collection[str]) -> list[str]:
+def describe_undone_releases(services: Collection[str], data: str = "the restored data") -> list[str]:
     """Return a list with the warning to show before the confirmation, or an empty list if `services` is empty."""
     if not services:
         return []
-    return [f"the restored data may lack the last release command of {', '.join(services)}; the next deploy runs it again"]
+    return [f"{data} may lack the last release command of {', '.join(services)}; the next deploy runs it again"]

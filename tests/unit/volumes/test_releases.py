@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from fabfile.backups.releases import dependent_services, find_undone_releases
+from fabfile.volumes.releases import dependent_services, find_undone_releases
 from nexus_agents.protocol.assignments import ReleaseRecord, ReleaseState
 from nexus_agents.protocol.restores import UndoneRelease
 from nexus_agents.protocol.spec import Group, ServiceSpec, VolumeMount
