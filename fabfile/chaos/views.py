@@ -15,6 +15,7 @@ from ..common.paths import validate_output_path
 from ..console.output import print_json, print_message, substitute_program_name
 from ..console.terminal import create_console
 from ..placement.outages import Effect, describe_impacts
+from .faults.standbys import describe_possible_loss
 from .report.junit import render_junit
 from .report.terminal import render_summary
 from .runner.load import ROUTE_RATE
@@ -35,6 +36,9 @@ def plan_lines(plan: DrillPlan) -> Iterator[tuple[str, str]]:
     if plan.unmanaged_containers:
         yield "ALSO STOPS", f"{', '.join(plan.unmanaged_containers)}: not managed by Nexus Ops; restarted by the undo"
     yield from _impact_lines(plan)
+    if plan.protects_writes is not None:
+        label, state = ("writes", "protected") if plan.protects_writes else ("WRITES", "not protected")
+        yield label, f"{state}: a takeover can lose {describe_possible_loss(plan.protects_writes)}"
     if plan.ineligible_services:
         yield "ineligible", "; ".join(plan.ineligible_services)
     duration = f"{plan.hold} s" if plan.hold else "until the cluster recovers, or three times the guaranteed time"
@@ -99,6 +103,7 @@ def plan_json(plan: DrillPlan) -> dict[str, Any]:
         "unmanaged_containers": list(plan.unmanaged_containers),
         "stopped_services": list(plan.stopped_services),
         "failovers": list(plan.failovers),
+        "protects_writes": plan.protects_writes,
         "prediction": plan.outage.json() if plan.failover_s else None,
         "routes": [target.route for target in plan.routes],
         "databases": list(plan.databases),

@@ -17,6 +17,7 @@ from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
 from ..common import formatting
 from ..console.output import substitute_program_name
+from ..health.standbys import describe_writes
 from .logs import SELECTABLE_UNITS
 from .model.metrics import svg_path
 from .model.page import Page
@@ -58,6 +59,7 @@ def _template_environment() -> Environment:
     env.globals |= {"signs": LEVEL_SYMBOLS, "lanes": LANES}
     env.filters |= {
         "seconds": formatting.format_seconds,
+        "writes": describe_writes,
         "exact_seconds": formatting.format_exact_seconds,
         "plural": formatting.pluralize,
         "milliseconds": formatting.format_milliseconds,

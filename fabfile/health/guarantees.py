@@ -214,7 +214,8 @@ GUARANTEES: Mapping[str, Guarantee] = {
         ),
         Guarantee(
             "P17",
-            "a standby volume never has two writers, and a takeover loses only writes from the period that it reports; "
+            "a standby volume never has two writers, and a takeover loses only writes from the period that it reports, "
+            "and with `standby: true` none whose response has waited for the standby; "
             "a host that resumes from a pause can briefly write to its old copy",
             checked_by=(),
             invariants=("check_only_active_host_writes", "check_takeover_reports_lost_writes"),

@@ -19,6 +19,7 @@ from nexus_agents.protocol.keys import (
     VOLUMES,
 )
 from nexus_agents.protocol.routes import Route, RouteTable
+from nexus_agents.protocol.standby import StandbyHealth
 
 from ..artifacts.model import parse_version
 from ..common.errors import HostError, InputError, parsing_host_data
@@ -37,6 +38,9 @@ from .model import ClusterHealth, ConsulStatus, evaluate_health
 from .postgres.members import query_members
 from .services import ServiceHealth, ServicesHealth
 from .services_parser import KV_PREFIXES, live_hosts, parse_services_health
+from .standbys import with_old_balancers
+
+_FIRST_RELEASE_WITH_BARRIER = (0, 8)
 
 
 def manager_remotes(fleet: Fleet) -> list[Remote]:
@@ -68,7 +72,10 @@ def cluster_health_from_facts(fleet: Fleet, facts: Mapping[str, Facts], errors: 
     """Query Consul and combine its status with the results of a probe that has just run."""
     servers = fleet.select(h for h in fleet.cluster.hosts_with_role("manager") if h.name in facts)
     status = fetch_consul_status(servers)
-    status = replace(status, services_health=with_member_statuses(fleet, status.services_health, [e.host for e in errors]))
+    unreachable = [error.host for error in errors]
+    services = with_member_statuses(fleet, status.services_health, unreachable)
+    standbys = check_balancers(fleet, services.standbys, unreachable)
+    status = replace(status, services_health=replace(services, standbys=standbys))
     if status.leader or status.server is None:  # if no server responded, Consul may have rejected the operator's token
         lines = detect_acl_drift(servers, fleet.cluster, Vault(fleet.cluster.state).load()) or ()
         # Surplus policies and tokens do not make the cluster unhealthy. The next deploy removes them.
@@ -76,6 +83,18 @@ def cluster_health_from_facts(fleet: Fleet, facts: Mapping[str, Facts], errors: 
     if status.acl_drift and (newest := max(fetch_releases(servers).values(), default=CURRENT_RELEASE)) != CURRENT_RELEASE:
         status = replace(status, other_release="{}.{}".format(*newest))
     return evaluate_health(fleet.cluster, facts, errors, status)
+
+
+def check_balancers(
+    fleet: Fleet, standbys: Sequence[StandbyHealth], unreachable: Collection[str]
+) -> tuple[StandbyHealth, ...]:
+    """Add the reachable load balancers whose agents hold no responses. Without a barrier, no host is contacted."""
+    if not any(standby.has_barrier for standby in standbys):
+        return tuple(standbys)
+    balancers = (host for host in fleet.cluster.hosts_with_role("loadbalancer") if host.name not in unreachable)
+    releases = fetch_releases(fleet.select(balancers))
+    old = (host for host, release in releases.items() if release < _FIRST_RELEASE_WITH_BARRIER)
+    return with_old_balancers(standbys, old)
 
 
 def with_member_statuses(fleet: Fleet, health: ServicesHealth, unreachable: Collection[str] = ()) -> ServicesHealth:

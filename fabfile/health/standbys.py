@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import Any
 
 from nexus_agents.protocol.backup_health import BackupHealth
@@ -15,7 +16,7 @@ from ..config.model.cluster import Cluster
 from .newest_data import find_newer_backups, recovery_commands
 from .problems import Problem, ProblemKind
 
-STANDBY_COLUMNS = ["standby volumes", "host", "standby", "age of the copy"]
+STANDBY_COLUMNS = ["standby volumes", "host", "standby", "age of the copy", "writes"]
 
 
 def parse_standbys(values: Mapping[str, Any], now: float) -> tuple[StandbyHealth, ...]:
@@ -28,9 +29,31 @@ def describe_age(standby: StandbyHealth) -> str:
     return "no copy" if standby.age is None else format_duration(standby.age)
 
 
+def with_old_balancers(standbys: Iterable[StandbyHealth], hosts: Iterable[str]) -> tuple[StandbyHealth, ...]:
+    """Return the standbys with the load balancers whose agents are too old to hold responses."""
+    names = tuple(sorted(set(hosts)))
+    return tuple(replace(standby, old_balancers=names) for standby in standbys)
+
+
+def describe_writes(standby: StandbyHealth) -> str:
+    """Return whether acknowledged writes survive a takeover: `protected`, `async` or `not protected`."""
+    return "protected" if standby.protects_writes else "async" if standby.record.is_async else "not protected"
+
+
+def protection_notes(standbys: Iterable[StandbyHealth]) -> Iterator[str]:
+    """Yield why the writes to volumes with `standby: true` are not protected, as during an upgrade."""
+    for standby in (standby for standby in standbys if not (standby.protects_writes or standby.record.is_async)):
+        names, hosts = ", ".join(standby.record.volumes), ", ".join(standby.old_balancers)
+        cause = f"the agents on {hosts} are too old; run" if hosts else "if that lasts, upgrade the agents:"
+        yield sanitize_line(f"responses do not wait for the standby of {names} yet; {cause} inv deploy --hosts all")
+
+
 def standby_rows(standbys: Iterable[StandbyHealth]) -> list[list[str]]:
     """Return a row of STANDBY_COLUMNS for each application."""
-    rows = ([" ".join(s.record.volumes), s.record.active, s.record.standby or "-", describe_age(s)] for s in standbys)
+    rows = (
+        [" ".join(s.record.volumes), s.record.active, s.record.standby or "-", describe_age(s), describe_writes(s)]
+        for s in standbys
+    )
     return [list(map(sanitize_line, row)) for row in rows]
 
 
@@ -60,6 +83,7 @@ def standby_json(standby: StandbyHealth) -> dict[str, Any]:
         "host": standby.record.standby or None,
         "age": None if standby.age is None else round(standby.age, 1),
         "can_take_over": standby.can_take_over,
+        "protects_writes": standby.protects_writes,
         "obstacle": standby.takeover_obstacle or None,
         "problem": standby.problem or None,
     }

@@ -19,7 +19,7 @@ from .model import ClusterHealth
 from .postgres.status import DatabaseHealth, listed_services
 from .problems import Problem, ProblemKind
 from .services import ServiceHealth, ServicesHealth
-from .standbys import STANDBY_COLUMNS, standby_notes, standby_rows
+from .standbys import STANDBY_COLUMNS, protection_notes, standby_notes, standby_rows
 from .views import describe_name, describe_placement, placement_backoff_lines, print_service_rows
 
 _MAX_PROBLEMS = 8  # without --verbose; one dead host can degrade a hundred services
@@ -47,7 +47,8 @@ def show_status(health: ClusterHealth, urls: Mapping[str, Sequence[str]], verbos
         counts = f"{pluralize(len(health.hosts), 'host')}, {pluralize(len(listed_services(services)), 'service')}"
         _print_verdict(health, "healthy", "bold green", f"{counts}, primary {services.primary}")
     unlisted = (f"{name} is in the cluster but not in hosts.yml, so it was not checked" for name in health.unlisted_hosts)
-    if notes := (*placement_backoff_lines(services), *standby_notes(services.standbys), *health.notes, *unlisted):
+    about_standbys = (*standby_notes(services.standbys), *protection_notes(services.standbys))
+    if notes := (*placement_backoff_lines(services), *about_standbys, *health.notes, *unlisted):
         print()
         for note in notes:
             print_wrapped("note: ", note, "yellow")

@@ -22,7 +22,7 @@ from ..console.output import confirm, confirm_by_name, print_json, print_message
 from ..consul_client.published_services import read_deployed_services
 from ..health.backups import BACKUP_COLUMNS, backup_notes, backup_problems, backup_rows, volume_backups_json
 from ..health.newest_data import find_newer_backups
-from ..health.queries import fetch_backup_health, fetch_services_health
+from ..health.queries import check_balancers, fetch_backup_health, fetch_services_health
 from ..health.standbys import STANDBY_COLUMNS, standby_json, standby_problems, standby_rows
 from ..health.wait import SERVICE_READY_TIMEOUT, wait_until_converged
 from ..placement.capacity import check_change_fits
@@ -101,10 +101,11 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
     with open_context(load_inventory(inventory_, warn=False), "volume.list") as context:
         states = list_volume_states(context.survey)
         health = fetch_backup_health(context.servers) if context.fleet.cluster.backups else None
+        checked = check_balancers(context.fleet, context.survey.standbys, context.survey.unreachable)
     scheduled = health.volumes if health else {}
     if json:
         records = {name: volume_backups_json(volume) for name, volume in scheduled.items()}
-        standbys = {name: standby_json(standby) for standby in context.survey.standbys for name in standby.record.volumes}
+        standbys = {name: standby_json(standby) for standby in checked for name in standby.record.volumes}
         print_json([{**s.json(), "backup": records.get(s.name), "standby": standbys.get(s.name)} for s in states])
     else:
         print_table(
@@ -123,7 +124,7 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
         )
         if context.survey.standbys:
             print()
-            print_table(STANDBY_COLUMNS, standby_rows(context.survey.standbys))
+            print_table(STANDBY_COLUMNS, standby_rows(checked))
             for problem in standby_problems(context.survey.standbys, context.fleet.cluster, health):
                 print_message(problem.line)
         if health:

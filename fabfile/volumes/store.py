@@ -159,7 +159,7 @@ def survey_volumes(
         {host: free for host, (free, _) in listings.items()},
         unreachable,
         frozenset(host for host in known_hosts if not alive.get(host)),  # Consul drops members that have been down for days
-        parse_standbys(json_by_key(KvStore(servers).get_prefix(keys.STANDBY)), time.time()),
+        parse_standbys(json_by_key(KvStore(servers).get_prefixes((keys.STANDBY, keys.NETWORK_TABLE))), time.time()),
     )
     return survey, servers
 

@@ -65,7 +65,7 @@ HOST_FAULTS = (
     Fault(
         name="lose-volume-host",
         summary="Take down the host of a volume",
-        description="Takes down the host of a volume, then restores it. A standby can lose writes, so that needs --force.",
+        description="Takes down the host of a volume, then restores it. A takeover by a standby needs --force.",
         measures="Whether the service waits for its data, and how quickly it recovers once the host is back.",
         target_kinds=("service",),
         default_target="service:NAME",

@@ -253,6 +253,7 @@ def build_record(
         rows=run.rows,
         routes=tuple(target.route for target in run.route_samples),
         outages=run.outages,
+        protects_writes=plan.protects_writes,
     )
 
 

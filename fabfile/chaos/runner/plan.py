@@ -103,6 +103,7 @@ class DrillPlan:
         databases: The members of each database to which the drill writes rows.
         outage: The prediction, which the drill compares with what happens to `routes` and `databases`.
         failover_s: Seconds for which those may be unavailable without predicted downtime. 0 if they are not measured.
+        protects_writes: Whether all standby volumes that are active on the target protect writes. None if there are none.
     """
 
     fault: Fault
@@ -129,6 +130,7 @@ class DrillPlan:
     outage: Outage = field(default_factory=Outage)
     routes: tuple[LoadTarget, ...] = ()
     failover_s: float = 0.0
+    protects_writes: bool | None = None
 
     def with_guarantee(self, note: str, guarantee: DrillGuarantee) -> DrillPlan:
         """Return the plan with an adjusted guarantee, and append `note` to its text."""
@@ -195,8 +197,9 @@ def plan_drill(
         target = _resolve_target(fault, request.target, values, state)
     drops_only_gossip = values.get("mode") == "udp"
     stopped = () if drops_only_gossip else blast_radius.stopped_stateful_services(fault, target, state.services, health)
-    if stopped and not fault.targets_instance and not fault.stops_containers:
-        standbys.require_accepted_loss(health.workload, target.hosts, is_forced=bool(request.force))
+    can_fail_over = stopped and not fault.targets_instance and not fault.stops_containers
+    affected = standbys.find_affected(health.standbys, target.hosts) if can_fail_over else []
+    standbys.require_accepted_loss(affected, is_forced=bool(request.force))
     if stopped and fault.injected_by == "wipe":
         raise RefusedError(
             Refusal.HOST_HAS_VOLUMES,
@@ -244,6 +247,7 @@ def plan_drill(
         ineligible_services=tuple(f"{name} {reason}" for name, reason in ineligible.items()),
         failovers=failovers,
         outage=outage,
+        protects_writes=all(standby.protects_writes for standby in affected) if affected else None,
     )
     if fault.loses_host or fault.targets_leader:
         plan = _with_failover_target(_with_outage_probes(plan, state, request.load), table)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 
 from nexus_agents.protocol.keys import INSTANCE_PREFIX
 from nexus_agents.protocol.timing import LAN
@@ -21,7 +22,7 @@ from ...deploy.container_data import fetch_instance_risks
 from ...facts.addresses import resolve_addresses
 from ...facts.identity import read_identities
 from ...health.postgres.members import query_members
-from ...health.queries import fetch_consul_status, manager_remotes
+from ...health.queries import check_balancers, fetch_consul_status, manager_remotes
 from ...network.timing import deployed_profile
 from ...placement.capacity import Workload
 from ...ssh.fleet import Fleet
@@ -53,11 +54,12 @@ def read_cluster_state(fleet: Fleet) -> DrillInputs:
         )
     if hold := status.services_health.drill_hold:
         raise RefusedError(Refusal.DRILLS_ON_HOLD, f"{hold}; nothing was injected", "inv chaos.unhold")
-    facts, _ = fleet.probe()
+    facts, errors = fleet.probe()
+    standbys = check_balancers(fleet, status.services_health.standbys, [error.host for error in errors])
     services = read_deployed_services(fleet.select(cluster.hosts_with_role("manager")))
     return DrillInputs(
         cluster,
-        status.services_health,
+        replace(status.services_health, standbys=standbys),
         status.leader,
         status.members,
         resolve_addresses(cluster, facts, StateDirectory(cluster.state).addresses()),

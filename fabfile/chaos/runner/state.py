@@ -173,7 +173,9 @@ class DrillRun:
                 lost = max(0.0, takeover.at - takeover.equal_at - (at_s - (self.fault_at_s or 0.0)))
                 subject = f"{record.active} has taken over {', '.join(record.volumes)}"
                 if not any(event.text.startswith(subject) for event in self.events):
-                    self.add_event(at_s, "note", f"{subject}; about {lost:.0f} s of writes before the fault may be missing")
+                    observed = replace(takeover, was_protected=takeover.was_protected and bool(self.plan.protects_writes))
+                    loss = observed.describe_loss(f"of about {lost:.0f} s before the fault")
+                    self.add_event(at_s, "note", f"{subject}; {loss}")
 
     def _track_old_version(self, observation: Observation, at_s: float) -> None:
         """Record a problem if an old instance stops while the new version is failing."""

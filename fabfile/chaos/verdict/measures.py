@@ -74,6 +74,7 @@ def build_measures(record: DrillRecord) -> tuple[Measure, ...]:
         _time_measure(MeasureKind.DETECTION, "detected", record.detected_s, guarantee.detect_s, record.error_s),
         _time_measure(MeasureKind.RECOVERY, "recovered", record.recovered_s, guarantee.recover_s, record.error_s, since),
         *(_write_measures(record.rows, record.outages) if record.rows else ()),
+        _protection_measure(record.protects_writes),
         *map(_outage_measure, record.outages),
         _failed_requests_measure(record.requests, guarantee.failed_requests),
         _primaries_measure(record.leadership_violations, record.trace),
@@ -107,6 +108,13 @@ def _write_measures(rows: RowStats, outages: Sequence[ObservedOutage]) -> Iterat
             yield Measure(MeasureKind.WRITES, "pause", pause, "no limit", "unlimited", has_limit=False)
         lost = f"{format_count(rows.missing)} of {format_count(rows.acknowledged)} acknowledged"
         yield Measure(MeasureKind.WRITES, "lost rows", lost, "none", "violated" if rows.missing else "met")
+
+
+def _protection_measure(protects_writes: bool | None) -> Measure | None:
+    if protects_writes is None:
+        return None
+    measured = "protected: responses waited for the standby" if protects_writes else "not protected by the standby"
+    return Measure(MeasureKind.WRITES, "writes", measured, "no limit", "unlimited", has_limit=False)
 
 
 def _outage_measure(outage: ObservedOutage) -> Measure:

@@ -145,6 +145,8 @@ class DrillRecord:
         rows: The total of all databases, or None if the drill wrote to none.
         routes: The routes that a host drill measured. Their requests are not part of `requests`.
         outages: The outages of those routes and of the databases.
+        protects_writes: Whether responses waited for the standbys of the target's volumes before the fault. None if the
+            target had no standby volumes.
     """
 
     drill: str
@@ -177,6 +179,7 @@ class DrillRecord:
     rows: RowStats | None = None
     routes: tuple[str, ...] = ()
     outages: tuple[ObservedOutage, ...] = ()
+    protects_writes: bool | None = None
 
     @property
     def has_verdict(self) -> bool:

@@ -270,7 +270,7 @@ _RULE_KEYS = (
     _duration_rule("server_errors", "most of a service's requests in 5 minutes, and of at least 20, have had 5xx", "30 s"),
     _duration_rule("dns", "the records that `dns` maintains could not be checked or updated", "60 s"),
     _duration_rule("firewall", "a host's firewall rules have been inactive or modified", "120 s"),
-    _duration_rule("standby", "a volume's standby has taken over, or has been missing or behind", "300 s"),
+    _duration_rule("standby", "a volume's standby has taken over, or has been missing, behind or too slow", "300 s"),
     _duration_rule(
         "backup",
         "a backup or its repository has been failing, or a backup has been overdue (a continuous one after 15 minutes),",

@@ -12,6 +12,7 @@ from ...common.formatting import pluralize
 from ...doctor.diagnose import diagnose
 from ...doctor.model import Finding
 from ...health.problems import Severity
+from ...health.standbys import with_old_balancers
 from ...placement.outages import outage_table
 from .hosts import HostCard, HostState, Level, build_host_cards
 from .services import ServiceRow, ServiceState, build_service_rows
@@ -96,8 +97,14 @@ def build_page(state: DashboardState, now: float) -> Page:
         empty,
         backups=evaluated.status.backups,
         outages=tuple(outage_table(diagnosis.outages)) if diagnosis else (),
-        standbys=evaluated.status.services_health.standbys,
+        standbys=_standbys(evaluated),
     )
+
+
+def _standbys(evaluated: EvaluatedState) -> tuple[StandbyHealth, ...]:
+    """Return the current standbys. Only the full check asks the load balancers for their release."""
+    checked = full.health.consul.services_health.standbys if (full := evaluated.state.diagnostics) else ()
+    return with_old_balancers(evaluated.status.services_health.standbys, (h for each in checked for h in each.old_balancers))
 
 
 def _dashboard_findings(evaluated: EvaluatedState) -> Iterator[Finding]:

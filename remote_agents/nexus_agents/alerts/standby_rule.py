@@ -28,7 +28,7 @@ def standby_conditions(cluster: AlertInputs, rules: Rules, now: float) -> Iterat
             yield Condition(
                 id=f"standby:{standby.app}:{takeover.at:.0f}",
                 rule="standby",
-                text=f"the standby has taken over {', '.join(record.volumes)}; writes {period} may be missing",
+                text=f"the standby has taken over {', '.join(record.volumes)}; {takeover.describe_loss(period)}",
                 action=f"when {takeover.host} returns, it retains what it has as an old copy, and becomes the standby",
                 next_command="nexus volume.list; nexus help docs/runbook/standby-errors.md",
                 app=standby.app,
@@ -39,6 +39,8 @@ def standby_conditions(cluster: AlertInputs, rules: Rules, now: float) -> Iterat
                 action = f"the services stay down until {record.active} returns, or until you move the volumes"
             elif standby.damage:
                 action = "reading that file fails until you replace it, or move the volumes to their standby"
+            elif standby.is_too_slow:
+                action = "the services keep running, and a takeover is possible again once the copy keeps up"
             else:
                 action = "the services keep running, and their host keeps retrying"
             is_urgent = standby.is_almost_full or standby.damage

@@ -119,6 +119,7 @@ def _promotion(app: str, record: StandbyRecord, answer: LeaseReport, inputs: Fai
 
     Fencing is needed because that host's clock may have been stopped.
     """
+    takeover = Takeover(host=record.active, equal_at=answer.equal_at, at=inputs.now, was_protected=not record.is_async)
     promoted = replace(
         record,
         generation=record.generation + 1,
@@ -126,7 +127,7 @@ def _promotion(app: str, record: StandbyRecord, answer: LeaseReport, inputs: Fai
         standby=record.active,
         promote_from=answer.sequence,
         retains_copies=True,
-        takeover=Takeover(host=record.active, equal_at=answer.equal_at, at=inputs.now),
+        takeover=takeover,
     )
     key = keys.standby_key(app)
     operations = [_check(inputs.values, keys.failover_key(app)), _replace(key, promoted, inputs.values.index(key))]
@@ -135,10 +136,8 @@ def _promotion(app: str, record: StandbyRecord, answer: LeaseReport, inputs: Fai
         fenced = tuple(sorted({*placement.fenced, record.active} - {record.standby}))
         moved = volumes.VolumePlacement(host=record.standby, fenced=fenced)
         operations.append(_replace(keys.volume_key(name), moved, placement.index))
-    text = (
-        f"{record.standby} takes over {', '.join(record.volumes)} from {record.active}; "
-        f"writes since {format_utc(answer.equal_at)} may be missing"
-    )
+    loss = takeover.describe_loss(f"since {format_utc(answer.equal_at)}")
+    text = f"{record.standby} takes over {', '.join(record.volumes)} from {record.active}; {loss}"
     return FailoverStep(operations, (Event(kind=EventKind.PROMOTED, text=text, target=record.standby, app=app),))
 
 

@@ -14,7 +14,9 @@ from typing import Any
 from . import keys
 from .codec import LENIENT, OPTIONAL, TIMESTAMP, StrEnum, short_text, wire, within
 from .failover import FailoverState, LeaseReport
+from .network import NetworkTable
 from .takeover import Obstacle
+from .timing import format_duration
 from .volumes import VOLUME_NAME
 
 STANDBY_PORT = 876  # on each worker's mesh address; privileged, like the other ports of the agents
@@ -23,6 +25,7 @@ LEASE_SCRIPT = "/usr/local/lib/nexus/standby-lease.sh"
 APP_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
 CYCLE = 5.0  # seconds from the start of one transfer to the start of the next
 BEHIND_AFTER = 30.0  # seconds; an older copy is reported as behind
+SLOW_AFTER = 60.0  # seconds; a copy that is too slow for longer is a problem
 REPORT_INTERVAL = 30.0  # seconds between reports while nothing changes
 MIN_IMAGE_SIZE = 512 << 20  # bytes
 Reader = Callable[[type[Any], str], Any]
@@ -65,12 +68,19 @@ class Role(StrEnum):
 class Takeover:
     """An automatic failover away from `host`.
 
-    Data that `host` wrote between the Unix times `equal_at` and `at` may be missing.
+    Data that `host` wrote between the Unix times `equal_at` and `at` may be missing. If `was_protected`, that excludes
+    the writes whose responses waited for the standby.
     """
 
     host: str
     equal_at: float = field(metadata=TIMESTAMP)
     at: float = field(metadata=TIMESTAMP)
+    was_protected: bool = field(default=False, metadata=OPTIONAL)
+
+    def describe_loss(self, period: str) -> str:
+        """Return which writes may be missing, as a clause. `period` is a phrase such as `since 12:00`."""
+        exception = ", except those that a response has acknowledged" if self.was_protected else ""
+        return f"writes {period} may be missing{exception}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -192,6 +202,9 @@ class StandbyHealth:
         blocker: Why the standby could not take over if the active host failed.
         lacks_lease: Whether the active host reports that its lease has ended.
         obstacle: Why the standby has not taken over from an active host that is down.
+        slow_for: The seconds for which the active host has run alone because writes waited too long, or None.
+        has_barrier: Whether the network table tells load balancers to hold the responses to writes.
+        old_balancers: The load balancers whose agents ignore that. Only the operator's commands can find them.
     """
 
     app: str
@@ -204,6 +217,14 @@ class StandbyHealth:
     obstacle: str = ""
     is_almost_full: bool = False
     damage: str = ""
+    slow_for: float | None = None
+    has_barrier: bool = False
+    old_balancers: tuple[str, ...] = ()
+
+    @property
+    def protects_writes(self) -> bool:
+        """Whether a write survives an automatic takeover once its client has the response."""
+        return self.has_barrier and not self.old_balancers
 
     @property
     def can_take_over(self) -> bool:
@@ -212,7 +233,16 @@ class StandbyHealth:
     @property
     def takeover_obstacle(self) -> str:
         """Why the standby cannot take over, as a clause, or an empty string."""
-        return self.obstacle or (self.blocker.reason if self.blocker else "" if self.in_sync else "its copy is not in sync")
+        if reason := self.obstacle or (self.blocker.reason if self.blocker else ""):
+            return reason
+        if self.slow_for is not None:
+            return f"its copy has been too slow for the writes for {format_duration(self.slow_for)}"
+        return "" if self.in_sync else "its copy is not in sync"
+
+    @property
+    def is_too_slow(self) -> bool:
+        """Whether a slow copy has prevented a takeover for longer than a burst of writes explains."""
+        return not (self.blocker or self.is_behind) and (self.slow_for or 0) >= SLOW_AFTER
 
     @property
     def is_behind(self) -> bool:
@@ -228,8 +258,8 @@ class StandbyHealth:
             return f"{record.active} has no lease for {names}, so their services are stopped"
         if self.damage:
             return f"the file {self.damage} is damaged on {record.active}"
-        if self.blocker and self.blocker.is_fault:
-            return f"{record.standby} cannot take over {names} from {record.active}, because {self.blocker.reason}"
+        if (self.blocker and self.blocker.is_fault) or (self.is_too_slow and not self.is_almost_full):
+            return f"{record.standby} cannot take over {names} from {record.active}, because {self.takeover_obstacle}"
         if self.is_almost_full:
             return f"the image of {names} on {record.active} is almost full, and that host has no room to grow it"
         if not record.standby:
@@ -265,6 +295,7 @@ def evaluate_standbys(stored_keys: Iterable[str], read: Reader, now: float) -> t
     Args:
         stored_keys: Consul keys, which must include all keys under `keys.STANDBY`.
         read: Takes a message type and a key. Returns the message, or None if the value is missing or corrupt.
+            Without `keys.NETWORK_TABLE`, no application has a barrier.
     """
     apps = sorted(key.removeprefix(keys.STANDBY_RECORDS) for key in stored_keys if key.startswith(keys.STANDBY_RECORDS))
     records = ((app, read(StandbyRecord, keys.standby_key(app))) for app in apps)
@@ -273,7 +304,8 @@ def evaluate_standbys(stored_keys: Iterable[str], read: Reader, now: float) -> t
 
 def _read_standby(app: str, record: StandbyRecord, read: Reader, now: float) -> StandbyHealth:
     report = read(StandbyReport, keys.standby_report_key(record.active, app))
-    health = evaluate_standby(app, record, report, now)
+    barrier = table.barriers.get(app) if (table := read(NetworkTable, keys.NETWORK_TABLE)) else None
+    health = replace(evaluate_standby(app, record, report, now), has_barrier=bool(barrier and barrier.holds_responses))
     state = read(FailoverState, keys.failover_key(app))
     if state is None or state.generation != record.generation:
         return health
@@ -282,8 +314,10 @@ def _read_standby(app: str, record: StandbyRecord, read: Reader, now: float) -> 
     answer = read(LeaseReport, keys.lease_report_key(record.standby, app))
     is_answered = state.promoting and answer and (answer.generation, answer.round) == (state.generation, state.round)
     request = read(LeaseReport, keys.lease_report_key(record.active, app))
+    slow_since = request.slow_since if request and request.generation == record.generation and not state.in_sync else 0
     return replace(
         health,
+        slow_for=max(0.0, now - slow_since) if slow_since else None,
         in_sync=state.in_sync,
         blocker=state.blocker,
         lacks_lease=bool(request and request.generation == record.generation and request.is_expired),

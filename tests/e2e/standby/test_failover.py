@@ -133,6 +133,7 @@ def test_drill_needs_consent_and_reports_the_takeover(site: Site) -> None:
     output = lab.inv_ok(*drill, "--force", "a test", timeout=2 * SECONDS)
     print(output)
     assert f"{standby} has taken over log, media, thumbs" in output
+    assert "protected: responses waited for the standby" in output
 
 
 def test_takeover_needs_no_registry(site: Site) -> None:

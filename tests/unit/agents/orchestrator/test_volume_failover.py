@@ -6,6 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from nexus_agents.alerts.cluster_state import AlertInputs
+from nexus_agents.alerts.standby_rule import standby_conditions
 from nexus_agents.common.consul import KvSnapshot, encode_value
 from nexus_agents.orchestrator.placement.model import VolumePlacement, Worker
 from nexus_agents.orchestrator.volume_failover import FailoverInputs, plan_failovers, reserving_standbys
@@ -113,3 +115,20 @@ def test_no_memory_is_reserved_for_a_copy_that_will_not_take_over(in_sync: bool,
     state = FailoverState(generation=1, in_sync=in_sync, obstacle=obstacle)
     values = snapshot({keys.failover_key("shop"): encode_value(to_data(state))})
     assert bool(reserving_standbys({"shop": RECORD}, values)) == reserves
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_takeover_keeps_the_mode_and_reports_what_it_can_lose(is_async: bool) -> None:
+    messages = {
+        keys.standby_key("shop"): replace(RECORD, is_async=is_async),
+        keys.failover_key("shop"): FailoverState(generation=1, round=1, in_sync=True, promoting=True),
+        keys.lease_report_key("w2", "shop"): LeaseReport(generation=1, round=1, is_ready=True, sequence=3, equal_at=5),
+    }
+    values = snapshot({key: encode_value(to_data(message)) for key, message in messages.items()})
+    workers, placements = UP | {"w1": Worker("w1", alive=False)}, {"data": VolumePlacement("w1")}
+    inputs = FailoverInputs(values=values, workers=workers, placements=placements, hosts=HOSTS, is_paused=False, now=40)
+    [step] = plan_failovers(inputs)
+    written = snapshot({operation["Key"]: operation["Value"] for operation in step.operations if "Value" in operation})
+    assert [record.is_async for record in written.below(StandbyRecord, keys.STANDBY_RECORDS).values()] == [is_async]
+    [alert, *_] = standby_conditions(AlertInputs(written), {"standby": 300}, 41)
+    assert ["except" in text for text in (step.events[0].text, alert.text)] == [not is_async] * 2

@@ -11,6 +11,7 @@ from fabfile.dashboard.model.hosts import HostState
 from fabfile.dashboard.model.page import Page, build_page
 from fabfile.dashboard.model.services import ServiceState, short_version
 from fabfile.dashboard.model.state import HostReading, Traffic
+from fabfile.dashboard.render import render_parts
 from fabfile.health.history import parse_event
 from fabfile.health.jobs import JobHealth
 from fabfile.health.model import ConsulStatus
@@ -19,8 +20,9 @@ from fabfile.placement.capacity import Workload
 from nexus_agents.protocol.hosts import OperatorRequest
 from nexus_agents.protocol.network import ClusterHost
 from nexus_agents.protocol.spec import ServiceSpec
+from nexus_agents.protocol.standby import StandbyHealth, StandbyRecord
 from tests.support.messages import make_spec
-from tests.support.samples.dashboard import CASES, six_hosts
+from tests.support.samples.dashboard import CASES, six_hosts, with_services
 from tests.support.samples.diagnostics import NOW
 
 
@@ -206,3 +208,14 @@ def test_suspended_job_is_not_counted_as_unready() -> None:
     result = build_page(replace(state, status=status), NOW)
     assert ServiceState.SUSPENDED in {row.state for row in result.services}
     assert [figure.level for figure in result.figures if figure.name == "services"] == ["ok"]
+
+
+@pytest.mark.parametrize(("old_balancers", "shown"), [((), "protected"), (("lb1",), "not protected")])
+def test_standby_shows_the_protection_with_the_last_full_check(old_balancers: tuple[str, ...], shown: str) -> None:
+    standby = StandbyHealth(app="shop", record=StandbyRecord(active="w1", standby="w2", volumes=("data",)), has_barrier=True)
+    state = with_services(ServicesHealth(standbys=(standby,)), NOW)
+    assert state.diagnostics
+    health, checked = state.diagnostics.health, ServicesHealth(standbys=(replace(standby, old_balancers=old_balancers),))
+    health = replace(health, consul=replace(health.consul, services_health=checked))
+    page = build_page(replace(state, diagnostics=replace(state.diagnostics, health=health)), NOW)
+    assert f'"writes">{shown}<' in "".join(render_parts(page, read_only=True).values())
