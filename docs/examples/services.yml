@@ -193,6 +193,7 @@ services:
     # NAME:PATH mounts a named volume, and PATH:PATH a host directory. Append :ro for read-only. For a volume that all
     # workers mount at /var/lib/nexus-volumes/NAME (NFS), use {source: NAME, target: PATH, shared: true}.
     # `standby: true` in an entry keeps a copy on a second worker, where the service continues if its host is lost.
+    # Responses to writes wait for that copy. With `standby: async` they do not, and a failover can lose the last ones.
     volumes:
       - source: data
         target: /var/lib/postgresql/data
