@@ -90,14 +90,22 @@ complete_pulled_images() {
   done
 }
 
+# BuildKit's history stores what the steps printed. buildx can remove a record only since version 0.21, and Docker has
+# deprecated the endpoint that the program uses, so try both.
+delete_build_record() {
+  docker buildx history rm "$1" || :
+  python3 -I - /run/docker.sock "$1" <<'END_OF_PROGRAM' || :
+@delete_build_record.py@
+END_OF_PROGRAM
+}
+
 # Earlier stages and failed builds leave untagged images. Mark them as managed, so that images.sh removes them later.
 finish() {
   for id in $(docker image ls --quiet --no-trunc --filter dangling=true); do
     if grep -qsxF " ---> $(printf %.12s "${id#sha256:}")" "$work/log"; then touch "$records_dir/$id"; fi
   done
-  # BuildKit's history stores what the steps printed. buildx can remove a record since version 0.21.
   for record in "$work"/buildx/refs/*/*/*; do
-    if [ -n "${BUILD_SECRET_0+set}" ]; then docker buildx history rm "${record##*/}" >/dev/null 2>&1 || :; fi
+    if [ -n "${BUILD_SECRET_0+set}" ] && [ -f "$record" ]; then delete_build_record "${record##*/}" >/dev/null 2>&1; fi
   done
   if [ "$DOCKER_BUILDKIT" = 1 ]; then   # newer versions of buildx have renamed the option
     docker builder prune --all --force --keep-storage $MAX_BUILDKIT_CACHE >/dev/null 2>&1 ||
