@@ -136,26 +136,35 @@ class ChunkPipe:
 
 def copy_volume(source: Remote, target: Remote, name: str, copy_id: str, progress: TransferProgress) -> None:
     """Copy the volume into a staged copy on the target host. Raises the HostError of the host that failed."""
+
+    def send(write: Callable[[bytes], None]) -> None:
+        def on_chunk(chunk: bytes) -> None:
+            progress.add(chunk)
+            write(chunk)
+
+        if not pack_volume(source, name, on_chunk):
+            raise HostError(source.host.name, f"{name} was modified during the copy", "inv volume.list")
+
+    relay(send, lambda chunks: unpack_volume(target, name, copy_id, chunks))
+
+
+def relay(send: Callable[[Callable[[bytes], None]], None], receive: Callable[[Iterable[bytes]], None]) -> None:
+    """Pass the chunks that `send` writes, in another thread, to `receive`. Raises the error that occurred first."""
     pipe = ChunkPipe()
     errors: list[BaseException] = []
 
-    def on_chunk(chunk: bytes) -> None:
-        progress.add(chunk)
-        pipe.write(chunk)
-
-    def send() -> None:
+    def run_sender() -> None:
         try:
-            if not pack_volume(source, name, on_chunk):
-                raise HostError(source.host.name, f"{name} was modified during the copy", "inv volume.list")
+            send(pipe.write)
         except BaseException as error:  # re-raised by the calling thread
             errors.append(error)
         finally:
             pipe.close_writer()
 
-    sender = Thread(target=send, daemon=True)
+    sender = Thread(target=run_sender, daemon=True)
     sender.start()
     try:
-        unpack_volume(target, name, copy_id, pipe)
+        receive(pipe)
     except NexusError:
         if errors:  # the source failed first, so the target is not the cause
             raise errors[0] from None

@@ -24,7 +24,7 @@ from ...common.formatting import Reporter, format_bytes, sanitize_line
 from ...common.scripts import load_shell_script
 from ...config.model.service import VOLUMES_DIRECTORY
 from ...facts.paths import AGENT_ZIPAPP
-from ...ssh.execute import CommandLimits
+from ...ssh.execute import CommandLimits, CommandResult
 from ...ssh.fleet import for_each_host
 from ...ssh.remote import Remote
 
@@ -150,13 +150,23 @@ def run_standby(remote: Remote, verb: str, app: str, *arguments: str, report: Re
         for name in map(sanitize_line, last.retained):
             report(f"{host}: the old copy is saved as {name}; inv volume.remove {name} deletes it")
 
-    argv = ["/usr/bin/python3", "-I", "-X", "utf8", AGENT_ZIPAPP, "standby", verb, app, *arguments]
-    result = remote.run(argv, [stdin] if stdin else (), on_line=read, limit=_LIMITS)
+    argv = standby_argv(verb, app, *arguments)
+    require_success(remote, remote.run(argv, [stdin] if stdin else (), on_line=read, limit=_LIMITS))
+    return last
+
+
+def standby_argv(verb: str, app: str, *arguments: str) -> list[str]:
+    """Return the command line of a verb of the agents' `standby` subcommand."""
+    return ["/usr/bin/python3", "-I", "-X", "utf8", AGENT_ZIPAPP, "standby", verb, app, *arguments]
+
+
+def require_success(remote: Remote, result: CommandResult) -> None:
+    """Raise HostError if the `standby` subcommand has failed, or if the connection was lost."""
+    host = remote.host.name
     if result.connection_lost:
         raise HostError(host, "the connection was lost", "run the same command again")
     if result.code:
         raise HostError(host, sanitize_line(result.stderr.strip().rpartition("\n")[2]) or "failed", RUNBOOK)
-    return last
 
 
 def apply_on_host(remote: Remote, app: str, record: StandbyRecord, report: Reporter) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 
 
 def walk(root: str, ignored: Collection[str]) -> Iterator[tuple[int, str, os.stat_result]]:
@@ -43,15 +43,22 @@ def change_owner(root: str, uid: int, gid: int, ignored: Collection[str]) -> Non
                 os.chown(name, uid, gid, dir_fd=directory, follow_symlinks=False)
 
 
+@contextlib.contextmanager
+def open_directory(root: str | os.PathLike[str], parts: Iterable[str]) -> Iterator[int]:
+    """Yield a descriptor of the directory with these names below `root`. Raises NotADirectoryError for a symlink."""
+    directory = os.open(root, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        for part in parts:
+            parent, directory = directory, os.open(part, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=directory)
+            os.close(parent)
+        yield directory
+    finally:
+        os.close(directory)
+
+
 def renew_ctime(root: str, path: str) -> None:
     """Set the ctime of `path`, which is relative to `root`, to the current time. Raises OSError."""
     *parents, name = path.split("/")
-    directory = os.open(root, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        for part in parents:
-            parent, directory = directory, os.open(part, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=directory)
-            os.close(parent)
+    with open_directory(root, parents) as directory:
         status = os.lstat(name, dir_fd=directory)
         os.utime(name, ns=(status.st_atime_ns, status.st_mtime_ns), dir_fd=directory, follow_symlinks=False)
-    finally:
-        os.close(directory)

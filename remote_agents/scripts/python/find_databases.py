@@ -21,24 +21,13 @@ from contextlib import ExitStack, suppress
 from itertools import islice
 from typing import Any, BinaryIO, TypeVar
 
+from nexus_agents.common.database_files import HEADER, HEADER_SIZE, MARKER
 from nexus_agents.common.unix_http import request
 
 T = TypeVar("T")
 SOCKET = "/run/docker.sock"
 TIMEOUT = 600  # seconds per container; on a busy host, Docker can take minutes to list the changes
 MAX_PATHS, MAX_PATH_LENGTH = 20, 200  # per container
-HEADER = re.compile(
-    rb"SQLite format 3\0|\x37\x7f\x06[\x82\x83]"  # SQLite and its write-ahead log
-    rb"|REDIS\d{4}|VALKEY\d{3}|H:2,|.{8}DUCK"  # Redis, Valkey, H2 and DuckDB
-    rb"|.{16}(\xed\xda\x0c\xed|\xde\xc0\xef\xbe)",  # Bolt and LMDB
-    re.S,
-)
-# Files that identify a data directory.
-MARKER = re.compile(
-    r"/(global/pg_control|ibdata1|aria_log_control|WiredTiger\.wt"  # PostgreSQL, MySQL, MariaDB and MongoDB
-    r"|MANIFEST-\d{6}|KEYREGISTRY|segments_[0-9a-z]{1,4}"  # LevelDB, RocksDB, Badger and Lucene
-    r"|appendonly\.aof[\w.]*)$"  # Redis
-)
 # Temporary files, caches, and the databases of package managers and headless browsers.
 DISPOSABLE = re.compile(
     r"^/(dev|proc|sys|run|var/run|var/lib/(rpm|dnf))/|/([._]?caches?|\w+_cache|te?mp|\.npm|\.pki|\.mozilla|chromium)/", re.I
@@ -82,7 +71,7 @@ def read_file(root: str, path: str, since: float, read: Callable[[BinaryIO], T])
 
 
 def read_header(root: str, path: str, since: float) -> bytes | None:
-    return read_file(root, path, since, lambda file: file.read(32))
+    return read_file(root, path, since, lambda file: file.read(HEADER_SIZE))
 
 
 def checksum(file: BinaryIO) -> bytes:
