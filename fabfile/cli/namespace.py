@@ -94,6 +94,7 @@ _COMMANDS = {
     "volume.download": "backups.commands:download",
     "volume.key": "backups.commands:key",
     "volume.rename": "backups.commands:rename",
+    "volume.salvage": "volumes.commands:salvage",
     "volume.remove": "volumes.commands:remove",
 }
 _DEVELOPER_PREFIXES = ("test", "docs", "bench.")

@@ -32,7 +32,7 @@ from .ownership import ownership_problems
 from .postgres.status import DatabaseHealth, database_notes, database_problems, listed_services, services_json
 from .problems import Problem, ProblemKind
 from .services import InstanceNote, ServiceHealth, ServicesHealth, maintenance_lines
-from .standbys import standby_json, standby_problems
+from .standbys import standby_json, standby_problems, stranded_problems
 
 _BALANCER_UNIT = "nexus-balancer.service"
 
@@ -133,6 +133,7 @@ class ClusterHealth:
                 for name, (passing, instances) in sorted(consul.unmanaged_services.items())
                 if passing < instances
             ),
+            *stranded_problems(consul.services_health.standbys),
             *gap_problems(gap for gap in self.gaps if not gap.is_tolerated),
             *(backup_problems(consul.backups) if consul.backups and ownership.is_owner else ()),
         )

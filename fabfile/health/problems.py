@@ -183,6 +183,13 @@ class ProblemKind(Enum):
         "{what}",
         "inv volume.list\ndocs/runbook/standby-errors.md",
     )
+    FILES_STRANDED = ProblemSpec(
+        "stranded files",
+        "no old copy has files that its volume lost in a failover",
+        Severity.BROKEN,
+        "{what}",
+        "inv volume.salvage {volume}\nor, to give them up: inv volume.remove {copy} --host {host}",
+    )
     SERVICE_WAITING = ProblemSpec(
         "waiting service",
         "no service is waiting for a volume or its release command",
@@ -417,7 +424,13 @@ class ProblemKind(Enum):
     )
 
 
-_FIXED_BY_ONE_COMMAND = (ProblemKind.DRIFT, ProblemKind.ACL_DRIFT, ProblemKind.LEFTOVER_FAULT, ProblemKind.HOLD_ABANDONED)
+_FIXED_BY_ONE_COMMAND = (
+    ProblemKind.DRIFT,
+    ProblemKind.ACL_DRIFT,
+    ProblemKind.LEFTOVER_FAULT,
+    ProblemKind.HOLD_ABANDONED,
+    ProblemKind.FILES_STRANDED,
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -74,6 +74,13 @@ def standby_problems(standbys: Iterable[StandbyHealth], cluster: Cluster, backup
         yield Problem(ProblemKind.VOLUME_STANDBY, {"what": standby.problem}, hint=hint if standby.obstacle else "")
 
 
+def stranded_problems(standbys: Iterable[StandbyHealth]) -> Iterator[Problem]:
+    """Yield a problem for each old copy with files that its volume lacks."""
+    for copy in (copy for standby in standbys for copy in standby.stranded):
+        values = {"what": copy.problem, "volume": copy.volume, "copy": copy.name, "host": copy.host}
+        yield Problem(ProblemKind.FILES_STRANDED, values)
+
+
 def standby_json(standby: StandbyHealth) -> dict[str, Any]:
     """Return the record for `--json`. Scripts rely on these keys. `age` is in seconds."""
     return {
@@ -86,4 +93,5 @@ def standby_json(standby: StandbyHealth) -> dict[str, Any]:
         "protects_writes": standby.protects_writes,
         "obstacle": standby.takeover_obstacle or None,
         "problem": standby.problem or None,
+        "stranded": [{"host": c.host, "copy": c.name, "volume": c.volume, "files": c.files} for c in standby.stranded],
     }

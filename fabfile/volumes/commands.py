@@ -1,20 +1,22 @@
-"""The commands that list, move and remove volumes, and the steps that they share with `backups.commands`."""
+"""The commands that list, move, salvage and remove volumes, and the steps that they share with `backups.commands`."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
 from invoke.context import Context
 from invoke.exceptions import Exit
 
-from ..common.errors import InputError, RefusedError
-from ..common.formatting import format_bytes, format_minute, format_seconds, format_utc
+from nexus_agents.protocol.salvage import Outcome, StrandedFile
+
+from ..common.errors import HostError, InputError, RefusedError
+from ..common.formatting import format_bytes, format_minute, format_seconds, format_utc, pluralize, sanitize_line
 from ..common.refusals import Refusal
 from ..config.model.application import with_undeployed
 from ..config.model.cluster import Cluster
-from ..config.model.service import Services
+from ..config.model.service import OLD_COPY_PATTERN, Services
 from ..console.command import command
 from ..console.inputs import load_inventory
 from ..console.names import resolve_volume
@@ -23,7 +25,7 @@ from ..consul_client.published_services import read_deployed_services
 from ..health.backups import BACKUP_COLUMNS, backup_notes, backup_problems, backup_rows, volume_backups_json
 from ..health.newest_data import find_newer_backups
 from ..health.queries import check_balancers, fetch_backup_health, fetch_services_health
-from ..health.standbys import STANDBY_COLUMNS, standby_json, standby_problems, standby_rows
+from ..health.standbys import STANDBY_COLUMNS, standby_json, standby_problems, standby_rows, stranded_problems
 from ..health.wait import SERVICE_READY_TIMEOUT, wait_until_converged
 from ..placement.capacity import check_change_fits
 from ..ssh.fleet import Fleet
@@ -35,6 +37,14 @@ from .model import AWAITING_RESTORE, Placement, VolumeSurvey, list_volume_states
 from .operations import VolumeContext
 from .risk_review import review_risks
 from .standby.move import MoveKind, apply_standby_move, copy_times, describe_missing_releases, plan_standby_move
+from .standby.salvage import (
+    describe_files,
+    describe_results,
+    fetch_stranded_files,
+    find_standby,
+    salvage_files,
+    source_hosts,
+)
 from .store import survey_volumes
 from .transfer import check_matching_uids, pull_missing_images
 
@@ -127,6 +137,8 @@ def list_(c: Context, inventory_: str = "", json: bool = False, debug: bool = Fa
             print_table(STANDBY_COLUMNS, standby_rows(checked))
             for problem in standby_problems(context.survey.standbys, context.fleet.cluster, health):
                 print_message(problem.line)
+            for problem in stranded_problems(context.survey.standbys):
+                print_message(problem.line_with_fix)
         if health:
             print()
             print_table(BACKUP_COLUMNS, backup_rows(health, context.survey.placements))
@@ -239,6 +251,49 @@ def _confirm_move(context: VolumeContext, to_move: Sequence[Placement], host: st
     confirm(f"Move {', '.join(placement.name for placement in to_move)} to {host}?", yes)
 
 
+@command(positional=["name"], help={"name": "the volume, or one of its old copies"})
+def salvage(c: Context, name: str, env: str = "", inventory_: str = "", yes: bool = False, debug: bool = False) -> None:
+    """List the files that a volume lost in a failover, and copy them back from the former active host's old copy.
+
+    It overwrites nothing, skips databases and deleted files, and stops no service. It can be repeated.
+    """
+    cluster, name = load_volume(inventory_, name, env)
+    volume = copy["name"] if (copy := OLD_COPY_PATTERN.fullmatch(name)) else name
+    with open_context(cluster, f"volume.salvage {name}", volume) as context:
+        standby = find_standby(context.survey, volume)
+        hosts = source_hosts(standby, volume)
+        reachable = [host for host in hosts if host in context.survey.free]
+        found = {host: fetch_stranded_files(context.fleet[host], standby.app, name) for host in reachable}
+        for host, files in found.items():
+            for line in describe_files(host, files):
+                print(line, flush=True)
+        certain = {host: selected for host, files in found.items() if (selected := [f for f in files if f.is_certain])}
+        is_complete = not certain or _confirm_and_salvage(context, standby.app, volume, certain, yes)
+        for host, old in sorted({(host, f.copy) for host, files in found.items() for f in files if not f.is_certain}):
+            is_complete = False
+            print_message(f"error: {host} cannot tell which files of {old} were deleted on purpose, so none is copied")
+            print_message(f"hint: copy those that you need by hand, then: inv volume.remove {old} --host {host}")
+        if missing := [host for host in hosts if host not in found]:
+            raise HostError(missing[0], "is unreachable, so its old copies were not checked", "repeat this when it is back")
+        if not any(found.values()):
+            print_message(f"no old copy has files to salvage for {volume}")
+    if not is_complete:
+        raise Exit(code=1)
+
+
+def _confirm_and_salvage(
+    context: VolumeContext, app: str, volume: str, by_host: Mapping[str, Sequence[StrandedFile]], yes: bool
+) -> bool:
+    """Copy the files after a confirmation, and return whether none has failed."""
+    sizes = [file.size for files in by_host.values() for file in files]
+    confirm(f"Copy {pluralize(len(sizes), 'file')} ({format_bytes(sum(sizes))}) into {volume}?", yes)
+    results = salvage_files(context.standby_volumes(app), volume, by_host)
+    for failure in (failures := [result for result in results if result.outcome is Outcome.FAILED]):
+        print_message(sanitize_line(f"error: {failure.file.path}: {failure.error}"))
+    print_message(f"{volume}: {describe_results(results)}")
+    return not failures
+
+
 @command(
     positional=["name"],
     help={"name": "the volume, or a copy shown by volume.list", "host": "the host to delete it from, if several have it"},
@@ -256,6 +311,8 @@ def remove(
             f"{name} on {directory.host} ({format_bytes(directory.size)}{changed}; no service uses it) "
             "will be permanently deleted."
         )
+        if stranded := context.survey.stranded_in(directory):
+            print_message(f"warning: it has {stranded.summary}; inv volume.salvage {stranded.volume} copies them")
         confirm_by_name(question, name, yes)
         operations.remove_volume(context, directory, placement)
         print_message(f"{name}: removed from {directory.host}")

@@ -15,6 +15,7 @@ from nexus_agents.protocol.applications import DEFAULT_APP
 from nexus_agents.protocol.assignments import Assignment
 from nexus_agents.protocol.codec import decode, try_decode
 from nexus_agents.protocol.images import LOCAL_IMAGE_REGISTRY
+from nexus_agents.protocol.salvage import StrandedCopy
 from nexus_agents.protocol.spec import ServiceSpec
 from nexus_agents.protocol.standby import APP_NAME, StandbyHealth
 from nexus_agents.protocol.volumes import RENAMING, VOLUME_NAME, VolumeHold, VolumePlacement, members_by_host
@@ -147,6 +148,11 @@ class VolumeSurvey:
     def standby_of(self, name: str) -> StandbyHealth | None:
         """Return the state of the volume's standby, or None if it has none."""
         return next((standby for standby in self.standbys if name in standby.record.volumes), None)
+
+    def stranded_in(self, directory: VolumeDirectory) -> StrandedCopy | None:
+        """Return the report of an old copy that has files which its volume lacks, or None."""
+        copies = (copy for standby in self.standbys for copy in standby.stranded)
+        return next((copy for copy in copies if (copy.name, copy.host) == (directory.name, directory.host)), None)
 
     def free_space(self, name: str, host: str) -> int:
         """Return the bytes available on the host for a new copy of the volume."""
@@ -397,6 +403,8 @@ def _unplaced_copy_state(survey: VolumeSurvey, directory: VolumeDirectory) -> Vo
         state = "in use: every worker has its own"
     elif group := survey.group(directory.name):
         state, ok = f"leftover: {group} has no member on this host", False
+    elif stranded := survey.stranded_in(directory):
+        state, ok = f"has {stranded.summary}", False
     elif copy := OLD_COPY_PATTERN.fullmatch(directory.name):
         origin = "from a failed restore" if copy["why"] == "failed" else f"from before it was {copy['why']}"
         state = f"copy of {copy['name']} {origin}"

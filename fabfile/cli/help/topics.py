@@ -201,6 +201,7 @@ _VOLUMES = (
     ),
     Entry("volume.move", "Move a volume and its services to another host", ["pgdata w2"]),
     Entry("volume.rename", "Rename a volume, with its data and backups", ["data pgdata"]),
+    Entry("volume.salvage", "Copy back the files that a failover left behind", ["uploads"]),
     Entry("volume.remove", "Permanently delete a volume or an old copy", ["old-cache --host w1"]),
 )
 

@@ -14,13 +14,14 @@ from .rules import Rules
 
 _TAKEOVER_PERIOD = 120.0  # seconds after a takeover in which an evaluator reports it
 _OBSTACLE_DELAY = 30.0  # seconds; the services are down meanwhile
+_STRANDED_DELAY = 30.0  # seconds in which a host that has returned may find that the site has the files
 
 
 def standby_conditions(cluster: AlertInputs, rules: Rules, now: float) -> Iterator[Condition]:
     """Yield a condition for each application whose standby has a problem, or has just taken over."""
     if "standby" not in rules:
         return
-    stored_keys = map(keys.standby_key, cluster.values.names(keys.STANDBY_RECORDS))
+    stored_keys = [keys.STANDBY + name for name in cluster.values.names(keys.STANDBY)]
     for standby in evaluate_standbys(stored_keys, cluster.values.get, now):
         record = standby.record
         if (takeover := record.takeover) and now - takeover.at < _TAKEOVER_PERIOD:
@@ -33,6 +34,17 @@ def standby_conditions(cluster: AlertInputs, rules: Rules, now: float) -> Iterat
                 next_command="nexus volume.list; nexus help docs/runbook/standby-errors.md",
                 app=standby.app,
                 once=True,
+            )
+        for copy in standby.stranded:
+            yield Condition(
+                id=f"standby:{standby.app}:{copy.host}:{copy.name}",
+                rule="standby",
+                text=single_line(copy.problem),
+                resolved_text=single_line(f"{copy.host} no longer reports files that {copy.volume} lacks"),
+                action="the files stay in the old copy until you salvage them or remove it",
+                next_command=f"nexus volume.salvage {copy.volume}",
+                app=standby.app,
+                min_duration=_STRANDED_DELAY,
             )
         if standby.problem:
             if standby.obstacle:

@@ -183,6 +183,11 @@ def lease_report_key(host: str, app: str) -> str:
     return f"{standby_report_key(host, app)}/lease"
 
 
+def salvage_report_key(host: str, app: str) -> str:
+    """Return the key of a host's `SalvageReport`."""
+    return f"{standby_report_key(host, app)}/salvage"
+
+
 def failover_key(app: str) -> str:
     """Return the key of an application's `FailoverState`."""
     return FAILOVERS + app

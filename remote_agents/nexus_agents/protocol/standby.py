@@ -7,7 +7,7 @@ docs/development/standby.md describes the protocol.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -15,6 +15,7 @@ from . import keys
 from .codec import LENIENT, OPTIONAL, TIMESTAMP, StrEnum, short_text, wire, within
 from .failover import FailoverState, LeaseReport
 from .network import NetworkTable
+from .salvage import StrandedCopy, read_stranded_copies
 from .takeover import Obstacle
 from .timing import format_duration
 from .volumes import VOLUME_NAME
@@ -205,10 +206,12 @@ class StandbyHealth:
         slow_for: The seconds for which the active host has run alone because writes waited too long, or None.
         has_barrier: Whether the network table tells load balancers to hold the responses to writes.
         old_balancers: The load balancers whose agents ignore that. Only the operator's commands can find them.
+        stranded: The old copies with files that the volumes lack. They do not affect the standby, so `problem` omits them.
     """
 
     app: str
     record: StandbyRecord
+    stranded: tuple[StrandedCopy, ...] = ()
     age: float | None = None
     cause: str = ""
     in_sync: bool = False
@@ -289,7 +292,7 @@ def evaluate_standby(app: str, record: StandbyRecord, report: StandbyReport | No
     )
 
 
-def evaluate_standbys(stored_keys: Iterable[str], read: Reader, now: float) -> tuple[StandbyHealth, ...]:
+def evaluate_standbys(stored_keys: Collection[str], read: Reader, now: float) -> tuple[StandbyHealth, ...]:
     """Return the health of each application that has standby volumes.
 
     Args:
@@ -299,7 +302,8 @@ def evaluate_standbys(stored_keys: Iterable[str], read: Reader, now: float) -> t
     """
     apps = sorted(key.removeprefix(keys.STANDBY_RECORDS) for key in stored_keys if key.startswith(keys.STANDBY_RECORDS))
     records = ((app, read(StandbyRecord, keys.standby_key(app))) for app in apps)
-    return tuple(_read_standby(app, record, read, now) for app, record in records if record and record.volumes)
+    found = (_read_standby(app, record, read, now) for app, record in records if record and record.volumes)
+    return tuple(replace(s, stranded=read_stranded_copies(s.app, s.record.volumes, stored_keys, read, now)) for s in found)
 
 
 def _read_standby(app: str, record: StandbyRecord, read: Reader, now: float) -> StandbyHealth:

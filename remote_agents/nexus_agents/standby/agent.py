@@ -21,6 +21,7 @@ from ..protocol.standby import BEHIND_AFTER, CYCLE, REPORT_INTERVAL, Role, Stand
 from . import btrfs, contents, scrub, sizing
 from .image import Image
 from .roles import apply_record
+from .salvage.reporter import SalvageReporter
 from .sender import Sender
 
 _SPACE_INTERVAL = 0.25  # seconds between checks of the free space
@@ -44,6 +45,7 @@ class StandbyAgent:
         self._desired: StandbyRecord | None = None  # the newest record in Consul
         self._copy_due, self._maintenance_due, self._report_due, self._is_deleted = Event(), Event(), Event(), Event()
         self._growth_due = Event()
+        self._salvage = SalvageReporter(image, host, consul.clone())
         self._generation, self._min_free, self._is_almost_full = 0, 0, False
         self._errors: dict[str, str] = {}  # the last error of each activity, so that a repeated error is logged once
 
@@ -59,6 +61,7 @@ class StandbyAgent:
         loops = (self._copy_forever, self._maintain_forever, self._report_forever, self._shrink_forever, self._scrub_forever)
         for loop in loops:
             Thread(target=loop, daemon=True).start()
+        Thread(target=lambda: self._salvage.run(self._attempt), daemon=True).start()
         free, checked_at = -1, 0.0
         while not self._is_deleted.is_set():
             with suppress(OSError):  # the image is being deleted
@@ -69,10 +72,12 @@ class StandbyAgent:
                     free, checked_at = current, now()
                     self._attempt("growing the image", self._grow)
             sleep(_SPACE_INTERVAL)
+        self._salvage.withdraw()
 
     def _wake(self) -> None:
         self._copy_due.set()
         self._maintenance_due.set()
+        self._salvage.due.set()
 
     def _on_record(self, entries: Any) -> None:
         self._desired = try_from_data(StandbyRecord, decode_entry(entries[0])) if entries else None
@@ -148,6 +153,7 @@ class StandbyAgent:
         with self._image.locked():
             for name in apply_record(self._image, self._desired, self._host) if self._desired else ():
                 log(f"retained the old copy {name}")
+                self._salvage.due.set()
             record = self._image.read_state().record
         if (record.generation, record.min_free) != (self._generation, self._min_free):
             self._min_free = record.min_free

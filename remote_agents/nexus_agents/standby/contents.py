@@ -76,16 +76,21 @@ def retain(image: Image, source: Path, names: Collection[str], reason: str = "mo
     if not (existing := sorted(list_volumes(source).intersection(names))):
         return []
     btrfs.require_no_nested_subvolume(source)
-    btrfs.snapshot(source, target := image.old / secrets.token_hex(8), read_only=False)
+    btrfs.snapshot(source, target := unused_old_path(image), read_only=False)
     return _link_old_copies(image, target, existing, reason)
 
 
-def retire_live(image: Image) -> list[str]:
-    """Turn all volumes into old copies, and return the copies' names. The caller holds the lock.
+def unused_old_path(image: Image) -> Path:
+    """Return a path for a new subvolume with old copies."""
+    return image.old / secrets.token_hex(8)
+
+
+def retire_live(image: Image, target: Path) -> list[str]:
+    """Turn all volumes into old copies in `target`, and return the copies' names. The caller holds the lock.
 
     `live` is renamed, so a process that is still writing to a volume writes to the old copy.
     """
-    names, target = sorted(list_volumes(image.live)), image.old / secrets.token_hex(8)
+    names = sorted(list_volumes(image.live))
     retained = _link_old_copies(image, target, names, "moved")  # first, because data without a symlink is deleted
     image.live.rename(target)
     btrfs.sync(image.root)
@@ -106,6 +111,11 @@ def discard(path: Path) -> None:
         path.rename(path.with_name(_REMOVING + secrets.token_hex(8)))
 
 
+def incoming_path(image: Image, name: str) -> Path:
+    """Return the path in `live` at which `name` is staged. The next record discards what is left there."""
+    return image.live / f"{_INCOMING}{name}"
+
+
 def stage(image: Image, name: str, source: Path | None) -> None:
     """Copy `source` into the image, for `commit` to make it the volume `name`. None stages an empty directory."""
     # The copy of an interrupted command may still be running. The second lock keeps the image from shrinking.
@@ -114,7 +124,7 @@ def stage(image: Image, name: str, source: Path | None) -> None:
 
 
 def _stage(image: Image, name: str, source: Path | None) -> None:
-    incoming = image.live / f"{_INCOMING}{name}"
+    incoming = incoming_path(image, name)
     with image.locked():
         if not image.live.exists():
             btrfs.run("btrfs", "subvolume", "create", image.live)
@@ -142,7 +152,7 @@ def commit(image: Image, name: str) -> list[str]:
     with image.locked():
         discard(ready)
         retained = retain(image, image.live, [name], "replaced")
-        (image.live / f"{_INCOMING}{name}").rename(ready)
+        incoming_path(image, name).rename(ready)
         btrfs.sync(image.root)
         discard(volume)
         ready.rename(volume)

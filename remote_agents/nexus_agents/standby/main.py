@@ -8,6 +8,10 @@ usage: standby apply APP                  apply the `StandbyRecord` on stdin, an
        standby drop APP NAME              delete a volume or an old copy
        standby flush APP                  wait until the standby has everything that was written before the call
        standby shutdown APP               end a scrub; at a shutdown of the active host, send the last changes
+       standby salvage-list APP           print each `StrandedFile` of this host's old copies
+       standby salvage-pack APP           print the files that stdin lists, as a stream
+       standby salvage-unpack APP SIZE    add the stream on stdin to the volumes, and print each `FileResult`
+       standby salvage-forget APP         never list the files on stdin again
        standby dissolve APP               turn everything into plain directories, and delete the image
 
 It prints `Progress` lines. After an error, the exit code is 1 and stderr has the reason.
@@ -24,11 +28,13 @@ from contextlib import suppress
 from ..common.notify import notify
 from ..common.runtime import now, send_wake_signal, sleep
 from ..protocol.codec import ProtocolError, decode, encode
+from ..protocol.salvage import FileResult, StrandedFile
 from ..protocol.standby import Progress, Role, Snapshot, StandbyRecord
 from . import btrfs, contents
 from .agent import unit_name
 from .image import WORKER_SETTINGS, Image
 from .roles import apply_record, dissolve
+from .salvage import ledger, stream
 from .sender import read_status
 
 _STALL_TIMEOUT = 45.0  # seconds without progress after which a flush fails, if the sender reports an error
@@ -77,13 +83,37 @@ def _run(verb: str, image: Image, arguments: Sequence[str]) -> Progress:
         case ("dissolve",):
             dissolve(image)
         case _:
-            raise OSError(f"invalid arguments of standby {verb}")
+            _salvage(verb, image, arguments)
     _wake_agent(image)
     return Progress(retained=tuple(retained))
 
 
-def _print(progress: Progress) -> None:
-    print(encode(progress).decode(), flush=True)
+def _salvage(verb: str, image: Image, arguments: Sequence[str]) -> None:
+    match verb, *arguments:
+        case ("salvage-list",):
+            image.read_state()  # fails unless the image is mounted
+            _print(*ledger.update(image))
+        case ("salvage-pack",):
+            stream.pack(image, _read_files(), sys.stdout.buffer)
+        case ("salvage-unpack", size) if size.isdecimal():
+            results: list[FileResult] = []
+            try:
+                stream.unpack(image, _require_active(image).volumes, int(size), sys.stdin.buffer, results)
+            finally:
+                _print(*results)
+        case ("salvage-forget",):
+            ledger.forget(image, _read_files())
+        case _:
+            raise OSError(f"invalid arguments of standby {verb}")
+
+
+def _read_files() -> list[StrandedFile]:
+    return [decode(StrandedFile, line) for line in sys.stdin.buffer]
+
+
+def _print(*messages: Progress | StrandedFile | FileResult) -> None:
+    for message in messages:
+        print(encode(message).decode(), flush=True)
 
 
 def _own_name() -> str:

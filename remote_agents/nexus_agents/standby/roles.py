@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from ..protocol.standby import ImageState, Role, StandbyRecord
 from . import btrfs, contents
 from .image import Image
+from .salvage import ledger
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,7 +79,8 @@ def apply_record(image: Image, record: StandbyRecord, host: str) -> list[str]:
         if steps.hands_over and copy and not image.has_changed_since(copy):
             btrfs.delete(image.live)
         else:
-            retained += contents.retire_live(image)
+            ledger.keep_base(image, retired := contents.unused_old_path(image), copy, record.promote_from)
+            retained += contents.retire_live(image, retired)
     if steps.retains_dropped and not retained and (image.live.exists() or copy):
         source = image.path_of(copy) if copy and not image.live.exists() else image.live
         retained += contents.retain(image, source, steps.dropped)

@@ -19,6 +19,8 @@ from nexus_agents.protocol import keys
 from nexus_agents.protocol.delivery import Artifact, ArtifactKind, Cause
 from nexus_agents.protocol.delivery_health import Gap
 from nexus_agents.protocol.reports import InstanceState
+from nexus_agents.protocol.salvage import StrandedCopy
+from nexus_agents.protocol.standby import StandbyHealth, StandbyRecord
 from tests.support.samples.cluster import active, bare_facts, desired_manifest, facts_for, make_cluster
 from tests.support.samples.database_health import database_health
 
@@ -84,6 +86,14 @@ def test_healthy_cluster_has_no_problems() -> None:
 )
 def test_each_consul_problem_is_reported_in_one_line(consul: ConsulStatus, problem: str) -> None:
     assert evaluate(consul).problems == (problem,)
+
+
+def test_stranded_files_are_a_problem_with_its_command() -> None:
+    copy = StrandedCopy(host="m2", name="data.moved-20270104T120000Z", volume="data", files=1)
+    record = StandbyRecord(active="m1", standby="m2", volumes=("data",))
+    standby = StandbyHealth(app="default", record=record, age=1, stranded=(copy,))
+    health = evaluate(replace(HEALTHY, services_health=replace(SERVING, standbys=(standby,))))
+    assert health.problems == (f"{copy.problem}; inv volume.salvage data",)
 
 
 def test_failing_instance_of_global_service_is_a_problem() -> None:

@@ -1,0 +1,129 @@
+"""Define the messages about stranded files: those that a former active host wrote, and that its standby never received.
+
+After a takeover or a promotion, they exist only in that host's old copy, until `volume.salvage` copies them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass, field
+from typing import Any
+
+from . import keys
+from .codec import OPTIONAL, TIMESTAMP, StrEnum, short_text, wire, within
+from .volumes import VOLUME_NAME
+
+REPORT_INTERVAL = 60.0  # seconds between reports while a host has stranded files
+REPORT_LIFETIME = 5 * REPORT_INTERVAL  # a host that has lost its image cannot withdraw its report
+_COUNTER = wire(clean=within(0, 2**63))
+
+
+def _name(value: Any) -> Any:
+    if isinstance(value, str) and not VOLUME_NAME.fullmatch(value):
+        raise ValueError("invalid name")  # the name is used in paths and suggested commands
+    return value
+
+
+def _path(value: Any) -> Any:
+    if isinstance(value, str) and ("\0" in value or {"", ".", ".."}.intersection(value.split("/"))):
+        raise ValueError("invalid path")
+    return value
+
+
+def _paths(value: Any) -> Any:
+    return list(map(_path, value)) if isinstance(value, list) else value
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StrandedFile:
+    """A file in the old copy `copy`. Paths start with the volume's name, and have surrogates for bytes that are not UTF-8.
+
+    Attributes:
+        witnesses: Paths that the site had at the takeover: the file's nearest such directory, and the former names of the
+            file and its directories. If one is gone, the site has deleted the file's place or the file itself.
+    """
+
+    copy: str = field(metadata=wire(clean=_name))
+    path: str = field(metadata=wire(clean=_path))
+    size: int = field(metadata=_COUNTER)
+    witnesses: tuple[str, ...] = field(default=(), metadata=wire(clean=_paths))
+
+    @property
+    def volume(self) -> str:
+        return self.path.partition("/")[0]
+
+    @property
+    def is_certain(self) -> bool:
+        """Whether the file is known to be newer than the standby's copy. Otherwise, the site may have deleted it."""
+        return bool(self.witnesses)
+
+
+class Outcome(StrEnum):
+    """What has become of a stranded file on the site."""
+
+    COPIED = "copied"
+    EXISTS = "exists"
+    DELETED = "deleted"
+    FAILED = "failed"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FileResult:
+    """A line that `standby salvage-unpack` prints."""
+
+    file: StrandedFile
+    outcome: Outcome
+    error: str = field(default="", metadata=wire(omit=True, clean=short_text))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StrandedCopy:
+    """The number of stranded files in the old copy `name` on `host`."""
+
+    host: str
+    name: str = field(metadata=wire(clean=_name))
+    volume: str = field(metadata=wire(clean=_name))
+    files: int = field(metadata=_COUNTER)
+    is_certain: bool = field(default=True, metadata=OPTIONAL)
+
+    @property
+    def summary(self) -> str:
+        """A phrase such as `5 files that media lacks`."""
+        return f"{self.files:,} file{'' if self.files == 1 else 's'} that {self.volume} lacks"
+
+    @property
+    def problem(self) -> str:
+        doubt = "" if self.is_certain else ", or has deleted"
+        return f"the old copy {self.name} on {self.host} has {self.summary}{doubt}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SalvageReport:
+    """A host's old copies with stranded files at the Unix time `at`, under `keys.salvage_report_key`."""
+
+    at: float = field(metadata=TIMESTAMP)
+    copies: tuple[StrandedCopy, ...] = ()
+
+
+def count_files(host: str, files: Iterable[StrandedFile]) -> tuple[StrandedCopy, ...]:
+    """Return the summary of each old copy that has some of the files."""
+    by_copy: dict[str, list[StrandedFile]] = {}
+    for file in files:
+        by_copy.setdefault(file.copy, []).append(file)
+    return tuple(
+        StrandedCopy(host=host, name=name, volume=found[0].volume, files=len(found), is_certain=found[0].is_certain)
+        for name, found in sorted(by_copy.items())
+    )
+
+
+def read_stranded_copies(
+    app: str, volumes: Collection[str], stored_keys: Iterable[str], read: Callable[[type[Any], str], Any], now: float
+) -> tuple[StrandedCopy, ...]:
+    """Return the old copies of these volumes that have stranded files. See `standby.evaluate_standbys` for the arguments."""
+    copies: list[StrandedCopy] = []
+    for key in sorted(key for key in stored_keys if key.startswith(keys.STANDBY_REPORTS)):
+        host = key.removeprefix(keys.STANDBY_REPORTS).partition("/")[0]
+        report = read(SalvageReport, key) if key == keys.salvage_report_key(host, app) else None
+        if report and now - report.at < REPORT_LIFETIME:
+            copies += (copy for copy in report.copies if copy.host == host and copy.volume in volumes)
+    return tuple(copies)
